@@ -67,16 +67,16 @@ class Outbox:
 
     def send(self, messages: list[Message]) -> None:
         """Send `messages` in their order. Each snapshot is sent on a connection of its own."""
-        snapshots = [message for message in messages if message.type == MessageType.SNAPSHOT]
-        if snapshots:
-            messages = [message for message in messages if message.type != MessageType.SNAPSHOT]
-            for message in snapshots:
+        watched = self._clients_watch()
+        small = []
+        for message in messages:
+            if message.snapshot is not None:
                 self._snapshots.send(message)
-        if self._clients_watch():
-            for message in messages:
-                message.eager = message.type in _ANSWERS
-        if messages:
-            self._transport.send(messages)
+            else:
+                message.eager = watched and message.type in _ANSWERS
+                small.append(message)
+        if small:
+            self._transport.send(small)
 
     # -- commits
 

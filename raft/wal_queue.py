@@ -92,7 +92,7 @@ class WalQueue:
         if job.hard_state is not None:
             self._hard_state = job.hard_state
         elif self._owed:
-            job = job._replace(hard_state=self._hard_state)
+            job = WalJob(self._hard_state, job.entries, job.snapshot)
         self._owed = False
         self._started.append(self._loop.time())
         self._idle.clear()

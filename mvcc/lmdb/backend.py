@@ -182,11 +182,11 @@ class LmdbBackend(Overlay):
             self.force_commit()
 
     def _close_if_due(self) -> None:
-        installing = any(order.source for order in self._rebuilds)
+        if not (self._open.sync or self._is_due()):
+            return
         # During an install, the batch would be written into the installed database.
-        if (self._open.sync or self._is_due()) and not (
-            self._in_entry or installing or self._failure or self._ended
-        ):
+        installing = any(order.source for order in self._rebuilds)
+        if not (self._in_entry or installing or self._failure or self._ended):
             self._writer.submit(self._close_batch())
 
     def _is_due(self) -> bool:
@@ -214,12 +214,16 @@ class LmdbBackend(Overlay):
         return self._resume is not None
 
     def _is_overfull(self) -> bool:
+        size = ops = 0
+        for batch in self._batches:
+            size += batch.size
+            ops += batch.ops
         # During a rebuild the writer is busy for seconds. Then only the memory is limited.
         return (
             self._failure is not None
             or (len(self._batches) > CLOSED_MAX + 1 and not self._rebuilds)
-            or sum(batch.size for batch in self._batches) > OVERLAY_BYTES_MAX
-            or sum(batch.ops for batch in self._batches) > OVERLAY_OPS_MAX
+            or size > OVERLAY_BYTES_MAX
+            or ops > OVERLAY_OPS_MAX
         )
 
     def _go_on(self) -> None:

@@ -391,7 +391,8 @@ def _accepted(raft: Raft, message: Message, progress: Progress) -> None:
         # leader has sent, from an earlier leader.
         raft.note(f"{message.sender} is back at {progress.match} after a snapshot")
         progress.become_replicate()
-    maybe_commit(raft)
+    if progress.match > raft.log.committed:
+        maybe_commit(raft)
     if progress.next <= raft.log.last_index() or progress.can_bump_commit(raft.log.committed):
         raft.append_due = True
     if message.sender == raft.transferee and progress.match == raft.log.last_index():

@@ -223,7 +223,8 @@ class RaftLog:
 
     def has_next_committed(self) -> bool:
         return (
-            self.applying < min(self.committed, self.stable_index())
+            self.applying < self.committed
+            and self.applying < self.stable_index()
             and self.unstable.snapshot is None
             and self._applying_bytes < self._max_apply_bytes
         )

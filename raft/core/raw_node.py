@@ -43,7 +43,7 @@ class AppendMark(msgspec.Struct, frozen=True):
     snapshot_index: int
 
 
-class Ready(NamedTuple):
+class Ready(msgspec.Struct, frozen=True, gc=False):
     """The output of the core: work for the caller.
 
     The same message, entry or read is never handed out twice. The caller may keep and change the
@@ -238,23 +238,26 @@ class RawNode:
         committed = raft.log.take_committed()
         if committed:
             raft.count_committed(committed)
-        soft_state, hard_state = raft.soft_state(), raft.hard_state()
+        soft_state = hard_state = None
         before = self._hard_state
+        if (raft.leader, raft.role) != self._soft_state:
+            soft_state = self._soft_state = raft.soft_state()
+        if (raft.term, raft.vote, raft.log.committed) != before:
+            hard_state = self._hard_state = raft.hard_state()
         ready = Ready(
-            soft_state=soft_state if soft_state != self._soft_state else None,
-            hard_state=hard_state if hard_state != before else None,
+            soft_state=soft_state,
+            hard_state=hard_state,
             snapshot=snapshot,
             entries=entries,
             must_sync=bool(entries)
             or snapshot is not None
-            or (hard_state.term, hard_state.vote) != (before.term, before.vote),
+            or (raft.term, raft.vote) != (before.term, before.vote),
             messages=raft.messages,
             messages_after_append=raft.after_append,
             committed=committed,
             read_states=raft.read_states,
             mark=self._mark(),
         )
-        self._soft_state, self._hard_state = soft_state, hard_state
         raft.messages, raft.after_append, raft.read_states = [], [], []
         return ready
 

@@ -22,12 +22,15 @@ ENTRY_OVERHEAD = 16
 
 def entries_bytes(entries: Sequence[Entry]) -> int:
     """The size of `entries` in a message: their data, and ENTRY_OVERHEAD for each entry."""
-    return sum([len(entry.data) for entry in entries]) + ENTRY_OVERHEAD * len(entries)
+    return payload_bytes(entries) + ENTRY_OVERHEAD * len(entries)
 
 
 def payload_bytes(entries: Sequence[Entry]) -> int:
     """The size of the data alone, without any overhead."""
-    return sum([len(entry.data) for entry in entries])
+    size = 0
+    for entry in entries:
+        size += len(entry.data)
+    return size
 
 
 def limit_bytes(entries: list[Entry], max_bytes: int) -> list[Entry]:

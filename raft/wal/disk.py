@@ -11,8 +11,6 @@ from __future__ import annotations
 import errno
 import fcntl
 import os
-from collections.abc import Iterator
-from contextlib import contextmanager
 from typing import Protocol
 
 _ZEROS = bytes(1 << 20)
@@ -94,14 +92,18 @@ class Disk(Protocol):
         """
 
 
-@contextmanager
-def _naming(path: str) -> Iterator[None]:
-    """Add the path to an OSError, because the errors of an open file do not name it."""
-    try:
-        yield
-    except OSError as error:
-        error.filename = error.filename or path
-        raise
+class _Naming:
+    """Adds the path to an OSError, because the errors of an open file do not name it."""
+
+    def __init__(self, path: str) -> None:
+        self._path = path
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        if isinstance(error, OSError):
+            error.filename = error.filename or self._path
 
 
 class OsFile:
@@ -109,12 +111,12 @@ class OsFile:
 
     def __init__(self, descriptor: int, path: str) -> None:
         self._descriptor = descriptor
-        self._path = path
+        self._naming = _Naming(path)
 
     def read_at(self, offset: int, size: int) -> bytes:
         chunks = []
         while size > 0:
-            with _naming(self._path):
+            with self._naming:
                 chunk = os.pread(self._descriptor, size, offset)
             if not chunk:
                 break
@@ -124,7 +126,7 @@ class OsFile:
         return chunks[0] if len(chunks) == 1 else b"".join(chunks)
 
     def write_at(self, offset: int, data: bytes) -> None:
-        with _naming(self._path):
+        with self._naming:
             written = os.pwrite(self._descriptor, data, offset)
             while written < len(data):
                 written += os.pwrite(self._descriptor, memoryview(data)[written:], offset + written)
@@ -133,7 +135,7 @@ class OsFile:
         return os.fstat(self._descriptor).st_size
 
     def truncate(self, size: int) -> None:
-        with _naming(self._path):
+        with self._naming:
             os.ftruncate(self._descriptor, size)
 
     def preallocate(self, size: int) -> None:
@@ -141,7 +143,7 @@ class OsFile:
         if size <= start:
             return
         try:
-            with _naming(self._path):
+            with self._naming:
                 os.posix_fallocate(self._descriptor, start, size - start)
         except OSError as error:
             if error.errno not in _NO_PREALLOCATION:
@@ -150,11 +152,11 @@ class OsFile:
                 self.write_at(offset, _ZEROS[: size - offset])
 
     def sync_data(self) -> None:
-        with _naming(self._path):
+        with self._naming:
             os.fdatasync(self._descriptor)
 
     def sync(self) -> None:
-        with _naming(self._path):
+        with self._naming:
             os.fsync(self._descriptor)
 
     def close(self) -> None:
@@ -171,7 +173,7 @@ class OsDisk:
         return OsFile(os.open(path, flags, 0o600), path)
 
     def read(self, path: str) -> bytes:
-        with _naming(path), open(path, "rb") as file:
+        with _Naming(path), open(path, "rb") as file:
             return file.read()
 
     def lock(self, path: str) -> OsFile:
@@ -207,7 +209,7 @@ class OsDisk:
     def sync_dir(self, path: str) -> None:
         descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         try:
-            with _naming(path):
+            with _Naming(path):
                 os.fsync(descriptor)
         finally:
             os.close(descriptor)

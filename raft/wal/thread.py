@@ -15,7 +15,8 @@ import threading
 import time
 from collections.abc import Callable
 from queue import SimpleQueue
-from typing import NamedTuple
+
+import msgspec
 
 from esker.raft.wal.wal import Wal, WalJob
 
@@ -25,13 +26,13 @@ _STOP = None
 _log = logging.getLogger("raft.wal.wal")
 
 
-class _Write(NamedTuple):
+class _Write(msgspec.Struct, frozen=True):
     job: WalJob
     sync: bool
     on_done: Callable[[], None] | None
 
 
-class _Release(NamedTuple):
+class _Release(msgspec.Struct, frozen=True):
     before: int
 
 
@@ -102,34 +103,41 @@ class WalThread:
         queue = self._queue
         while queue.empty() and self._wal.prepare():
             pass
-        items = [queue.get()]
-        while queue.qsize():  # No other thread takes from the queue.
-            items.append(queue.get())
-        going_on = _STOP not in items
-        writes = [item for item in items if isinstance(item, _Write)]
+        writes: list[_Write] = []
+        released = 0
+        while (item := queue.get()) is not _STOP:
+            if isinstance(item, _Write):
+                writes.append(item)
+            else:
+                released = max(released, item.before)
+            if queue.empty():
+                break
         if writes:
             self._write(writes)
         # A release may run after jobs that were submitted later. This does no harm, because the
         # marker that allows the release is already written.
-        released = max((item.before for item in items if isinstance(item, _Release)), default=0)
         if released:
             self._wal.release(released)
-        return going_on
+        return item is not _STOP
 
     def _write(self, writes: list[_Write]) -> None:
         started = time.monotonic()
-        sync = any(write.sync for write in writes)
-        self._wal.append_jobs([write.job for write in writes], sync=sync)
+        jobs, sync = [], False
+        for write in writes:
+            jobs.append(write.job)
+            sync |= write.sync
+        self._wal.append_jobs(jobs, sync=sync)
         seconds = time.monotonic() - started
         if seconds > SLOW_SECONDS:
             _log.warning("wal: slow disk: a write took %.3f s", seconds)
-        callbacks = [write.on_done for write in writes if write.on_done is not None]
-        if callbacks:
-            self._loop.call_soon_threadsafe(_call_all, callbacks)
         if sync:
             self._observe(seconds)
+        # Wake the loop last. It needs the interpreter's lock, which this thread holds until it
+        # waits for the next job.
+        self._loop.call_soon_threadsafe(_report, writes)
 
 
-def _call_all(callbacks: list[Callable[[], None]]) -> None:
-    for callback in callbacks:
-        callback()
+def _report(writes: list[_Write]) -> None:
+    for write in writes:
+        if write.on_done is not None:
+            write.on_done()

@@ -37,7 +37,9 @@ import errno
 import logging
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack, suppress
-from typing import NamedTuple, TypeVar
+from typing import TypeVar
+
+import msgspec
 
 from esker.raft import codec
 from esker.raft.core.types import Entry, HardState, Snapshot
@@ -91,7 +93,7 @@ class WalLocked(WalError):
     """Raised when another process uses this directory."""
 
 
-class WalJob(NamedTuple):
+class WalJob(msgspec.Struct, frozen=True, gc=False):
     """The writes of one Ready, which is an output of the core. Nothing is written for a field
     that is None or empty.
     """

@@ -97,7 +97,7 @@ class Twin:
 
 
 def run(wal: Wal, twin: Twin, job: WalJob, *, sync: bool) -> Twin:
-    wal.append(*job, sync=sync)
+    wal.append_jobs([job], sync=sync)
     return twin.after([job])[-1]
 
 
@@ -305,7 +305,7 @@ def life(disk: FaultyDisk, acknowledged: list[Twin], possible: list[Twin]) -> No
         twin = possible[-1]
         job = random_job(random, twin)
         possible.extend(twin.after([job]))
-        wal.append(*job, sync=number % 3 > 0)
+        wal.append_jobs([job], sync=number % 3 > 0)
         if number % 3:
             acknowledged[:] = [possible[-1]]
             possible[:] = [possible[-1]]

@@ -70,7 +70,7 @@ RAFT = (
         "the log is not written when only the term or the vote has changed",
         (
             "raft.core.raw_node:RawNode.ready",
-            "or (hard_state.term, hard_state.vote) != (before.term, before.vote)",
+            "or (raft.term, raft.vote) != (before.term, before.vote)",
             "or False",
         ),
         seed=2,
