@@ -92,9 +92,9 @@ class KeyIndex(msgspec.Struct, gc=False):
         del self.past[-ROW_KEY_BYTES:]
         self.version += len(self.past) // ROW_KEY_BYTES
 
-    def at(self, revision: int) -> Revision | None:
-        """Return the revision that a read at main `revision` sees, or None if the key did not exist
-        then.
+    def at(self, revision: int) -> tuple[int, int] | None:
+        """Return (main, sub) of the change that a read at `revision` sees, or None if the key did
+        not exist then.
 
         If one transaction changed the key several times, the read sees the last change.
 
@@ -104,7 +104,7 @@ class KeyIndex(msgspec.Struct, gc=False):
         (Revision(main=4, sub=0), None)
         """
         if self.main <= revision:
-            return Revision(self.main, self.sub) if self.created else None
+            return (self.main, self.sub) if self.created else None
         count = self._count_until(revision)
         if count == 0:
             return None

@@ -142,7 +142,7 @@ class SortTarget(IntEnum):
     VALUE = 4
 
 
-class RangeOptions(NamedTuple):
+class RangeOptions(msgspec.Struct, frozen=True, gc=False):
     """The options of a range read. A revision <= 0 means the current revision, a limit <= 0
     means no limit, and a minimum or maximum of 0 means no bound.
     """
@@ -159,7 +159,7 @@ class RangeOptions(NamedTuple):
     max_create_revision: int = 0
 
 
-class RangeResult(NamedTuple):
+class RangeResult(msgspec.Struct, frozen=True, gc=False):
     """The result of a range read. `revision` is the store's current revision, also for a read of
     the past.
 
@@ -167,6 +167,6 @@ class RangeResult(NamedTuple):
     """
 
     kvs: list[KeyValue]
-    count: int  # type: ignore[assignment]
+    count: int
     more: bool
     revision: int

@@ -19,7 +19,9 @@ on the request and the data, so a test always gets the same slices. With a clock
 from __future__ import annotations
 
 from collections.abc import Generator
-from typing import Generic, NamedTuple, TypeVar
+from typing import Generic, TypeVar
+
+import msgspec
 
 T = TypeVar("T")
 
@@ -37,7 +39,7 @@ key.
 """
 
 
-class Work(NamedTuple):
+class Work(msgspec.Struct, frozen=True, gc=False):
     """The work since the last step, in bytes. `kept` is the part that stays in memory, because
     it belongs to the result.
     """

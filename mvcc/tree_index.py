@@ -19,7 +19,7 @@ from itertools import islice
 from sortedcontainers import SortedList
 
 from .key_index import KeyIndex
-from .revision import ROW_KEY_BYTES, Revision
+from .revision import ROW_KEY_BYTES
 
 _INT64 = struct.Struct(">q")
 _WIDTH = _INT64.size
@@ -197,11 +197,11 @@ class TreeIndex:
 
     def past(
         self, span: Span, revision: int, limit: int | None
-    ) -> tuple[list[Revision], Span | None]:
+    ) -> tuple[list[tuple[int, int]], Span | None]:
         """Look at the first `limit` keys of the range. Return the revisions of the keys that
         existed at `revision`, and the rest of the range. The rest is None if no key is left.
         """
-        states: list[Revision] = []
+        states = []
         seen = 0
         key = b""
         for key in islice(self._keys(span), limit):

@@ -21,8 +21,10 @@ def check_txn(request: TxnRequest, ops_max: int) -> None:
     which the apply module cannot handle, or that writes a key twice.
     """
     _check_shape(request, ops_max, depth=1)
-    _written_keys(request.success)
-    _written_keys(request.failure)
+    for ops in (request.success, request.failure):
+        # Most branches have a single plain operation, which cannot write a key twice.
+        if len(ops) > 1 or (ops and ops[0].request_txn is not None):
+            _written_keys(ops)
 
 
 def _check_shape(request: TxnRequest, ops_left: int, depth: int) -> None:

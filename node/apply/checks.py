@@ -63,6 +63,8 @@ limit does not depend on --max-txn-ops.
 
 With its default settings, etcd allows the same depth.
 """
+_SORT_ORDERS, _SORT_TARGETS = tuple(SortOrder), tuple(SortTarget)
+_COMPARE_RESULTS, _COMPARE_TARGETS = tuple(CompareResult), tuple(CompareTarget)
 _RELEASE = re.compile(r"\d{1,9}\.\d{1,9}\.\d{1,9}", re.ASCII)
 
 QUOTA_BYTES_MIN = 1 << 20
@@ -97,10 +99,7 @@ def _check_put(request: PutRequest) -> None:
 def _check_range(request: RangeRequest) -> None:
     if not request.key:
         raise KeyNotProvided
-    if not (
-        SortOrder.NONE <= request.sort_order <= SortOrder.DESCEND
-        and SortTarget.KEY <= request.sort_target <= SortTarget.VALUE
-    ):
+    if request.sort_order not in _SORT_ORDERS or request.sort_target not in _SORT_TARGETS:
         raise InvalidSortOption
 
 
@@ -119,9 +118,9 @@ def the_request(
 def check_compare(compare: Compare) -> None:
     if not compare.key:
         raise KeyNotProvided
-    if not CompareResult.EQUAL <= compare.result <= CompareResult.NOT_EQUAL:
+    if compare.result not in _COMPARE_RESULTS:
         raise InvalidArgument(f"unknown compare result {compare.result}")
-    if not CompareTarget.VERSION <= compare.target <= CompareTarget.LEASE:
+    if compare.target not in _COMPARE_TARGETS:
         raise InvalidArgument(f"unknown compare target {compare.target}")
 
 

@@ -25,7 +25,9 @@ parts run in steps (mvcc/steps.py).
 
 from __future__ import annotations
 
+import operator
 from collections.abc import Callable
+from typing import Any
 
 from esker.mvcc.errors import Compacted, FutureRevision
 from esker.mvcc.kv import KeyValue, RangeOptions, RangeResult, bytes_of
@@ -54,6 +56,20 @@ from .lessor import NO_LEASE, Lessor
 Response = RangeResponse | PutResponse | DeleteRangeResponse | TxnResponse
 
 _MISSING = KeyValue(b"")
+_RELATIONS: dict[int, Callable[[Any, Any], bool]] = {
+    CompareResult.EQUAL: operator.eq,
+    CompareResult.GREATER: operator.gt,
+    CompareResult.LESS: operator.lt,
+    CompareResult.NOT_EQUAL: operator.ne,
+}
+_COMPARED_FIELDS: dict[int, str] = {
+    CompareTarget.VERSION: "version",
+    CompareTarget.CREATE: "create_revision",
+    CompareTarget.MOD: "mod_revision",
+    CompareTarget.VALUE: "value",
+    CompareTarget.LEASE: "lease",
+}
+"""For each target of a compare, the name of the field in the stored pair and in the compare."""
 
 
 Planned = tuple[PutRequest | RangeRequest | DeleteRangeRequest | TxnResponse, list[Response]]
@@ -206,33 +222,8 @@ def _satisfies(kv: KeyValue, compare: Compare) -> bool:
     """Return whether the stored pair is equal to, above, below or different from the operand of
     the compare. Any other kind of compare is refused before the txn is proposed.
     """
-    order = _order(kv, compare)
-    match compare.result:
-        case CompareResult.EQUAL:
-            return order == 0
-        case CompareResult.GREATER:
-            return order > 0
-        case CompareResult.LESS:
-            return order < 0
-        case CompareResult.NOT_EQUAL:
-            return order != 0
-    return False
-
-
-def _order(kv: KeyValue, compare: Compare) -> int:
-    """Return a negative number, 0 or a positive number if the stored pair is below, equal to or
-    above the operand.
-    """
-    match compare.target:
-        case CompareTarget.VALUE:
-            return (kv.value > compare.value) - (kv.value < compare.value)
-        case CompareTarget.VERSION:
-            return kv.version - compare.version
-        case CompareTarget.CREATE:
-            return kv.create_revision - compare.create_revision
-        case CompareTarget.MOD:
-            return kv.mod_revision - compare.mod_revision
-    return kv.lease - compare.lease
+    field = _COMPARED_FIELDS[compare.target]
+    return _RELATIONS[compare.result](getattr(kv, field), getattr(compare, field))
 
 
 def check_steps(store: Store, lessor: Lessor, plan: list[Planned]) -> Steps[None]:

@@ -22,7 +22,7 @@ from esker.node.serve.grpc_call import GrpcCall
 from esker.node.serve.grpc_messages import PREFIX_BYTES
 from esker.node.serve.grpc_request import ANSWER_HEAD, GrpcHead, GrpcRules, seconds, trailers
 from esker.node.serve.grpc_stream import GrpcStream
-from esker.node.serve.http2.connection import Connection, Data, Event, Headers, Reset
+from esker.node.serve.http2.connection import Connection, Data, Event, Headers
 from esker.node.serve.http2.frames import PREFACE, ErrorCode
 from esker.node.serve.site import Site
 from esker.node.services.methods import Credentials, Unary
@@ -148,17 +148,15 @@ class GrpcConnection(ClientConnection):
             self._plan_reading()
 
     def _handle(self, event: Event) -> None:
-        match event:
-            case Headers():
-                self._begin(event)
-            case Data(number, data, ended):
-                exchange = self._exchanges.get(number)
-                if exchange is not None:
-                    exchange.feed(data, last=ended)
-            case Reset(number):
-                exchange = self._exchanges.pop(number, None)
-                if exchange is not None:
-                    exchange.abandon()
+        if isinstance(event, Headers):
+            self._begin(event)
+        elif (exchange := self._exchanges.get(event.stream)) is None:
+            return
+        elif isinstance(event, Data):
+            exchange.feed(event.data, last=event.ended)
+        else:
+            del self._exchanges[event.stream]
+            exchange.abandon()
 
     def _begin(self, request: Headers) -> None:
         number, head, deadline = request.stream, request.head, inf

@@ -6,6 +6,8 @@ The data arrive in parts, and a part may end anywhere in a message.
 from __future__ import annotations
 
 import zlib
+from collections.abc import Callable
+from struct import Struct
 from typing import Protocol
 
 from esker.node.serve.connections import Connections
@@ -18,6 +20,7 @@ PREFIX_BYTES = 5
 """The size of the prefix. It holds a byte that says whether the message is compressed, and the
 length of the message.
 """
+_read_prefix: Callable[[bytes | bytearray, int], tuple[int, ...]] = Struct(">BI").unpack_from
 
 
 class GrpcClient(Protocol):
@@ -95,7 +98,7 @@ class MessageReader:
         waiting = len(data) - at
         if waiting < PREFIX_BYTES:
             return False
-        flag, length = data[at], int.from_bytes(data[at + 1 : at + PREFIX_BYTES])
+        flag, length = _read_prefix(data, at)
         if flag:
             self._check_flag(flag)
         if length > self._limit:
@@ -108,9 +111,10 @@ class MessageReader:
         """
         data, at = self._data, self._at
         start = at + PREFIX_BYTES
-        self._at = start + int.from_bytes(data[at + 1 : start])
+        compressed, length = _read_prefix(data, at)
+        self._at = start + length
         message = bytes(data[start : self._at])
-        return self._expanded(message) if data[at] else message
+        return self._expanded(message) if compressed else message
 
     def __iter__(self) -> MessageReader:
         return self

@@ -18,6 +18,7 @@ from esker.node.wire.messages import (
     AuthUserListResponse,
     LeaseLeasesResponse,
     LeaseTimeToLiveResponse,
+    PutResponse,
     RangeResponse,
     TxnResponse,
 )
@@ -50,6 +51,10 @@ def lists_of_pairs(response: Any) -> list[tuple[Any, str]]:
 def is_long(response: Any) -> bool:
     if isinstance(response, RangeResponse) and len(response.kvs) < 2:
         return False  # Most reads are for a single key.
+    if isinstance(response, PutResponse):
+        return False
+    if isinstance(response, TxnResponse) and len(response.responses) == 1:
+        return is_long(response.responses[0])
     lists = [getattr(*place) for place in lists_of_pairs(response)]
     return sum(map(len, lists)) > 1 and sum(map(kv.bytes_of, lists)) > SLICE_BYTES
 

@@ -40,6 +40,7 @@ FIELDS_MAX = 50_000
 """The largest number of fields in a request, with the fields of its inner messages. Reading so
 many fields takes up to 50 ms. A transaction of 7,000 puts has so many fields.
 """
+_FIELDS = range(FIELDS_MAX)
 _VARINT, _FIXED64, _BYTES, _FIXED32 = 0, 1, 2, 5
 """The wire types. The lowest three bits of a tag are the wire type."""
 
@@ -73,11 +74,20 @@ def _varint(value: int) -> bytes:
     return bytes(out)
 
 
-_SMALL = [_varint(value) for value in range(1 << 14)]
+class _Varints(dict[int, bytes]):
+    """The encodings of recent numbers. Responses repeat the same lengths and revisions, and a
+    lookup is several times faster than a call.
+    """
+
+    def __missing__(self, value: int) -> bytes:
+        if len(self) >= _VARINTS_MAX:
+            self.clear()
+        self[value] = encoded = _varint(value)
+        return encoded
 
 
-def write_varint(value: int) -> bytes:
-    return _SMALL[value] if 0 <= value < 1 << 14 else _varint(value)
+_VARINTS_MAX = 1 << 14
+write_varint = _Varints().__getitem__
 
 
 def skip(data: bytes, at: int, tag: int) -> int:
@@ -202,7 +212,7 @@ def reader(message: type) -> Callable[[bytes], Any]:
 
     def read(data: bytes) -> Any:
         try:
-            return _SCOPE[name](data, 0, len(data), iter(range(FIELDS_MAX)))
+            return _SCOPE[name](data, 0, len(data), iter(_FIELDS))
         except (IndexError, RecursionError):
             raise MalformedMessage(MALFORMED) from None
 

@@ -51,14 +51,13 @@ class ProtobufCodec:
 
     Get each function once for a method, not for each request.
 
-    - `_term_field`: the encoded field `raft_term` of a header in the term `_header_term`.
+    - `_last_header`: the revision and the term of the last response, and its encoded header.
     """
 
     def __init__(self, cluster_id: int, member_id: int, term: Callable[[], int]) -> None:
         self._ids = b"\x08" + write_varint(cluster_id) + b"\x10" + write_varint(member_id)
         self._term = term
-        self._header_term = -1
-        self._term_field = b""
+        self._last_header = -1, -1, b""
 
     def decoder(self, request: type) -> Callable[[bytes], Any]:
         """Return the function that reads a request of this type. The function raises
@@ -109,13 +108,16 @@ class ProtobufCodec:
     def _header(self, revision: int) -> bytes:
         """Return the encoded field `header` of a response."""
         term = self._term()
-        if term != self._header_term:
-            self._header_term = term
-            self._term_field = b"\x20" + write_varint(term) if term else b""
-        header = self._ids + self._term_field
-        if revision:
-            header = self._ids + b"\x18" + write_varint(revision) + self._term_field
-        return b"\n" + write_varint(len(header)) + header
+        last_revision, last_term, header = self._last_header
+        if revision != last_revision or term != last_term:
+            fields = self._ids
+            if revision:
+                fields += b"\x18" + write_varint(revision)
+            if term:
+                fields += b"\x20" + write_varint(term)
+            header = b"\n" + write_varint(len(fields)) + fields
+            self._last_header = revision, term, header
+        return header
 
     def _encode_watch(self, response: kv.WatchMessage) -> bytes:
         """Encode a response of a watch. All streams share the encoded events of a notice."""

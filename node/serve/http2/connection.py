@@ -24,7 +24,9 @@ sends GOAWAY and sets `failure`. The caller must then close the connection.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, NamedTuple
+from typing import Any
+
+import msgspec
 
 from esker.node.serve.http2 import frames
 from esker.node.serve.http2.frames import (
@@ -80,7 +82,7 @@ frame that begins a call takes up to 50 us.
 """
 
 
-class Headers(NamedTuple):
+class Headers(msgspec.Struct, frozen=True, gc=False):
     """A new stream. `head` is the result of the function `parse` for its headers, and `timeout`
     is the value of the header `grpc-timeout`. With `ended`, the client sends nothing more on this
     stream.
@@ -92,7 +94,7 @@ class Headers(NamedTuple):
     ended: bool
 
 
-class Data(NamedTuple):
+class Data(msgspec.Struct, frozen=True, gc=False):
     """A part of a request's body. With `ended`, the client sends nothing more on this stream."""
 
     stream: int
@@ -100,7 +102,7 @@ class Data(NamedTuple):
     ended: bool
 
 
-class Reset(NamedTuple):
+class Reset(msgspec.Struct, frozen=True, gc=False):
     """The end of a stream that the client has given up, or on which it has broken a rule. The
     stream no longer exists.
     """
@@ -225,9 +227,9 @@ class Connection:
         if self._block is not None and kind != Kind.CONTINUATION:
             raise _error("a frame inside a header block")
         match kind:
-            case Kind.DATA:
+            case frames.DATA:
                 self._data(flags, number, payload, out)
-            case Kind.HEADERS:
+            case frames.HEADERS:
                 self._headers(flags, number, _unpadded(flags, payload), out)
             case Kind.CONTINUATION:
                 self._continuation(flags, number, payload, out)

@@ -37,6 +37,11 @@ class Kind(IntEnum):
     CONTINUATION = 9
 
 
+DATA, HEADERS = int(Kind.DATA), int(Kind.HEADERS)
+"""The kinds that each call uses, as plain numbers. Python 3.11 needs ten times as long to find the
+member of an enum.
+"""
+
 END_STREAM = ACK = 0x1
 END_HEADERS = 0x4
 PADDED = 0x8

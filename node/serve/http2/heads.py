@@ -36,9 +36,12 @@ class HeadCache:
         """Return the parsed headers of a block and its timeout, or None if the block is
         unknown.
         """
+        head = self._heads.get(block)
+        if head is not None:
+            return head, b""
         found = _timeout_in(block)
         head = self._heads.get(_key(block, found))
-        return None if head is None else (head, found.value if found else b"")
+        return None if head is None or found is None else (head, found.value)
 
     def add(self, block: bytes, fields: list[HeaderField], head: Any) -> None:
         found = _timeout_in(block)

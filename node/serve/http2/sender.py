@@ -10,7 +10,15 @@ from collections import deque
 from collections.abc import Iterable
 from itertools import islice
 
-from esker.node.serve.http2.frames import END_HEADERS, END_STREAM, FRAME_BYTES, HEADER, Kind, frame
+from esker.node.serve.http2.frames import (
+    DATA,
+    END_HEADERS,
+    END_STREAM,
+    FRAME_BYTES,
+    HEADER,
+    HEADERS,
+    frame,
+)
 
 DEFAULT_WINDOW = 65535
 """The amount of data that each side may send at first, on each stream and on the connection."""
@@ -109,9 +117,9 @@ class Sender:
         stream.answered = True
         if head:
             self._out.append(
-                HEADER.pack(0, len(head), Kind.HEADERS, END_HEADERS, number) + head
+                HEADER.pack(0, len(head), HEADERS, END_HEADERS, number) + head
                 if len(head) < 256
-                else frame(Kind.HEADERS, END_HEADERS, number, head)
+                else frame(HEADERS, END_HEADERS, number, head)
             )
         if size:
             allowed = size <= FRAME_BYTES and size <= stream.window and size <= self._window
@@ -119,7 +127,7 @@ class Sender:
                 self._window -= size
                 self._turn_bytes -= size
                 stream.window -= size
-                self._out.append(frame(Kind.DATA, 0, number, data))
+                self._out.append(frame(DATA, 0, number, data))
             else:
                 self._wait(stream, data)
         if trailers:
@@ -175,10 +183,10 @@ class Sender:
         stream.stalled = 0
         self._window -= size
         self._turn_bytes -= max(size, _FRAME_COST)
-        self._out.append(frame(Kind.DATA, 0, stream.number, data))
+        self._out.append(frame(DATA, 0, stream.number, data))
 
     def _finish(self, stream: Http2Stream, trailers: bytes) -> None:
-        self._out.append(frame(Kind.HEADERS, END_HEADERS | END_STREAM, stream.number, trailers))
+        self._out.append(frame(HEADERS, END_HEADERS | END_STREAM, stream.number, trailers))
         stream.finished = True
 
     def drop(self, stream: Http2Stream) -> None:

@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from esker.mvcc.errors import Compacted, CorruptionError, FutureRevision
-from esker.mvcc.kv import EventType, KeyValue, RangeOptions, SortOrder, SortTarget
+from esker.mvcc.kv import EventType, KeyValue, RangeOptions, RangeResult, SortOrder, SortTarget
 from esker.mvcc.memory_backend import MemoryBackend
 from esker.mvcc.revision import row_key
 from esker.mvcc.state import FIRST_ROWS
@@ -84,7 +84,7 @@ def test_spans_now_and_in_the_past(store, key, end, expected):
 
 
 def test_a_fresh_store_is_at_revision_one(store):
-    assert store.range(b"a") == ([], 0, False, 1)
+    assert store.range(b"a") == RangeResult([], 0, False, 1)
     assert put(store, b"a") == 2
 
 
@@ -149,7 +149,7 @@ def test_a_sort_target_without_order_sorts_only_as_many_keys_as_the_limit(store)
         put(store, name, value)
     by_value = RangeOptions(limit=1, sort_target=SortTarget.VALUE)
     assert keys(store.range(*ALL, by_value)) == [b"l1"]
-    ordered = by_value._replace(sort_order=SortOrder.ASCEND)
+    ordered = replace(by_value, sort_order=SortOrder.ASCEND)
     assert keys(store.range(*ALL, ordered)) == [b"l2"]
 
 
@@ -167,7 +167,7 @@ def test_filters_do_not_change_the_count(store, field, expected):
     options = RangeOptions(**{field: 4})
     result = store.range(*ALL, options)
     assert (keys(result), result.count, result.more) == (expected, 3, False)
-    cut = store.range(*ALL, options._replace(limit=1))
+    cut = store.range(*ALL, replace(options, limit=1))
     assert (keys(cut), cut.more) == (expected[:1], len(expected) > 1)
 
 
@@ -177,7 +177,7 @@ def test_count_only_reads_no_row(store):
     delete(store, b"b")
     for revision, count in ((0, 2), (4, 3), (3, 2)):
         options = RangeOptions(count_only=True, revision=revision, limit=1, min_mod_revision=99)
-        assert store.range(*ALL, options) == ([], count, False, 5)
+        assert store.range(*ALL, options) == RangeResult([], count, False, 5)
     assert store.backend.reads == 0
 
 
@@ -190,7 +190,7 @@ def test_keys_only(store, revision):
     a, b, *_ = store.range(*ALL, options).kvs
     assert a == KeyValue(b"a", b"", 2, 2, 1, 7)
     assert b == KeyValue(b"b", b"", 3, 3, 1, 0)
-    by_value = store.range(*ALL, options._replace(sort_target=SortTarget.VALUE))
+    by_value = store.range(*ALL, replace(options, sort_target=SortTarget.VALUE))
     assert by_value.kvs[-1] == a
     assert [kv.value for kv in by_value.kvs] == [b""] * len(by_value.kvs)
 
@@ -278,7 +278,7 @@ def test_a_write_of_several_steps_does_not_show_before_its_end(store, deleted, s
     steps = writing.delete_steps(b"000", b"%03d" % deleted, prev_kv=True)
     for _ in steps:
         assert [store.range(*ALL, options) for options in questions] == before
-        assert store.range(b"000") == ([before[0].kvs[0]], 1, False, 6)
+        assert store.range(b"000") == RangeResult([before[0].kvs[0]], 1, False, 6)
         next(begun, None)
     assert writing.end() == (7 if deleted else 6)
     assert store.range(*ALL).kvs == before[0].kvs[deleted:]
@@ -349,13 +349,15 @@ def test_options_on_one_key(store):
     put(store, b"k", b"2")
     found = KeyValue(b"k", b"1", 2, 2, 1, 7)
     options = RangeOptions(revision=2)
-    assert store.range(b"k", b"", options) == ([found], 1, False, 3)
-    assert finish(store.view().range_steps(b"k", b"", options)) == ([found], 1, False, 3)
-    short = store.range(b"k", b"", options._replace(keys_only=True, limit=1))
-    assert short == ([replace(found, value=b"")], 1, False, 3)
-    assert store.range(b"k", b"", options._replace(count_only=True)) == ([], 1, False, 3)
-    assert store.range(b"k", b"", options._replace(min_mod_revision=3)) == ([], 1, False, 3)
-    assert store.range(b"k", b"", RangeOptions(revision=1)) == ([], 0, False, 3)
+    assert store.range(b"k", b"", options) == RangeResult([found], 1, False, 3)
+    assert finish(store.view().range_steps(b"k", b"", options)) == RangeResult([found], 1, False, 3)
+    short = store.range(b"k", b"", replace(options, keys_only=True, limit=1))
+    assert short == RangeResult([replace(found, value=b"")], 1, False, 3)
+    assert store.range(b"k", b"", replace(options, count_only=True)) == RangeResult([], 1, False, 3)
+    assert store.range(b"k", b"", replace(options, min_mod_revision=3)) == RangeResult(
+        [], 1, False, 3
+    )
+    assert store.range(b"k", b"", RangeOptions(revision=1)) == RangeResult([], 0, False, 3)
 
 
 # Writing
@@ -385,7 +387,7 @@ def test_a_txn_sees_its_own_changes_at_one_revision(store):
     assert (txn.revision, txn.range(b"a").revision) == (2, 2)
     txn.put(b"a", b"new")
     txn.put(b"b", b"b")
-    assert txn.range(*ALL) == ([txn.get(b"a"), txn.get(b"b")], 2, False, 3)
+    assert txn.range(*ALL) == RangeResult([txn.get(b"a"), txn.get(b"b")], 2, False, 3)
     assert txn.get(b"a") == KeyValue(b"a", b"new", 2, 3, 2, 0)
     assert txn.range(b"a", b"", RangeOptions(revision=2)).kvs[0].value == b"old"
     assert txn.delete_range(*ALL) == 2
@@ -400,7 +402,9 @@ def test_a_read_of_the_store_inside_a_txn_sees_the_state_before(store):
     txn.put(b"a", b"new")
     txn.delete_range(b"a")
     for end in (b"", b"\0"):
-        assert store.range(b"a", end) == ([KeyValue(b"a", b"old", 2, 2, 1, 0)], 1, False, 2)
+        assert store.range(b"a", end) == RangeResult(
+            [KeyValue(b"a", b"old", 2, 2, 1, 0)], 1, False, 2
+        )
     txn.end()
     assert store.range(b"a").kvs == []
 
