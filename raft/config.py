@@ -29,7 +29,7 @@ class DriverConfig:
     """
     hasten_first_election: bool = True
     """Whether the first election after a start may begin earlier. If the member reaches a quorum
-    and hears no leader, it waits only for the random part of the election timeout.
+    and hears no leader, it waits only a few ticks instead of the election timeout.
     """
     log_bytes_max: int = 256 * 1024 * 1024
     """The greatest normal size of the log in memory. Above it, a marker is written earlier, and

@@ -221,10 +221,6 @@ class Raft:
     def leader_gone(self, member: int) -> None:
         """Campaign soon if `member` is the leader, because its process has ended.
 
-        All followers learn this at about the same time. If all of them campaigned at once, they
-        would split the votes. So each voter waits one tick longer than the voter with the next
-        lower id.
-
         A member that campaigns by mistake does no harm. It only asks for pre-votes, and every
         member that still hears the leader refuses them. The mistaken member follows the leader
         again as soon as a message of the leader arrives. Reads stay correct, too, because a leader
@@ -233,7 +229,16 @@ class Raft:
         if self.role != Role.FOLLOWER or self.leader != member or member == NONE:
             return
         self.forget_leader()
-        before = sum(1 for voter in self.tracker.voters() if voter < self.id and voter != member)
+        self._campaign_soon(without=member)
+
+    def _campaign_soon(self, *, without: int) -> None:
+        """Campaign one tick after the voter with the next lower id. The voter `without` does not
+        count.
+
+        All followers get here at about the same time. If all of them campaigned at once, they
+        would split the votes.
+        """
+        before = sum(1 for voter in self.tracker.voters() if voter < self.id and voter != without)
         soon = self.election_timeout - 1 - before
         self.election_elapsed = max(self.election_elapsed, soon)
 
@@ -248,11 +253,9 @@ class Raft:
             self.election_elapsed = max(self.election_elapsed, self.election_timeout - 1)
 
     def hasten_election(self) -> None:
-        """Skip the fixed part of the election timeout, so that this member waits only for the
-        random part.
-        """
+        """Campaign soon, unless this member knows a leader."""
         if self.role == Role.FOLLOWER and self.leader == NONE:
-            self.election_elapsed = max(self.election_elapsed, self.config.election_ticks - 1)
+            self._campaign_soon(without=NONE)
 
     # --- bookkeeping
 

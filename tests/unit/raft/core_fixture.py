@@ -12,11 +12,12 @@ ELECTION_TICKS = 5
 
 
 class Core:
-    """Member 1 of `voters`, with a log whose entries have `terms` (from index 1 on)."""
+    """A member of `voters`, with a log whose entries have `terms` (from index 1 on)."""
 
     def __init__(
         self,
         *,
+        member: int = 1,
         voters: tuple[int, ...] = (1, 2, 3),
         learners: tuple[int, ...] = (),
         terms: tuple[int, ...] = (),
@@ -27,7 +28,7 @@ class Core:
         self.storage.apply_snapshot(Snapshot(0, 0, ConfState(voters=voters, learners=learners)))
         self.storage.append([Entry(term, index) for index, term in enumerate(terms, 1)])
         self.storage.set_hard_state(hard_state or HardState(max(terms, default=0)))
-        config = Config(id=1, jitter=lambda ticks: jitter, election_ticks=ELECTION_TICKS)
+        config = Config(id=member, jitter=lambda ticks: jitter, election_ticks=ELECTION_TICKS)
         self.node = RawNode(config, self.storage)
         self.applied: list[Entry] = []
 
@@ -61,7 +62,7 @@ class Core:
 
     def step(self, kind: MessageType, sender: int, term: int, **fields: object) -> list[Message]:
         """Process a message. Returns the messages that the core sends because of it."""
-        self.node.step(Message(type=kind, to=1, sender=sender, term=term, **fields))
+        self.node.step(Message(type=kind, to=self.node.raft.id, sender=sender, term=term, **fields))
         return self.finish()
 
     def tick(self, times: int = 1) -> list[Message]:

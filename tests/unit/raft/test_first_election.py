@@ -18,10 +18,11 @@ from tests.unit.raft.driver_fixture import StartNode, eventually
 
 
 @pytest.mark.parametrize("jitter", [0, 1, ELECTION_TICKS - 1])
-def test_only_the_random_part_is_waited_for(jitter: int) -> None:
-    core = Core(jitter=jitter)
+@pytest.mark.parametrize("member", [1, 2, 3])
+def test_the_voters_campaign_one_tick_apart(member: int, jitter: int) -> None:
+    core = Core(member=member, jitter=jitter)
     core.node.hasten_election()
-    assert core.tick(jitter) == []
+    assert core.tick(member - 1) == []
     assert of_type(core.tick(), MessageType.PRE_VOTE)
 
 
