@@ -1,5 +1,5 @@
-"""Outbox: sends the core's messages through the transport, and delays appends that only announce a
-commit.
+"""Outbox: sends the core's messages through the transport, and delays the messages for which no
+client waits.
 
 A leader tells its followers of every commit. Under load the next append carries the new commit
 index. With a single writer, a follower would wake up twice for each entry: once to store the entry,
@@ -8,8 +8,18 @@ next append is sent in this time and makes it needless:
 
     append 7 ─► responses ─► 7 is committed ─► wait ─► append 8 with commit index 7
 
-A follower learns of a commit at once if its own clients wait for it. There are two such cases: the
-follower has just forwarded a request, or its answers say that its clients watch for changes.
+A commit, and a linearizable read, need only a quorum. So while requests follow each other closely,
+only the followers of the last quorum get each message at once. The spare followers get the entries
+of WAIT_SECONDS in one append, which costs them one sync:
+
+    follower A   7   8   9   10  11  12
+    follower B   7           8 to 10
+
+If A stops answering, a client waits for at most WAIT_SECONDS longer. Then B completes the quorum,
+and A is the spare follower. Raft is safe with any delay of messages.
+
+Nothing is delayed for a follower whose own clients wait. There are two such cases: the follower has
+just forwarded a request, or its answers say that its clients watch for changes.
 """
 
 from __future__ import annotations
@@ -24,8 +34,8 @@ from esker.raft.runner import Runner
 from esker.raft.snapshot_sender import SnapshotSender
 
 WAIT_SECONDS = 0.01
-"""How long an append without entries waits. A client needs less time to write again, even if the
-disk is slow. Only reads that accept old data can notice the delay.
+"""How long a message may wait. A client needs less time to write again, even if the disk is
+slow.
 """
 EAGER_SECONDS = 0.1
 """How long a member that has forwarded a request learns of commits at once. It is likely to
@@ -36,9 +46,9 @@ _ANSWERS = (MessageType.APPEND_RESPONSE, MessageType.HEARTBEAT_RESPONSE)
 
 
 class Outbox:
-    """Sends messages, and decides which followers learn of a commit at once.
+    """Sends messages, and decides which followers get them at once.
 
-    _waiting       whether a call of `_announce` is scheduled, which tells the other followers
+    _waiting       whether a call of `_announce` is scheduled, which sends the delayed messages
     _eager_until   for each member that forwarded a request: the time until which it learns of
                    commits at once
     _eager         the members whose clients watch for changes
@@ -78,30 +88,46 @@ class Outbox:
         if small:
             self._transport.send(small)
 
-    # -- commits
+    # -- delays
 
     def notify(self, member: int) -> bool:
         """Whether to tell `member` of a new commit now, by an append without entries. If not, it
         learns of the commit soon.
         """
-        if member in self._eager or self._eager_until.get(member, 0.0) > self._loop.time():
+        if self._is_eager(member):
             return True
+        self._wait()
+        return False
+
+    def delay(self, member: int) -> bool:
+        """Whether the messages for `member`, which the last quorum did not need, may wait. The
+        first message after a pause never waits.
+        """
+        if self._is_eager(member):
+            return False
+        busy = self._waiting
+        self._wait()
+        return busy
+
+    def _is_eager(self, member: int) -> bool:
+        return member in self._eager or self._eager_until.get(member, 0.0) > self._loop.time()
+
+    def _wait(self) -> None:
         if not self._waiting:
             self._waiting = True
             self._loop.call_later(WAIT_SECONDS, self._announce)
-        return False
 
     def _announce(self) -> None:
         self._waiting = False
         if self._runner.running:
-            self._node.announce_commit()
+            self._node.send_delayed()
             self._runner.wake()
 
     def forwarded_by(self, member: int) -> None:
         """Record that `member` has forwarded a request, so that it learns of commits at once."""
         now = self._loop.time()
         if self._waiting and self._eager_until.get(member, 0.0) < now:
-            self._node.announce_commit()
+            self._node.send_delayed()
         self._eager_until[member] = now + EAGER_SECONDS
 
     def answered_by(self, member: int, *, eager: bool) -> None:

@@ -84,9 +84,9 @@ class ReadyHandler:
                 self._machine.dropped(ids, error)
 
     def _collect(self) -> None:
-        node, notify = self._node, self._outbox.notify
+        node, outbox = self._node, self._outbox
         while node.has_ready():
-            self._take(node.ready(notify))
+            self._take(node.ready(outbox.notify, outbox.delay))
         self._apply()
 
     def _take(self, ready: Ready) -> None:

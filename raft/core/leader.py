@@ -125,7 +125,7 @@ def maybe_auto_leave(raft: Raft) -> None:
 # --- sending
 
 
-def flush(raft: Raft, notify: Callable[[int], bool]) -> None:
+def flush(raft: Raft, notify: Callable[[int], bool], delay: Callable[[int], bool]) -> None:
     """Send everything that is new since the last Ready, which is the core's output (`raw_node.py`).
 
     All new reads share one round of heartbeats. All new proposals, and the new commit index, share
@@ -133,31 +133,42 @@ def flush(raft: Raft, notify: Callable[[int], bool]) -> None:
     size limit.
 
     If there is no new entry for a follower, `notify(follower)` says whether the new commit index
-    alone is worth an append.
+    alone is worth an append. If the last quorum did not need a follower, `delay(follower)` says
+    whether its messages may wait for `send_delayed`.
     """
-    if raft.role != Role.LEADER:
+    read_due, append_due = raft.reads.due, raft.append_due
+    if not (read_due or append_due) or raft.role != Role.LEADER:
         return
-    if raft.reads.due:
-        broadcast_heartbeat(raft)
-    if not raft.append_due:
-        return
-    raft.append_due = False
-    last = raft.log.last_index()
+    raft.reads.due = raft.append_due = False
+    for peer, progress in raft.tracker.progress.items():
+        if peer == raft.id or (progress.spare and delay(peer)):
+            continue
+        if read_due:
+            _send_heartbeat(raft, peer, progress)
+        if append_due:
+            _replicate(raft, peer, progress, notify)
+
+
+def send_delayed(raft: Raft) -> None:
+    """Send everything that `flush` has left out: entries, the commit index, and heartbeats for
+    reads that still wait.
+    """
     for peer, progress in raft.tracker.progress.items():
         if peer != raft.id:
-            entries = progress.next <= last
-            news = progress.can_bump_commit(raft.log.committed) and (entries or notify(peer))
-            if (news or entries) and send_append(raft, peer, progress, even_empty=news):
-                while progress.next <= last and send_append(raft, peer, progress, even_empty=False):
-                    # The loop ends at the end of the log, or when too many appends are unanswered.
-                    pass
+            if raft.reads.pending:
+                _send_heartbeat(raft, peer, progress)
+            _replicate(raft, peer, progress, lambda follower: True)
 
 
-def announce_commit(raft: Raft) -> None:
-    """Send the commit index to every follower that has not received it with an earlier message."""
-    for peer, progress in raft.tracker.progress.items():
-        if peer != raft.id and progress.can_bump_commit(raft.log.committed):
-            send_append(raft, peer, progress, even_empty=True)
+def _replicate(raft: Raft, peer: int, progress: Progress, notify: Callable[[int], bool]) -> None:
+    """Send the entries and the commit index that were not sent to `peer` yet."""
+    last = raft.log.last_index()
+    entries = progress.next <= last
+    news = progress.can_bump_commit(raft.log.committed) and (entries or notify(peer))
+    if (news or entries) and send_append(raft, peer, progress, even_empty=news):
+        while progress.next <= last and send_append(raft, peer, progress, even_empty=False):
+            # The loop ends at the end of the log, or when too many appends are unanswered.
+            pass
 
 
 def send_append(raft: Raft, peer: int, progress: Progress, *, even_empty: bool) -> bool:
@@ -218,27 +229,30 @@ def _send_snapshot(raft: Raft, peer: int, progress: Progress) -> bool:
 
 
 def broadcast_heartbeat(raft: Raft) -> None:
-    """Send a heartbeat to every peer, with the number of the latest read (see `read_queue`).
+    """Send a heartbeat to every peer."""
+    raft.reads.due = False
+    for peer, progress in raft.tracker.progress.items():
+        if peer != raft.id:
+            _send_heartbeat(raft, peer, progress)
+
+
+def _send_heartbeat(raft: Raft, peer: int, progress: Progress) -> None:
+    """Send a heartbeat with the number of the latest read (see `read_queue`).
 
     The commit index in the heartbeat is not higher than the last entry that the peer has confirmed.
     Otherwise the peer could commit an entry that differs from the leader's entry.
     """
-    reads = raft.reads
-    reads.due = False
-    position = reads.position if reads.pending else 0
-    for peer, progress in raft.tracker.progress.items():
-        if peer != raft.id:
-            commit = min(progress.match, raft.log.committed)
-            raft.send(
-                Message(
-                    type=MessageType.HEARTBEAT,
-                    to=peer,
-                    term=raft.term,
-                    commit=commit,
-                    context=position,
-                )
-            )
-            progress.sent_commit = max(progress.sent_commit, commit)
+    commit = min(progress.match, raft.log.committed)
+    raft.send(
+        Message(
+            type=MessageType.HEARTBEAT,
+            to=peer,
+            term=raft.term,
+            commit=commit,
+            context=raft.reads.position if raft.reads.pending else 0,
+        )
+    )
+    progress.sent_commit = max(progress.sent_commit, commit)
 
 
 # --- commits and the quorum
@@ -250,6 +264,8 @@ def maybe_commit(raft: Raft) -> None:
     """
     if raft.log.maybe_commit(raft.tracker.committed(), raft.term):
         raft.append_due = True
+        for progress in raft.tracker.progress.values():
+            progress.spare = progress.match < raft.log.committed
         read_index.release_held(raft)
 
 

@@ -82,6 +82,7 @@ class Progress:
     pending_snapshot  in SNAPSHOT: the index of the snapshot that was sent
     sent_commit       the greatest commit index in the messages that were sent to the peer
     commit            the greatest commit index that the peer reported
+    spare             the last commit, or the last read, had its quorum before this peer answered
     """
 
     __slots__ = (
@@ -93,6 +94,7 @@ class Progress:
         "pending_snapshot",
         "recent_active",
         "sent_commit",
+        "spare",
         "state",
     )
 
@@ -105,6 +107,7 @@ class Progress:
         self.pending_snapshot = 0
         self.sent_commit = 0
         self.commit = 0
+        self.spare = False
         self.inflights = inflights
 
     def become_probe(self) -> None:

@@ -87,7 +87,7 @@ class RawNode:
     """The core of one member. Only one thread may use it.
 
     Its methods never block. The only functions of the caller that they call are the logger,
-    `jitter` in the Config, and `notify` of `ready`.
+    `jitter` in the Config, and `notify` and `delay` of `ready`.
     """
 
     def __init__(self, config: Config, storage: Storage, logger: Logger | None = None) -> None:
@@ -165,10 +165,10 @@ class RawNode:
         else:
             follower.forward_read(self.raft, token)
 
-    def announce_commit(self) -> None:
-        """Send the commit index to the followers that do not know it yet."""
+    def send_delayed(self) -> None:
+        """Send everything that `ready` has left out because of `notify` or `delay`."""
         if self.raft.role == Role.LEADER:
-            leader.announce_commit(self.raft)
+            leader.send_delayed(self.raft)
 
     def transfer_leader(self, target: int) -> None:
         """Ask the leader to hand over to `target`. The only sign of success is that `target`
@@ -186,10 +186,8 @@ class RawNode:
     def hasten_election(self) -> None:
         """Shorten the first election timeout of a member that has just started.
 
-        Call this when the member is connected to a quorum and has not heard from a leader. The
-        member then waits only for the random part of the timeout, so that two members rarely
-        campaign at once. If there is a leader, its heartbeat arrives in this time, and members that
-        heard it refuse the pre-vote.
+        Call this when the member is connected to a quorum and has not heard from a leader. If
+        there is a leader after all, the members that hear it refuse the pre-vote.
         """
         self.raft.hasten_election()
 
@@ -225,15 +223,23 @@ class RawNode:
             or (raft.term, raft.vote, raft.log.committed) != self._hard_state
         )
 
-    def ready(self, notify: Callable[[int], bool] = lambda follower: True) -> Ready:
+    def ready(
+        self,
+        notify: Callable[[int], bool] = lambda follower: True,
+        delay: Callable[[int], bool] = lambda follower: False,
+    ) -> Ready:
         """Return everything that is new since the last Ready.
 
         A leader asks `notify(follower)` whether that follower needs a new commit index at once. If
         not, the follower learns the commit index from the next append, or when the caller calls
-        `announce_commit`.
+        `send_delayed`.
+
+        A leader asks `delay(follower)` for a follower that its last quorum did not need. If the
+        answer is True, this follower gets no messages now, and the caller must call `send_delayed`
+        soon.
         """
         raft = self.raft
-        leader.flush(raft, notify)
+        leader.flush(raft, notify, delay)
         snapshot, entries = raft.log.unstable.take()
         committed = raft.log.take_committed()
         if committed:

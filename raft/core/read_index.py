@@ -51,8 +51,12 @@ def recheck(raft: Raft) -> None:
     """Answer the reads that are confirmed now. After a configuration change, a smaller quorum
     may confirm more reads.
     """
-    for read in raft.reads.take_confirmed(raft.tracker.conf, raft.id):
+    confirmed = raft.reads.take_confirmed(raft.tracker.conf, raft.id)
+    for read in confirmed:
         answer(raft, read.reader, read.token, read.index)
+    if confirmed:
+        for peer, progress in raft.tracker.progress.items():
+            progress.spare = raft.reads.echoed.get(peer, 0) < confirmed[-1].position
 
 
 def answer(raft: Raft, reader: int, token: int, index: int) -> None:

@@ -84,9 +84,11 @@ async def lead(
     return node
 
 
-def acknowledge(node: Node, index: int, sender: int = 2) -> None:
+def acknowledge(node: Node, index: int, sender: int = 2, *, eager: bool = False) -> None:
     node.receive(
-        Message(type=MessageType.APPEND_RESPONSE, to=1, sender=sender, term=1, index=index)
+        Message(
+            type=MessageType.APPEND_RESPONSE, to=1, sender=sender, term=1, index=index, eager=eager
+        )
     )
 
 
@@ -154,7 +156,7 @@ async def test_leader_sends_while_it_writes_and_counts_itself_afterwards(
     assert node.wal.waiting
     node.wal.write()
     acknowledge(node, 1)
-    acknowledge(node, 1, sender=3)
+    acknowledge(node, 1, sender=3, eager=True)
     await turn()
     assert node.machine.index == 1
     types(node.transport)
@@ -410,9 +412,9 @@ async def test_reads_of_a_turn_share_one_round(start_node: StartNode) -> None:
     types(node.transport)
     node.driver.read_index(11)
     node.driver.read_index(12)
-    await turn()
+    await eventually(lambda: any(m.to == 3 and m.context for m in node.transport.sent))
     beats = [m for m in node.transport.sent if m.type == MessageType.HEARTBEAT]
-    assert len(beats) == 2
+    assert {(m.to, m.context) for m in beats} == {(2, 2), (3, 2)}
     node.receive(
         Message(
             type=MessageType.HEARTBEAT_RESPONSE,

@@ -23,7 +23,7 @@ class Leader:
         runner.start()
         self.outbox = Outbox(self, None, None, runner, lambda: False)
 
-    def announce_commit(self) -> None:
+    def send_delayed(self) -> None:
         self.announced += 1
 
 
@@ -34,6 +34,14 @@ async def test_commits_are_announced_together_after_a_moment() -> None:
     await eventually(lambda: leader.announced)
     await asyncio.sleep(2 * WAIT_SECONDS)
     assert leader.announced == 1
+
+
+async def test_only_messages_that_closely_follow_another_are_delayed() -> None:
+    leader = Leader()
+    leader.outbox.answered_by(2, eager=True)
+    assert [leader.outbox.delay(member) for member in (3, 3, 2)] == [False, True, False]
+    await eventually(lambda: leader.announced)
+    assert not leader.outbox.delay(3)
 
 
 async def test_members_with_watching_clients_hear_of_commits_at_once() -> None:

@@ -279,6 +279,6 @@ def test_a_commit_waits_for_the_next_append_if_the_caller_says_so() -> None:
     ready = core.node.ready(lambda follower: follower == 2)
     assert [(message.to, message.commit) for message in ready.messages] == [(2, 1)]
     for announced in ([(3, 1)], []):
-        core.node.announce_commit()
+        core.node.send_delayed()
         ready = core.node.ready()
         assert [(message.to, message.commit) for message in ready.messages] == announced

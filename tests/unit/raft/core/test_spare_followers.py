@@ -1,0 +1,62 @@
+"""A leader may delay its messages to the followers that its last quorum did not need."""
+
+from __future__ import annotations
+
+import pytest
+
+from esker.raft.core.message import MessageType
+from tests.unit.raft.core_fixture import Core, of_type
+
+
+def leader(*answers: int) -> Core:
+    """Return a leader whose followers have confirmed its first entry in this order."""
+    core = Core(voters=(1, *sorted(answers)))
+    core.node.campaign()
+    for kind in (MessageType.PRE_VOTE_RESPONSE, MessageType.VOTE_RESPONSE):
+        for member in answers:
+            core.step(kind, member, 1)
+    for member in answers:
+        core.step(MessageType.APPEND_RESPONSE, member, 1, index=1)
+    return core
+
+
+def served_at_once(core: Core) -> list[int]:
+    ready = core.node.ready(delay=lambda follower: True)
+    core.storage.append(ready.entries)
+    core.node.appended(ready.mark)
+    return [message.to for message in ready.messages]
+
+
+@pytest.mark.parametrize(
+    ("answers", "quorum"), [((2,), [2]), ((3, 2), [3]), ((5, 2, 4, 3), [2, 5])]
+)
+def test_a_quorum_is_never_delayed(answers: tuple[int, ...], quorum: list[int]) -> None:
+    core = leader(*answers)
+    core.node.propose([b"a"])
+    assert served_at_once(core) == quorum
+    core.node.read_index(7)
+    assert served_at_once(core) == quorum
+
+
+def test_a_spare_follower_gets_one_append_and_replaces_a_silent_follower() -> None:
+    core = leader(2, 3)
+    for data in (b"a", b"b"):
+        core.node.propose([data])
+        assert served_at_once(core) == [2]
+    core.node.send_delayed()
+    assert [(each.to, len(each.entries)) for each in core.finish()] == [(3, 2)]
+    core.step(MessageType.APPEND_RESPONSE, 3, 1, index=3)
+    assert core.node.status().commit == 3
+    core.node.propose([b"c"])
+    assert served_at_once(core) == [3]
+
+
+def test_a_silent_follower_is_replaced_when_clients_only_read() -> None:
+    core = leader(2, 3)
+    core.node.read_index(7)
+    assert served_at_once(core) == [2]
+    core.node.send_delayed()
+    (asked,) = (each for each in of_type(core.finish(), MessageType.HEARTBEAT) if each.to == 3)
+    core.step(MessageType.HEARTBEAT_RESPONSE, 3, 1, context=asked.context)
+    core.node.read_index(8)
+    assert served_at_once(core) == [3]
