@@ -2,24 +2,25 @@
 solves it.
 
 The command asks every member twice, some seconds apart. So it can tell how fast the database grows.
-It works for esker and for etcd: everything comes from the API and from the page /metrics.
+It works for esker and for etcd: everything comes from the API and the pages /metrics and /version.
 """
 
 from __future__ import annotations
 
 import re
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import click
 
 from esker.node.ctl.client import CallError, Client
-from esker.node.ctl.findings import MemberFacts, Problem, examine
-from esker.node.ctl.options import ERROR, Command, client, endpoints, show_progress
-from esker.node.ctl.output import View, emit
+from esker.node.ctl.findings import Headroom, MemberFacts, Problem, examine, headrooms
+from esker.node.ctl.options import ERROR, Command, client, show_progress
+from esker.node.ctl.output import View, emit, human_bytes
 from esker.node.ctl.progress import waiting
+from esker.node.ctl.quota import NO_QUOTA
 
 _QUOTA = re.compile(rb"^etcd_server_quota_backend_bytes (\S+)", re.MULTILINE)
 _SYNCS = re.compile(
@@ -36,17 +37,28 @@ def doctor(seconds: float) -> None:
     is a problem that needs an operator.
     """
     caller = client()
-    targets = endpoints(caller, cluster=True)
-    with waiting(f"examining {len(targets)} members", show_progress()):
-        first = _look(caller, targets)
+    listed = caller.call("cluster/member/list", {}).get("members", [])
+    members = sorted(member["clientURLs"] for member in listed if member.get("clientURLs"))
+    with (
+        waiting(f"examining {len(members)} members", show_progress()),
+        ThreadPoolExecutor(max_workers=max(1, len(members))) as pool,
+    ):
+        begun = time.monotonic()
+        first = list(pool.map(lambda urls: _status(caller, urls), members))
         time.sleep(seconds)
-        second = _look(caller, targets)
-    problems = examine(first, second, seconds)
+        elapsed = time.monotonic() - begun
+        second = list(pool.map(lambda urls: _status(caller, urls), members))
+        # While clients write, each member has another newest revision. Hashes can be compared only
+        # at a revision that all members have.
+        revision = min((member.revision for member in second if not member.error), default=0)
+        second = list(pool.map(lambda member: _completed(caller, member, revision), second))
+    rooms, problems = headrooms(first, second, elapsed), examine(first, second, elapsed)
     emit(
         View(
-            simple=lambda: _lines(problems, len(targets)),
+            simple=lambda: _lines(rooms, problems, len(members)),
             json=lambda: {
                 "healthy": not problems,
+                "headroom": [room._asdict() for room in rooms],
                 "problems": [
                     {
                         "severity": each.severity.name.lower(),
@@ -56,41 +68,93 @@ def doctor(seconds: float) -> None:
                     for each in problems
                 ],
             },
-            fields=lambda: [(each.severity.name, each.what) for each in problems],
+            fields=lambda: [
+                *(("Headroom", _headroom_line(room)) for room in rooms),
+                *((each.severity.name, each.what) for each in problems),
+            ],
         )
     )
     if any(each.severity.needs_operator for each in problems):
         raise click.exceptions.Exit(ERROR)
 
 
-def _lines(problems: Sequence[Problem], members: int) -> list[str]:
+def _lines(rooms: Sequence[Headroom], problems: Sequence[Problem], members: int) -> Iterator[str]:
+    yield from map(_headroom_line, rooms)
     if not problems:
-        return [f"{members} members were examined. No problem was found."]
-    return [
-        line
-        for each in problems
-        for line in (f"{each.severity.name.lower():<8} {each.what}", f"         {each.solution}")
-    ]
+        yield f"{members} members were examined. No problem was found."
+    for each in problems:
+        yield f"{each.severity.name.lower():<8} {each.what}"
+        yield f"         {each.solution}"
 
 
-def _look(caller: Client, targets: Sequence[str]) -> list[MemberFacts]:
-    with ThreadPoolExecutor(max_workers=max(1, len(targets))) as pool:
-        return list(pool.map(lambda target: _ask(caller, target), targets))
+def _headroom_line(room: Headroom) -> str:
+    if room.left is None:
+        return f"{room.endpoint}: no quota is known."
+    left = f"{human_bytes(room.left)} of the quota ({human_bytes(room.quota)}) are left"
+    return f"{room.endpoint}: {left}. The database {room.forecast}."
 
 
-def _ask(caller: Client, target: str) -> MemberFacts:
-    """Ask one member. It does not answer if it does not tell its status. Other facts may be
-    missing: a learner of etcd tells only its status, a member without a leader knows no alarms, and
-    a large history needs a long time for its hash.
+def _status(caller: Client, urls: Sequence[str]) -> MemberFacts:
+    """Return the status of one member, from the first of its URLs that answers."""
+    errors = []
+    for url in urls:
+        try:
+            status = caller.call("maintenance/status", {}, url)
+        except CallError as error:
+            errors.append(str(error))
+            continue
+        size = int(status.get("dbSize", 0))
+        return MemberFacts(
+            url,
+            version=status.get("version", ""),
+            leader=int(status.get("leader", 0)),
+            applied=int(status.get("raftAppliedIndex", 0)),
+            revision=int(status["header"].get("revision", 0)),
+            size=size,
+            in_use=int(status.get("dbSizeInUse", size)),
+            quota=int(status.get("dbSizeQuota", 0)),
+        )
+    return MemberFacts(urls[0], error="; ".join(errors))
+
+
+def _completed(caller: Client, member: MemberFacts, revision: int) -> MemberFacts:
+    """Add the facts that are not in the status. They may be missing: a learner of etcd tells only
+    its status, a member without a leader knows no alarms, and a large history needs a long time for
+    its hash.
+    """
+    if member.error:
+        return member
+    url = member.endpoint
+    hashed: MemberFacts = _optional(lambda: _hashed(caller, member, revision), member)
+    alarms = _optional(lambda: caller.call("maintenance/alarm", {"action": "GET"}, url), {})
+    metrics = _optional(lambda: caller.page("/metrics", url), b"")
+    found = _QUOTA.search(metrics)
+    quota = member.quota or (int(float(found[1])) if found else 0)
+    return hashed._replace(
+        is_esker=b'"esker"' in _optional(lambda: caller.page("/version", url), b""),
+        quota=quota if 0 < quota < NO_QUOTA else 0,
+        sync_seconds=_percentile(_SYNCS.findall(metrics)),
+        alarms=tuple(sorted({alarm.get("alarm", "") for alarm in alarms.get("alarms", [])})),
+    )
+
+
+def _hashed(caller: Client, member: MemberFacts, revision: int) -> MemberFacts:
+    """Add the hash of the history up to `revision`. If this revision is compacted, add the hash up
+    to the member's newest revision.
     """
     try:
-        status = caller.call("maintenance/status", {}, target)
+        answer = caller.call("maintenance/hashkv", {"revision": str(revision)}, member.endpoint)
     except CallError as error:
-        return MemberFacts(target, error=str(error))
-    history = _optional(lambda: caller.call("maintenance/hashkv", {}, target), {})
-    alarms = _optional(lambda: caller.call("maintenance/alarm", {"action": "GET"}, target), {})
-    page = _optional(lambda: caller.page("/metrics", target), b"")
-    return _facts(target, status, history, alarms.get("alarms", []), page)
+        if "required revision has been compacted" not in error.message:
+            raise
+        answer = caller.call("maintenance/hashkv", {}, member.endpoint)
+        # Before 3.6, etcd names the revision of the hash only in the header.
+        revision = int(answer.get("hash_revision", answer["header"]["revision"]))
+    return member._replace(
+        compact_revision=max(0, int(answer.get("compact_revision", 0))),
+        hash=int(answer.get("hash", 0)),
+        hash_revision=revision,
+    )
 
 
 def _optional(ask: Callable[[], Any], missing: Any) -> Any:
@@ -103,33 +167,6 @@ def _optional(ask: Callable[[], Any], missing: Any) -> Any:
         if "permission denied" in error.message:
             raise
         return missing
-
-
-def _facts(
-    target: str,
-    status: Mapping[str, Any],
-    history: Mapping[str, Any],
-    alarms: Sequence[Mapping[str, Any]],
-    page: bytes,
-) -> MemberFacts:
-    header = status["header"]
-    size = int(status.get("dbSize", 0))
-    quota = _QUOTA.search(page)
-    return MemberFacts(
-        target,
-        version=status.get("version", ""),
-        leader=int(status.get("leader", 0)),
-        applied=int(status.get("raftAppliedIndex", 0)),
-        revision=int(header.get("revision", 0)),
-        compact_revision=max(0, int(history.get("compact_revision", 0))) if history else None,
-        hash=int(history.get("hash", 0)),
-        hash_revision=int(history.get("hash_revision", 0)),
-        size=size,
-        in_use=int(status.get("dbSizeInUse", size)),
-        quota=int(status.get("dbSizeQuota", 0)) or (int(float(quota[1])) if quota else 0),
-        sync_seconds=_percentile(_SYNCS.findall(page)),
-        alarms=tuple(sorted({alarm.get("alarm", "") for alarm in alarms})),
-    )
 
 
 def _percentile(buckets: Sequence[tuple[bytes, bytes]]) -> float:

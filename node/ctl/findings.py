@@ -14,7 +14,7 @@ from esker.node.ctl.output import human_bytes
 FULL_SHARE = 0.8
 FULL_SOON_SECONDS = 24 * 3600.0
 GROWN_SHARE = 0.55
-"""A member of esker begins to compact when half of its quota is in use."""
+"""By default, a member of esker begins to compact when half of its quota is in use."""
 FREE_SHARE = 0.5
 FREE_BYTES = 64 << 20
 """A smaller file is not worth a defragmentation."""
@@ -51,12 +51,14 @@ class MemberFacts(NamedTuple):
 
     - `hash`: the hash of the history from `compact_revision` to `hash_revision`. If the member did
       not tell it, `compact_revision` is None.
+    - `quota`: 0 if the member has no quota, or did not tell it.
     - `sync_seconds`: 99 % of the syncs of its log took at most this time; 0 if unknown.
     """
 
     endpoint: str
     error: str = ""
     version: str = ""
+    is_esker: bool = False
     leader: int = 0
     applied: int = 0
     revision: int = 0
@@ -69,6 +71,71 @@ class MemberFacts(NamedTuple):
     sync_seconds: float = 0.0
     alarms: tuple[str, ...] = ()
 
+    @property
+    def counted(self) -> int:
+        """The bytes that the quota counts: the data in use for esker, the whole file for etcd."""
+        return self.in_use if self.is_esker else self.size
+
+
+class Headroom(NamedTuple):
+    """The room that a member has below its quota. Sizes are in bytes.
+
+    - `left`: None if no quota is known.
+    - `seconds_until_full`: None if no quota is known, or if the data do not grow.
+    """
+
+    endpoint: str
+    quota: int
+    left: int | None
+    growth_per_second: int
+    seconds_until_full: int | None
+
+    @property
+    def forecast(self) -> str:
+        """The growth in words, as the end of a sentence about the database."""
+        if self.left == 0:
+            return "is full"
+        if self.seconds_until_full is None:
+            return "does not grow"
+        growth, time = human_bytes(self.growth_per_second), _duration(self.seconds_until_full)
+        return f"grows by {growth} per second, and is full in about {time}"
+
+
+def _duration(seconds: int) -> str:
+    """Return a time in the largest unit that fits.
+
+    >>> _duration(40), _duration(90), _duration(864_000)
+    ('40 seconds', '1.5 minutes', '10.0 days')
+    """
+    for unit, length in (("days", 86_400), ("hours", 3600), ("minutes", 60)):
+        if seconds >= length:
+            return f"{seconds / length:,.1f} {unit}"
+    return f"{seconds} seconds"
+
+
+def headrooms(
+    before: Sequence[MemberFacts], now: Sequence[MemberFacts], seconds: float
+) -> list[Headroom]:
+    """Return the headroom of each member that answers. `before` is the state `seconds` earlier."""
+    earlier = {member.endpoint: member for member in before if not member.error}
+    return [
+        _headroom(earlier.get(member.endpoint, member), member, seconds)
+        for member in now
+        if not member.error
+    ]
+
+
+def _headroom(before: MemberFacts, now: MemberFacts, seconds: float) -> Headroom:
+    growth = max(0, round((now.in_use - before.in_use) / seconds))
+    if not now.quota:
+        return Headroom(now.endpoint, 0, None, growth, None)
+    if now.counted >= now.quota:
+        return Headroom(now.endpoint, now.quota, 0, growth, 0)
+    # The time depends on the data in use also for etcd, because new data fill the free pages before
+    # the file grows.
+    until_full = (now.quota - now.in_use) // growth if growth else None
+    return Headroom(now.endpoint, now.quota, now.quota - now.counted, growth, until_full)
+
 
 def examine(
     before: Sequence[MemberFacts], now: Sequence[MemberFacts], seconds: float
@@ -79,7 +146,7 @@ def examine(
         *_away(now),
         *(_cluster(running) if running else ()),
         *(problem for member in running for problem in _member(member)),
-        *_growth([member for member in before if not member.error], running, seconds),
+        *_growth(before, running, seconds),
     ]
     return sorted(problems, key=lambda problem: problem.severity.value)
 
@@ -141,10 +208,11 @@ def _cluster(members: Sequence[MemberFacts]) -> Iterator[Problem]:
 
 def _member(member: MemberFacts) -> Iterator[Problem]:
     quota, name = member.quota, member.endpoint
-    if quota and member.in_use > FULL_SHARE * quota:
+    if quota and member.counted > FULL_SHARE * quota:
+        subject = "the data take" if member.is_esker else "the file takes"
         yield Problem(
-            Severity.CRITICAL if member.in_use > 0.95 * quota else Severity.WARNING,
-            f"{name}: {human_bytes(member.in_use)} of the quota ({human_bytes(quota)}) are in use.",
+            Severity.CRITICAL if member.counted > 0.95 * quota else Severity.WARNING,
+            f"{name}: {subject} {human_bytes(member.counted)} of the quota ({human_bytes(quota)}).",
             "See what fills it with `eskerctl space`. Free the history with `eskerctl space"
             " recover`. If this is not enough, delete keys, or raise the quota.",
         )
@@ -184,16 +252,11 @@ def _growth(
     Below GROWN_SHARE of the quota, growth is no problem: every database grows until its next
     compaction.
     """
-    earlier = {member.endpoint: member for member in before}
-    for member in now:
-        grown = member.in_use - earlier.get(member.endpoint, member).in_use
-        if grown <= 0 or member.in_use <= GROWN_SHARE * member.quota:
-            continue
-        left = (member.quota - member.in_use) / grown * seconds
-        if member.quota and left < FULL_SOON_SECONDS:
+    for member, room in zip(now, headrooms(before, now, seconds), strict=True):
+        soon = room.seconds_until_full is not None and room.seconds_until_full < FULL_SOON_SECONDS
+        if soon and room.left and member.in_use > GROWN_SHARE * member.quota:
             yield Problem(
                 Severity.WARNING,
-                f"{member.endpoint} grows by {human_bytes(int(grown / seconds))} per second, and is"
-                f" full in about {left / 3600:.1f} hours.",
+                f"{member.endpoint} {room.forecast}.",
                 "See which keys grow: eskerctl space.",
             )

@@ -16,7 +16,7 @@ from esker.node.ctl.output import Field, View, emit, header_fields, human_bytes,
 _SIZE = re.compile(r"(?P<number>\d{1,18}(\.\d{1,9})?) ?(?P<unit>([kmgt]i?)?b?)", re.ASCII | re.I)
 _POWERS = {"": 0, "k": 1, "m": 2, "g": 3, "t": 4}
 _NOT_FOUND = 404
-_NO_QUOTA = (1 << 63) - 1
+NO_QUOTA = (1 << 63) - 1
 """The answer of a member that was started with `--quota-backend-bytes=-1`."""
 
 
@@ -85,7 +85,7 @@ def _line(answer: Mapping[str, Any]) -> str:
         if answer.get("replicated")
         else "from --quota-backend-bytes of the member that answered"
     )
-    amount = "no quota" if size == _NO_QUOTA else f"{size} bytes ({human_bytes(size)})"
+    amount = "no quota" if size == NO_QUOTA else f"{size} bytes ({human_bytes(size)})"
     return f"{amount}, {source}"
 
 

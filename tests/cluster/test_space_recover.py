@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+import threading
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -11,7 +13,7 @@ from tests.cluster.client import ApiError, Client
 from tests.cluster.conftest import NewCluster
 from tests.cluster.eskerctl import all_of, ok, run
 from tests.cluster.etcd_programs import RELEASES, Release
-from tests.cluster.harness import wait_until
+from tests.cluster.harness import Cluster, wait_until
 from tests.cluster.test_members import add, newcomer
 
 pytestmark = pytest.mark.slow
@@ -29,22 +31,33 @@ def fill(client: Client) -> None:
     wait_until("the alarm is raised", lambda: bool(client.alarms()))
 
 
-@pytest.mark.parametrize("release", [None, *RELEASES], ids=["esker", "etcd-3.4", "etcd-3.5"])
+@pytest.fixture(params=[None, *RELEASES], ids=["esker", "etcd-3.4", "etcd-3.5"])
+def release(request: pytest.FixtureRequest) -> Release | None:
+    """A release of etcd, or None for esker."""
+    found: Release | None = request.param
+    if found is not None and not found.etcd:
+        pytest.skip("this etcd is not installed")
+    return found
+
+
+def started(cluster: Cluster, release: Release | None) -> Cluster:
+    if release is not None:
+        for member in cluster:
+            member.command = (release.etcd,)
+    return cluster.start()
+
+
 def test_a_full_cluster_is_examined_explained_and_recovered(
     release: Release | None, new_cluster: NewCluster
 ) -> None:
-    cluster = new_cluster(3, quota_backend_bytes=QUOTA_BYTES, **ALL_HISTORY)
-    if release is not None:
-        if not release.etcd:
-            pytest.skip("this etcd is not installed")
-        for member in cluster:
-            member.command = (release.etcd,)
-    client, at = cluster.start()[0].client, all_of(cluster)
+    cluster = started(new_cluster(3, quota_backend_bytes=QUOTA_BYTES, **ALL_HISTORY), release)
+    client, at = cluster[0].client, all_of(cluster)
     fill(client)
 
     sick = run("doctor", "--seconds=0.2", at=at)
     assert sick.code == 1
     assert "critical The alarm NOSPACE is active." in sick.out
+    assert ("the file takes" if release else "the data take") in sick.out
     (finding,) = json.loads(ok("space", "-w", "json", at=at))["findings"]
     assert (finding["cause"], finding["prefix"]) == ("rewritten-unchanged", "/agents/")
     assert "Defragment" in run("space", "recover", "--dry-run", at=at).err
@@ -56,6 +69,28 @@ def test_a_full_cluster_is_examined_explained_and_recovered(
     client.put(b"a", b"1")
     assert ok("space", "recover", "--yes", at=at), "a second run does no harm"
     assert "NOSPACE" not in run("doctor", "--seconds=0.2", at=at).out
+
+
+def test_doctor_finds_no_different_data_while_clients_write(
+    release: Release | None, new_cluster: NewCluster
+) -> None:
+    cluster = started(new_cluster(3), release)
+    examined = threading.Event()
+
+    def write(client: Client) -> None:
+        while not examined.is_set():
+            client.put(b"a", b"1")
+
+    with ThreadPoolExecutor() as pool:
+        writers = [pool.submit(write, member.connect()) for member in cluster]
+        try:
+            done = run("doctor", "--seconds=0.2", "-w", "json", at=all_of(cluster))
+        finally:
+            examined.set()
+    for writer in writers:
+        writer.result()
+    assert "different data" not in done.out
+    assert [room["quota"] for room in json.loads(done.out)["headroom"]] == [2 << 30] * 3
 
 
 def test_a_member_that_compacts_slowly_is_waited_for(new_cluster: NewCluster) -> None:

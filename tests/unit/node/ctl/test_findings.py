@@ -6,12 +6,13 @@ from typing import Any
 
 import pytest
 
-from esker.node.ctl.findings import MemberFacts, Problem, Severity, examine
+from esker.node.ctl.findings import MemberFacts, Problem, Severity, examine, headrooms
 
 GIB = 1 << 30
 HEALTHY = MemberFacts(
     "a",
     version="3.6.0",
+    is_esker=True,
     leader=7,
     applied=5000,
     revision=5000,
@@ -81,3 +82,28 @@ def test_without_a_majority_the_loss_of_members_is_critical() -> None:
     away = HEALTHY._replace(error="no answer")
     found = examine([HEALTHY], [HEALTHY, away, away], 1.0)
     assert [each.severity for each in found] == [Severity.CRITICAL, Severity.CRITICAL]
+
+
+def test_free_pages_count_only_for_the_quota_of_etcd() -> None:
+    sparse = {"size": 2 * GIB - 1000, "in_use": GIB}
+    assert problems(is_esker=True, **sparse) == []
+    (found,) = problems(is_esker=False, **sparse)
+    assert found.severity is Severity.CRITICAL
+    assert "the file takes 2.1 GB of the quota" in found.what
+
+
+@pytest.mark.parametrize(
+    ("changed", "left", "seconds"),
+    [
+        ({}, 400, None),
+        ({"is_esker": True}, 900, None),
+        ({"in_use": 200}, 400, 80),
+        ({"in_use": 50}, 400, None),
+        ({"size": 1100}, 0, 0),
+        ({"in_use": 200, "quota": 0}, None, None),
+    ],
+)
+def test_the_headroom(changed: dict[str, Any], left: int | None, seconds: int | None) -> None:
+    before = HEALTHY._replace(is_esker=False, quota=1000, size=600, in_use=100)
+    (room,) = headrooms([before], [before._replace(**changed)], 10.0)
+    assert (room.left, room.seconds_until_full) == (left, seconds)
