@@ -15,7 +15,7 @@ from typing import Any
 
 from esker.node import flags
 from esker.node.log_rotation import Rotation, read_rotation
-from esker.node.space_policy import FLOOR_MS
+from esker.node.space_policy import FLOOR_MS, LIMIT_PERCENT, URGENT_SHARE
 
 DEFAULT_QUOTA_BYTES = 2 << 30
 NO_QUOTA_BYTES = (1 << 63) - 1
@@ -163,6 +163,11 @@ class NodeConfig:
     )
     auto_compaction_retention: str = _store(
         flags.text, "", "history to keep: hours, a duration, or a number of revisions; 0: all"
+    )
+    auto_compaction_quota_percent: int = _store(
+        flags.integer(10, round(100 * URGENT_SHARE)),
+        LIMIT_PERCENT,
+        "in the mode space: percent of the quota above which history is compacted, 10 to 70",
     )
     compaction_batch_limit: int = _store(flags.integer(1), 1_000, "rows deleted at a time")
     compaction_sleep_interval: int = _store(

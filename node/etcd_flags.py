@@ -117,7 +117,7 @@ OTHER_DEFAULTS: Mapping[str, str] = {
 }
 """The settings that have another default in etcd, with this default and the reason."""
 
-ONLY_ESKER = ("client-cert-allowed-cn",)
+ONLY_ESKER = ("auto-compaction-quota-percent", "client-cert-allowed-cn")
 """The settings that no release of etcd has."""
 
 _OTHER_NAMES = {

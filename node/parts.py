@@ -166,7 +166,8 @@ def _auto_compactor(
     if mode == "space" and retention:
         policy: Policy | None = BySpace(
             quota=lambda: quota.bytes,
-            floor_ms=retention,
+            share=config.auto_compaction_quota_percent / 100,
+            floor_ms=retention if config.auto_compaction_retention else None,
             used=lambda: replica.backend.size().in_use,
             compacted=lambda: replica.store.compact_rev,
             idle=lambda: replica.compactor.idle,

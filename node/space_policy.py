@@ -2,7 +2,7 @@
 
     quota      |---------------------------------------------------------|
     in use     |  live data  |  history ..............  |                 the quota is 60 % full
-    limit      |----------------------------|                             half of the quota
+    limit      |----------------------------|                             by default, half of it
     after it   |  live data  |  history ..  |
 
 The policy cannot know how much of the data is history. So it assumes that the history has the same
@@ -11,7 +11,8 @@ compacts again.
 
 Clients need recent history: a watch that was interrupted continues from the last revision that it
 has seen. So the history of the last minutes stays, unless the database would become full. The
-history of the last seconds always stays.
+history of the last seconds always stays. An age that the operator has set is never shortened, even
+if the database becomes full.
 """
 
 from __future__ import annotations
@@ -19,18 +20,19 @@ from __future__ import annotations
 import math
 from collections import deque
 from collections.abc import Callable
+from itertools import takewhile
 
 CHECK_MS = 2_000
-LIMIT_SHARE = 0.5
-"""The share of the quota above which history is compacted."""
-GOAL_SHARE = 0.4
-"""The share of the quota that remains in use, if there is enough history to compact."""
+LIMIT_PERCENT = 50
+"""The default of the limit above which history is compacted, in percent of the quota."""
+GOAL_SHARE = 0.8
+"""The share of the limit that remains in use, if there is enough history to compact."""
 STEP_SHARE = 0.02
 """After a compaction, the data must grow by this share of the quota before the next one.
 Otherwise a database with much live data would be compacted at each check, without any effect.
 """
 URGENT_SHARE = 0.7
-"""Above this share, only the history of the last seconds stays."""
+"""Above this share, only the history of the last seconds stays, unless a floor is set."""
 URGENT_PAUSE_MS = 60_000
 """Above URGENT_SHARE, new history is compacted after this time, even if the data do not grow. It
 may consist of deletes, and only a compaction frees the space of deleted keys.
@@ -44,6 +46,9 @@ class BySpace:
     """Implements `Policy` (auto_compactor.py).
 
     - `quota()`: the quota of the database in bytes.
+    - `share`: the share of the quota above which history is compacted.
+    - `floor_ms`: younger history is never compacted. None means FLOOR_MS, and URGENT_FLOOR_MS above
+      URGENT_SHARE.
     - `used()`: the bytes of the database that are in use.
     - `compacted()`: the revision of the last compaction, or a number below 1.
     - `idle()`: whether the rows of all compactions are deleted. Before that, `used` is too large.
@@ -57,7 +62,8 @@ class BySpace:
         self,
         *,
         quota: Callable[[], int],
-        floor_ms: int,
+        share: float,
+        floor_ms: int | None,
         used: Callable[[], int],
         compacted: Callable[[], int],
         idle: Callable[[], bool],
@@ -65,8 +71,9 @@ class BySpace:
         self.paused = True
         self.wait_ms: float = CHECK_MS
         self._quota = quota
-        self._floor_ms = floor_ms
-        self._urgent_floor_ms = min(floor_ms, URGENT_FLOOR_MS)
+        self._share = share
+        self._floor_ms = FLOOR_MS if floor_ms is None else floor_ms
+        self._urgent_floor_ms = URGENT_FLOOR_MS if floor_ms is None else floor_ms
         self._used = used
         self._compacted = compacted
         self._idle = idle
@@ -86,16 +93,17 @@ class BySpace:
         if self._compacting:
             self._compacting, self._settled = False, used
         urgent = used > URGENT_SHARE * quota
-        grown = used > max(LIMIT_SHARE * quota, self._settled + STEP_SHARE * quota)
+        grown = used > max(self._share * quota, self._settled + STEP_SHARE * quota)
         if not grown and not (urgent and now_ms - self._compacted_ms >= URGENT_PAUSE_MS):
             return None
         floor_ms = self._urgent_floor_ms if urgent else self._floor_ms
-        old_enough = [number for taken_ms, number in samples if now_ms - taken_ms >= floor_ms]
+        old_enough = list(takewhile(lambda sample: now_ms - sample[0] >= floor_ms, samples))
         if not old_enough:
             return None
         compacted = max(0, self._compacted())
-        kept = int((revision - compacted) * GOAL_SHARE * quota / used) if grown else 0
-        target = min(revision - kept, old_enough[-1])
+        kept = int((revision - compacted) * GOAL_SHARE * self._share * quota / used) if grown else 0
+        _, newest_allowed = old_enough[-1]
+        target = min(revision - kept, newest_allowed)
         return target if target > compacted else None
 
     def succeeded(self, target: int, now_ms: float) -> None:

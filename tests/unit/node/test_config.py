@@ -169,6 +169,14 @@ REFUSED = [
         "--auto-compaction-retention: '50%' is not a duration such as 100ms, 10m or 1h30m",
     ),
     (
+        ["--auto-compaction-quota-percent=150"],
+        "--auto-compaction-quota-percent: 150 is out of range: it must be between 10 and 70",
+    ),
+    (
+        ["--auto-compaction-quota-percent=0.5"],
+        "--auto-compaction-quota-percent: '0.5' is not a whole number",
+    ),
+    (
         ["--auto-compaction-mode=size"],
         "--auto-compaction-mode: 'size' is not one of periodic, revision, space",
     ),

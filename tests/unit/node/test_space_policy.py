@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import pytest
 
+from esker.mvcc.backend import BackendSize
 from esker.node.space_policy import CHECK_MS, FLOOR_MS, URGENT_FLOOR_MS, BySpace
+from tests.unit.node.lone_member import LoneMember
 
 MIB = 1 << 20
 QUOTA = 64 * MIB
@@ -15,7 +17,9 @@ class Database:
     `run`.
     """
 
-    def __init__(self, *, live: int, row: int = 300, floor_ms: int = FLOOR_MS) -> None:
+    def __init__(
+        self, *, live: int, row: int = 300, share: float = 0.5, floor_ms: int | None = None
+    ) -> None:
         self.live, self.row = live, row
         self.revision, self.compacted, self.now_ms = 1, -1, 0.0
         self.most_used = 0
@@ -23,6 +27,7 @@ class Database:
         self._written: list[tuple[float, int]] = []
         self.policy = BySpace(
             quota=lambda: QUOTA,
+            share=share,
             floor_ms=floor_ms,
             used=lambda: self.used,
             compacted=lambda: self.compacted,
@@ -72,6 +77,41 @@ def test_the_last_minutes_stay_unless_the_database_would_become_full() -> None:
     assert min(database.ages) >= FLOOR_MS
 
 
+def test_a_floor_that_is_set_counts_even_if_the_database_becomes_full() -> None:
+    database = Database(live=2 * MIB, floor_ms=3_600_000)
+    database.run(90, puts_per_second=100)
+    assert database.most_used > QUOTA
+    assert min(database.ages) >= 3_600_000
+
+
+@pytest.mark.parametrize("share", [0.1, 0.3, 0.7])
+def test_the_data_stay_near_their_share_of_the_quota(share: float) -> None:
+    database = Database(live=2 * MIB, share=share)
+    database.run(240, puts_per_second=20)
+    assert database.most_used / QUOTA == pytest.approx(share, abs=0.02)
+    assert database.used >= 0.79 * share * QUOTA
+
+
+@pytest.mark.parametrize(
+    ("settings", "target"),
+    [
+        ({}, 600),
+        ({"auto_compaction_quota_percent": 25}, 800),
+        ({"auto_compaction_mode": "space", "auto_compaction_retention": "5m"}, None),
+    ],
+)
+async def test_the_flags_decide_what_a_full_member_compacts_after_a_minute(
+    settings: dict[str, object], target: int | None, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    parts = LoneMember(quota_backend_bytes=QUOTA, **settings).parts
+    monkeypatch.setattr(parts.replica.backend, "size", lambda: BackendSize(QUOTA, QUOTA))
+    policy = parts.auto_compactor._policy
+    assert policy is not None
+    policy.paused = False
+    assert policy.tick(0, 1000) is None
+    assert policy.tick(60_000, 1000) == target
+
+
 def test_live_data_are_not_compacted_again_and_again() -> None:
     """With 40 of 64 MiB live, a compaction frees little. So it must not come at every check."""
     database = Database(live=40 * MIB)
@@ -95,6 +135,7 @@ def test_only_a_leader_compacts_and_only_after_the_rows_of_the_last_compaction_a
     idle = False
     policy = BySpace(
         quota=lambda: QUOTA,
+        share=0.5,
         floor_ms=0,
         used=lambda: QUOTA,
         compacted=lambda: 10,
