@@ -60,16 +60,20 @@ class SpaceReports:
         self._analyses: dict[bytes, Analysis] = {}
         self._queue: asyncio.Queue[tuple[bytes, Analysis]] = asyncio.Queue(WAITING_MAX)
 
-    async def report(self, prefix: bytes, *, progress: bool) -> tuple[int, bytes]:
+    async def report(
+        self, prefix: bytes, *, progress: bool, fresh: bool = False
+    ) -> tuple[int, bytes]:
         """Return 100 and the report for the keys below `prefix`, as JSON.
 
         With `progress`, wait only for PROGRESS_SECONDS. If the analysis has not ended then, return
         how much percent of the database it has read, and an empty report.
 
+        With `fresh`, make a new analysis, even if there is a recent report or a running analysis.
+
         Raises TooManyRequests if too many other analyses wait, and AnalysisFailed if the database
         cannot be read.
         """
-        analysis = self._analysis(prefix)
+        analysis = self._analysis(prefix, fresh)
         try:
             async with asyncio.timeout(PROGRESS_SECONDS if progress else None):
                 await analysis.ended.wait()
@@ -79,13 +83,13 @@ class SpaceReports:
             raise analysis.report
         return 100, analysis.report
 
-    def _analysis(self, prefix: bytes) -> Analysis:
+    def _analysis(self, prefix: bytes, fresh: bool) -> Analysis:
         """Return the analysis that a client gets now. Begin a new one if there is none."""
         oldest = self._seconds() - KEPT_SECONDS
         for other, old in list(self._analyses.items()):
             if old.ended_at is not None and old.ended_at < oldest:
                 del self._analyses[other]
-        if prefix not in self._analyses:
+        if fresh or prefix not in self._analyses:
             if self._queue.full():
                 raise TooManyRequests
             analysis = self._analyses[prefix] = Analysis()

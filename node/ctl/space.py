@@ -1,19 +1,23 @@
 """The commands `space` and `space explain`: they say what fills a database, and why.
 
 The database is read from a file, from the data directory of a member, or from a running cluster.
-From a cluster, the command first downloads a snapshot, from the first endpoint that can be reached.
-So it works for esker and for etcd.
+In a cluster, the first endpoint that can be reached is asked. A member of esker makes the report
+itself. For etcd, and for `space explain`, the command downloads a snapshot.
 """
 
 from __future__ import annotations
 
 import os
 import tempfile
+import threading
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
+from http import HTTPStatus
+from typing import Any
 
 import click
 
+from esker.node.ctl.client import CallError, b64
 from esker.node.ctl.options import Group, client, fail, show_progress, write_format
 from esker.node.ctl.output import emit
 from esker.node.ctl.progress import counting
@@ -22,8 +26,10 @@ from esker.node.ctl.snapshot import download
 from esker.node.ctl.space_view import report_view, steps_view
 from esker.node.space.analysis import analyse_file
 from esker.node.space.explain import explain
+from esker.node.space.report_json import json_of
 from esker.node.space.source import SourceError, open_source
 
+PROGRESS_SECONDS = 0.5
 _SOURCE = "eskerctl.space"
 
 
@@ -38,12 +44,42 @@ def space(ctx: click.Context, path: str, prefix: str) -> None:
     ctx.meta[_SOURCE] = path
     if ctx.invoked_subcommand is not None:
         return
+    wanted = os.fsencode(prefix)
+    report = None if path else _report_of_member(wanted)
+    emit(report_view(report or _report_of_file(path, wanted)))
+
+
+def _report_of_file(path: str, prefix: bytes) -> dict[str, Any]:
     with (
         _file(path) as file,
         counting("space", show_progress(), in_bytes=True) as progress,
     ):
-        report = analyse_file(file, os.fsencode(prefix), progress.reach)
-    emit(report_view(report))
+        return json_of(analyse_file(file, prefix, progress.reach))
+
+
+def _report_of_member(prefix: bytes) -> dict[str, Any] | None:
+    """Let a member analyse its database now. Return None for etcd, which does not have the call."""
+    caller, body = client(patient=True, table=False), {"prefix": b64(prefix)}
+    ended, visible = threading.Event(), show_progress()
+
+    def follow() -> None:
+        # These answers only move the bar. A report in them may be older than this command.
+        with suppress(CallError):
+            while not ended.wait(PROGRESS_SECONDS):
+                answer = caller.call("maintenance/space", {**body, "progress": True})
+                progress.reach(int(answer.get("percent", 0)), 100)
+
+    with counting("space", visible) as progress:
+        if visible:
+            threading.Thread(target=follow, daemon=True).start()
+        try:
+            return dict(caller.call("maintenance/space", {**body, "fresh": True})["report"])
+        except CallError as error:
+            if error.status != HTTPStatus.NOT_FOUND:
+                raise
+            return None
+        finally:
+            ended.set()
 
 
 @space.command("explain")

@@ -163,7 +163,7 @@ class MaintenanceService:
         analysis.
         """
         percent, report = await self._space_reports.report(
-            request.prefix, progress=request.progress
+            request.prefix, progress=request.progress, fresh=request.fresh
         )
         return SpaceResponse(self._replica.store.current_rev, percent, report)
 

@@ -479,11 +479,12 @@ class SpaceRequest(ApiMessage, gc=False):
     """Ask what fills the database of a member. Only esker has this request.
 
     - `prefix`: the tree of prefixes and the top keys are those below this prefix.
-    - `progress`: the client also wants responses while the analysis is not finished.
+    - `progress`: also answer while the analysis runs. `fresh`: do not use an earlier analysis.
     """
 
     prefix: bytes = b""
     progress: bool = False
+    fresh: bool = False
 
 
 class SpaceResponse(ApiMessage):

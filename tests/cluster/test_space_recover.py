@@ -149,3 +149,14 @@ def test_a_member_that_does_not_answer_is_named_before_anything_is_changed(
         frozen.resume()
     assert refused.code == 1 and "a member does not answer" in refused.err
     assert client.get(b"a", revision=first) is not None, "the history is compacted"
+
+
+def test_esker_makes_a_new_report_itself(new_cluster: NewCluster) -> None:
+    client = new_cluster(1).start()[0].client
+    for key in (b"/a/1", b"/b/1"):
+        revision = client.put(key, b"1")
+        report = json.loads(ok("space", "--prefix=/a/", "-w", "json", at=client.url))
+        assert report["last_revision"] == revision
+        assert [top["key"] for top in report["top_keys"]] == ["/a/1"]
+    assert "2 keys, 2 revisions" in ok("space", at=client.url)
+    assert client.metrics()["etcd_disk_backend_snapshot_duration_seconds_count"] == 0

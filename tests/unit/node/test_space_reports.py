@@ -86,6 +86,15 @@ async def test_a_report_is_kept_for_a_short_time(member: Member) -> None:
     assert (await member.report())["revisions"] == 2
 
 
+async def test_a_fresh_report_replaces_the_kept_report(member: Member) -> None:
+    member.put(b"a", 1)
+    await member.report()
+    member.put(b"a", 1)
+    _, report = await member.reports.report(b"", progress=False, fresh=True)
+    assert json.loads(report)["revisions"] == 2
+    assert await member.report() == json.loads(report)
+
+
 async def test_the_report_survives_a_defragmentation(member: Member) -> None:
     member.put(b"a", 100)
     done = asyncio.Event()

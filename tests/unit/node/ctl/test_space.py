@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import json
+import threading
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from esker.node.ctl import space
 from esker.node.ctl.__main__ import run
+from esker.node.ctl.client import Client
 from esker.node.etcd_files.convert import to_esker
 from tests.etcd_snapshots import unpack
 
@@ -125,3 +128,21 @@ def test_a_directory_without_a_member_is_refused(
     (tmp_path / "empty").mkdir()
     assert "is not the data directory of a member" in refused(tmp_path / "empty", capsys)
     assert "No such file" in refused(tmp_path / "missing", capsys)
+
+
+def test_a_report_that_comes_with_the_progress_is_not_shown(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """The member may have made that report before the command began."""
+    asked = threading.Event()
+
+    def call(_: Client, _path: str, body: dict[str, Any]) -> Any:
+        if body.get("progress"):
+            asked.set()
+        assert asked.wait(20)
+        return {"percent": 100, "report": {"fresh": body.get("fresh")}}
+
+    monkeypatch.setattr(Client, "call", call)
+    monkeypatch.setattr(space, "show_progress", lambda: True)
+    assert run(["space", "-w", "json"]) == 0
+    assert json.loads(capsys.readouterr().out) == {"fresh": True}

@@ -100,7 +100,7 @@ QuotaRequest: action 1 QuotaAction, quota 2 int64
 QuotaResponse: header 1 ResponseHeader, quota 2 int64, replicated 3 bool
 AuthEnableRequest:
 AuthDisableRequest:
-SpaceRequest: prefix 1 bytes, progress 2 bool
+SpaceRequest: prefix 1 bytes, progress 2 bool, fresh 3 bool
 SpaceResponse: header 1 ResponseHeader, percent 2 uint32, report 3 json
 AuthStatusResponse: header 1 ResponseHeader, enabled 2 bool, authRevision 3 uint64
 AuthenticateRequest: name 1 string, password 2 string
