@@ -103,7 +103,8 @@ def found_in(report: Mapping[str, Any]) -> dict[str, str]:
     largest = report["tree"]
     while parts := largest["parts"]:
         part = max(parts, key=lambda part: part["size"])
-        if part["size"] <= MAIN_SHARE * largest["size"]:
+        # The prefixes "" and "/" would not tell the operator where to look.
+        if largest["prefix"].strip("/") and part["size"] <= MAIN_SHARE * largest["size"]:
             break
         largest = part
     return {

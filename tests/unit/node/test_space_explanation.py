@@ -179,6 +179,13 @@ def test_a_prefix_is_named_instead_of_a_part_that_has_less_than_half() -> None:
     assert found_in({"compaction_frees": 0, "tree": tree})["largest_prefix"] == "/a/"
 
 
+@pytest.mark.parametrize("root", ["", "/"])
+def test_the_largest_prefix_is_named_even_if_it_has_less_than_half(root: str) -> None:
+    tree = part(root, 100, part("/a/", 30), part("/b/", 40), part("/c/", 30))
+    found = found_in({"compaction_frees": 0, "tree": tree})
+    assert (found["largest_prefix"], found["largest_prefix_bytes"]) == ("/b/", "40")
+
+
 def rpc_messages() -> tuple[Any, Any]:
     """The classes of google.rpc.Status and google.rpc.ErrorInfo, as Google defines them."""
     file = descriptor_pb2.FileDescriptorProto(name="rpc.proto", package="google.rpc")
