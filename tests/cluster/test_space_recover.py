@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -21,6 +22,23 @@ pytestmark = pytest.mark.slow
 QUOTA_BYTES = 4 << 20
 ALL_HISTORY = {"auto_compaction_retention": 0}
 """Without automatic compaction, a database becomes full."""
+
+INTERRUPTED = """
+import http.client, runpy, signal, sys
+
+last_path, send = sys.argv.pop(1), http.client.HTTPConnection.request
+
+def request(connection, method, path, *rest):
+    send(connection, method, path, *rest)
+    if path == last_path:
+        signal.raise_signal(signal.SIGINT)
+
+http.client.HTTPConnection.request = request
+runpy.run_module("esker.node.ctl", run_name="__main__")
+"""
+"""An eskerctl that gets SIGINT between a request and its answer. The first argument is the path of
+the request. A signal from the test's process would arrive at another step in each run.
+"""
 
 
 def fill(client: Client) -> None:
@@ -69,6 +87,24 @@ def test_a_full_cluster_is_examined_explained_and_recovered(
     client.put(b"a", b"1")
     assert ok("space", "recover", "--yes", at=at), "a second run does no harm"
     assert "NOSPACE" not in run("doctor", "--seconds=0.2", at=at).out
+
+
+def test_an_interrupted_recovery_is_finished_by_the_next_run(
+    release: Release | None, new_cluster: NewCluster
+) -> None:
+    cluster = started(new_cluster(3, quota_backend_bytes=QUOTA_BYTES, **ALL_HISTORY), release)
+    client, at = cluster[0].client, all_of(cluster)
+    fill(client)
+    before = list(client.everything())
+    for path in ("/v3/kv/compaction", "/v3/maintenance/defragment"):
+        program = (sys.executable, "-c", INTERRUPTED, path)
+        done = run("space", "recover", "--yes", at=at, program=program)
+        assert (done.code, done.err.splitlines()[-1]) == (1, "Error: interrupted")
+    assert "accepts writes again" in ok("space", "recover", "--yes", at=at)
+    assert client.alarms() == []
+    assert list(client.everything()) == before
+    for member in cluster:
+        assert int(member.client.status()["dbSize"]) < QUOTA_BYTES / 2
 
 
 def test_doctor_finds_no_different_data_while_clients_write(
