@@ -120,7 +120,7 @@ class Address(NamedTuple):
     headers: dict[str, str]
 
 
-class Exchange(NamedTuple):
+class SentRequest(NamedTuple):
     """A request that was sent, and the beginning of its answer."""
 
     connection: http.client.HTTPConnection
@@ -194,7 +194,7 @@ class Client:
         bodies: Sequence[Mapping[str, Any]],
         endpoint: str | None,
         first_seconds: float | None,
-    ) -> Stream:
+    ) -> StreamingCall:
         """Start a streaming call. `bodies` has all its requests, because a member reads no further
         request after it has begun to answer.
 
@@ -213,7 +213,7 @@ class Client:
         bodies: Sequence[Mapping[str, Any]],
         endpoint: str | None,
         first_seconds: float | None,
-    ) -> Stream:
+    ) -> StreamingCall:
         sent = self._request(path, bodies, endpoint, first_seconds)
         if sent.response.status != http.client.OK:
             with closing(sent.connection):
@@ -221,7 +221,7 @@ class Client:
                     _checked(sent.response.status, sent.response.read())
                 except (OSError, http.client.HTTPException) as error:
                     raise Unreachable([_reason(sent.connection.host, error)]) from error
-        return Stream(sent)
+        return StreamingCall(sent)
 
     def page(self, path: str, endpoint: str) -> bytes:
         """Return the body of the answer to a plain GET request, for example for /metrics."""
@@ -259,7 +259,7 @@ class Client:
         bodies: Sequence[Mapping[str, Any]],
         endpoint: str | None,
         limit: float | None,
-    ) -> Exchange:
+    ) -> SentRequest:
         """Send one request. If an endpoint cannot be reached, try the next endpoint. If an
         endpoint may have received the request, try no other, because the request might be
         executed twice.
@@ -275,10 +275,10 @@ class Client:
             try:
                 text = "\n".join(map(json.dumps, bodies))
                 connection.request("POST", f"/v3/{path}", text, self._headers(path, candidate))
-                # `Stream` needs the socket for its time-outs. Keep a reference: `connection`
+                # A stream needs the socket for its time-outs. Keep a reference: `connection`
                 # forgets its socket when the server closes the connection after the answer.
                 sock = connection.sock
-                return Exchange(connection, sock, connection.getresponse())
+                return SentRequest(connection, sock, connection.getresponse())
             except (OSError, http.client.HTTPException) as error:
                 connection.close()
                 secure = isinstance(connection, http.client.HTTPSConnection)
@@ -355,7 +355,7 @@ class Client:
         return token
 
 
-class Stream:
+class StreamingCall:
     """The messages of a streaming call. Another thread may call `cut` to end the iteration.
 
     Raises CallError for a message with an error, and Unreachable if the connection breaks. When a
@@ -363,10 +363,10 @@ class Stream:
     all messages.
     """
 
-    def __init__(self, sent: Exchange) -> None:
+    def __init__(self, sent: SentRequest) -> None:
         self._sent = sent
 
-    def __enter__(self) -> Stream:
+    def __enter__(self) -> StreamingCall:
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -397,7 +397,7 @@ def lasting(
     requests: Callable[[], Sequence[Mapping[str, Any]]],
     *,
     first_seconds: float | None = None,
-    opened: Callable[[Stream], None] = lambda stream: None,
+    opened: Callable[[StreamingCall], None] = lambda stream: None,
 ) -> Iterator[Any]:
     """Yield the messages of a streaming call. If the stream breaks, open it again at the next
     endpoint.

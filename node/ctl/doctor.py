@@ -18,7 +18,7 @@ import click
 from esker.node.ctl.client import CallError, Client
 from esker.node.ctl.findings import Headroom, MemberFacts, Problem, examine, headrooms
 from esker.node.ctl.options import ERROR, Command, client, show_progress
-from esker.node.ctl.output import View, emit, human_bytes
+from esker.node.ctl.output import Printable, emit, human_bytes
 from esker.node.ctl.progress import waiting
 from esker.node.ctl.quota import NO_QUOTA
 
@@ -54,7 +54,7 @@ def doctor(seconds: float) -> None:
         second = list(pool.map(lambda member: _completed(caller, member, revision), second))
     rooms, problems = headrooms(first, second, elapsed), examine(first, second, elapsed)
     emit(
-        View(
+        Printable(
             simple=lambda: _lines(rooms, problems, len(members)),
             json=lambda: {
                 "healthy": not problems,

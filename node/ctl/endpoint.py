@@ -19,7 +19,7 @@ from esker.node.ctl.output import (
     BLANK,
     Bare,
     Field,
-    View,
+    Printable,
     emit,
     header_fields,
     human_bytes,
@@ -38,14 +38,14 @@ def endpoint(ctx: click.Context, cluster: bool) -> None:
     ctx.meta["eskerctl.cluster"] = cluster
 
 
-class Answers(NamedTuple):
+class EndpointAnswers(NamedTuple):
     """The answers by endpoint, and the error of the last endpoint that failed, if any."""
 
     rows: list[tuple[str, Any]]
     problem: CallError | None
 
 
-def _ask(cluster: bool, what: str, ask: Callable[[Client, str], Any]) -> Answers:
+def _ask(cluster: bool, what: str, ask: Callable[[Client, str], Any]) -> EndpointAnswers:
     """Call `ask` for each endpoint, and return the answers in the order of the endpoints. An
     endpoint that fails is named on stderr and has no row in the result.
     """
@@ -68,7 +68,7 @@ def _ask(cluster: bool, what: str, ask: Callable[[Client, str], Any]) -> Answers
             click.echo(message, err=True)
     rows = [(target, answer) for target, answer in found if not isinstance(answer, CallError)]
     problems = [answer for _, answer in found if isinstance(answer, CallError)]
-    return Answers(rows, problems[-1] if problems else None)
+    return EndpointAnswers(rows, problems[-1] if problems else None)
 
 
 # status
@@ -93,7 +93,7 @@ def status(cluster: bool) -> None:
     """Show the version, database size, role, log position and errors of each endpoint."""
     answers = _ask(cluster, "status", lambda caller, at: caller.call("maintenance/status", {}, at))
     emit(
-        View(
+        Printable(
             simple=lambda: (", ".join(row) for row in _status_rows(answers.rows)),
             json=lambda: [
                 {"Endpoint": target, "Status": numbered(answer)} for target, answer in answers.rows
@@ -142,7 +142,7 @@ def _status_fields(rows: Sequence[tuple[str, Mapping[str, Any]]]) -> Iterator[Fi
 # health
 
 
-class Health(NamedTuple):
+class ProbeResult(NamedTuple):
     took: float
     error: str
 
@@ -155,7 +155,7 @@ def health(cluster: bool) -> None:
     """
     answers = _ask(cluster, "health", _probe)
     emit(
-        View(
+        Printable(
             simple=lambda: [],
             json=lambda: [
                 {"endpoint": target, "health": not one.error, "took": human_seconds(one.took)}
@@ -173,7 +173,7 @@ def health(cluster: bool) -> None:
         fail("unhealthy cluster")
 
 
-def _probe(caller: Client, target: str) -> Health:
+def _probe(caller: Client, target: str) -> ProbeResult:
     """Read a key, which need not exist, and then check the alarms. The read is linearizable, so
     a quorum of the members must confirm it.
     """
@@ -185,23 +185,23 @@ def _probe(caller: Client, target: str) -> Health:
         # A missing permission does not mean that the member is unhealthy. A quorum has confirmed
         # the read.
         error_text = "" if error.message.endswith("permission denied") else str(error)
-        return Health(time.monotonic() - begun, error_text)
+        return ProbeResult(time.monotonic() - begun, error_text)
     active = ", ".join(alarm.get("alarm", "NONE") for alarm in alarms)
-    return Health(time.monotonic() - begun, f"Active Alarm(s): {active}" if active else "")
+    return ProbeResult(time.monotonic() - begun, f"Active Alarm(s): {active}" if active else "")
 
 
-def _health_line(target: str, one: Health) -> str:
+def _health_line(target: str, one: ProbeResult) -> str:
     if one.error:
         return f"{target} is unhealthy: failed to commit proposal: {one.error}"
     took = human_seconds(one.took)
     return f"{target} is healthy: successfully committed proposal: took = {took}"
 
 
-def _health_rows(rows: Sequence[tuple[str, Health]]) -> list[tuple[object, ...]]:
+def _health_rows(rows: Sequence[tuple[str, ProbeResult]]) -> list[tuple[object, ...]]:
     return [(target, not one.error, human_seconds(one.took), one.error) for target, one in rows]
 
 
-def _health_fields(rows: Sequence[tuple[str, Health]]) -> Iterator[Field]:
+def _health_fields(rows: Sequence[tuple[str, ProbeResult]]) -> Iterator[Field]:
     for target, one in rows:
         yield "Endpoint", target
         yield "Health", not one.error
@@ -221,7 +221,7 @@ def hashkv(cluster: bool, rev: int) -> None:
     body = {"revision": rev}
     answers = _ask(cluster, "hash", lambda caller, at: caller.call("maintenance/hashkv", body, at))
     emit(
-        View(
+        Printable(
             simple=lambda: (
                 f"{target}, {answer.get('hash', 0)}" for target, answer in answers.rows
             ),

@@ -24,7 +24,7 @@ from esker.node.ctl.options import (
     parse_int,
     write_format,
 )
-from esker.node.ctl.output import Field, View, emit, emit_answer, header_fields, numbered
+from esker.node.ctl.output import Field, Printable, emit, emit_answer, header_fields, numbered
 
 WORDS = click.argument("words", nargs=-1)
 
@@ -73,7 +73,7 @@ def grant(words: Sequence[str]) -> None:
         fail(f"failed to grant lease ({error})")
     lease_id, granted = int(answer["ID"]), int(answer["TTL"])
     emit(
-        View(
+        Printable(
             simple=lambda: [f"lease {named(lease_id)} granted with TTL({granted}s)"],
             json=lambda: _flat(answer, ID=lease_id, TTL=granted, Error=answer.get("error", "")),
             fields=lambda: [*header_fields(answer), ("ID", lease_id), ("TTL", granted)],
@@ -110,7 +110,7 @@ def timetolive(words: Sequence[str], keys: bool) -> None:
     left, granted = int(answer.get("TTL", 0)), int(answer.get("grantedTTL", 0))
     attached = [unb64(key) for key in answer.get("keys", [])]
     emit(
-        View(
+        Printable(
             simple=lambda: [_time_line(lease_id, left, granted, attached if keys else None)],
             json=lambda: _flat(
                 answer,
@@ -147,7 +147,7 @@ def lease_list() -> None:
     answer = client(table=False).call("lease/leases", {})
     found = [int(one["ID"]) for one in answer.get("leases", [])]
     emit(
-        View(
+        Printable(
             simple=lambda: [f"found {len(found)} leases", *map(named, found)],
             json=lambda: _flat(answer, leases=[{"id": one} for one in found]),
             fields=lambda: [*header_fields(answer), *(("ID", one) for one in found)],
@@ -218,7 +218,7 @@ def _show_renewed(answer: Mapping[str, Any]) -> None:
     lease_id, ttl = int(answer["ID"]), int(answer["TTL"])
     fields: list[Field] = [*header_fields(answer), ("ID", lease_id), ("TTL", ttl)]
     emit(
-        View(
+        Printable(
             simple=lambda: [f"lease {named(lease_id)} keepalived with TTL({ttl})"],
             json=lambda: _flat(answer, ID=lease_id, TTL=ttl),
             fields=lambda: fields,

@@ -42,7 +42,7 @@ class Signaled(BaseException):
     """
 
 
-class Session:
+class RenewedLease:
     """A lease that a separate thread renews. `lost` is set when the lease has ended."""
 
     def __init__(self, client: Client, ttl: int) -> None:
@@ -66,14 +66,14 @@ class Session:
 
 
 @contextmanager
-def _session(caller: Client, ttl: int) -> Iterator[Session]:
+def _session(caller: Client, ttl: int) -> Iterator[RenewedLease]:
     """Open a session that ends with the `with` block, even after a signal."""
     previous = {number: signal.getsignal(number) for number in (signal.SIGINT, signal.SIGTERM)}
     for number in previous:
         signal.signal(number, _raise_signaled)
     session = None
     try:
-        session = Session(caller, ttl)
+        session = RenewedLease(caller, ttl)
         yield session
     finally:
         for number in previous:
@@ -88,7 +88,7 @@ def _raise_signaled(number: int, frame: FrameType | None) -> None:
     raise Signaled
 
 
-def _acquired(caller: Client, path: str, body: Mapping[str, Any], session: Session) -> Any:
+def _acquired(caller: Client, path: str, body: Mapping[str, Any], session: RenewedLease) -> Any:
     """Return the answer to a call that waits in a queue.
 
     If the member dies before it answers, repeat the call. The lease is still the same, so the

@@ -10,7 +10,15 @@ import click
 
 from esker.node.ctl.client import CallError
 from esker.node.ctl.options import BAD_ARGUMENTS, Group, client, fail, parse_hex, setting
-from esker.node.ctl.output import BLANK, Field, View, emit, emit_answer, header_fields, numbered
+from esker.node.ctl.output import (
+    BLANK,
+    Field,
+    Printable,
+    emit,
+    emit_answer,
+    header_fields,
+    numbered,
+)
 
 HEALTHY_SECONDS = 30.0
 """The longest time to wait until the cluster accepts a change. It accepts a change only if its
@@ -32,7 +40,7 @@ def member_list() -> None:
     """Show all members with their addresses."""
     answer = client().call("cluster/member/list", {})
     emit(
-        View(
+        Printable(
             simple=lambda: (", ".join(row) for row in _rows(answer)),
             json=lambda: _with_hex(answer) if setting("hex", False) else numbered(answer),
             fields=lambda: _fields(answer),

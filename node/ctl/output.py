@@ -1,7 +1,7 @@
 """Prints results in the output formats.
 
-A command returns its result as a View, and `emit` prints the view in the format that the user has
-chosen:
+A command returns its result as a Printable, and `emit` prints it in the format that the user
+has chosen:
 
 - `simple`: the lines that each command defines, with raw bytes.
 - `json`: the answer of the server, with 64-bit numbers as numbers, as etcdctl prints it.
@@ -37,7 +37,7 @@ BLANK: Field = ("", None)
 
 
 @dataclass(frozen=True, kw_only=True)
-class View:
+class Printable:
     """One result in all its formats. Each format is computed only when it is printed. Without
     `table` or `protobuf`, the result cannot be shown in this format.
 
@@ -51,7 +51,7 @@ class View:
     protobuf: tuple[str, Mapping[str, Any]] | None = None
 
 
-def emit(view: View) -> None:
+def emit(view: Printable) -> None:
     """Print a result to stdout in the selected format."""
     match write_format():
         case "json":
@@ -207,7 +207,7 @@ def emit_answer(
     `simple` and `fields` compute the output in the formats of these names.
     """
     emit(
-        View(
+        Printable(
             simple=lambda: simple(answer),
             json=lambda: numbered(answer),
             fields=lambda: fields(answer),

@@ -21,7 +21,7 @@ import click
 from esker.node.ctl.client import CallError, Client, b64
 from esker.node.ctl.findings import FULL_SHARE
 from esker.node.ctl.options import Command, client, endpoints, fail, show_progress
-from esker.node.ctl.output import View, emit, human_bytes
+from esker.node.ctl.output import Printable, emit, human_bytes
 from esker.node.ctl.progress import waiting
 
 BEHIND_MAX = 1000
@@ -203,10 +203,10 @@ def _still_full(states: Sequence[MemberState]) -> Iterator[str]:
         )
 
 
-def _view(done: Recovered) -> View:
+def _view(done: Recovered) -> Printable:
     rows = list(zip(done.before, done.after, strict=True))
     freed = sum(before.size - after.size for before, after in rows)
-    return View(
+    return Printable(
         simple=lambda: [
             *(
                 f"{before.endpoint}: {human_bytes(before.size)}, now {human_bytes(after.size)}"

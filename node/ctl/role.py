@@ -16,7 +16,7 @@ from esker.node.ctl.options import BAD_ARGUMENTS, Group, client, fail
 from esker.node.ctl.output import (
     Bare,
     Field,
-    View,
+    Printable,
     emit,
     emit_answer,
     header_fields,
@@ -100,7 +100,7 @@ def get(words: Sequence[str]) -> None:
 def show_role(name: str, answer: Mapping[str, Any]) -> None:
     """Show the permissions of a role in the selected format."""
     emit(
-        View(
+        Printable(
             simple=lambda: role_lines(name, answer),
             json=lambda: _as_etcdctl(answer),
             fields=lambda: _fields(answer),

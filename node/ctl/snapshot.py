@@ -22,7 +22,7 @@ from esker.mvcc.bbolt.crc32c import crc32c_of
 from esker.mvcc.bbolt.reader import BboltFile, DamagedFile, FileBytes, is_bbolt
 from esker.node.ctl.client import Client, unb64
 from esker.node.ctl.options import BAD_ARGUMENTS, IO_ERROR, Group, client, fail, show_progress
-from esker.node.ctl.output import View, emit, human_bytes
+from esker.node.ctl.output import Printable, emit, human_bytes
 from esker.node.ctl.progress import counting
 
 DIGEST_BYTES = 32
@@ -123,7 +123,7 @@ def status(words: Sequence[str]) -> None:
     check_digest(path, required=False)
     found = read_etcd_contents(path) if is_of_etcd(path) else read_contents(path)
     emit(
-        View(
+        Printable(
             simple=lambda: [
                 f"{found.hash:x}, {found.revision}, {found.keys}, {human_bytes(found.size)}"
             ],

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
-from esker.node.ctl.output import View, human_bytes
+from esker.node.ctl.output import Printable, human_bytes
 from esker.node.space.explain import Step
 
 BAR_WIDTH = 24
@@ -18,9 +18,11 @@ _PARTS = {
 }
 
 
-def report_view(report: Mapping[str, Any]) -> View:
+def report_view(report: Mapping[str, Any]) -> Printable:
     """Return the formats of a report, which comes from `json_of` or from a member."""
-    return View(simple=lambda: _report(report), json=lambda: report, fields=lambda: _fields(report))
+    return Printable(
+        simple=lambda: _report(report), json=lambda: report, fields=lambda: _fields(report)
+    )
 
 
 def _report(report: Mapping[str, Any]) -> Iterator[str]:
@@ -70,8 +72,8 @@ def _fields(report: Mapping[str, Any]) -> Iterator[tuple[str, object]]:
         yield "Prefix", finding["prefix"].encode()
 
 
-def steps_view(steps: Sequence[Step]) -> View:
-    return View(
+def steps_view(steps: Sequence[Step]) -> Printable:
+    return Printable(
         simple=lambda: _steps(steps), json=lambda: list(map(_json_step, steps)), fields=lambda: ()
     )
 

@@ -23,7 +23,7 @@ import click
 from esker.node.ctl import kv
 from esker.node.ctl.client import b64
 from esker.node.ctl.options import BAD_ARGUMENTS, BAD_INPUT, Command, client, fail
-from esker.node.ctl.output import Field, View, emit, header_fields, numbered
+from esker.node.ctl.output import Field, Printable, emit, header_fields, numbered
 
 TARGETS = {
     "ver": ("VERSION", "version"),
@@ -164,7 +164,7 @@ def txn(words: Sequence[str], interactive: bool) -> None:
     }
     answer = caller.call("kv/txn", body)
     emit(
-        View(
+        Printable(
             simple=lambda: txn_lines(answer),
             json=lambda: _as_etcdctl(numbered(answer)),
             fields=lambda: txn_fields(answer),

@@ -34,7 +34,7 @@ from esker.node.ctl.options import (
 from esker.node.ctl.output import (
     Bare,
     Field,
-    View,
+    Printable,
     emit,
     header_fields,
     numbered,
@@ -166,7 +166,7 @@ def show(response: Mapping[str, Any]) -> None:
     if not response.get("events") and not response.get("canceled"):
         click.echo(f"progress notify: {response['header']['revision']}")
     emit(
-        View(
+        Printable(
             simple=lambda: _lines(response),
             json=lambda: as_json(response),
             fields=lambda: _fields(response),

@@ -1,6 +1,6 @@
-"""Classes stay small, and a class name means one thing. The exceptions are listed here.
+"""Classes stay small, and a class name means one thing. The large classes are listed here.
 
-The lists only shrink: a test also fails when an exception is not needed any more.
+The list only shrinks: a test also fails when an exception is not needed any more.
 """
 
 from __future__ import annotations
@@ -24,11 +24,6 @@ LARGE = {
     "Stream": "the calls of its connection, of its session and of its subclasses",
 }
 """The classes that exceed one of these numbers, each with the reason."""
-
-TWO_MEANINGS = {
-    *("Answers", "Exchange", "Health", "Session", "Stream", "View"),  # one of the two in node.ctl
-}
-"""The names that two or more classes have."""
 
 
 def classes() -> list[tuple[Module, ast.ClassDef]]:
@@ -66,8 +61,8 @@ def test_only_the_listed_classes_are_large() -> None:
     assert {node.name for _, node in classes() if is_large(node)} == LARGE.keys()
 
 
-def test_only_the_listed_names_have_two_meanings() -> None:
+def test_no_class_name_has_two_meanings() -> None:
     places = defaultdict(set)
     for module, node in classes():
         places[node.name].add(module.name)
-    assert {name for name, found in places.items() if len(found) > 1} == TWO_MEANINGS
+    assert {name: found for name, found in places.items() if len(found) > 1} == {}
