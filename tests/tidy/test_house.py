@@ -164,6 +164,13 @@ def test_links() -> None:
     assert [fault for path in DOCUMENTS for fault in broken_links(path)] == []
 
 
+def test_a_warning_fails_the_build_of_the_site() -> None:
+    """With --quiet, MkDocs counts no warnings, so --strict accepts a broken link."""
+    script = (ROOT / ".ci" / "run").read_text().replace("\\\n", " ")
+    (words,) = (line.split() for line in script.splitlines() if "bin/mkdocs" in line)
+    assert {"--strict", "--quiet", "-q"} & set(words) == {"--strict"}
+
+
 def test_the_license_and_its_name_agree() -> None:
     assert "Apache License" in (ROOT / "LICENSE").read_text()
     assert "Apache-2.0" in (ROOT / "pyproject.toml").read_text()
