@@ -268,13 +268,15 @@ class Cluster:
             self._directory = None
 
     def leader(self) -> Member:
-        """Wait until the cluster has a leader, and return it.
+        """Wait until the cluster has a leader, and return it. Paused members are not asked.
 
         Raises CallFailed while authentication is on.
         """
         deadline = time.monotonic() + START_SECONDS
         while time.monotonic() < deadline:
             for member in self.members:
+                if member._paused:
+                    continue
                 with suppress(OSError):
                     status = member.call("maintenance/status")
                     if status.get("leader") == status["header"]["member_id"]:
@@ -317,12 +319,15 @@ class Cluster:
             member._wait_ready(messages)
 
     def _delete_all(self, member: Member) -> bool:
-        """Delete keys, leases, users and roles. Return whether this makes the cluster empty."""
+        """Delete keys, leases, users and roles, and reset the quota. Return whether this makes the
+        cluster empty.
+        """
         found = member.call("cluster/member/list")["members"]
         if sorted(each.get("name", "") for each in found) != [each.name for each in self.members]:
             return False
         if member.call("maintenance/alarm").get("alarms"):
             return False
+        member.call("maintenance/quota", action="RESET")
         member.expire_leases()
         member.call("kv/deleterange", key=EVERYTHING, range_end=EVERYTHING)
         for user in member.call("auth/user/list").get("users", []):

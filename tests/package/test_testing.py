@@ -83,23 +83,22 @@ def test_data_survive_a_restart(cluster: Cluster) -> None:
 
 
 @pytest.mark.slow
-def test_others_elect_a_leader_when_theirs_is_paused() -> None:
+def test_clear_restores_the_quota(cluster: Cluster) -> None:
+    before = cluster[0].call("maintenance/quota")["quota"]
+    cluster[0].call("maintenance/quota", action="SET", quota=str(2 << 20))
+    cluster.clear()
+    assert cluster[0].call("maintenance/quota")["quota"] == before
+
+
+@pytest.mark.slow
+def test_others_elect_a_leader_when_theirs_is_paused(monkeypatch: pytest.MonkeyPatch) -> None:
     with Cluster(3) as cluster:
         old = cluster.leader()
-        with old.paused():
-            wait_until("another leader", lambda: leader_of(cluster, old) not in ("", old.name))
+        with old.paused(), monkeypatch.context() as patch:
+            patch.setattr(old, "call", lambda path: pytest.fail("a paused member never answers"))
+            assert cluster.leader() is not old
         cluster.clear()
         assert [keys(member) for member in cluster] == [0, 0, 0]
-
-
-def leader_of(cluster: Cluster, asleep: Member) -> str:
-    """The member that leads, among those that are not `asleep`."""
-    for member in cluster:
-        if member is not asleep:
-            status = member.call("maintenance/status")
-            if status.get("leader") == status["header"]["member_id"]:
-                return member.name
-    return ""
 
 
 @pytest.mark.slow
