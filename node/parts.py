@@ -116,7 +116,7 @@ def compose(
     applier.lessor.grant_observers.append(lambda lease: histograms.lease_ttl.observe(lease.TTL))
     database = DatabaseWork(replica.backend, replica)
     alarm = SpaceAlarm(quota, consensus, applier.alarms, admission, database)
-    reports = SpaceReports(config.data_dir, replica.backend, loop.time)
+    reports = SpaceReports(config.data_dir, replica.backend, loop.time, lambda: replica.store)
     return Parts(
         config=config,
         cluster_id=identity.cluster_id,

@@ -4,6 +4,8 @@ A second process reads the database, which LMDB allows. So the event loop and it
 have to wait, even if the database has gigabytes. `node/space` is the program of this process.
 
     request ──► queue ──► process ──► report, which is kept for KEPT_SECONDS
+
+A report is not kept after a compaction or a defragmentation, because its sizes are wrong then.
 """
 
 from __future__ import annotations
@@ -15,6 +17,7 @@ from asyncio.subprocess import DEVNULL, PIPE, Process
 from collections.abc import Callable
 
 from esker.mvcc.lmdb.backend import LmdbBackend
+from esker.mvcc.store import Store
 from esker.node.apply.errors import AnalysisFailed, TooManyRequests
 from esker.node.interpreter import environment
 from esker.node.waiting import end_of
@@ -38,6 +41,7 @@ class Analysis:
     - `percent`: how much of the database has been read.
     - `report`: the report as JSON, or the reason why there is none.
     - `ended_at`: when the report was made; None before.
+    - `cleanups`: the result of `SpaceReports._cleanups` when the analysis began to read.
     """
 
     def __init__(self) -> None:
@@ -45,18 +49,27 @@ class Analysis:
         self.report: bytes | AnalysisFailed = b""
         self.ended = asyncio.Event()
         self.ended_at: float | None = None
+        self.cleanups = (0, 0)
 
 
 class SpaceReports:
-    """Runs one analysis at a time. `data_dir` is the directory of this member.
+    """Runs one analysis at a time. `data_dir` is the directory of this member. `store()` returns
+    its present store, because a snapshot from the leader replaces the store.
 
     - `_analyses`: the analyses that wait, run, or ended a short time ago, by prefix.
     """
 
-    def __init__(self, data_dir: str, backend: LmdbBackend, seconds: Callable[[], float]) -> None:
+    def __init__(
+        self,
+        data_dir: str,
+        backend: LmdbBackend,
+        seconds: Callable[[], float],
+        store: Callable[[], Store],
+    ) -> None:
         self._data_dir = os.path.abspath(data_dir)
         self._backend = backend
         self._seconds = seconds
+        self._store = store
         self._analyses: dict[bytes, Analysis] = {}
         self._queue: asyncio.Queue[tuple[bytes, Analysis]] = asyncio.Queue(WAITING_MAX)
 
@@ -87,7 +100,10 @@ class SpaceReports:
         """Return the analysis that a client gets now. Begin a new one if there is none."""
         oldest = self._seconds() - KEPT_SECONDS
         for other, old in list(self._analyses.items()):
-            if old.ended_at is not None and old.ended_at < oldest:
+            if old.ended_at is None:
+                # If each compaction restarted the analysis, a large database might get no report.
+                continue
+            if old.ended_at < oldest or old.cleanups != self._cleanups():
                 del self._analyses[other]
         if fresh or prefix not in self._analyses:
             if self._queue.full():
@@ -96,10 +112,15 @@ class SpaceReports:
             self._queue.put_nowait((prefix, analysis))
         return self._analyses[prefix]
 
+    def _cleanups(self) -> tuple[int, int]:
+        """Return a value that changes at the end of each compaction and each defragmentation."""
+        return self._store().finished_compact_rev, self._backend.info().generation
+
     async def run(self) -> None:
         """Run the analyses, until the task is cancelled."""
         while True:
             prefix, analysis = await self._queue.get()
+            analysis.cleanups = self._cleanups()
             # The newest writes are only in memory until the next commit.
             await end_of(self._backend.force_commit)
             analysis.report = await self._analyse(prefix, analysis)

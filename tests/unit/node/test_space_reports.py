@@ -36,7 +36,9 @@ class Member:
         )
         self.store = Store(self.backend)
         self.now = 1000.0
-        self.reports = SpaceReports(str(data_dir), self.backend, lambda: self.now)
+        self.reports = SpaceReports(
+            str(data_dir), self.backend, lambda: self.now, lambda: self.store
+        )
         self.index = 0
         self._running = asyncio.create_task(self.reports.run())
 
@@ -105,6 +107,24 @@ async def test_the_report_survives_a_defragmentation(member: Member) -> None:
     assert (await member.report())["revisions"] == 100
 
 
+async def test_no_report_is_kept_after_a_compaction(member: Member) -> None:
+    member.put(b"a", 100)
+    compaction = member.store.compact(member.store.current_rev)
+    assert (await member.report())["revisions"] == 100
+    assert compaction.step(1000)
+    assert (await member.report())["revisions"] == 1
+
+
+async def test_no_report_is_kept_after_a_defragmentation(member: Member) -> None:
+    member.put(b"a", 1)
+    await member.report()
+    member.put(b"a", 1)
+    done = asyncio.Event()
+    member.backend.defragment(lambda error: done.set())
+    await done.wait()
+    assert (await member.report())["revisions"] == 2
+
+
 async def test_a_database_that_cannot_be_read_is_named(member: Member, tmp_path: Path) -> None:
     (tmp_path / "member" / "backend" / "CURRENT").write_text("00000077\n")
     with pytest.raises(AnalysisFailed, match="00000077: No such file"):
@@ -116,7 +136,7 @@ async def test_too_many_waiting_analyses_are_refused(
 ) -> None:
     monkeypatch.setattr(space_reports, "PROGRESS_SECONDS", 0)
     backend: LmdbBackend = None  # type: ignore[assignment]
-    reports = SpaceReports(str(tmp_path), backend, lambda: 0.0)
+    reports = SpaceReports(str(tmp_path), backend, lambda: 0.0, lambda: Store(backend))
     for number in range(WAITING_MAX):
         assert await reports.report(b"%d" % number, progress=True) == (0, b"")
     assert await reports.report(b"0", progress=True) == (0, b"")
