@@ -44,7 +44,16 @@ class Page:
     def run(self, script: str, *arguments: object) -> Any:
         return self.driver.execute_script(script, *arguments)
 
+    def emulate(self, command: str, **fields: object) -> None:
+        """Imitate another device, with a command of the group `Emulation` of Chromium."""
+        self.driver.execute_cdp_cmd(f"Emulation.{command}", fields)  # type: ignore[no-untyped-call]
+
     # -- reading
+
+    def requests(self, path: str) -> int:
+        """The number of answers that the page has got from a path of the API."""
+        urls = self.run("return performance.getEntriesByType('resource').map(e => e.name)")
+        return sum(url.endswith(path) for url in urls)
 
     def text(self, selector: str = "body") -> str:
         """The visible text of all elements that `selector` finds, with single blanks."""

@@ -110,13 +110,72 @@ def test_a_full_database_is_mended(new_cluster: NewCluster, page: Page) -> None:
             client.put(b"report", bytes(1 << 20))
     page.open(cluster[0], "space")
     page.shows("The database is full.", "h1")
+    page.shows("% of the data", ".cards")
+    page.shows("history", ".space-bar")
     page.click("Make it writable")
     page.shows("Clients can no longer read older revisions.", "dialog")
     page.click("Start")
     page.shows("now", "dialog .done")
     page.click("Close")
     page.shows("are in use.", "h1")
+    page.wait("the bar is short", lambda: filled(page) < 25)
+    page.shows("live data 1.0 MB", ".space-bar")
+    page.shows("report 1 1.0 MB", ".largest")
+    page.hides("Make it writable", ".causes")
     assert client.put(b"report", b"done") > 0
+
+
+def filled(page: Page) -> float:
+    """Return how many percent of the bar of the view Space are filled."""
+    widths = page.run("return [...document.querySelectorAll('.part')].map(e => e.style.width)")
+    return sum(float(width.removesuffix("%")) for width in widths)
+
+
+def test_the_space_follows_other_clients(new_cluster: NewCluster, page: Page) -> None:
+    member = new_cluster(1, quota_backend_bytes=32 << 20, auto_compaction_retention="0").start()[0]
+    client = member.client
+    # With 16 MB of free pages, the member could defragment before the reader does.
+    for _ in range(130):
+        client.put(b"report", bytes(100 << 10))
+    # An analysis commits the writes, so the page starts with the final sizes.
+    client.call("maintenance/space", {})
+    page.open(member, "space")
+    page.shows("report", ".cards")
+    before, analyses = filled(page), page.requests("maintenance/space")
+
+    client.put(b"report", bytes(1 << 20))
+    revision = client.put(b"report", b"small")
+    page.wait("the bar grows", lambda: filled(page) > before + 2)
+    page.shows("not analysed yet", ".space-bar")
+    polls = page.requests("member/list")
+    page.wait("the page asks again", lambda: page.requests("member/list") > polls)
+    assert page.requests("maintenance/space") == analyses
+
+    client.call("kv/compaction", {"revision": revision, "physical": True})
+    page.hides("% of the data", ".causes")
+    page.hides("history", ".space-bar")
+    page.click("Defragment")
+    page.click("Defragment", "dialog button")
+    page.click("Close")
+    page.shows("Nothing unusual", ".causes")
+    assert filled(page) < 5
+
+
+def test_an_alarm_is_disarmed_and_the_history_stays(new_cluster: NewCluster, page: Page) -> None:
+    member = new_cluster(1).start()[0]
+    client = member.client
+    old = client.put(b"color", b"red")
+    client.put(b"color", b"green")
+    # No member has this id, so no member clears the alarm by itself.
+    client.call("maintenance/alarm", {"action": "ACTIVATE", "memberID": "7", "alarm": "NOSPACE"})
+    page.open(member, "space")
+    page.shows("color", ".largest")
+    page.click("Disarm the alarm")
+    page.click("Disarm")
+    page.click("Close")
+    page.shows("are in use.", "h1")
+    client.put(b"color", b"blue")
+    assert client.range(b"color", revision=old).kvs[0].value == b"red"
 
 
 def test_a_user_with_few_rights(new_cluster: NewCluster, page: Page) -> None:
@@ -180,8 +239,9 @@ def test_a_phone_and_the_keyboard(new_cluster: NewCluster, page: Page) -> None:
     """No view is wider than the screen, and each of them has a key."""
     member = new_cluster(1).start()[0]
     member.client.put(b"a/" + b"long" * 60, b"v" * 300)
-    screen = {"width": 360, "height": 740, "deviceScaleFactor": 2, "mobile": True}
-    page.driver.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", screen)  # type: ignore[no-untyped-call]
+    page.emulate(
+        "setDeviceMetricsOverride", width=360, height=740, deviceScaleFactor=2, mobile=True
+    )
     page.open(member)
     page.shows("The only member is healthy.")
     for key, shown in zip("2341", ("are in use", "a/", "No event", "healthy"), strict=True):

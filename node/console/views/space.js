@@ -8,19 +8,22 @@ import { cluster, observe, refresh } from "../lib/cluster.js";
 import { confirm, field, run } from "../lib/dialog.js";
 import { h, render } from "../lib/dom.js";
 import { count, duration, percent, plural, size } from "../lib/format.js";
-import { compact, defragment, recover } from "../lib/mending.js";
+import { compact, defragment, disarm, recover } from "../lib/mending.js";
 import { tiles } from "../lib/treemap.js";
 import { address } from "./data.js";
 
 const PARTS = [
-  ["used", "data in use", "the parts are known after the analysis"],
   ["live", "live data", "the newest value of each key"],
   ["history", "history", "older values of these keys"],
   ["deleted", "deleted keys", "all values of keys that are gone"],
   ["overhead", "overhead", "pages that are not full, and tables"],
+  ["unknown", "not analysed yet", "the parts are known after the next analysis"],
   ["free", "free pages", "used again before the file grows"],
 ];
 const MB = 1 << 20;
+// A report is outdated when the data in use have changed by this share, and by more than one MB.
+const OUTDATED = 0.1;
+const SAMPLES_PAUSE = 60000;
 // The heading and the margin of a tile that has tiles inside, in pixels.
 const HEAD = 28;
 const EDGE = 5;
@@ -29,7 +32,9 @@ export class SpaceView {
   constructor(root, path) {
     this.root = root;
     this.samples = [];
-    this.end = observe(() => this.show());
+    this.loading = 0;
+    this.timer = setInterval(() => this.readSamples(), SAMPLES_PAUSE);
+    this.end = observe(() => this.follow());
     this.sized = new ResizeObserver(() => this.show());
     this.sized.observe(root);
     this.go(path);
@@ -37,6 +42,7 @@ export class SpaceView {
 
   close() {
     this.end();
+    clearInterval(this.timer);
     this.sized.disconnect();
     this.closed = true;
   }
@@ -52,11 +58,24 @@ export class SpaceView {
     else this.load();
   }
 
+  // Show the new sizes. An analysis takes a core for seconds, so only a large change asks for one.
+  follow() {
+    this.show();
+    if (!this.report || cluster.away || !ownStatus()) return;
+    const used = Number(ownStatus().dbSizeInUse);
+    const analysed = this.report.file - this.report.free;
+    const outdated = Math.abs(used - analysed) > Math.max(MB, OUTDATED * analysed);
+    const compacting = used < this.used;
+    this.used = used;
+    if (outdated && !compacting && !this.loading) this.load();
+  }
+
   // Analyse the database of this member. That takes some seconds for a large one.
   async load() {
     const { prefix } = this;
     Object.assign(this, { problem: "", done: 0 });
     this.readSamples();
+    this.loading++;
     try {
       for (;;) {
         const body = { progress: true, ...(prefix && { prefix: toBase64(toBytes(prefix)) }) };
@@ -70,19 +89,25 @@ export class SpaceView {
     } catch (error) {
       this.problem = error.message === "permission denied" ? "Only the user root may see what fills the database." : `The database cannot be analysed: ${error.message}.`;
       this.show();
+    } finally {
+      this.loading--;
     }
   }
 
   async readSamples() {
-    const response = await fetch(new URL("../debug/vars", document.baseURI));
-    this.samples = (await response.json())["space.samples"] ?? [];
+    try {
+      const response = await fetch(new URL("../debug/vars", document.baseURI));
+      this.samples = (await response.json())["space.samples"] ?? [];
+    } catch {
+      // The top of the page already says that the member does not answer.
+    }
   }
 
   show() {
-    if (!cluster.known) return;
-    const own = cluster.members.find(({ ID }) => ID === cluster.own)?.status;
+    if (this.closed || !cluster.known) return;
+    const own = ownStatus();
     if (!own) return;
-    render(this.root, this.verdict(own), this.bar(own), this.causes(), this.report ? [this.map(), this.largest()] : this.waiting());
+    render(this.root, this.verdict(own), this.bar(own), this.causes(own), this.report ? [this.map(), this.largest()] : this.waiting());
   }
 
   verdict(own) {
@@ -95,7 +120,7 @@ export class SpaceView {
 
   // The whole bar is the quota, or the file if that is larger.
   bar(own) {
-    const sums = this.report ?? { used: Number(own.dbSizeInUse), free: own.dbSize - own.dbSizeInUse };
+    const sums = sumsOf(own, this.report);
     const quota = Number(own.dbSizeQuota);
     const whole = Math.max(quota, Number(own.dbSize));
     const width = (bytes) => `${((bytes / whole) * 100).toFixed(2)}%`;
@@ -123,16 +148,17 @@ export class SpaceView {
     return h("p", { class: "empty waiting", role: "status" }, text);
   }
 
-  causes() {
+  causes(own) {
     const report = this.report ?? { findings: [] };
     const cards = report.findings.map(({ text, remedy, share }) => card(text, remedy, `${Math.round(share * 100)} % of the data`, button("Compact", askCompact, this)));
     if (cluster.alarms.some(({ type }) => type === "NOSPACE")) {
       const frees = report.compaction_frees === undefined ? "some seconds" : `some seconds, and frees ${size(report.compaction_frees)}`;
-      cards.unshift(card("The cluster refuses writes, because a member has reached its quota.", `Deleting the history takes ${frees}.`, "alarm NOSPACE", button("Make it writable", askRecover, this)));
+      cards.unshift(card("The cluster refuses writes, because a member has reached its quota.", `Deleting the history takes ${frees}.`, "alarm NOSPACE", [button("Make it writable", askRecover, this), button("Disarm the alarm", askDisarm, this)]));
     }
     if (!this.report && !cards.length) return null;
-    if (report.free > MB && report.free > report.file / 4) {
-      cards.push(card(`${size(report.free)} of the file are free pages.`, "New data will use them. A defragmentation returns them to the disk.", percent(report.free, report.file), button("Defragment", askDefragment, this)));
+    const free = own.dbSize - own.dbSizeInUse;
+    if (free > MB && free > own.dbSize / 4) {
+      cards.push(card(`${size(free)} of the file are free pages.`, "New data will use them. A defragmentation returns them to the disk.", `${percent(free, own.dbSize)} of the file`, button("Defragment", askDefragment, this)));
     }
     const calm = !cards.length && h("p", { class: "empty" }, "Nothing unusual fills this database. ", report.compaction_frees > MB && [`A compaction would free ${size(report.compaction_frees)}. `, button("Compact", askCompact, this)]);
     return h("section", { class: "causes" }, h("h2", {}, "Why"), calm || h("div", { class: "cards" }, cards));
@@ -168,12 +194,33 @@ export class SpaceView {
   }
 }
 
+const ownStatus = () => cluster.members.find(({ ID }) => ID === cluster.own)?.status;
+
+// The bytes of each part of the bar. The status has the present sizes, and the older report divides
+// them. If less is in use by now, a compaction has deleted history, so the history comes last.
+function sumsOf(status, report) {
+  const sums = { unknown: Number(status.dbSizeInUse), free: status.dbSize - status.dbSizeInUse };
+  for (const name of ["live", "overhead", "deleted", "history"]) {
+    sums[name] = Math.min(sums.unknown, report?.[name] ?? 0);
+    sums.unknown -= sums[name];
+  }
+  return sums;
+}
+
 const mapAddress = (prefix) => `#space/${toAddress(toBytes(prefix))}`;
 
 const card = (text, remedy, evidence, act) =>
-  h("article", { class: "card" }, h("small", {}, evidence), h("h3", {}, text), h("p", {}, remedy), act);
+  h("article", { class: "card" }, h("small", {}, evidence), h("h3", {}, text), h("p", {}, remedy), h("footer", {}, act));
 
-const button = (text, ask, view) => h("button", { onclick: async () => (await ask()) && view.load() }, text);
+// A button that opens a dialog. If a step fails, the steps before it have still changed the sizes.
+function button(text, ask, view) {
+  const onclick = async () => {
+    const done = await ask();
+    await refresh();
+    if (done) view.load();
+  };
+  return h("button", { onclick }, text);
+}
 
 // The quota of all members, in MB.
 function askQuota(present) {
@@ -204,6 +251,14 @@ const askDefragment = () =>
     text: "Each member copies its data to a new file, and serves its clients meanwhile.",
     action: "Defragment",
     steps: defragment(),
+  });
+
+const askDisarm = () =>
+  run({
+    title: "Disarm the alarm?",
+    text: "This frees no space. If a member is still at its quota, the next write raises the alarm again.",
+    action: "Disarm",
+    steps: [disarm()],
   });
 
 const askRecover = () =>
