@@ -76,6 +76,19 @@ def test_keys_and_their_past(new_cluster: NewCluster, page: Page) -> None:
     page.shows("limits", ".rows")
 
 
+def test_json_keeps_all_digits(new_cluster: NewCluster, page: Page) -> None:
+    member = new_cluster(1).start()[0]
+    value = {"id": 2**63 - 2, "7": [1.0, {}, [], None], "text": 'a", [b]: \\'}
+    member.client.put(b"job", json.dumps(value).encode())
+    value["id"] = 2**63 - 1
+    member.client.put(b"job", json.dumps(value).encode())
+    page.open(member, "data/?key=job")
+    assert page.field(".value").text == json.dumps(value, indent=2)
+    page.press("h")
+    page.shows(str(2**63 - 2), ".diff .minus")
+    page.shows(str(2**63 - 1), ".diff .plus")
+
+
 def test_values_are_never_markup(new_cluster: NewCluster, page: Page) -> None:
     member = new_cluster(1).start()[0]
     for key, value in HOSTILE.items():

@@ -53,6 +53,28 @@ export function kubernetesOf(bytes) {
   }
 }
 
+const JSON_TOKENS = /"[^"\\]*(?:\\.[^"\\]*)*"|\{\s*\}|\[\s*\]|[{}[\],:]|\s+/g;
+const DEPTH = 64;
+
+// Indent a JSON text, and throw an error for any other text. The result of JSON.parse is not used,
+// because it has rounded numbers, sorts names that are numbers, and lacks repeated names.
+function indented(text) {
+  JSON.parse(text);
+  let depth = 0;
+  const newLine = (change) => {
+    depth += change;
+    if (depth > DEPTH) throw new RangeError("the value is nested too deeply");
+    return `\n${"  ".repeat(depth)}`;
+  };
+  return text.replace(JSON_TOKENS, (token) => {
+    if (token[0] === '"') return JSON.stringify(JSON.parse(token));
+    if (token === "{" || token === "[") return token + newLine(1);
+    if (token === "}" || token === "]") return newLine(-1) + token;
+    if (token === ",") return token + newLine(0);
+    return token === ":" ? ": " : token.replace(/\s/g, "");
+  });
+}
+
 // {kind, text}: the kind of a value, and its text unless it is bytes. JSON is indented.
 export function read(bytes) {
   if (kubernetesOf(bytes)) return { kind: "Kubernetes" };
@@ -60,9 +82,9 @@ export function read(bytes) {
   if (text === null || text.includes("\0")) return { kind: "bytes" };
   if (/^\s*[[{]/.test(text) && bytes.length < 4 << 20) {
     try {
-      return { kind: "JSON", text: JSON.stringify(JSON.parse(text), null, 2) };
+      return { kind: "JSON", text: indented(text) };
     } catch {
-      // A text that only begins like JSON.
+      // A text that only begins like JSON, or is nested too deeply.
     }
   }
   return { kind: "text", text };
