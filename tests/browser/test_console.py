@@ -248,6 +248,23 @@ def test_events_leases_and_locks(new_cluster: NewCluster, page: Page) -> None:
     page.shows(f"holds {leases[1]:x}", ".claims")
 
 
+def test_a_lock_among_many_leases(new_cluster: NewCluster, page: Page) -> None:
+    member = new_cluster(1).start()[0]
+    client = member.client
+    for _ in range(60):
+        client.call("lease/grant", {"TTL": 600})
+    last = int(client.call("lease/grant", {"TTL": 6000})["ID"])
+    client.put(f"locks/report/{last:x}".encode(), b"", lease=last)
+    page.open(member, "now")
+    page.shows("50 of 61", ".side")
+    assert "No lock is held." not in page.text()
+    page.click("Search all leases")
+    page.shows(f"holds {last:x}", ".claims")
+    client.call("lease/grant", {"TTL": 600})
+    page.shows("50 of 62", ".side")
+    assert f"holds {last:x}" in page.text(".claims")
+
+
 def test_a_phone_and_the_keyboard(new_cluster: NewCluster, page: Page) -> None:
     """No view is wider than the screen, and each of them has a key."""
     member = new_cluster(1).start()[0]

@@ -6,36 +6,47 @@ import { hex } from "./format.js";
 
 const SHOWN = 50;
 const QUEUE = 20;
+const NAMES = 100;
 
-// The leases that end next: {total, shown: [{id, ttl, granted, keys}]}. Times are in seconds.
-export async function readLeases() {
-  const { leases = [] } = await call("lease/leases");
-  const answers = await Promise.all(
-    leases.slice(0, SHOWN).map(({ ID }) => call("lease/timetolive", { ID, keys: true }).catch(() => null)),
-  );
-  const shown = answers
-    .filter((answer) => answer && Number(answer.TTL) >= 0)
+// Read these leases, with one request for each. Leases that have ended are left out.
+async function details(leases) {
+  const answers = await Promise.all(leases.map(({ ID }) => call("lease/timetolive", { ID, keys: true })));
+  return answers
     .map(({ ID, TTL, grantedTTL, keys = [] }) => ({
       id: ID,
       ttl: Number(TTL ?? 0),
       granted: Number(grantedTTL ?? 1),
       keys: keys.map(fromBase64),
-    }));
-  return { total: leases.length, shown };
+    }))
+    .filter(({ ttl }) => ttl >= 0);
 }
 
-// Locks and elections are queues of keys such as `name/694d5765fc71500b`: the last part is the
-// number of the client's lease, and the oldest key holds the lock.
-export async function claimsOf(leases) {
-  const names = new Set();
-  for (const { id, keys } of leases) {
+// The leases that end next: {total, complete, shown: [{id, ttl, granted, keys}]}. Times are in
+// seconds. `complete` says that there are no other leases.
+export async function readLeases() {
+  const { leases = [] } = await call("lease/leases");
+  return { total: leases.length, complete: leases.length <= SHOWN, shown: await details(leases.slice(0, SHOWN)) };
+}
+
+// Yield all leases, some at a time.
+export async function* allLeases() {
+  const { leases = [] } = await call("lease/leases");
+  for (let at = 0; at < leases.length; at += SHOWN) yield details(leases.slice(at, at + SHOWN));
+}
+
+// The names of the locks and elections that use these leases. Both are queues of keys such as
+// `name/694d5765fc71500b`: the last part is the number of the client's lease.
+export const namesOf = (leases) =>
+  leases.flatMap(({ id, keys }) => {
     const end = `/${hex(id)}`;
-    for (const key of keys.map(keyText)) {
-      if (key.endsWith(end) && !key.includes("\\")) names.add(key.slice(0, -end.length));
-    }
-  }
+    return keys.map(keyText).flatMap((key) => (key.endsWith(end) && !key.includes("\\") ? key.slice(0, -end.length) : []));
+  });
+
+// The queues of the first NAMES names of a set. The oldest key of a queue holds the lock. A name
+// whose queue is empty is deleted from the set.
+export async function claimsOf(names) {
   if (!names.size) return [];
-  const wanted = [...names].sort().slice(0, 100);
+  const wanted = [...names].sort().slice(0, NAMES);
   const success = wanted.map((name) => {
     const prefix = toBytes(`${name}/`);
     return {
@@ -51,6 +62,7 @@ export async function claimsOf(leases) {
   const { responses } = await call("kv/txn", { success });
   return wanted.flatMap((name, at) => {
     const { kvs = [], count } = responses[at].response_range;
+    if (!kvs.length) names.delete(name);
     return kvs.length ? { name, queue: kvs, total: Number(count) } : [];
   });
 }

@@ -7,7 +7,7 @@ import { fromAddress, fromBase64, keyText, prefixEnd, textOf, toAddress, toBase6
 import { h, render } from "../lib/dom.js";
 import { clock, count, duration, hex, plural } from "../lib/format.js";
 import { folderOf } from "../lib/listing.js";
-import { claimsOf, readLeases } from "../lib/leases.js";
+import { allLeases, claimsOf, namesOf, readLeases } from "../lib/leases.js";
 import { rights } from "../lib/rights.js";
 import { kubernetesOf } from "../lib/values.js";
 import { address } from "./data.js";
@@ -26,6 +26,8 @@ export class NowView {
     root.append(this.stream, this.side);
     this.end = () => {};
     this.leases = null;
+    this.names = new Set();
+    this.claims = [];
     this.timers = [setInterval(() => this.draw(), DRAW_PAUSE), setInterval(() => this.readLeases(), LEASES_PAUSE)];
     this.go(path);
     this.readLeases();
@@ -125,7 +127,8 @@ export class NowView {
     this.reading = true;
     try {
       this.leases = await readLeases();
-      this.claims = await claimsOf(this.leases.shown);
+      for (const name of namesOf(this.leases.shown)) this.names.add(name);
+      this.claims = await claimsOf(this.names);
       this.trouble = "";
     } catch (error) {
       this.trouble = error.message;
@@ -134,13 +137,51 @@ export class NowView {
     if (!this.closed) this.drawSide();
   }
 
+  // Look for locks in all leases. This takes a request for each lease, so the reader must ask for it.
+  async search() {
+    let read = 0;
+    this.searching = true;
+    this.drawSide();
+    try {
+      for await (const leases of allLeases()) {
+        if (this.closed) return;
+        for (const name of namesOf(leases)) this.names.add(name);
+        read += leases.length;
+        this.searched = `Searched ${plural(read, "lease")} at ${clock(new Date())}.`;
+        this.drawSide();
+      }
+      this.claims = await claimsOf(this.names);
+    } catch (error) {
+      this.searched = `The search has failed: ${error.message}.`;
+    }
+    this.searching = false;
+    this.drawSide();
+  }
+
+  locks() {
+    const { complete, total, shown } = this.leases;
+    const more = this.names.size - this.claims.length;
+    return [
+      this.claims.length > 0 && h("ul", { class: "claims" }, this.claims.map(claim)),
+      more > 0 && h("p", { class: "empty" }, `Not shown: ${plural(more, "lock")}.`),
+      complete && !this.names.size && h("p", { class: "empty" }, "No lock is held."),
+      !complete && [
+        h("p", { class: "empty" }, `This view follows ${shown.length} of ${count(total)} leases. The other leases may hold locks. `, this.searched),
+        h("p", { class: "empty" }, h("button", { disabled: this.searching, onclick: () => this.search() }, "Search all leases")),
+      ],
+    ];
+  }
+
   drawSide() {
-    const { total, shown } = this.leases ?? { total: 0, shown: [] };
+    if (this.trouble) {
+      render(this.side, h("p", { class: "said bad" }, `The leases and locks cannot be read: ${this.trouble}.`));
+      return;
+    }
+    const { total, shown } = this.leases;
     render(
       this.side,
-      this.trouble && h("p", { class: "said bad" }, this.trouble),
       h("h2", {}, "Locks and elections"),
-      this.claims?.length ? h("ul", { class: "claims" }, this.claims.map(claim)) : h("p", { class: "empty" }, "No lock is held."),
+      this.locks(),
       h("h2", {}, "Leases", h("small", {}, total > shown.length ? ` the next ${shown.length} of ${count(total)} to end` : ` ${count(total)}`)),
       shown.length ? h("ul", { class: "leases" }, shown.map(lease)) : h("p", { class: "empty" }, "There is no lease."),
     );
