@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 
 import pytest
 
@@ -263,6 +264,30 @@ def test_a_lock_among_many_leases(new_cluster: NewCluster, page: Page) -> None:
     client.call("lease/grant", {"TTL": 600})
     page.shows("50 of 62", ".side")
     assert f"holds {last:x}" in page.text(".claims")
+
+
+def luminance(color: str) -> float:
+    """Return the brightness of a color such as "rgb(1, 2, 3)", from 0 for black to 1 for white."""
+    red, green, blue = ((int(part) / 255) ** 2.2 for part in re.findall(r"\d+", color))
+    return float(0.2126 * red + 0.7152 * green + 0.0722 * blue)
+
+
+def test_the_dark_scheme(new_cluster: NewCluster, page: Page) -> None:
+    """The page follows the system. Each text has a contrast of 4.5 to the page, as WCAG asks."""
+    member = new_cluster(1).start()[0]
+    member.client.put(b"limits", b'{"rate": 1, "path": "/api"}')
+    page.emulate("setEmulatedMedia", features=[{"name": "prefers-color-scheme", "value": "dark"}])
+    background = "return getComputedStyle(document.body).backgroundColor"
+    colors = "return [...document.querySelectorAll('body *')].map(e => getComputedStyle(e).color)"
+    page.open(member)
+    views = {"cluster": "healthy", "space": "largest", "data/?key=limits": "/api", "now": "No lock"}
+    for place, shown in views.items():
+        page.go(place)
+        page.shows(shown, "main")
+        darkest = min(map(luminance, page.run(colors)))
+        assert (darkest + 0.05) / (luminance(page.run(background)) + 0.05) >= 4.5, place
+    page.click("system")
+    assert luminance(page.run(background)) > 0.8
 
 
 def test_a_phone_and_the_keyboard(new_cluster: NewCluster, page: Page) -> None:

@@ -33,6 +33,6 @@ export const plural = (number, word, many = `${word}s`) =>
 export const share = (part, whole) => (whole > 0 ? Math.min(1, part / whole) : 0);
 
 export function percent(part, whole) {
-  const value = share(part, whole) * 100;
+  const value = whole > 0 ? (part / whole) * 100 : 0;
   return value > 0 && value < 1 ? "<1%" : `${Math.round(value)}%`;
 }

@@ -112,7 +112,7 @@ export class NowView {
       h(
         "form",
         { class: "tools line", onsubmit: filter },
-        h("input", { type: "search", name: "prefix", placeholder: "All keys, or those that begin with …", "aria-label": "Prefix", title: "Key /", value: textOf(this.prefix) ?? "", autocomplete: "off", spellcheck: "false" }),
+        h("input", { type: "search", name: "prefix", placeholder: "Key prefix", "aria-label": "Prefix", title: "Key /", value: textOf(this.prefix) ?? "", autocomplete: "off", spellcheck: "false" }),
         h("span", { class: "rate" }, rate),
         h("button", { type: "button", title: "Key p", "aria-pressed": String(this.paused), onclick: () => this.pause() }, this.paused ? "Go on" : "Pause"),
       ),
@@ -224,13 +224,14 @@ function lease({ id, ttl, granted, keys }) {
 
 function claim({ name, queue, total }) {
   const [holder, ...waiting] = queue;
-  const who = (kv) => [h("code", {}, hex(kv.lease)), kv.value && ` ${preview(fromBase64(kv.value))}`];
+  const value = (text) => h("span", { class: "said-value", title: text }, text);
+  const who = (kv) => [h("code", {}, hex(kv.lease)), kv.value && value(preview(fromBase64(kv.value)))];
   return h(
     "li",
     { "data-id": name },
     h("b", { class: "key" }, name),
     h("div", {}, h("span", { class: "role leader" }, "holds "), who(holder)),
     waiting.slice(0, 4).map((kv) => h("div", {}, h("span", { class: "role" }, "waits "), who(kv))),
-    total > 5 && h("small", {}, `${plural(total - 5, "more client")} wait`),
+    total > 5 && h("small", {}, plural(total - 5, "more client waits", "more clients wait")),
   );
 }

@@ -173,7 +173,7 @@ export class SpaceView {
       { class: "map" },
       h("h2", {}, "Where", h("span", { class: "crumbs" }, this.crumbs(node))),
       h("div", { class: "tiles", style: { height: `${height}px` } }, tilesOf(node, width, height)),
-      h("p", { class: "scale" }, h("span", {}, `${size(node.size)}, ${plural(node.keys, "key")}, ${plural(node.revisions, "revision")}`), h("span", {}, "darker: more history")),
+      h("p", { class: "scale" }, h("span", {}, `${size(node.size)}, ${plural(node.keys, "key")}, ${plural(node.revisions, "revision")}`), h("span", {}, "greener: more history")),
     );
   }
 
