@@ -16,8 +16,10 @@
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterator
-from typing import BinaryIO, NamedTuple, Protocol
+from collections.abc import Iterable, Iterator
+from typing import BinaryIO, Protocol
+
+import msgspec
 
 from .layout import (
     BRANCH,
@@ -36,6 +38,8 @@ from .layout import (
 )
 
 PAGE_SIZES = tuple(1024 << shift for shift in range(7))
+_SUBTREES = 16
+"""A tree is divided at the first level with so many pages, so that the halves differ little."""
 DEPTH_MAX = 32
 """A deeper tree is damaged: a page is among its own children. A real tree with three levels has
 millions of rows.
@@ -70,7 +74,7 @@ class FileBytes:
         return self._file.read(part.stop - part.start)
 
 
-class TreePage(NamedTuple):
+class TreePage(msgspec.Struct, frozen=True, gc=False):
     """A branch or a leaf. `data` includes the header and the overflow pages."""
 
     number: int
@@ -79,7 +83,7 @@ class TreePage(NamedTuple):
     data: bytes
 
 
-class Leaf(NamedTuple):
+class Leaf(msgspec.Struct, frozen=True, gc=False):
     """The keys and values of one leaf. `page` is 0 for an inline page."""
 
     page: int
@@ -114,7 +118,11 @@ class BboltFile:
                 f"page {len(data) // self.page_size}: the file ends here, after {len(data)} bytes;"
                 f" its last transaction needs {needed}"
             )
-        self._headers = dict(row for leaf in self._tree(root, BUCKET_FLAG) for row in leaf.rows)
+        self._headers = dict(
+            row
+            for leaf in _leaves(self._pages([self.page(root)]), BUCKET_FLAG)
+            for row in leaf.rows
+        )
         self.buckets = list(self._headers)
 
     def _metas(self, number: int) -> Iterator[tuple[int, int, int, int]]:
@@ -142,12 +150,30 @@ class BboltFile:
             raise DamagedFile(f"page 0: the header of bucket {bucket!r} is damaged")
         root = BUCKET.unpack_from(header)[0]
         if root:
-            return self._tree(root, 0)
+            return _leaves(self._pages([self.page(root)]), 0)
         inline = header[BUCKET.size :]
         if len(inline) < HEADER.size:
             raise DamagedFile(f"page 0: the bucket {bucket!r} has no root")
         _, kind, count, _ = HEADER.unpack_from(inline)
         return iter([Leaf(0, read_leaf(TreePage(0, kind, count, inline), 0))])
+
+    def halves(self, bucket: bytes) -> tuple[Iterator[Leaf], Iterator[Leaf]]:
+        """Return the leaves of a bucket in two parts of about the same size, the lower keys first.
+        This reads only the upper levels of the tree.
+        """
+        header = self._headers.get(bucket, b"")
+        root = BUCKET.unpack_from(header)[0] if len(header) >= BUCKET.size else 0
+        if not root:
+            return self.leaves(bucket), iter(())
+        level, depth = [self.page(root)], 0
+        while len(level) < _SUBTREES and level[0].kind != LEAF:
+            level = [self.page(child) for page in level for child in _children(page, depth)]
+            depth += 1
+        middle = len(level) // 2
+        return (
+            _leaves(self._pages(level[:middle], depth), 0),
+            _leaves(self._pages(level[middle:], depth), 0),
+        )
 
     def page(self, number: int) -> TreePage:
         """Return a page together with its overflow pages."""
@@ -165,29 +191,33 @@ class BboltFile:
             data = self._data[start : start + (overflow + 1) * size]
         return TreePage(number, kind, count, data)
 
-    def _tree(self, root: int, flags: int) -> Iterator[Leaf]:
-        last = b""
-        for page in self._pages(root):
-            rows = read_leaf(page, flags)
-            if rows:
-                if rows[0][0] <= last:
-                    raise DamagedFile(f"page {page.number}: its keys belong before another page")
-                last = rows[-1][0]
-                yield Leaf(page.number, rows)
+    def _pages(self, roots: Iterable[TreePage], depth: int = 0) -> Iterator[TreePage]:
+        """Yield the leaves of the trees below these pages, in the order of their keys."""
+        for page in roots:
+            if page.kind == LEAF and (page.elements or not depth):
+                yield page
+            else:
+                yield from self._pages(map(self.page, _children(page, depth)), depth + 1)
 
-    def _pages(self, root: int, depth: int = 0) -> Iterator[TreePage]:
-        """Yield the leaves of the tree below the page `root`, in the order of their keys."""
-        page = self.page(root)
-        if page.kind == LEAF and (page.elements or not depth):
-            yield page
-            return
-        if depth == DEPTH_MAX:
-            raise DamagedFile(f"page {root}: it is one of its own children")
-        end = HEADER.size + page.elements * BRANCH_ELEMENT.size
-        if page.kind != BRANCH or not page.elements or end > len(page.data):
-            raise DamagedFile(f"page {root}: it is neither a branch nor a leaf with elements")
-        for _, _, child in BRANCH_ELEMENT.iter_unpack(page.data[HEADER.size : end]):
-            yield from self._pages(child, depth + 1)
+
+def _children(page: TreePage, depth: int) -> list[int]:
+    if depth == DEPTH_MAX:
+        raise DamagedFile(f"page {page.number}: it is one of its own children")
+    end = HEADER.size + page.elements * BRANCH_ELEMENT.size
+    if page.kind != BRANCH or not page.elements or end > len(page.data):
+        raise DamagedFile(f"page {page.number}: it is neither a branch nor a leaf with elements")
+    return [child for _, _, child in BRANCH_ELEMENT.iter_unpack(page.data[HEADER.size : end])]
+
+
+def _leaves(pages: Iterable[TreePage], flags: int) -> Iterator[Leaf]:
+    last = b""
+    for page in pages:
+        rows = read_leaf(page, flags)
+        if rows:
+            if rows[0][0] <= last:
+                raise DamagedFile(f"page {page.number}: its keys belong before another page")
+            last = rows[-1][0]
+            yield Leaf(page.number, rows)
 
 
 def read_leaf(page: TreePage, flags: int) -> list[Row]:
@@ -195,10 +225,9 @@ def read_leaf(page: TreePage, flags: int) -> list[Row]:
 
     This runs for every page of files with gigabytes, so the loop does as little as possible.
     """
-    _, kind, count, data = page
+    kind, count, data = page.kind, page.elements, page.data
     at, size, last = HEADER.size, len(data), b""
     rows: list[Row] = []
-    add = rows.append
     try:
         elements = LEAF_ELEMENT.iter_unpack(data[at : at + count * LEAF_ELEMENT.size])
         for found, distance, key_bytes, value_bytes in elements:
@@ -210,7 +239,7 @@ def read_leaf(page: TreePage, flags: int) -> list[Row]:
                 raise DamagedFile(f"page {page.number}: element {len(rows)} of {count} is damaged")
             if key <= last:
                 raise DamagedFile(f"page {page.number}: its keys are not in order")
-            add((key, data[middle:end]))
+            rows.append((key, data[middle:end]))
             last = key
             at += 16
     except struct.error:

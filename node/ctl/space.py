@@ -24,10 +24,10 @@ from esker.node.ctl.progress import counting
 from esker.node.ctl.recover import recover
 from esker.node.ctl.snapshot import download
 from esker.node.ctl.space_view import report_view, steps_view
-from esker.node.space.analysis import analyse_file
+from esker.node.space.analysis import analyse
 from esker.node.space.explain import explain
 from esker.node.space.report_json import json_of
-from esker.node.space.source import SourceError, open_source
+from esker.node.space.source import SourceError
 
 PROGRESS_SECONDS = 0.5
 _SOURCE = "eskerctl.space"
@@ -54,7 +54,7 @@ def _report_of_file(path: str, prefix: bytes) -> dict[str, Any]:
         _file(path) as file,
         counting("space", show_progress(), in_bytes=True) as progress,
     ):
-        return json_of(analyse_file(file, prefix, progress.reach))
+        return json_of(analyse(file, prefix, progress.reach))
 
 
 def _report_of_member(prefix: bytes) -> dict[str, Any] | None:
@@ -88,9 +88,12 @@ def _report_of_member(prefix: bytes) -> dict[str, Any] | None:
 def explain_key(ctx: click.Context, key: str) -> None:
     """Show the revisions of a key, and what changed from one revision to the next."""
     wanted = os.fsencode(key)
-    with _file(ctx.meta[_SOURCE]) as file, open_source(file) as source:
-        found = explain(wanted, source)
-    if not found:
+    with (
+        _file(ctx.meta[_SOURCE]) as file,
+        counting("space", show_progress(), in_bytes=True) as progress,
+    ):
+        found = explain(wanted, file, progress.reach)
+    if not found.steps:
         fail(f"the database has no revision of the key {key}")
     emit(steps_view(found))
 

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
 from typing import Any
 
+import msgspec
+
 from esker.node.ctl.output import Printable, human_bytes
-from esker.node.space.explain import Step
+from esker.node.space.explain import KeyReport
 
 BAR_WIDTH = 24
 _PARTS = {
@@ -72,21 +74,21 @@ def _fields(report: Mapping[str, Any]) -> Iterator[tuple[str, object]]:
         yield "Prefix", finding["prefix"].encode()
 
 
-def steps_view(steps: Sequence[Step]) -> Printable:
+def steps_view(report: KeyReport) -> Printable:
     return Printable(
-        simple=lambda: _steps(steps), json=lambda: list(map(_json_step, steps)), fields=lambda: ()
+        simple=lambda: _steps(report), json=lambda: msgspec.to_builtins(report), fields=lambda: ()
     )
 
 
-def _steps(steps: Sequence[Step]) -> Iterator[str]:
-    for step in steps:
+def _steps(report: KeyReport) -> Iterator[str]:
+    if report.omitted:
+        yield f"({report.omitted:,} older revisions are not shown)"
+    for step in report.steps:
         lease = ""
         if step.lease:
             ttl = f"TTL {step.lease_ttl} s" if step.lease_ttl is not None else "ended"
             lease = f", lease {step.lease:x} ({ttl})"
         yield f"revision {step.revision}: {step.kind}, {human_bytes(step.size)}{lease}"
         yield from (f"    {line}" for line in step.difference)
-
-
-def _json_step(step: Step) -> dict[str, object]:
-    return {name: getattr(step, name) for name in step.__struct_fields__}
+    if report.same_lease:
+        yield f"The holder of the lease also has these keys: {', '.join(report.same_lease)}"

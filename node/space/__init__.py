@@ -11,6 +11,7 @@ A **change** is one put or one delete of one key. The **history** of a key is th
 changes. A **cause** is a pattern in these histories that explains why the database grows, for
 example a key that is written again and again with the same value.
 
-All modules are pure: they get rows and return results. They use nothing of the server, so they also
-work on a database that belongs to etcd.
+`source.py` opens a database, and `analysis.py` leads its rows through the modules in the drawing.
+These modules are pure: they get rows and return results. They use nothing of the server, so they
+also work on a database that belongs to etcd.
 """

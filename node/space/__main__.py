@@ -16,7 +16,7 @@ import msgspec
 
 from esker.node.space.analysis import analyse
 from esker.node.space.report_json import json_of
-from esker.node.space.source import SourceError, open_source
+from esker.node.space.source import SourceError
 
 NICE = 10
 """The member and the other programs of the machine go first. With SCHED_IDLE instead, an analysis
@@ -36,8 +36,7 @@ def main(path: str, prefix: str) -> int:
             print(percent, flush=True)
 
     try:
-        with open_source(path) as source:
-            report = analyse(source, bytes.fromhex(prefix), show)
+        report = analyse(path, bytes.fromhex(prefix), show)
     except SourceError as error:
         print(error, file=sys.stderr)
         return 1

@@ -14,7 +14,7 @@ from enum import Enum
 from typing import NamedTuple
 
 from esker.node.space.history import KeyHistory
-from esker.node.space.prefixes import Keys, Prefix, common
+from esker.node.space.prefixes import Keys, Prefix, common, summed
 
 OLD_SHARE_MIN = 0.3
 """A database with a smaller share of old rows is healthy: its history is compacted regularly."""
@@ -65,8 +65,21 @@ class Finding(NamedTuple):
     remedy: str
 
 
+class KeySum(KeyHistory):
+    """The sum of the histories of several keys that have the same pattern."""
+
+    pattern: Pattern | None = None
+
+
+def has_long_lease(history: KeyHistory, leases: Mapping[int, int]) -> bool:
+    """Return whether the lease of a key lasts longer than a day, or does not exist any more."""
+    return history.lease != 0 and leases.get(history.lease, LONG_SECONDS + 1) > LONG_SECONDS
+
+
 def pattern_of(key: bytes, history: KeyHistory) -> Pattern | None:
     """Return the pattern of one key. None for a few updates of a key that still exists."""
+    if isinstance(history, KeySum):
+        return history.pattern
     puts = history.puts
     if history.deletes >= LOOP_DELETES or (history.live_size == 0 and puts <= 1 and _CLAIM(key)):
         return Pattern.LOOP
@@ -90,47 +103,51 @@ def find_causes(keys: Keys, *, compacted: bool, leases: Mapping[int, int]) -> li
     - `compacted`: whether the database was ever compacted.
     - `leases`: the TTL of each lease in seconds.
     """
-    total = sum(history.size for _, history in keys)
+    everything = summed(b"", keys)
+    total = everything.size
     groups: defaultdict[Pattern | None, Keys] = defaultdict(list)
     old = old_revisions = 0
-    for key, history in keys:
+    for item in keys:
+        key, history = item
         freed = history.old_size
         if freed:
             old += freed
-            old_revisions += history.revisions - (history.live_size > 0)
-            groups[pattern_of(key, history)].append((key, history))
-    found = _long_leases(keys, total, leases)
+            old_revisions += history.revisions - (history.keys if history.live_size else 0)
+            groups[pattern_of(key, history)].append(item)
+    found = _long_leases(keys, everything, leases)
     is_small = old_revisions < OLD_REVISIONS_MIN and old < OLD_BYTES_MIN
     if is_small or old < OLD_SHARE_MIN * total:
         return found
     for pattern, items in groups.items():
         freed = sum(history.old_size for _, history in items)
         if pattern is not None and freed >= PATTERN_SHARE_MIN * old:
-            found.append(_finding(pattern, common(items), items, freed / total))
+            found.append(_finding(pattern, items, freed, everything, leases))
     found.sort(key=lambda finding: -finding.share)
     if not found:
         found.append(_not_compacted(common(keys), old / total, compacted=compacted))
     return found
 
 
-def _long_leases(keys: Keys, total: int, leases: Mapping[int, int]) -> list[Finding]:
-    """Find keys that stay because their leases last longer than a day, or do not exist any more."""
+def _long_leases(keys: Keys, everything: Prefix, leases: Mapping[int, int]) -> list[Finding]:
+    """Find keys that stay because their leases do not end."""
     held = [
         (key, history)
         for key, history in keys
-        if history.lease and history.live_size
-        if leases.get(history.lease, LONG_SECONDS + 1) > LONG_SECONDS
+        if history.lease and history.live_size and has_long_lease(history, leases)
     ]
     size = sum(history.live_size for _, history in held)
-    if len(held) < OLD_REVISIONS_MIN or 2 * size < total:
+    if sum(history.keys for _, history in held) < OLD_REVISIONS_MIN or 2 * size < everything.size:
         return []
-    return [_finding(Pattern.LEASED, common(held), held, size / total)]
+    return [_finding(Pattern.LEASED, held, size, everything, leases)]
 
 
-def _finding(pattern: Pattern, where: Prefix, items: Keys, share: float) -> Finding:
+def _finding(
+    pattern: Pattern, items: Keys, size: int, everything: Prefix, leases: Mapping[int, int]
+) -> Finding:
     text, remedy = _TEXTS[pattern]
-    facts = _facts(items, where)
-    return Finding(pattern, where, share, text(facts), remedy)
+    where = common(items)
+    facts = _facts(items, where, everything.revisions, leases)
+    return Finding(pattern, where, size / everything.size, text(facts), remedy)
 
 
 def _not_compacted(where: Prefix, share: float, *, compacted: bool) -> Finding:
@@ -141,22 +158,41 @@ def _not_compacted(where: Prefix, share: float, *, compacted: bool) -> Finding:
 
 
 class Facts(NamedTuple):
-    """The numbers for the sentence of a finding."""
+    """The numbers for the sentence of a finding. A database has no times, so `rate` is the share of
+    all its revisions.
+    """
 
-    where: str
     keys: str
     puts: str
     deletes: str
     size: str
+    rate: str
+    lease: str
 
 
-def _facts(items: Keys, where: Prefix) -> Facts:
+def _facts(items: Keys, where: Prefix, revisions: int, leases: Mapping[int, int]) -> Facts:
     name = where.prefix.decode(errors="backslashreplace")
-    keys = f"{len(items):,} keys under {name}" if len(items) > 1 else f"The key {name}"
-    puts = sum(history.puts for _, history in items)
+    total = summed(b"", items)
     deletes = sum(history.deletes for _, history in items)
-    size = sum(history.size for _, history in items) // max(1, puts)
-    return Facts(name, keys, f"{puts:,} times", f"{deletes:,} times", f"{size / 1024:,.0f} KiB")
+    puts = total.revisions - deletes
+    return Facts(
+        keys=f"{total.keys:,} keys under {name}" if total.keys > 1 else f"The key {name}",
+        puts=f"{puts:,} times",
+        deletes=f"{deletes:,} times",
+        size=f"{total.size // max(1, puts) / 1024:,.0f} KiB",
+        rate=f"{total.revisions / revisions:.0%} of all revisions",
+        lease=_lease_text({history.lease for _, history in items} - {0}, leases),
+    )
+
+
+def _lease_text(used: set[int], leases: Mapping[int, int]) -> str:
+    """Name one of the used leases: if possible, a lease that still exists."""
+    if not used:
+        return "without a lease"
+    lease = max(used & leases.keys() or used)
+    which = "the lease" if len(used) == 1 else "several leases, such as"
+    state = f"TTL {leases[lease]} s" if lease in leases else "ended"
+    return f"with {which} {lease:x} ({state})"
 
 
 _COMPACT = "Compact now, and switch on automatic compaction (--auto-compaction-retention)."
@@ -175,7 +211,7 @@ _TEXTS: dict[Pattern, tuple[Callable[[Facts], str], str]] = {
         "Look for programs that overwrite each other's values, or for a state that flaps.",
     ),
     Pattern.LOOP: (
-        lambda f: f"{f.keys}: created {f.puts} and deleted {f.deletes}, again and again.",
+        lambda f: f"{f.keys}: created {f.puts} and deleted {f.deletes} ({f.rate}), {f.lease}.",
         "If this is a lock, let the waiting program watch the lock instead of trying it in a loop.",
     ),
     Pattern.LARGE: (

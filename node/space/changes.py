@@ -18,7 +18,6 @@ from __future__ import annotations
 import re
 import struct
 from collections.abc import Callable, Iterable
-from zlib import crc32
 
 Row = tuple[bytes, bytes]
 
@@ -27,11 +26,8 @@ Change = tuple[bytes, bytes, bytes | None, int, int]
 the size of the row in bytes.
 """
 
-Decode = Callable[[Iterable[Row], int | None], list[Change]]
-"""A function that decodes the rows of one page. It raises BadRow for a damaged row. The second
-argument selects the keys: None for all, or 0 or 1 for a half, so that two processes can share the
-work. The checksum of a key decides to which half it belongs.
-"""
+Decode = Callable[[Iterable[Row]], list[Change]]
+"""A function that decodes the rows of one page. It raises BadRow for a damaged row."""
 
 _PUT_BYTES, _DELETE_BYTES = 17, 18
 """The lengths of the revisions of puts and of deletes."""
@@ -39,7 +35,7 @@ _ESKER = struct.Struct(">B16xqI")
 """The needed fields of an esker record: the format, the lease, and the length of the key."""
 _ESKER_FORMAT = 1
 
-VARINT = rb"[\x80-\xff]*+[\x00-\x7f]"
+VARINT = rb"[\x80-\xff]*+."
 _BEFORE_VALUE = re.compile(
     rb"(?:\x10" + VARINT + rb")?+(?:\x18" + VARINT + rb")?+(?:\x20" + VARINT + rb")?+"
     rb"(?:\x2a(" + VARINT + rb"))?+",
@@ -49,6 +45,10 @@ _BEFORE_VALUE = re.compile(
 over the bytes in Python. With the `+` after `*` and `?`, the match does not remember where it could
 try again, which saves a third of its time.
 """
+_ALL_BEFORE_VALUE = re.compile(
+    rb"\x10%b\x18%b\x20%b\x2a(%b)" % (VARINT, VARINT, VARINT, VARINT), re.DOTALL
+).match
+"""The same for a record that has all four fields, as nearly all have. It is twice as fast."""
 
 
 class BadRow(Exception):
@@ -75,7 +75,7 @@ def varint(data: bytes) -> int:
     return number
 
 
-def etcd_changes(rows: Iterable[Row], half: int | None = None) -> list[Change]:
+def etcd_changes(rows: Iterable[Row]) -> list[Change]:
     """
     >>> row = (7).to_bytes(8, "big") + b"_" + bytes(8)
     >>> record = b"\\n\\x01k\\x10\\x07\\x18\\x07 \\x01*\\x02ab0\\x05"
@@ -84,7 +84,6 @@ def etcd_changes(rows: Iterable[Row], half: int | None = None) -> list[Change]:
     (7, (b'k', b'ab', 5, 32), (b'k', None, 0, 21))
     """
     changes: list[Change] = []
-    add, before_value, lengths = changes.append, _BEFORE_VALUE, _LENGTHS
     try:
         for revision, record in rows:
             size = len(record)
@@ -97,20 +96,18 @@ def etcd_changes(rows: Iterable[Row], half: int | None = None) -> list[Change]:
             if end > 129 or record[0] != 0x0A:
                 start, end = _long_key(record)
             key = record[start:end]
-            if half is not None and crc32(key) & 1 != half:
-                continue
             if len(revision) == _DELETE_BYTES:
-                add((revision, key, None, 0, size + _DELETE_BYTES))
+                changes.append((revision, key, None, 0, size + _DELETE_BYTES))
                 continue
-            found = before_value(record, end)
+            found = _ALL_BEFORE_VALUE(record, end) or _BEFORE_VALUE(record, end)
             value_start = found.end()  # type: ignore[union-attr]
-            value_end = value_start + lengths[found[1]]  # type: ignore[index,operator]
+            value_end = value_start + _LENGTHS[found[1]]  # type: ignore[index,operator]
             lease = 0
             if value_end != size:
                 if value_end > size or record[value_end] != 0x30:
                     raise _damaged(revision)
                 lease = varint(record[value_end + 1 :])
-            add((revision, key, record[value_start:value_end], lease, size + _PUT_BYTES))
+            changes.append((revision, key, record[value_start:value_end], lease, size + _PUT_BYTES))
     except IndexError as error:
         raise BadRow("a record of a revision is too short") from error
     return changes
@@ -140,7 +137,7 @@ def _long_key(record: bytes) -> tuple[int, int]:
 _LONG_KEY = re.compile(rb"\x0a(" + VARINT + rb")", re.DOTALL).match
 
 
-def esker_changes(rows: Iterable[Row], half: int | None = None) -> list[Change]:
+def esker_changes(rows: Iterable[Row]) -> list[Change]:
     """
     >>> row = (7).to_bytes(8, "big") + b"_" + bytes(8)
     >>> put, delete = esker_changes([(row, _ESKER.pack(1, 5, 1) + b"kab"), (row + b"t", b"k")])
@@ -148,23 +145,20 @@ def esker_changes(rows: Iterable[Row], half: int | None = None) -> list[Change]:
     (7, (b'k', b'ab', 5, 49), (b'k', None, 0, 19))
     """
     changes: list[Change] = []
-    add, head_of, head_bytes = changes.append, _ESKER.unpack_from, _ESKER.size
+    head_of, head_bytes = _ESKER.unpack_from, _ESKER.size
     try:
         for revision, record in rows:
             size = len(record)
             if len(revision) == _DELETE_BYTES:
-                if half is None or crc32(record) & 1 == half:
-                    add((revision, record, None, 0, size + _DELETE_BYTES))
+                changes.append((revision, record, None, 0, size + _DELETE_BYTES))
                 continue
             record_format, lease, key_bytes = head_of(record)
             end = head_bytes + key_bytes
             if end > size or record_format != _ESKER_FORMAT:
                 raise _damaged(revision)
             key = record[head_bytes:end]
-            if half is not None and crc32(key) & 1 != half:
-                continue
             if key:
-                add((revision, key, record[end:], lease, size + _PUT_BYTES))
+                changes.append((revision, key, record[end:], lease, size + _PUT_BYTES))
     except struct.error as error:
         raise BadRow("a record of a revision is too short") from error
     return changes

@@ -3,14 +3,21 @@
 from __future__ import annotations
 
 import difflib
+from collections import deque
+from collections.abc import Iterator
 from contextlib import suppress
 
 import msgspec
 
-from esker.node.space.changes import main_of
-from esker.node.space.source import Source
+from esker.node.space.analysis import Progress
+from esker.node.space.changes import Change, main_of
+from esker.node.space.report_json import text_of
+from esker.node.space.source import Source, open_source
 from esker.node.space.values import same_parts
 
+STEPS_MAX = 200
+"""Only so many revisions are shown, the newest. A key that fills a database may have millions."""
+HOLDERS_MAX = 10
 LINES_MAX = 2000
 """Longer values are not compared line by line, because the time grows with the square of the
 length.
@@ -33,20 +40,62 @@ class Step(msgspec.Struct):
     difference: list[str]
 
 
-def explain(key: bytes, source: Source) -> list[Step]:
-    """Return the changes of `key` that the database still has, oldest first."""
-    steps = []
+class KeyReport(msgspec.Struct):
+    """The newest changes of a key, oldest first.
+
+    - `omitted`: the number of older changes.
+    - `same_lease`: some other keys that have the last lease of this key now. A database does not
+      record which client holds a lease, but the keys of that client usually name it.
+    """
+
+    steps: list[Step]
+    omitted: int
+    same_lease: list[str]
+
+
+def explain(key: bytes, path: str, progress: Progress) -> KeyReport:
+    """Return the changes of `key` that the database at `path` still has.
+
+    Raises SourceError if `path` is not a database, or is damaged.
+    """
+    newest: deque[Change] = deque()
     before: bytes | None = None
+    omitted = 0
+    with open_source(path) as source:
+        for change in _changes(source, progress):
+            if change[1] == key:
+                newest.append(change)
+                if len(newest) > STEPS_MAX:
+                    before = newest.popleft()[2]
+                    omitted += 1
+    steps, last_lease = [], 0
+    for revision, _, value, lease, size in newest:
+        difference = [] if value is None else _difference(before or b"", value)
+        kind, ttl = _kind(before, value), source.leases.get(lease)
+        steps.append(Step(main_of(revision), kind, size, lease, ttl, difference))
+        before, last_lease = value, last_lease if value is None else lease
+    others = _keys_of(last_lease, path, progress) - {key} if last_lease in source.leases else set()
+    return KeyReport(steps, omitted, [text_of(other) for other in sorted(others)])
+
+
+def _keys_of(wanted: int, path: str, progress: Progress) -> set[bytes]:
+    """Return up to HOLDERS_MAX keys that have the lease `wanted` now."""
+    keys: set[bytes] = set()
+    with open_source(path) as source:
+        for _, key, _, lease, _ in _changes(source, progress):
+            if lease != wanted:
+                keys.discard(key)
+            elif len(keys) < HOLDERS_MAX:
+                keys.add(key)
+    return keys
+
+
+def _changes(source: Source, progress: Progress) -> Iterator[Change]:
+    done, size = 0, source.size
     for changes in source.changes():
-        for revision, name, value, lease, size in changes:
-            if name != key:
-                continue
-            difference = [] if value is None else _difference(before or b"", value)
-            ttl = source.leases.get(lease) if lease else None
-            kind = _kind(before, value)
-            steps.append(Step(main_of(revision), kind, size, lease, ttl, difference))
-            before = value
-    return steps
+        yield from changes
+        done += sum([change[4] for change in changes])
+        progress(min(done, size), size)
 
 
 def _kind(before: bytes | None, value: bytes | None) -> str:

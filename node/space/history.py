@@ -1,13 +1,15 @@
 """Histories: all changes of each key that the database still has.
 
-`Histories.add` runs for every revision of databases with gigabytes. So a key with a single change
-costs only an entry in a dict, and the loop calls a function only for further changes of a key.
+`Histories.add` runs for every revision of databases with gigabytes. So its loop does all the
+common work itself, without calls.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from operator import itemgetter
+from struct import Struct
+from typing import Any
+from zlib import crc32
 
 import msgspec
 
@@ -15,12 +17,13 @@ from esker.node.space.changes import Change, main_of
 from esker.node.space.values import COMPARED_BYTES_MAX, same_parts
 
 KEYS_MAX = 1_000_000
-"""The number of keys that are counted one by one. Above it, the keys with the smallest histories
-are counted together, one sum for each prefix. This limits the memory to about 500 MB.
-"""
+"""The number of keys that a process counts at the same time. They take about 300 MB."""
+SAMPLES_BYTES_MAX = 32 << 20
+"""The size of all values that wait for a comparison."""
+ALL_CHECKSUMS = range(1 << 32)
 
 
-class KeyHistory(msgspec.Struct, gc=False):
+class KeyHistory(msgspec.Struct, array_like=True, gc=False):
     """The changes of one key.
 
     - `revisions`, `size`: the number of its rows, and their bytes.
@@ -31,27 +34,24 @@ class KeyHistory(msgspec.Struct, gc=False):
     - `reordered`: the changes that only changed the order of the parts of the value. Only some
       changes are checked, because it takes long. `compared` is the number of checked changes.
     - `lease`: the lease of the newest put.
+    - `keys`: 1, unless this is the sum of several keys (`summary.py`).
 
-    The other fields are for the comparison with the next value. `newest` is the hash of the last
-    value. `second` to `fourth` have one byte of the hashes of the values before it, where equal
-    values in a row count as one. So one of 256 different values is taken for a repeated one. That
-    is exact enough to find a pattern, and Python has such small numbers in memory only once.
+    The other fields are for the comparison with the next value. `recent` has a hash of 8 bytes
+    for each of the last four values, the newest first. Equal values in a row count as one.
     `sample` is a value that waits for a comparison.
     """
 
-    revisions: int
-    size: int
-    live_size: int
+    revisions: int = 0
+    size: int = 0
+    live_size: int = 0
+    lease: int = 0
+    recent: bytes = b""
     deletes: int = 0
     unchanged: int = 0
     repeated: int = 0
     reordered: int = 0
     compared: int = 0
-    lease: int = 0
-    newest: int = -1
-    second: int = -1
-    third: int = -1
-    fourth: int = -1
+    keys: int = 1
     sample: bytes | None = None
 
     @property
@@ -63,126 +63,123 @@ class KeyHistory(msgspec.Struct, gc=False):
     def puts(self) -> int:
         return self.revisions - self.deletes
 
-    def add(self, value: bytes | None, lease: int, size: int) -> None:
-        self.revisions = revisions = self.revisions + 1
-        self.size += size
-        if value is None:
-            self.deletes += 1
-            self.live_size = 0
-            return
-        self.live_size = size
-        self.lease = lease
-        digest = hash(value)
-        if digest == self.newest:
-            self.unchanged += 1
-        else:
-            if digest & 0xFF in (self.second, self.third, self.fourth):
-                self.repeated += 1
-            self.fourth = self.third
-            self.third = self.second
-            self.second = self.newest & 0xFF
-            self.newest = digest
-            if self.sample is not None:
-                self.compared += 1
-                self.reordered += same_parts(self.sample, value)
-                self.sample = None
-        if not revisions & revisions - 1 and revisions > 2 and len(value) <= COMPARED_BYTES_MAX:
-            # Compare the values of the revisions 4, 8, 16 ... with the values that replace them.
-            self.sample = value
+    def extend(self, newer: KeyHistory) -> None:
+        """Add later changes of the same key. Their values are not compared with earlier ones."""
+        self.revisions += newer.revisions
+        self.size += newer.size
+        self.deletes += newer.deletes
+        self.unchanged += newer.unchanged
+        self.repeated += newer.repeated
+        self.reordered += newer.reordered
+        self.compared += newer.compared
+        self.live_size = newer.live_size
+        if newer.revisions > newer.deletes:
+            self.lease = newer.lease
+
+
+_pack = Struct("q").pack
+_SAMPLED = frozenset(4 << shift for shift in range(40))
+"""The 4th, 8th, 16th ... value of a key is compared with the value that replaces it."""
 
 
 class Histories:
-    """The histories of all keys.
+    """The histories of at most `keys_max` keys.
 
-    - `revisions`, `size`: the number of all rows, and their bytes.
-    - `first`, `last`: the oldest and the newest main revision; 0 if there is none.
+    - `checksums`: only keys whose CRC-32 is in this range are counted. If there are too many keys,
+      the range loses its upper half, and the histories of that half are dropped.
+    - `size`: the bytes of the counted rows.
+    - `first`, `last`: the oldest and the newest main revision of any key; 0 if there is none.
+    - `_sample_bytes`: the size of all values that wait for a comparison.
     """
 
-    def __init__(self, keys_max: int = KEYS_MAX) -> None:
-        self.revisions = self.size = self.first = self.last = 0
+    def __init__(self, checksums: range = ALL_CHECKSUMS, keys_max: int = KEYS_MAX) -> None:
+        self.checksums = checksums
+        self.size = self.first = self.last = 0
         self._keys_max = keys_max
-        # A key with a single put has only the size of its row, as a number.
-        self._keys: dict[bytes, KeyHistory | int] = {}
-        self._leases: dict[bytes, int] = {}
-
-    def __len__(self) -> int:
-        return len(self._keys)
+        self._keys: dict[bytes, KeyHistory] = {}
+        self._sample_bytes = 0
 
     def add(self, changes: list[Change]) -> None:
         """Add the changes of some revisions, which follow those of the previous call."""
         if not changes:
             return
-        keys = self._keys
-        get = keys.get
-        total = 0
-        for _, key, value, lease, size in changes:
-            total += size
-            found = get(key)
-            if found is None:
-                if value is None:
-                    keys[key] = KeyHistory(1, size, 0, 1)
-                else:
-                    keys[key] = size
-                    if lease:
-                        self._leases[key] = lease
-            elif isinstance(found, int):
-                history = KeyHistory(1, found, found, lease=self._leases.pop(key, 0))
-                keys[key] = history
-                history.add(value, lease, size)
-            else:
-                found.add(value, lease, size)
-        self.revisions += len(changes)
-        self.size += total
         self.first = self.first or main_of(changes[0][0])
         self.last = main_of(changes[-1][0])
-        if len(keys) > self._keys_max:
-            self._fold()
+        if self.checksums != ALL_CHECKSUMS:
+            start, stop = self.checksums.start, self.checksums.stop
+            changes = [change for change in changes if start <= crc32(change[1]) < stop]
+        self._count(changes)
+        if len(self._keys) > self._keys_max and len(self.checksums) > 1:
+            self._narrow(self.checksums[: len(self.checksums) // 2])
+        if self._sample_bytes > SAMPLES_BYTES_MAX:
+            self._drop_samples()
 
-    def merge(self, other: Histories) -> None:
-        """Add the histories of other keys. Only the sums of small keys may have the same names."""
-        for name in self._keys.keys() & other._keys.keys():
-            self._include(name, other._keys.pop(name))
-        self._keys |= other._keys
-        self._leases |= other._leases
-        self.revisions += other.revisions
-        self.size += other.size
-        self.first = min(filter(None, (self.first, other.first)), default=0)
-        self.last = max(self.last, other.last)
-
-    def items(self) -> Iterator[tuple[bytes, KeyHistory]]:
-        """Yield all keys with their histories, in the order of the keys."""
-        for key, found in sorted(self._keys.items(), key=itemgetter(0)):
-            if isinstance(found, int):
-                yield key, KeyHistory(1, found, found, lease=self._leases.get(key, 0))
+    def _count(self, changes: list[Change]) -> None:
+        keys, total = self._keys, 0
+        for _, key, value, lease, size in changes:
+            total += size
+            history = keys.get(key)
+            if history is None:
+                if value is not None:
+                    keys[key] = KeyHistory(1, size, size, lease, _pack(hash(value)))
+                    continue
+                history = keys[key] = KeyHistory()
+            history.revisions += 1
+            history.size += size
+            if value is None:
+                history.deletes += 1
+                history.live_size = 0
+                continue
+            history.live_size = size
+            history.lease = lease
+            digest = _pack(hash(value))
+            place = history.recent.find(digest)
+            if place == 0:
+                history.unchanged += 1
             else:
-                yield key, found
+                if place > 0:
+                    history.repeated += 1
+                history.recent = digest + history.recent[:24]
+                if history.sample is not None:
+                    history.compared += 1
+                    history.reordered += same_parts(history.sample, value)
+                    self._sample_bytes -= len(history.sample)
+                    history.sample = None
+            if history.revisions in _SAMPLED and len(value) <= COMPARED_BYTES_MAX:
+                self._sample_bytes += len(value) - len(history.sample or b"")
+                history.sample = value
+        self.size += total
 
-    def _fold(self) -> None:
-        """Add the smaller half of the keys to the sums of their prefixes. The keys that fill a
-        database have large histories, so they stay.
-        """
-        sizes = {
-            key: found if isinstance(found, int) else found.size
-            for key, found in self._keys.items()
-        }
-        middle = sorted(sizes.values())[len(sizes) // 2]
-        small = [key for key, size in sizes.items() if size <= middle]
-        for key in small:
-            found = self._keys.pop(key)
-            self._leases.pop(key, None)
-            self._include(key[: key.rfind(b"/") + 1] + REST, found)
+    def _drop_samples(self) -> None:
+        """Free the samples. Many of them belong to keys that never change again."""
+        for history in self._keys.values():
+            history.sample = None
+        self._sample_bytes = 0
 
-    def _include(self, name: bytes, found: KeyHistory | int) -> None:
-        """Add the history of a small key to the sum with this name."""
-        history = KeyHistory(1, found, found) if isinstance(found, int) else found
-        total = self._keys.get(name, 0)
-        if isinstance(total, int):
-            total = self._keys[name] = KeyHistory(int(total > 0), total, total)
-        total.revisions += history.revisions
-        total.size += history.size
-        total.live_size += history.live_size
-        total.deletes += history.deletes
+    def _narrow(self, checksums: range) -> None:
+        if checksums.stop < self.checksums.stop:
+            self.checksums = checksums
+            for key in [key for key in self._keys if crc32(key) >= checksums.stop]:
+                self.size -= self._keys.pop(key).size
 
+    def merge(self, newer: Histories) -> None:
+        """Add the histories of later revisions. Both must have begun with the same checksums."""
+        self._narrow(newer.checksums)
+        newer._narrow(self.checksums)
+        for key, later in newer._keys.items():
+            history = self._keys.setdefault(key, later)
+            if history is not later:
+                history.extend(later)
+        self.size += newer.size
 
-REST = b"..."
-"""The end of the name under which the sum of many small keys is counted."""
+    def items(self) -> list[tuple[bytes, KeyHistory]]:
+        """Return all keys with their histories, in the order of the keys."""
+        return sorted(self._keys.items(), key=itemgetter(0))
+
+    def __getstate__(self) -> dict[str, Any]:
+        """Encode the histories for another process. Pickle itself needs ten times as long."""
+        return {**vars(self), "_keys": msgspec.msgpack.encode(self._keys)}
+
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        vars(self).update(state)
+        self._keys = msgspec.msgpack.decode(state["_keys"], type=dict[bytes, KeyHistory])

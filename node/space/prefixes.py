@@ -50,10 +50,13 @@ class Prefix(msgspec.Struct):
 
 def summed(prefix: bytes, keys: Keys) -> Prefix:
     """Return the sums of these keys, without parts."""
-    size = sum([history.size for _, history in keys])
-    live = sum([history.live_size for _, history in keys])
-    revisions = sum([history.revisions for _, history in keys])
-    return Prefix(prefix, size, size - live, revisions, len(keys))
+    size = live = revisions = count = 0
+    for _, history in keys:
+        size += history.size
+        live += history.live_size
+        revisions += history.revisions
+        count += history.keys
+    return Prefix(prefix, size, size - live, revisions, count)
 
 
 def tree(keys: Keys, prefix: bytes = b"") -> Prefix:
@@ -70,10 +73,10 @@ def _divide(node: Prefix, keys: Keys, size_min: float, depth: int) -> None:
     if depth == 0 or len(keys) < 2:
         return
     groups = _groups(node.prefix, keys)
-    if len(groups) == 1:
+    if [len(items) for items in groups.values()] == [len(keys)]:
         # All keys have the same next part. A level with a single part says nothing, so skip it.
-        ((longer, same),) = groups.items()
-        if longer != node.prefix and len(longer) < len(same[0][0]):
+        (longer,) = groups
+        if longer != node.prefix:
             node.prefix = longer
             _divide(node, keys, size_min, depth - 1)
         return
@@ -92,7 +95,8 @@ def _groups(prefix: bytes, keys: Keys) -> dict[bytes, Keys]:
     start, count = len(prefix), len(keys)
     separators = _separators([key[start:] for key, _ in keys[:: count // _SAMPLE + 1]])
     if not separators:
-        largest = nlargest(CHILDREN_MAX, keys, lambda item: item[1].size)
+        single = (item for item in keys if item[1].keys == 1)
+        largest = nlargest(CHILDREN_MAX, single, lambda item: item[1].size)
         return {item[0]: [item] for item in largest}
     first, others = separators[0], separators[1:]
     groups: dict[bytes, Keys] = {}

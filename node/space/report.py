@@ -8,19 +8,24 @@ from heapq import nlargest
 import msgspec
 
 from esker.node.space.causes import Finding, find_causes
-from esker.node.space.history import Histories
-from esker.node.space.prefixes import Prefix, tree
+from esker.node.space.prefixes import Keys, Prefix, summed, tree
 
 TOP_KEYS = 10
 
 
-class FileSize(msgspec.Struct):
-    """The pages of the database file, in bytes. `free` pages are used again before the file
-    grows.
+class FileFacts(msgspec.Struct):
+    """Everything that the report needs to know about a database, besides the histories.
+
+    - `file`, `used`: the bytes of all pages, and of the pages that are not free.
+    - `leases`: the TTL of each lease in seconds.
     """
 
     file: int
-    free: int
+    used: int
+    first_revision: int
+    last_revision: int
+    compact_revision: int
+    leases: Mapping[int, int]
 
 
 class Sum(msgspec.Struct):
@@ -82,37 +87,31 @@ class SpaceReport(msgspec.Struct):
         return sums.free + freed + sums.overhead * freed // max(1, sums.live + freed)
 
 
-def make_report(
-    histories: Histories,
-    pages: FileSize,
-    *,
-    compact_revision: int,
-    leases: Mapping[int, int],
-    prefix: bytes = b"",
-) -> SpaceReport:
-    """Make the report from the histories of all keys. `leases` has the TTL of each lease. The
-    tree and the top keys are those below `prefix`.
+def make_report(keys: Keys, facts: FileFacts, prefix: bytes) -> SpaceReport:
+    """Make the report from the histories of all keys, which must be sorted. The tree and the top
+    keys are those below `prefix`.
     """
-    keys = list(histories.items())
-    live = history = deleted = 0
-    for _, each in keys:
-        live += each.live_size
-        if each.live_size:
-            history += each.old_size
-        else:
-            deleted += each.size
-    used = pages.file - pages.free
+    total = summed(b"", keys)
+    deleted = sum([history.size for _, history in keys if not history.live_size])
+    shown = [item for item in keys if item[0].startswith(prefix)] if prefix else keys
     top = nlargest(
-        TOP_KEYS, (item for item in keys if item[0].startswith(prefix)), lambda item: item[1].size
+        TOP_KEYS, (item for item in shown if item[1].keys == 1), lambda item: item[1].size
     )
     return SpaceReport(
-        Sum(pages.file, live, history, deleted, max(0, used - histories.size), pages.free),
-        histories.first,
-        histories.last,
-        compact_revision,
-        histories.revisions,
-        len(keys),
-        find_causes(keys, compacted=compact_revision > 0, leases=leases),
-        tree(keys, prefix),
+        Sum(
+            file=facts.file,
+            live=total.size - total.old_size,
+            history=total.old_size - deleted,
+            deleted=deleted,
+            overhead=max(0, facts.used - total.size),
+            free=facts.file - facts.used,
+        ),
+        facts.first_revision,
+        facts.last_revision,
+        facts.compact_revision,
+        total.revisions,
+        total.keys,
+        find_causes(keys, compacted=facts.compact_revision > 0, leases=facts.leases),
+        tree(shown, prefix),
         [TopKey(key, each.size, each.old_size, each.revisions) for key, each in top],
     )

@@ -9,6 +9,7 @@ import re
 import struct
 from collections.abc import Iterator
 from contextlib import contextmanager
+from enum import Enum
 from itertools import islice
 from typing import Any, Protocol
 
@@ -24,9 +25,9 @@ from esker.node.space.changes import (
     Row,
     esker_changes,
     etcd_changes,
+    main_of,
     varint,
 )
-from esker.node.space.report import FileSize
 
 ROWS_PER_READ = 100
 """The number of rows that are read at once. Few rows stay in the cache of the processor until they
@@ -50,8 +51,15 @@ class SourceError(Exception):
     """
 
 
+class Half(Enum):
+    """A part of the revisions of a file that does not change."""
+
+    OLDER = 0
+    NEWER = 1
+
+
 class Source(Protocol):
-    """An open database.
+    """An open database, or a half of it.
 
     - `compact_revision`: the revision of the last compaction; 0 if there was none.
     - `leases`: the TTL of each lease in seconds.
@@ -64,17 +72,19 @@ class Source(Protocol):
     def size(self) -> int:
         """The bytes of the pages in use, about. The free pages of an etcd file count, too."""
 
-    def changes(self, half: int | None = None) -> Iterator[list[Change]]:
-        """Yield the changes in the order of their revisions, of all keys or of a half (0 or 1)."""
+    def changes(self) -> Iterator[list[Change]]:
+        """Yield the changes in the order of their revisions."""
 
-    def pages(self) -> FileSize:
-        """Return the sizes of the file and of its free pages. Call this after `changes`."""
+    def sizes(self) -> tuple[int, int]:
+        """Return the bytes of the file, and of its pages in use. Call this after `changes`. For
+        two halves, the sum of the second numbers is that of the whole file.
+        """
 
 
 class EtcdFile:
     """A snapshot of etcd, or the file `member/snap/db` of a member that was stopped."""
 
-    def __init__(self, data: FileBytes) -> None:
+    def __init__(self, data: FileBytes, half: Half | None) -> None:
         self._file = file = BboltFile(data)
         meta = dict(row for leaf in file.leaves(b"meta") for row in leaf.rows)
         self.compact_revision = int(_MAIN.unpack_from(meta.get(b"finishedCompactRev", bytes(8)))[0])
@@ -84,33 +94,34 @@ class EtcdFile:
             for key, value in leaf.rows
             if (found := _LEASE_TTL(value))
         }
+        for bucket in file.buckets:
+            if bucket not in (b"key", b"meta", b"lease"):
+                list(file.leaves(bucket))  # This counts their pages.
+        self._leaves = file.leaves(b"key") if half is None else file.halves(b"key")[half.value]
+        self._pages_of_older = file.pages_read if half is Half.NEWER else 0
 
     @property
     def size(self) -> int:
         return self._file.page_count * self._file.page_size
 
-    def changes(self, half: int | None = None) -> Iterator[list[Change]]:
+    def changes(self) -> Iterator[list[Change]]:
         rows: list[Row] = []
-        for leaf in self._file.leaves(b"key"):
+        for leaf in self._leaves:
             rows += leaf.rows
             if len(rows) >= ROWS_PER_READ:
-                yield etcd_changes(rows, half)
+                yield etcd_changes(rows)
                 rows.clear()
-        yield etcd_changes(rows, half)
+        yield etcd_changes(rows)
 
-    def pages(self) -> FileSize:
-        file = self._file
-        for bucket in file.buckets:
-            if bucket not in (b"key", b"meta", b"lease"):
-                list(file.leaves(bucket))
-        free = file.page_count - file.pages_read
-        return FileSize(file.page_count * file.page_size, free * file.page_size)
+    def sizes(self) -> tuple[int, int]:
+        return self.size, (self._file.pages_read - self._pages_of_older) * self._file.page_size
 
 
 class EskerFile:
     """A snapshot of esker, or the database of a member."""
 
-    def __init__(self, environment: lmdb.Environment) -> None:
+    def __init__(self, environment: lmdb.Environment, half: Half | None) -> None:
+        self._half = half
         self._environment = environment
         with environment.begin() as txn:
             names = set(txn.cursor().iternext(keys=True, values=False))
@@ -127,32 +138,45 @@ class EskerFile:
 
     @property
     def size(self) -> int:
-        pages = self.pages()
-        return pages.file - pages.free
+        return self.sizes()[1]
 
-    def changes(self, half: int | None = None) -> Iterator[list[Change]]:
-        start = b"\0"
-        while rows := self._read(start):
-            yield esker_changes(rows, half)
+    def changes(self) -> Iterator[list[Change]]:
+        start = self._middle() if self._half is Half.NEWER else b"\0"
+        end = self._middle() if self._half is Half.OLDER else b"\xff"
+        while (rows := self._read(start)) and rows[-1][0] < end:
+            yield esker_changes(rows)
             start = rows[-1][0] + b"\0"
+        yield esker_changes([row for row in rows if row[0] < end])
+
+    def _middle(self) -> bytes:
+        """Return a revision that has about half of the rows before it. A compaction leaves few rows
+        of the old revisions, so count back from the newest revision.
+        """
+        table = self._tables[b"key"]
+        with self._environment.begin(db=table) as txn:
+            cursor = txn.cursor()
+            first = main_of(cursor.key()) if cursor.first() else 0
+            last = main_of(cursor.key()) if cursor.last() else 0
+            return _MAIN.pack(last - min(last - first, txn.stat(table)["entries"]) // 2)
 
     def _read(self, start: bytes) -> list[Row]:
         with self._environment.begin(db=self._tables[b"key"]) as txn:
             cursor = txn.cursor()
             return list(islice(cursor, ROWS_PER_READ)) if cursor.set_range(start) else []
 
-    def pages(self) -> FileSize:
+    def sizes(self) -> tuple[int, int]:
         with self._environment.begin() as txn:
             stats = [txn.stat(), *map(txn.stat, self._tables.values())]
         used = 2 + sum(
             stat["branch_pages"] + stat["leaf_pages"] + stat["overflow_pages"] for stat in stats
         )
         pages = self._environment.info()["last_pgno"] + 1
-        return FileSize(pages * stats[0]["psize"], (pages - used) * stats[0]["psize"])
+        page_bytes = stats[0]["psize"]
+        return pages * page_bytes, 0 if self._half is Half.NEWER else used * page_bytes
 
 
 @contextmanager
-def open_source(path: str) -> Iterator[Source]:
+def open_source(path: str, half: Half | None = None) -> Iterator[Source]:
     """Open a file, or the data directory of an esker member.
 
     Raises SourceError if it is not a database. An error of a damaged database that occurs within
@@ -161,14 +185,14 @@ def open_source(path: str) -> Iterator[Source]:
     try:
         if os.path.isdir(path):
             with _open_member(path) as environment:
-                yield EskerFile(environment)
+                yield EskerFile(environment, half)
             return
         with open(path, "rb", buffering=0) as file:
             if is_bbolt(file.read(_HEAD_BYTES)):
-                yield EtcdFile(FileBytes(file))
+                yield EtcdFile(FileBytes(file), half)
                 return
         with _open_lmdb(path, subdir=False, lock=False) as environment:
-            yield EskerFile(environment)
+            yield EskerFile(environment, half)
     except OSError as error:
         raise SourceError(f"{path}: {error.strerror}") from error
     except (BadRow, DamagedFile) as error:

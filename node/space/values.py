@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from typing import Any
+from zlib import adler32
 
 import msgspec
 
@@ -25,8 +26,9 @@ def same_parts(before: bytes, after: bytes) -> bool:
     """
     if before == after or len(before) != len(after) or len(before) > COMPARED_BYTES_MAX:
         return False
-    # The sum is a quick test that nearly all different values fail.
-    if sum(before) != sum(after) or sorted(before) != sorted(after):
+    # The low half of Adler-32 is the sum of all bytes. Nearly all different values fail this quick
+    # test.
+    if (adler32(before) ^ adler32(after)) & 0xFFFF or sorted(before) != sorted(after):
         return False
     try:
         return bool(_ordered(msgspec.json.decode(before)) == _ordered(msgspec.json.decode(after)))

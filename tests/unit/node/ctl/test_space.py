@@ -14,6 +14,7 @@ from esker.node.ctl.__main__ import run
 from esker.node.ctl.client import Client
 from esker.node.etcd_files.convert import to_esker
 from tests.etcd_snapshots import unpack
+from tests.unit.node.space.story import Story
 
 
 @pytest.mark.parametrize(
@@ -68,6 +69,23 @@ def test_explain_shows_the_difference_between_revisions(
     assert sum(": reordered" in line for line in lines) > 50
     assert any('-    "name": "subscriber-a"' in line for line in lines)
     assert run(["space", "--from", path, "explain", "/missing"]) == 1
+
+
+def test_explain_shows_the_newest_revisions_and_the_holder_of_the_lease(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    story = Story()
+    story.leases[7] = 60
+    story.put("/members/db-2", lease=7)
+    story.put("/gone", lease=7)
+    story.delete("/gone")
+    for _ in range(250):
+        story.put("/lock", lease=7)
+    assert run(["space", "--from", story.file(tmp_path / "db"), "explain", "/lock"]) == 0
+    first, second, *_, last = capsys.readouterr().out.splitlines()
+    assert first == "(50 older revisions are not shown)"
+    assert second.startswith("revision 55: unchanged")
+    assert last == "The holder of the lease also has these keys: /members/db-2"
 
 
 @pytest.mark.parametrize("content", [b"", b"no database", b"\0" * 100_000])

@@ -2,12 +2,32 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
+from esker.mvcc.bbolt.writer import BboltWriter
 from esker.mvcc.revision import row_key
 from esker.node.space.changes import Change
 from esker.node.space.history import Histories
 
 ROW_BYTES = 50
 """About the size of the numbers in a row."""
+
+
+def varint(number: int) -> bytes:
+    out = bytearray()
+    while number > 127:
+        out.append(number & 127 | 128)
+        number >>= 7
+    return bytes([*out, number])
+
+
+def etcd_put(numbers: tuple[int, int, int], key: bytes, value: bytes, lease: int) -> bytes:
+    """The message that Go writes: fields in order, and none that is zero."""
+    record = b"\x0a" + varint(len(key)) + key
+    for tag, number in zip((0x10, 0x18, 0x20), numbers, strict=True):
+        record += bytes([tag]) + varint(number) if number else b""
+    record += b"\x2a" + varint(len(value)) + value if value else b""
+    return record + (b"\x30" + varint(lease) if lease else b"")
 
 
 class Story:
@@ -36,6 +56,23 @@ class Story:
         histories = Histories()
         histories.add(self.changes)
         return histories
+
+    def file(self, path: Path) -> str:
+        """Write the story as a database of etcd."""
+        rows = [
+            (revision + b"t" * (value is None), etcd_put((2, 2, 1), key, value or b"", lease))
+            for revision, key, value, lease, _ in self.changes
+        ]
+        leases = [
+            (lease.to_bytes(8), b"\x08" + varint(lease) + b"\x10" + varint(ttl))
+            for lease, ttl in sorted(self.leases.items())
+        ]
+        with path.open("wb") as file:
+            writer = BboltWriter(file)
+            writer.add_bucket(b"key", rows)
+            writer.add_bucket(b"lease", leases)
+            writer.finish()
+        return str(path)
 
     def _add(self, key: str, value: bytes | None, lease: int) -> None:
         self.revision += 1

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable
+from pathlib import Path
 from random import Random
 
 import pytest
 
+from esker.node.space import analysis
 from esker.node.space.causes import Finding, Pattern, find_causes
 from tests.unit.node.space.story import Story
 
@@ -171,3 +173,45 @@ def test_a_healthy_database_has_no_cause(write: Callable[[Story], None]) -> None
     story = Story()
     write(story)
     assert causes(story) == []
+
+
+@pytest.mark.parametrize(
+    "write",
+    [
+        deleted_objects,
+        leases_of_a_year,
+        lock_with_a_new_session_for_each_try,
+        normal_updates_without_compaction,
+        regularly_compacted,
+        static_configuration,
+    ],
+)
+@pytest.mark.parametrize("prefix", [b"", b"/objects/1"])
+def test_more_keys_than_fit_into_memory_give_the_same_report(
+    write: Callable[[Story], None], prefix: bytes, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    story = Story()
+    write(story)
+    path = story.file(tmp_path / "db")
+
+    def essence() -> object:
+        report = analysis.analyse(path, prefix, lambda *_: None)
+        found = [(each.pattern, each.share, each.where.prefix) for each in report.findings]
+        largest = [each.size for each in report.top_keys]
+        return report.sums, report.keys, report.revisions, report.tree.size, found, largest
+
+    expected = essence()
+    monkeypatch.setattr(analysis, "KEYS_MAX", 100)
+    assert essence() == expected
+
+
+def test_a_lock_is_named_with_its_lease_and_its_rate() -> None:
+    story = Story()
+    lock_with_one_key(story)
+    for number in range(200):
+        story.put(f"/other/{number}")
+    story.leases[0x694D7A2B3C4D5E6F] = 60
+    (found,) = causes(story)
+    assert found.text.endswith(
+        "(75% of all revisions), with the lease 694d7a2b3c4d5e6f (TTL 60 s)."
+    )

@@ -9,25 +9,9 @@ from hypothesis import strategies as st
 from esker.mvcc.record import encode_put
 from esker.mvcc.revision import row_key, tombstone_key
 from esker.node.space.changes import BadRow, Decode, esker_changes, etcd_changes, main_of
+from tests.unit.node.space.story import etcd_put
 
 INT64 = st.integers(0, 2**63 - 1)
-
-
-def varint(number: int) -> bytes:
-    out = bytearray()
-    while number > 127:
-        out.append(number & 127 | 128)
-        number >>= 7
-    return bytes([*out, number])
-
-
-def etcd_put(numbers: tuple[int, int, int], key: bytes, value: bytes, lease: int) -> bytes:
-    """The message that Go writes: fields in order, and none that is zero."""
-    record = b"\x0a" + varint(len(key)) + key
-    for tag, number in zip((0x10, 0x18, 0x20), numbers, strict=True):
-        record += bytes([tag]) + varint(number) if number else b""
-    record += b"\x2a" + varint(len(value)) + value if value else b""
-    return record + (b"\x30" + varint(lease) if lease else b"")
 
 
 @given(

@@ -1,11 +1,14 @@
 from __future__ import annotations
 
+import pickle
+from operator import attrgetter
+from zlib import crc32
+
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from esker.mvcc.record import encode_put
-from esker.mvcc.revision import row_key, tombstone_key
-from esker.node.space.changes import Decode, esker_changes, etcd_changes
+from esker.node.space import history
 from esker.node.space.history import Histories
 from esker.node.space.prefixes import tree
 from tests.unit.node.space.story import Story
@@ -32,64 +35,50 @@ def test_two_values_that_alternate_are_never_taken_for_equal() -> None:
     assert [key for key, each in story.histories().items() if each.unchanged] == []
 
 
-def test_with_too_many_keys_only_the_small_ones_are_counted_together() -> None:
+def test_the_number_of_keys_in_memory_is_limited() -> None:
     story = Story()
     for number in range(1000):
-        story.put(f"/small/{number}", "x")
-        story.put("/large", "y" * 1000)
+        story.put(f"/jobs/{number}/state", "x")
     histories = Histories(keys_max=100)
     for change in story.changes:
         histories.add([change])
-    keys = list(histories.items())
-    assert len(keys) <= 101
-    assert dict(keys)[b"/large"].revisions == 1000
-    assert sum(each.size for _, each in keys) == histories.size
-    assert sum(each.revisions for _, each in keys) == histories.revisions == 2000
+        assert len(histories.items()) <= 100
+    assert histories.items() == [
+        item for item in story.histories().items() if crc32(item[0]) in histories.checksums
+    ]
 
 
-KEYS = [b"a", b"b/1", b"b/2", b"c/1", b"c/2", b"d/..."]
+def test_the_values_in_memory_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(history, "SAMPLES_BYTES_MAX", 1000)
+    story = Story()
+    for number in range(400):
+        story.put(f"key/{number // 4}", f"{number:100}")
+    assert sum(len(each.sample or b"") for _, each in story.histories().items()) <= 1000
 
 
-def counted(decode: Decode, rows: list[tuple[bytes, bytes]], half: int | None) -> Histories:
-    histories = Histories()
-    for row in rows:
-        histories.add(decode([row], half))
-    return histories
-
-
-@given(st.lists(st.tuples(st.sampled_from(KEYS), st.sampled_from([None, b"", b"1", b"2", b"1 2"]))))
-def test_two_halves_are_the_same_as_the_whole(writes: list[tuple[bytes, bytes | None]]) -> None:
-    ours, theirs = [], []
-    for main, (key, value) in enumerate(writes, 2):
-        field = b"\n" + bytes([len(key)]) + key
+@given(
+    st.lists(st.tuples(st.sampled_from("abcdef"), st.sampled_from([None, "", "1", "1 2"]))),
+    st.integers(0, 10),
+    st.integers(1, 6),
+)
+def test_two_halves_have_the_sums_of_the_whole(
+    writes: list[tuple[str, str | None]], middle: int, keys_max: int
+) -> None:
+    story = Story()
+    for number, (key, value) in enumerate(writes):
         if value is None:
-            ours.append((tombstone_key(main, 0), key))
-            theirs.append((tombstone_key(main, 0), field))
+            story.delete(key)
         else:
-            ours.append((row_key(main, 0), encode_put(2, 1, main, key, value)))
-            theirs.append((row_key(main, 0), field + b"*" + bytes([len(value)]) + value))
-    for decode, rows in ((esker_changes, ours), (etcd_changes, theirs)):
-        whole, first, second = (counted(decode, rows, half) for half in (None, 0, 1))
-        first.merge(second)
-        assert list(first.items()) == list(whole.items())
-        for field in ("revisions", "size", "first", "last"):
-            assert getattr(first, field) == getattr(whole, field)
-
-
-def test_halves_with_too_many_keys_are_merged() -> None:
-    """Both halves have a sum of the small keys under the same prefix."""
-    halves = []
-    for half in (0, 1):
-        histories = Histories(keys_max=100)
-        for number in range(half, 1000, 2):
-            change = (row_key(number + 2, 0), b"/small/%d" % number, b"x", 0, 50)
-            histories.add([change])
-        halves.append(histories)
-    first, second = halves
-    first.merge(second)
-    keys = [each for _, each in first.items()]
-    assert sum(each.size for each in keys) == first.size == 50_000
-    assert sum(each.revisions for each in keys) == first.revisions == 1000
+            story.put(key, value, lease=number % 3)
+    older, newer = Histories(keys_max=keys_max), Histories(keys_max=keys_max)
+    older.add(story.changes[:middle])
+    newer.add(story.changes[middle:])
+    older.merge(pickle.loads(pickle.dumps(newer)))
+    whole = Histories(older.checksums)
+    whole.add(story.changes)
+    sums = attrgetter("revisions", "size", "live_size", "deletes", "lease")
+    assert [(k, sums(h)) for k, h in older.items()] == [(k, sums(h)) for k, h in whole.items()]
+    assert older.size == whole.size
 
 
 def test_the_tree_is_divided_at_the_separator_of_each_level() -> None:

@@ -11,8 +11,10 @@ import pytest
 
 from esker.mvcc.bbolt.writer import BboltWriter
 from esker.mvcc.revision import row_key
+from esker.node.etcd_files.convert import to_esker
 from esker.node.space import analysis
 from esker.node.space.source import SourceError, open_source
+from tests.etcd_snapshots import unpack
 
 WRITE = """
 import sys, lmdb
@@ -70,19 +72,19 @@ def test_all_changes_of_a_file_of_etcd_are_read(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("name", ["registry-3.4", "lock-3.6", "kubernetes-3.6", "mixed-3.6"])
+@pytest.mark.parametrize("converted", [False, True])
 def test_two_processes_find_the_same_as_one(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    name: str, converted: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    path = str(tmp_path / "db")
-    with open(path, "wb") as file:
-        writer = BboltWriter(file)
-        keys = [b"\n\x03k%02d*\x01v" % (number % 50) for number in range(1000)]
-        writer.add_bucket(b"key", [(row_key(main, 0), key) for main, key in enumerate(keys, 2)])
-        writer.finish()
-    one = analysis.analyse_file(path, b"", lambda *_: None)
+    path = str(unpack(name, tmp_path))
+    if converted:
+        to_esker(path, path + ".esker", lambda *_: None)
+        path += ".esker"
+    one = analysis.analyse(path, b"", lambda *_: None)
     monkeypatch.setattr(analysis, "SHARED_BYTES", 0)
-    assert analysis.analyse_file(path, b"", lambda *_: None) == one
-    assert (one.revisions, one.keys) == (1000, 50)
+    assert analysis.analyse(path, b"", lambda *_: None) == one
+    assert one.findings
 
 
 def test_a_damaged_row_of_etcd_is_reported(tmp_path: Path) -> None:
