@@ -36,6 +36,11 @@ class Compaction:
         self.deleted = 0
         self.finished = False
 
+    @property
+    def backlog(self) -> int:
+        """The number of old revisions that this compaction or a later one can delete."""
+        return len(self._index.journal)
+
     def step(self, limit: int) -> bool:
         """Delete at most `limit` rows. Return True after the last step."""
         assert limit > 0 and not self.finished, (limit, self.finished)

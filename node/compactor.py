@@ -24,11 +24,17 @@ from esker.node.waiting import end_of
 
 log = logging.getLogger("esker.compaction")
 
-SLICE_ROWS = 1000
-"""Rows deleted in one turn of the event loop, which takes about 2 ms. A batch may have more
-rows.
+SLICE_ROWS_MIN, SLICE_ROWS_MAX = 25, 1000
+"""Rows deleted in one turn of the event loop. A row takes 5 to 10 us, so a client hardly notices
+the smallest slice. A slice also has two rows for each revision that clients have replaced since the
+last slice. Otherwise busy clients could fill the database faster than the compactor frees it.
 """
-_PAUSE_MAX_SECONDS = 0.2
+SLICE_PAUSE_SECONDS = 0.001
+"""The pause after a slice while clients write. A write needs several turns of the loop, and should
+not meet a slice in each of them. There is no such pause while another job or a barrier waits.
+"""
+QUIET_SECONDS = 0.5
+"""After this time without a new entry of the log, the compactor assumes that no client writes."""
 
 
 class _Item(NamedTuple):
@@ -51,17 +57,12 @@ class Compactor:
         *,
         batch_rows: int,
         pause_seconds: float,
-        busy: Callable[[], bool],
         histograms: Histograms,
         hit: Callable[[str], None],
     ) -> None:
-        """`busy()` returns whether requests wait. If they do, the pauses between batches become
-        longer.
-        """
         self._backend = backend
         self._batch_rows = batch_rows
         self._pause = pause_seconds
-        self._busy = busy
         self._histograms = histograms
         self._hit = hit
         self._queue: deque[_Item] = deque()
@@ -123,12 +124,7 @@ class Compactor:
         await self._flush()
         self._hit("compaction.scheduled_durable")
         started = loop.time()
-        pause = self._pause
-        while generation == self._generation:
-            if await self._batch(job, generation):
-                break
-            pause = min(pause * 2, _PAUSE_MAX_SECONDS) if self._busy() else self._pause
-            await asyncio.sleep(pause)
+        await self._delete_rows(job, generation)
         if generation == self._generation:
             await self._flush()
             self._hit("compaction.finished_durable")
@@ -138,24 +134,28 @@ class Compactor:
                 finished(job.revision)
             log.info("finished compaction", extra={"rev": job.revision, "took_ms": round(took_ms)})
 
-    async def _batch(self, job: Any, generation: int) -> bool:
-        """Delete up to `batch_rows` rows, some of them in each turn of the event loop. Return
-        True when the job has no more rows to delete.
-        """
+    async def _delete_rows(self, job: Any, generation: int) -> None:
+        """Delete the rows of a job in slices, with a longer pause after each `batch_rows` rows."""
         loop = asyncio.get_running_loop()
-        left = self._batch_rows
+        left, backlog = self._batch_rows, job.backlog
+        applied, quiet_at = self._backend.applied(), 0.0
         while generation == self._generation:
-            rows = min(left, SLICE_ROWS)
-            before = loop.time()
-            had_deleted = job.deleted
-            finished: bool = job.step(rows)
+            rows = min(left, SLICE_ROWS_MAX, SLICE_ROWS_MIN + 2 * (job.backlog - backlog))
+            before, had_deleted = loop.time(), job.deleted
+            finished = job.step(rows)
             self._histograms.compaction_pause.observe((loop.time() - before) * 1e3)
             self.rows_deleted += job.deleted - had_deleted
-            left -= rows
-            if finished or not left:
-                return finished
-            await asyncio.sleep(0)
-        return False
+            if finished:
+                return
+            left, backlog = left - rows, job.backlog
+            if applied != self._backend.applied():
+                applied, quiet_at = self._backend.applied(), before + QUIET_SECONDS
+            if not left:
+                left = self._batch_rows
+                await asyncio.sleep(self._pause)
+            else:
+                gently = before < quiet_at and not self._queue
+                await asyncio.sleep(SLICE_PAUSE_SECONDS if gently else 0)
 
     async def _flush(self) -> None:
         await end_of(self._backend.force_commit)

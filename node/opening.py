@@ -172,7 +172,6 @@ class _Opening:
                 backend,
                 batch_rows=self._config.compaction_batch_limit,
                 pause_seconds=self._config.compaction_sleep_interval / 1e3,
-                busy=lambda: len(proposals) > 0,
                 histograms=self._histograms,
                 hit=hit,
             ),

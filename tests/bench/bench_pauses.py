@@ -157,7 +157,6 @@ class Bench:
             self.backend,
             batch_rows=1000,
             pause_seconds=0.01,
-            busy=lambda: False,
             observe=lambda seconds, rows: None,
             hit=lambda name: None,
         )

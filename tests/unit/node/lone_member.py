@@ -98,7 +98,6 @@ class LoneMember:
                 backend,
                 batch_rows=1000,
                 pause_seconds=0.01,
-                busy=lambda: len(proposals) > 0,
                 histograms=histograms,
                 hit=lambda name: None,
             ),

@@ -27,6 +27,9 @@ class FakeBackend:
         else:
             self.waiting.append(done)
 
+    def applied(self) -> tuple[int, int]:
+        return 1, 1
+
     def commit(self) -> None:
         self.events.append("commit")
         waiting, self.waiting = self.waiting, []
@@ -37,7 +40,7 @@ class FakeBackend:
 class FakeJob:
     def __init__(self, backend: FakeBackend, revision: int, steps: int) -> None:
         self.backend, self.revision, self.steps = backend, revision, steps
-        self.deleted = 0
+        self.deleted = self.backlog = 0
 
     def step(self, limit: int) -> bool:
         self.steps -= 1
@@ -53,7 +56,6 @@ async def running() -> AsyncIterator[tuple[Compactor, FakeBackend]]:
         backend,  # type: ignore[arg-type]
         batch_rows=10,
         pause_seconds=0.0,
-        busy=lambda: False,
         histograms=backend.histograms,
         hit=lambda name: None,
     )
@@ -117,30 +119,36 @@ async def test_reset_answers_queued_waiters_and_ends_the_running_job(running) ->
     assert compactor.idle
 
 
-async def test_a_large_batch_lets_the_loop_turn_between_slices() -> None:
+async def test_slices_are_small_unless_clients_replace_many_revisions() -> None:
     backend = FakeBackend()
     turns: list[str] = []
 
+    replaced = [0, 100, 5000, 5000, 5000, 0]
+
     class LargeJob(FakeJob):
+        def clients_write(self) -> None:
+            turns.append("turn")
+            self.backlog += replaced.pop(0)
+
         def step(self, limit: int) -> bool:
             turns.append(str(limit))
-            asyncio.get_running_loop().call_soon(turns.append, "turn")
+            asyncio.get_running_loop().call_soon(self.clients_write)
             return super().step(limit)
 
     compactor = Compactor(
         backend,  # type: ignore[arg-type]
         batch_rows=2500,
         pause_seconds=0.0,
-        busy=lambda: False,
         histograms=Histograms(),
         hit=lambda name: None,
     )
     task = asyncio.create_task(compactor.run())
     finished = asyncio.Event()
-    compactor.submit(LargeJob(backend, 5, 5))
+    compactor.submit(LargeJob(backend, 5, 6))
     compactor.barrier(finished.set)
     await finished.wait()
-    assert turns[:-1] == ["1000", "turn", "1000", "turn", "500", "turn", "1000", "turn", "1000"]
+    assert turns[::2] == ["25", "25", "225", "1000", "1000", "225"]
+    assert set(turns[1::2]) == {"turn"}
     task.cancel()
 
 
