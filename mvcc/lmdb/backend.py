@@ -17,6 +17,7 @@ This file decides when a batch is closed, and does the work on the event loop. T
     writer.py         the thread and its write transactions
     rebuild.py        a new generation of the database: defragmented, or received from a peer
     generations.py    the files
+    removal.py        the deletion of a replaced generation
     view.py           long reads in other threads, and copies for peers
 
 Only opening, closing and `open_copy` wait for the disk. The writer is a thread and not a process;

@@ -23,6 +23,7 @@ import shutil
 import struct
 import threading
 from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from typing import Any
 
@@ -44,6 +45,7 @@ _INDEX = struct.Struct(">QQ")
 _META_PAGES = 2
 _READERS_MAX = 126
 _DBS_MAX = 16
+_PIECE_BYTES = 128 << 10
 
 # Newer versions of the Python binding have two engines with different file formats. This selects
 # the engine that older versions have, too.
@@ -79,19 +81,28 @@ def free_bytes(path: str) -> int:
 
 
 def copy_compact(env: lmdb.Environment, directory: str) -> None:
-    """Write a compacted copy of the last commit to `directory`/data.mdb, without syncing it.
+    """Write a compacted copy of the last commit to `directory`/data.mdb.
 
-    LMDB writes the copy past the page cache. So the first reads of the event loop would have to
-    wait for the disk. To prevent that, ask the system to read the file into the cache, if it can.
+    LMDB itself would write megabytes at once, and each sync of the log would wait behind them. So
+    LMDB writes into a pipe, and this thread syncs each small piece before it takes the next.
     """
-    env.copy(directory, compact=True)
-    os.chmod(os.path.join(directory, DATA), 0o600)
-    if hasattr(os, "posix_fadvise"):
-        handle = os.open(os.path.join(directory, DATA), os.O_RDONLY)
-        try:
-            os.posix_fadvise(handle, 0, 0, os.POSIX_FADV_WILLNEED)
-        finally:
-            os.close(handle)
+    path = os.path.join(directory, DATA)
+    read_end, write_end = os.pipe()
+
+    def fill_pipe() -> None:
+        with open(write_end, "wb"):
+            env.copyfd(write_end, compact=True)
+
+    # After an error of the disk, the pipe is closed first. That ends the other thread.
+    with ThreadPoolExecutor(1, "copy") as thread, open(read_end, "rb") as pipe:
+        copying = thread.submit(fill_pipe)
+        with _naming(path), open(path, "xb") as file:
+            os.fchmod(file.fileno(), 0o600)
+            while piece := pipe.read(_PIECE_BYTES):
+                file.write(piece)
+                file.flush()
+                os.fsync(file.fileno())
+        copying.result()
 
 
 class Generation:

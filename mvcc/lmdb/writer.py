@@ -16,7 +16,6 @@ durable at once, the thread calls `env.sync`.
 from __future__ import annotations
 
 import os
-import shutil
 import threading
 import time
 from collections.abc import Callable
@@ -30,6 +29,7 @@ from esker.mvcc.backend import KEY, META
 from esker.mvcc.errors import BackendFailed, CorruptionError
 from esker.mvcc.lmdb.generations import CONSISTENT_INDEX, Generation, Generations, encode_index
 from esker.mvcc.lmdb.rebuild import Rebuild, build
+from esker.mvcc.lmdb.removal import Removal
 from esker.mvcc.overlay import Batch
 
 
@@ -58,7 +58,7 @@ class Retired(NamedTuple):
     generation: Generation
 
 
-Job = Batch | Rebuild | Retired
+Job = Batch | Rebuild | Retired | Removal
 
 
 class Reports(NamedTuple):
@@ -113,7 +113,9 @@ class Writer:
         while not self._jobs.empty():
             job = self._jobs.get()
             if isinstance(job, Retired):
-                remove(job.generation)
+                Removal(job.generation).finish()
+            elif isinstance(job, Removal):
+                job.finish()
 
     def _run(self) -> None:
         try:
@@ -132,8 +134,10 @@ class Writer:
                 self._commit(self._with_waiting(job))
             elif isinstance(job, Rebuild):
                 self._rebuild(job)
-            else:
-                remove(job.generation)
+            elif isinstance(job, Retired):
+                self.submit(Removal(job.generation))
+            elif job.step():
+                self.submit(job)  # The batches that have arrived meanwhile go first.
 
     def _with_waiting(self, first: Batch) -> list[Batch]:
         """Return this batch and all batches directly after it in the queue. They share one
@@ -222,11 +226,5 @@ def write_batch(txn: lmdb.Transaction[bytes], generation: Generation, batch: Bat
                 )
             if len(puts) < len(rows):
                 for key, value in rows.items():
-                    if value is None and cursor.set_key(key):
-                        cursor.delete()
-
-
-def remove(generation: Generation) -> None:
-    """Close a generation that is no longer in use, and delete its files."""
-    generation.env.close()
-    shutil.rmtree(generation.directory)
+                    if value is None:
+                        txn.delete(key, db=generation.tables[name])
