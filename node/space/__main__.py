@@ -10,7 +10,9 @@ report. An error is a line on stderr.
 from __future__ import annotations
 
 import os
+import resource
 import sys
+import time
 
 import msgspec
 
@@ -18,25 +20,37 @@ from esker.node.space.analysis import analyse
 from esker.node.space.report_json import json_of
 from esker.node.space.source import SourceError
 
-NICE = 10
-"""The member and the other programs of the machine go first. With SCHED_IDLE instead, an analysis
-of a few seconds would take minutes on a busy machine.
+PAUSE_SECONDS = 0.002
+"""The pause after some rows, if another process needs this core. The rows take about a quarter of
+this time. A low priority does not help: once the analysis runs, it keeps its core for
+milliseconds, and the slowest puts take twice as long.
 """
 
 
-def main(path: str, prefix: str) -> int:
-    os.nice(NICE)
-    shown = 0
+class Pacer:
+    """Prints the progress, and lets the member and its clients go first.
 
-    def show(done: int, total: int) -> None:
-        nonlocal shown
+    - `_switches`: how often this process had to leave its core to another process.
+    """
+
+    def __init__(self) -> None:
+        self._percent = self._switches = 0
+
+    def advance(self, done: int, total: int) -> None:
         percent = 100 * done // max(1, total)
-        if percent > shown:
-            shown = percent
+        if percent > self._percent:
+            self._percent = percent
             print(percent, flush=True)
+        os.sched_yield()
+        switches = resource.getrusage(resource.RUSAGE_SELF).ru_nivcsw
+        if switches != self._switches:
+            self._switches = switches
+            time.sleep(PAUSE_SECONDS)
 
+
+def main(path: str, prefix: str) -> int:
     try:
-        report = analyse(path, bytes.fromhex(prefix), show)
+        report = analyse(path, bytes.fromhex(prefix), Pacer().advance)
     except SourceError as error:
         print(error, file=sys.stderr)
         return 1
