@@ -6,13 +6,12 @@ First it writes a database in etcd's format, and converts it to esker's. Both st
 if one is given, and are used again by the next run. 10,000,000 revisions with 200 bytes each are
 2.9 GB.
 
-A member analyses its database with one process, and `eskerctl` a large file with two. The speed is
-that of the CPU time, as if each process had a core of its own. On a virtual machine, other machines
-can still slow it down. So the first line has the time of a simple loop, which is about 0.3 s on an
-idle processor of 2023.
+A member analyses its database with one process, and `eskerctl` a large file with two. The speed
+counts the whole command. It depends on the processor, so the first line has the time of a simple
+loop, which is about 0.3 s on an idle processor of 2023.
 
 The last rows show the effect on clients: the latency of puts to a member that has this database,
-before the analysis, during it, and after it.
+without an analysis and during one. The two take turns, and each figure is the median of its turns.
 """
 
 from __future__ import annotations
@@ -21,12 +20,14 @@ import asyncio
 import json
 import os
 import random
+import signal
 import subprocess
 import sys
 import tempfile
 import time
 from collections.abc import Iterator
 from pathlib import Path
+from statistics import median
 from typing import NamedTuple
 
 from esker.mvcc.bbolt.writer import BboltWriter
@@ -39,8 +40,9 @@ REVISIONS = 1_000_000
 VALUE_BYTES = 200
 KEYS = 200_000
 HOT_KEYS = 1000
-PUT_SECONDS = 5.0
-CONNECTIONS = 16
+PUT_SECONDS = 1.0
+TURNS = 9
+CONNECTIONS = (16, 1)
 LOCK = b"/locks/694d7a2b3c4d5e6f"
 
 Row = tuple[bytes, bytes]
@@ -141,21 +143,30 @@ def effect_on_puts(esker: Path, directory: Path) -> None:
         subprocess.run(command, cwd=ROOT, check=True, stdout=subprocess.DEVNULL)
         member.start()
         member.wait_healthy(seconds=600)
-        for name in ("before", "during", "after"):
-            analysis = None
-            if name == "during":
-                command = [sys.executable, "-m", "esker.node.space", str(member.data_dir), ""]
-                analysis = subprocess.Popen(command, cwd=ROOT, stdout=subprocess.DEVNULL)
-            row = asyncio.run(measure(cluster, "put", CONNECTIONS, PUT_SECONDS))
-            if analysis is not None:
-                if analysis.poll() is not None:
-                    print("the analysis ended before the next row did")
-                analysis.kill()
-                analysis.wait()
-            print(
-                f"puts {name}: {row.requests / row.seconds:,.0f} per second,"
-                f" p50 {row.p50 * 1e3:.1f} ms, p99 {row.p99 * 1e3:.1f} ms"
-            )
+        command = [sys.executable, "-m", "esker.node.space", str(member.data_dir), ""]
+        for connections in CONNECTIONS:
+            with subprocess.Popen(command, cwd=ROOT, stdout=subprocess.DEVNULL) as analysis:
+                try:
+                    take_turns(cluster, analysis, connections)
+                finally:
+                    analysis.kill()
+
+
+def take_turns(cluster: Cluster, analysis: subprocess.Popen[bytes], connections: int) -> None:
+    without, during = [], []
+    for _ in range(TURNS):
+        for found, number in ((without, signal.SIGSTOP), (during, signal.SIGCONT)):
+            analysis.send_signal(number)
+            found.append(asyncio.run(measure(cluster, "put", connections, PUT_SECONDS)))
+    if analysis.poll() is not None:
+        print("the analysis ended before the last turn: use more revisions")
+    for name, found in (("without", without), ("during", during)):
+        print(
+            f"puts of {connections} clients {name} an analysis:"
+            f" {median(row.requests / row.seconds for row in found):,.0f} per second,"
+            f" p50 {median(row.p50 for row in found) * 1e3:.2f} ms,"
+            f" p99 {median(row.p99 for row in found) * 1e3:.2f} ms"
+        )
 
 
 def main() -> None:
@@ -165,15 +176,12 @@ def main() -> None:
         directory = Path(sys.argv[3] if len(sys.argv) > 3 else temporary)
         files = write_databases(directory, revisions, value_bytes)
         for path in files:
-            one = run("esker.node.space", str(path), "")
-            two = run("esker.node.ctl", "space", "--from", str(path))
-            for processes, cost in enumerate((one, two), 1):
-                print(
-                    f"{path.suffix[1:]}: {path.stat().st_size / 1e9:.2f} GB, {processes} processes,"
-                    f" {cost.seconds:.1f} s, {cost.cpu:.1f} s of CPU,"
-                    f" {processes * revisions / cost.cpu:,.0f} revisions/s,"
-                    f" {cost.memory / 1e6:.0f} MB of memory"
-                )
+            cost = run("esker.node.ctl", "space", "--from", str(path))
+            print(
+                f"{path.suffix[1:]}: {path.stat().st_size / 1e9:.2f} GB, {cost.seconds:.1f} s,"
+                f" {cost.cpu:.1f} s of CPU, {revisions / cost.seconds:,.0f} revisions/s,"
+                f" {cost.memory / 1e6:.0f} MB of memory"
+            )
         effect_on_puts(files[1], Path(temporary))
 
 

@@ -3,15 +3,15 @@ notice compactions and defragmentations.
 
     python -m tests.bench.bench_space_load [minutes] [puts per second] [quota in MiB]
 
-Each program runs alone for the given time, with one member:
+The programs run at the same time, each with one member and with a process for its clients:
 
     esker             with its defaults: it compacts when the history needs much of the quota
     etcd, revision    with --auto-compaction-mode=revision, which compacts every 5 minutes
     etcd              without automatic compaction, until it refuses the first put
 
-The members are defragmented three times. Several clients send the puts at fixed times. A put that
-has to wait for an earlier one counts from the time at which it should have been sent, so a pause
-shows in all puts that it delays.
+Each member is defragmented 20 times, never together with another one. Several clients send the
+puts at fixed times. A put that has to wait for an earlier one counts from the time at which it
+should have been sent, so a pause shows in all puts that it delays.
 
     refused           puts that were answered with an error
     file              the largest size of the database file
@@ -20,19 +20,20 @@ shows in all puts that it delays.
     defragmentation   99th percentile of the puts that met a defragmentation
     longest           the longest time that a put took
 
-Without arguments, the run takes about five minutes, and etcd becomes full before its first
+Without arguments, the run takes two minutes, and etcd becomes full before its first
 compaction. With `60 150 64`, both programs compact about ten times.
 """
 
 from __future__ import annotations
 
+import gc
 import re
 import sys
 import tempfile
 import threading
 import time
 from collections.abc import Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from datetime import datetime
 from pathlib import Path
 from typing import NamedTuple
@@ -45,7 +46,7 @@ from tests.cluster.harness import Cluster, Member
 KEYS = 1000
 VALUE = bytes(range(256)) * 2
 CLIENTS = 8
-DEFRAGMENTATIONS = 3
+DEFRAGMENTATIONS = 20
 SIZE_EVERY_SECONDS = 1.0
 LOG_SECONDS_BEFORE = 0.01
 """The logs have milliseconds, so a window begins a little earlier."""
@@ -73,21 +74,24 @@ class Window(NamedTuple):
 
 
 class Contender(NamedTuple):
-    """A program with its flags. With `until_full`, its run ends with the first refused put."""
+    """A program with its flags. With `until_full`, its run ends with the first refused put.
+    `phase` moves its defragmentations by this share of the time between two of them.
+    """
 
     name: str
     command: tuple[str, ...]
     flags: Mapping[str, str]
     until_full: bool = False
+    phase: float = 0.0
 
 
 class Load:
     """The puts of all clients, and the largest size of the file."""
 
-    def __init__(self, member: Member, seconds: float, rate: float, *, until_full: bool) -> None:
+    def __init__(self, member: Member, seconds: float, rate: float, contender: Contender) -> None:
         self._member = member
         self._rate = rate
-        self._until_full = until_full
+        self._contender = contender
         self._begun = time.time()
         self._ends = self._begun + seconds
         self._stopped = threading.Event()
@@ -116,14 +120,14 @@ class Load:
             except ApiError:
                 refused = True
             self.puts.append(Put(due, time.time(), refused))
-            if refused and self._until_full:
+            if refused and self._contender.until_full:
                 self._stopped.set()
             number += CLIENTS
 
     def _defragment(self) -> None:
         client = self._member.connect(60)
         for number in range(1, DEFRAGMENTATIONS + 1):
-            share = number / (DEFRAGMENTATIONS + 1)
+            share = (number + self._contender.phase) / (DEFRAGMENTATIONS + 1)
             if self._wait_until(self._begun + share * (self._ends - self._begun)):
                 started = time.time()
                 client.defragment()
@@ -159,12 +163,13 @@ def p99(puts: Sequence[Put]) -> str:
 
 def measure(contender: Contender, seconds: float, rate: float, quota_bytes: int) -> str:
     """Run one program, and return its row of the table."""
+    gc.disable()  # A collection among all recorded puts would look like a pause of the member.
     flags = {"quota-backend-bytes": str(quota_bytes), **contender.flags}
     with tempfile.TemporaryDirectory() as folder, Cluster(Path(folder), 1, flags) as cluster:
         member = cluster[0]
         member.command = contender.command
         cluster.start()
-        load = Load(member, seconds, rate, until_full=contender.until_full)
+        load = Load(member, seconds, rate, contender)
         load.run()
         compacted = compactions(member.log())
     answered = [put for put in load.puts if not put.refused]
@@ -185,8 +190,8 @@ def contenders() -> list[Contender]:
     if etcd:
         by_revision = {"auto-compaction-mode": "revision", "auto-compaction-retention": "1000"}
         found += [
-            Contender("etcd, revision", (etcd, "--logger=zap"), by_revision),
-            Contender("etcd", (etcd, "--logger=zap"), {}, until_full=True),
+            Contender("etcd, revision", (etcd, "--logger=zap"), by_revision, phase=0.3),
+            Contender("etcd", (etcd, "--logger=zap"), {}, until_full=True, phase=0.6),
         ]
     return found
 
@@ -201,8 +206,11 @@ def main() -> None:
         f"{'':<15}{'puts':>9}{'refused':>9}{'file':>13}{'compactions':>13}{'quiet':>10}"
         f"{'compaction':>12}{'defragmentation':>17}{'longest':>12}"
     )
-    for contender in contenders():
-        print(measure(contender, minutes * 60, rate, quota_bytes), flush=True)
+    programs = contenders()
+    with ProcessPoolExecutor(len(programs)) as pool:
+        rows = [pool.submit(measure, each, minutes * 60, rate, quota_bytes) for each in programs]
+        for row in rows:
+            print(row.result(), flush=True)
 
 
 if __name__ == "__main__":
