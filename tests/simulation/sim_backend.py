@@ -88,6 +88,7 @@ class Platter:
 class _Info(NamedTuple):
     rebuilding: str
     readers: int
+    generation: int = 1
 
 
 class SimBackend(MemoryBackend):
