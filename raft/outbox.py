@@ -34,8 +34,8 @@ from esker.raft.runner import Runner
 from esker.raft.snapshot_sender import SnapshotSender
 
 WAIT_SECONDS = 0.01
-"""How long a message may wait. A client needs less time to write again, even if the disk is
-slow.
+"""How long a message may wait. This is longer than the usual time between two writes of a busy
+client.
 """
 EAGER_SECONDS = 0.1
 """How long a member that has forwarded a request learns of commits at once. It is likely to
@@ -49,6 +49,7 @@ class Outbox:
     """Sends messages, and decides which followers get them at once.
 
     _waiting       whether a call of `_announce` is scheduled, which sends the delayed messages
+    _committed_at  the time of the last commit that a follower was not told at once
     _eager_until   for each member that forwarded a request: the time until which it learns of
                    commits at once
     _eager         the members whose clients watch for changes
@@ -72,6 +73,7 @@ class Outbox:
         self._clients_watch = clients_watch
         self._loop = asyncio.get_running_loop()
         self._waiting = False
+        self._committed_at = 0.0
         self._eager_until: dict[int, float] = {}
         self._eager: set[int] = set()
 
@@ -96,6 +98,7 @@ class Outbox:
         """
         if self._is_eager(member):
             return True
+        self._committed_at = self._loop.time()
         self._wait()
         return False
 
@@ -120,7 +123,11 @@ class Outbox:
     def _announce(self) -> None:
         self._waiting = False
         if self._runner.running:
-            self._node.send_delayed()
+            # Directly after a commit, the client's next write will probably carry the commit index.
+            writing = self._loop.time() - self._committed_at < WAIT_SECONDS / 2
+            if writing:
+                self._wait()
+            self._node.send_delayed(commit=not writing)
             self._runner.wake()
 
     def forwarded_by(self, member: int) -> None:

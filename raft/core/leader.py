@@ -141,23 +141,23 @@ def flush(raft: Raft, notify: Callable[[int], bool], delay: Callable[[int], bool
         return
     raft.reads.due = raft.append_due = False
     for peer, progress in raft.tracker.progress.items():
-        if peer == raft.id or (progress.spare and delay(peer)):
+        if peer == raft.id:
             continue
-        if read_due:
+        if read_due and not (progress.spare_for_reads and delay(peer)):
             _send_heartbeat(raft, peer, progress)
-        if append_due:
+        if append_due and not (progress.spare and delay(peer)):
             _replicate(raft, peer, progress, notify)
 
 
-def send_delayed(raft: Raft) -> None:
+def send_delayed(raft: Raft, *, commit: bool) -> None:
     """Send everything that `flush` has left out: entries, the commit index, and heartbeats for
-    reads that still wait.
+    reads that still wait. Without `commit`, a commit index is sent only together with entries.
     """
     for peer, progress in raft.tracker.progress.items():
         if peer != raft.id:
             if raft.reads.pending:
                 _send_heartbeat(raft, peer, progress)
-            _replicate(raft, peer, progress, lambda follower: True)
+            _replicate(raft, peer, progress, lambda follower: commit)
 
 
 def _replicate(raft: Raft, peer: int, progress: Progress, notify: Callable[[int], bool]) -> None:
@@ -264,9 +264,21 @@ def maybe_commit(raft: Raft) -> None:
     """
     if raft.log.maybe_commit(raft.tracker.committed(), raft.term):
         raft.append_due = True
-        for progress in raft.tracker.progress.values():
-            progress.spare = progress.match < raft.log.committed
+        _choose_spare(raft)
         read_index.release_held(raft)
+
+
+def _choose_spare(raft: Raft) -> None:
+    """Mark the followers that the last commit did not need.
+
+    If all followers were faster than the leader's own disk, the commit does not show which of them
+    is the slowest. Then the marks stay as they are.
+    """
+    peers, committed = raft.tracker.progress, raft.log.committed
+    behind = [peer for peer in peers if peers[peer].match < committed and peer != raft.id]
+    if behind:
+        for peer, progress in peers.items():
+            progress.spare = peer in behind
 
 
 def own_entries_durable(raft: Raft, index: int) -> None:

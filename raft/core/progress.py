@@ -82,7 +82,8 @@ class Progress:
     pending_snapshot  in SNAPSHOT: the index of the snapshot that was sent
     sent_commit       the greatest commit index in the messages that were sent to the peer
     commit            the greatest commit index that the peer reported
-    spare             the last commit, or the last read, had its quorum before this peer answered
+    spare             the last commit had its quorum before this peer answered
+    spare_for_reads   the same for the last read; a peer with a slow disk still confirms reads fast
     """
 
     __slots__ = (
@@ -95,6 +96,7 @@ class Progress:
         "recent_active",
         "sent_commit",
         "spare",
+        "spare_for_reads",
         "state",
     )
 
@@ -107,7 +109,7 @@ class Progress:
         self.pending_snapshot = 0
         self.sent_commit = 0
         self.commit = 0
-        self.spare = False
+        self.spare = self.spare_for_reads = False
         self.inflights = inflights
 
     def become_probe(self) -> None:

@@ -165,10 +165,12 @@ class RawNode:
         else:
             follower.forward_read(self.raft, token)
 
-    def send_delayed(self) -> None:
-        """Send everything that `ready` has left out because of `notify` or `delay`."""
+    def send_delayed(self, *, commit: bool = True) -> None:
+        """Send everything that `ready` has left out because of `delay`, and with `commit` also
+        because of `notify`.
+        """
         if self.raft.role == Role.LEADER:
-            leader.send_delayed(self.raft)
+            leader.send_delayed(self.raft, commit=commit)
 
     def transfer_leader(self, target: int) -> None:
         """Ask the leader to hand over to `target`. The only sign of success is that `target`

@@ -56,7 +56,7 @@ def recheck(raft: Raft) -> None:
         answer(raft, read.reader, read.token, read.index)
     if confirmed:
         for peer, progress in raft.tracker.progress.items():
-            progress.spare = raft.reads.echoed.get(peer, 0) < confirmed[-1].position
+            progress.spare_for_reads = raft.reads.echoed.get(peer, 0) < confirmed[-1].position
 
 
 def answer(raft: Raft, reader: int, token: int, index: int) -> None:

@@ -412,7 +412,7 @@ async def test_reads_of_a_turn_share_one_round(start_node: StartNode) -> None:
     types(node.transport)
     node.driver.read_index(11)
     node.driver.read_index(12)
-    await eventually(lambda: any(m.to == 3 and m.context for m in node.transport.sent))
+    await turn()
     beats = [m for m in node.transport.sent if m.type == MessageType.HEARTBEAT]
     assert {(m.to, m.context) for m in beats} == {(2, 2), (3, 2)}
     node.receive(

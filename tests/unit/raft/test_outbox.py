@@ -23,8 +23,8 @@ class Leader:
         runner.start()
         self.outbox = Outbox(self, None, None, runner, lambda: False)
 
-    def send_delayed(self) -> None:
-        self.announced += 1
+    def send_delayed(self, *, commit: bool = True) -> None:
+        self.announced += commit
 
 
 async def test_commits_are_announced_together_after_a_moment() -> None:
@@ -34,6 +34,15 @@ async def test_commits_are_announced_together_after_a_moment() -> None:
     await eventually(lambda: leader.announced)
     await asyncio.sleep(2 * WAIT_SECONDS)
     assert leader.announced == 1
+
+
+async def test_the_last_of_many_commits_is_announced() -> None:
+    leader = Leader()
+    for _ in range(20):
+        await asyncio.sleep(WAIT_SECONDS / 10)
+        assert not leader.outbox.notify(2)
+    before = leader.announced
+    await eventually(lambda: leader.announced > before)
 
 
 async def test_only_messages_that_closely_follow_another_are_delayed() -> None:

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import pytest
 
+from esker.raft.core.conf_change import ConfChange, ConfChangeSingle, ConfChangeType
 from esker.raft.core.message import MessageType
 from tests.unit.raft.core_fixture import Core, of_type
 
 
 def leader(*answers: int) -> Core:
-    """Return a leader whose followers have confirmed its first entry in this order."""
+    """Return a leader whose followers have confirmed its first entry, and a read, in this order."""
     core = Core(voters=(1, *sorted(answers)))
     core.node.campaign()
     for kind in (MessageType.PRE_VOTE_RESPONSE, MessageType.VOTE_RESPONSE):
@@ -17,6 +18,10 @@ def leader(*answers: int) -> Core:
             core.step(kind, member, 1)
     for member in answers:
         core.step(MessageType.APPEND_RESPONSE, member, 1, index=1)
+    core.node.read_index(6)
+    core.finish()
+    for member in answers:
+        core.step(MessageType.HEARTBEAT_RESPONSE, member, 1, context=1)
     return core
 
 
@@ -51,6 +56,13 @@ def test_a_spare_follower_gets_one_append_and_replaces_a_silent_follower() -> No
     assert served_at_once(core) == [3]
 
 
+def test_the_only_follower_that_is_left_is_not_spare() -> None:
+    core = leader(2, 3)
+    core.node.apply_conf_change(ConfChange([ConfChangeSingle(ConfChangeType.REMOVE, 2)]))
+    core.node.propose([b"a"])
+    assert served_at_once(core) == [3]
+
+
 def test_a_silent_follower_is_replaced_when_clients_only_read() -> None:
     core = leader(2, 3)
     core.node.read_index(7)
@@ -60,3 +72,5 @@ def test_a_silent_follower_is_replaced_when_clients_only_read() -> None:
     core.step(MessageType.HEARTBEAT_RESPONSE, 3, 1, context=asked.context)
     core.node.read_index(8)
     assert served_at_once(core) == [3]
+    core.node.propose([b"a"])
+    assert served_at_once(core) == [2], "a read says nothing about the disk of a follower"
