@@ -25,10 +25,13 @@ from esker.node.waiting import end_of
 log = logging.getLogger("esker.compaction")
 
 SLICE_ROWS_MIN, SLICE_ROWS_MAX = 25, 1000
-"""Rows deleted in one turn of the event loop. A row takes 5 to 10 us, so a client hardly notices
-the smallest slice. A slice also has two rows for each revision that clients have replaced since the
-last slice. Otherwise busy clients could fill the database faster than the compactor frees it.
+"""A slice is the rows that are deleted in one turn of the event loop. A row takes 5 to 10 us, so a
+client hardly notices the smallest slice. For each value that clients have overwritten since the
+last slice, two more rows are deleted. Otherwise busy clients could fill the database faster than
+the compactor frees it.
 """
+ROWS_PER_SECOND = 15_000
+"""If other work makes the turns of the loop long, the slices grow to keep about this speed."""
 SLICE_PAUSE_SECONDS = 0.001
 """The pause after a slice while clients write. A write needs several turns of the loop, and should
 not meet a slice in each of them. There is no such pause while another job or a barrier waits.
@@ -48,7 +51,7 @@ class Compactor:
     - `rows_deleted`: the number of rows deleted since the start.
     - `observers`: functions that are called with the revision of each finished compaction, once the
       database on disk records that it is finished.
-    - `_generation`: how often the store was replaced. The job of a replaced store is not finished.
+    - `_generation`: how often the store was replaced. The job of a replaced store is dropped.
     """
 
     def __init__(
@@ -137,25 +140,26 @@ class Compactor:
     async def _delete_rows(self, job: Any, generation: int) -> None:
         """Delete the rows of a job in slices, with a longer pause after each `batch_rows` rows."""
         loop = asyncio.get_running_loop()
-        left, backlog = self._batch_rows, job.backlog
+        left, wanted = self._batch_rows, SLICE_ROWS_MIN
         applied, quiet_at = self._backend.applied(), 0.0
         while generation == self._generation:
-            rows = min(left, SLICE_ROWS_MAX, SLICE_ROWS_MIN + 2 * (job.backlog - backlog))
+            rows = min(wanted, left, SLICE_ROWS_MAX)
             before, had_deleted = loop.time(), job.deleted
             finished = job.step(rows)
-            self._histograms.compaction_pause.observe((loop.time() - before) * 1e3)
+            now, backlog = loop.time(), job.backlog
+            self._histograms.compaction_pause.observe((now - before) * 1e3)
             self.rows_deleted += job.deleted - had_deleted
             if finished:
                 return
-            left, backlog = left - rows, job.backlog
             if applied != self._backend.applied():
-                applied, quiet_at = self._backend.applied(), before + QUIET_SECONDS
+                applied, quiet_at = self._backend.applied(), now + QUIET_SECONDS
+            pause = SLICE_PAUSE_SECONDS if now < quiet_at and not self._queue else 0.0
+            left -= rows
             if not left:
-                left = self._batch_rows
-                await asyncio.sleep(self._pause)
-            else:
-                gently = before < quiet_at and not self._queue
-                await asyncio.sleep(SLICE_PAUSE_SECONDS if gently else 0)
+                left, pause = self._batch_rows, self._pause
+            await asyncio.sleep(pause)
+            late = loop.time() - now - pause
+            wanted = max(SLICE_ROWS_MIN, int(late * ROWS_PER_SECOND)) + 2 * (job.backlog - backlog)
 
     async def _flush(self) -> None:
         await end_of(self._backend.force_commit)

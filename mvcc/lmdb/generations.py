@@ -22,6 +22,7 @@ import re
 import shutil
 import struct
 import threading
+import time
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
@@ -45,7 +46,11 @@ _INDEX = struct.Struct(">QQ")
 _META_PAGES = 2
 _READERS_MAX = 126
 _DBS_MAX = 16
-_PIECE_BYTES = 128 << 10
+_PIECE_BYTES_MIN, _PIECE_BYTES_MAX = 128 << 10, 8 << 20
+_COPY_BYTES_PER_SECOND = 50 << 20
+"""If a copy is slower, its pieces grow. New rows wait in memory until the copy is complete, so it
+must not take minutes on a disk with slow syncs.
+"""
 
 # Newer versions of the Python binding have two engines with different file formats. This selects
 # the engine that older versions have, too.
@@ -98,10 +103,12 @@ def copy_compact(env: lmdb.Environment, directory: str) -> None:
         copying = thread.submit(fill_pipe)
         with _naming(path), open(path, "xb") as file:
             os.fchmod(file.fileno(), 0o600)
-            while piece := pipe.read(_PIECE_BYTES):
+            started, behind = time.monotonic(), 0
+            while piece := pipe.read(min(max(behind, _PIECE_BYTES_MIN), _PIECE_BYTES_MAX)):
                 file.write(piece)
                 file.flush()
                 os.fsync(file.fileno())
+                behind = int((time.monotonic() - started) * _COPY_BYTES_PER_SECOND) - file.tell()
         copying.result()
 
 

@@ -1,4 +1,5 @@
-"""Removal: deletes a generation of the database that is no longer in use, in small steps.
+"""Removal: deletes the old copy of the database (a generation) after a defragmentation or a
+received snapshot, in small steps.
 
 A file system that frees a large file at once keeps the disk busy, for about a millisecond for each
 megabyte. The syncs of the log wait meanwhile, and so do all clients that write. So the file first

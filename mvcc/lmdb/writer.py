@@ -58,7 +58,7 @@ class Retired(NamedTuple):
     generation: Generation
 
 
-Job = Batch | Rebuild | Retired | Removal
+Job = Batch | Rebuild | Retired
 
 
 class Reports(NamedTuple):
@@ -77,6 +77,7 @@ class Writer:
     - `failure`: the error that has stopped the thread; None while it works.
     - `_ahead`: a job that was removed from the queue too early. It is done before the jobs in the
       queue.
+    - `_removals`: the old generations whose files are not completely freed yet.
     """
 
     def __init__(
@@ -96,6 +97,7 @@ class Writer:
         self._hit = hit
         self._jobs: SimpleQueue[Job | None] = SimpleQueue()
         self._ahead: list[Job | None] = []
+        self._removals: list[Removal] = []
         self._committed_index = self._durable_index = generation.applied()[0]
         self._thread = threading.Thread(target=self._run, name="backend", daemon=True)
         self._thread.start()
@@ -114,8 +116,7 @@ class Writer:
             job = self._jobs.get()
             if isinstance(job, Retired):
                 Removal(job.generation).finish()
-            elif isinstance(job, Removal):
-                job.finish()
+        self._finish_removals()
 
     def _run(self) -> None:
         try:
@@ -129,15 +130,27 @@ class Writer:
             self._post(partial(self._reports.failed, failure))
 
     def _work(self) -> None:
-        while (job := self._ahead.pop() if self._ahead else self._jobs.get()) is not None:
+        while (job := self._next_job()) is not None:
             if isinstance(job, Batch):
                 self._commit(self._with_waiting(job))
             elif isinstance(job, Rebuild):
+                self._finish_removals()  # The new generation may need the space.
                 self._rebuild(job)
-            elif isinstance(job, Retired):
-                self.submit(Removal(job.generation))
-            elif job.step():
-                self.submit(job)  # The batches that have arrived meanwhile go first.
+            else:
+                self._removals.append(Removal(job.generation))
+
+    def _next_job(self) -> Job | None:
+        """Wait for the next job. Until it comes, free old files, with at least one step."""
+        while self._removals:
+            if not self._removals[-1].step():
+                self._removals.pop()
+            if self._ahead or not self._jobs.empty():
+                break
+        return self._ahead.pop() if self._ahead else self._jobs.get()
+
+    def _finish_removals(self) -> None:
+        while self._removals:
+            self._removals.pop().finish()
 
     def _with_waiting(self, first: Batch) -> list[Batch]:
         """Return this batch and all batches directly after it in the queue. They share one

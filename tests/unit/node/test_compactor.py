@@ -119,16 +119,22 @@ async def test_reset_answers_queued_waiters_and_ends_the_running_job(running) ->
     assert compactor.idle
 
 
-async def test_slices_are_small_unless_clients_replace_many_revisions() -> None:
+async def test_slices_are_small_unless_clients_keep_the_member_busy(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    clock = [0.0]
+    monkeypatch.setattr(asyncio.get_running_loop(), "time", lambda: clock[0])
     backend = FakeBackend()
     turns: list[str] = []
 
     replaced = [0, 100, 5000, 5000, 5000, 0]
+    seconds = [1 / 128, 0, 0, 0, 0, 0]
 
     class LargeJob(FakeJob):
         def clients_write(self) -> None:
             turns.append("turn")
             self.backlog += replaced.pop(0)
+            clock[0] += seconds.pop(0)
 
         def step(self, limit: int) -> bool:
             turns.append(str(limit))
@@ -147,7 +153,7 @@ async def test_slices_are_small_unless_clients_replace_many_revisions() -> None:
     compactor.submit(LargeJob(backend, 5, 6))
     compactor.barrier(finished.set)
     await finished.wait()
-    assert turns[::2] == ["25", "25", "225", "1000", "1000", "225"]
+    assert turns[::2] == ["25", "117", "225", "1000", "1000", "133"]
     assert set(turns[1::2]) == {"turn"}
     task.cancel()
 
