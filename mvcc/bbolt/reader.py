@@ -38,7 +38,7 @@ from .layout import (
 )
 
 PAGE_SIZES = tuple(1024 << shift for shift in range(7))
-_SUBTREES = 16
+_SUBTREES = 64
 """A tree is divided at the first level with so many pages, so that the halves differ little."""
 DEPTH_MAX = 32
 """A deeper tree is damaged: a page is among its own children. A real tree with three levels has

@@ -22,7 +22,7 @@ from signal import SIG_DFL, SIGINT, signal
 from esker.node.space.history import ALL_CHECKSUMS, KEYS_MAX, Histories
 from esker.node.space.prefixes import Keys
 from esker.node.space.report import FileFacts, SpaceReport, make_report
-from esker.node.space.source import Half, open_source
+from esker.node.space.source import Half, SourceError, open_source
 from esker.node.space.summary import summarize
 
 SHARED_BYTES = 128 << 20
@@ -65,7 +65,9 @@ def _read_shared(path: str, checksums: range, progress: Progress) -> tuple[Histo
         other = second.submit(_read, path, checksums, None, Half.NEWER)
         histories, facts = _read(path, checksums, progress, Half.OLDER)
         newer, newer_facts = other.result()
-    histories.merge(newer)
+        if 0 < newer.first < histories.last:
+            raise SourceError(f"{path} is damaged: its revisions are not in order")
+        histories.merge(newer)
     facts.used += newer_facts.used
     facts.first_revision = facts.first_revision or newer_facts.first_revision
     facts.last_revision = newer_facts.last_revision or facts.last_revision

@@ -31,7 +31,7 @@ class KeyHistory(msgspec.Struct, array_like=True, gc=False):
     - `deletes`: how often the key was deleted.
     - `unchanged`: the puts with the same value as the put before.
     - `repeated`: the puts with a value that the key had a short time before.
-    - `reordered`: the changes that only changed the order of the parts of the value. Only some
+    - `reordered`: the puts that only reordered parts of the value, such as JSON fields. Only some
       changes are checked, because it takes long. `compared` is the number of checked changes.
     - `lease`: the lease of the newest put.
     - `keys`: 1, unless this is the sum of several keys (`summary.py`).
@@ -163,7 +163,9 @@ class Histories:
                 self.size -= self._keys.pop(key).size
 
     def merge(self, newer: Histories) -> None:
-        """Add the histories of later revisions. Both must have begun with the same checksums."""
+        """Add the histories of later revisions. Both must have begun with the same range of
+        checksums.
+        """
         self._narrow(newer.checksums)
         newer._narrow(self.checksums)
         for key, later in newer._keys.items():

@@ -18,9 +18,7 @@ from esker.node.space.prefixes import Keys
 from esker.node.space.report import TOP_KEYS
 
 NEIGHBOURS = 100
-"""The greatest number of keys in a sum. If a sum has keys of two prefixes, the tree counts them for
-the prefix above the two.
-"""
+"""The greatest number of keys in a sum. A sum with keys of /a/x/ and /a/y/ is shown under /a/."""
 
 
 def summarize(keys: Keys, leases: Mapping[int, int], prefix: bytes) -> Keys:
