@@ -333,7 +333,8 @@ class AuthStore:
             raise InvalidAuthManagement
         self._role(request.role)
         changed = {}
-        for name, user in list(self._users.items()):
+        for name in self.users():  # Sorted, so that all members write the rows in the same order.
+            user = self._users[name]
             if request.role in user.roles:
                 changed[name] = _without(user, request.role)
                 self._backend.put(AUTH_USERS, name.encode(), _ENCODE(changed[name]))

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from unittest.mock import Mock
+
 import pytest
 
 from esker.mvcc.memory_backend import MemoryBackend
@@ -404,3 +406,15 @@ def test_a_snapshot_replaces_the_rights_that_were_added_up(machine: Machine) -> 
     assert behind.auth.revision == machine.auth.revision
     assert not behind.auth.rights_of("alice").may_write(b"a")
     assert behind.auth.rights_of("alice").may_read(b"y", b"\0")
+
+
+def test_deleting_a_role_writes_its_users_in_the_order_of_their_names(
+    machine: Machine, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A restarted member does not know in which order the users were added."""
+    done(machine, UserAddRequest("adam", HASH), AuthUserGrantRoleRequest("adam", "editor"))
+    put = Mock(wraps=machine.backend.put)
+    monkeypatch.setattr(machine.backend, "put", put)
+    done(machine, AuthRoleDeleteRequest("editor"))
+    written = [call.args[1] for call in put.call_args_list if call.args[0] == "auth_users"]
+    assert written == [b"adam", b"alice"]
