@@ -105,6 +105,10 @@ class Member:
         """
         self._signal(signal.SIGSTOP)
         self._paused = True
+        # The signal takes effect a moment later, and until then the member could still answer.
+        # macOS has `waitid` only from Python 3.13 on.
+        if self._process is not None and self.running and hasattr(os, "waitid"):
+            os.waitid(os.P_PID, self._process.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
 
     def resume(self) -> None:
         """Let a paused member go on."""

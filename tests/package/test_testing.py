@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import socket
 import subprocess
 import sys
@@ -88,6 +89,27 @@ def test_clear_restores_the_quota(cluster: Cluster) -> None:
     cluster[0].call("maintenance/quota", action="SET", quota=str(2 << 20))
     cluster.clear()
     assert cluster[0].call("maintenance/quota")["quota"] == before
+
+
+@pytest.mark.slow
+def test_member_has_stopped_when_pause_returns(cluster: Cluster) -> None:
+    cluster.clear()
+    process = cluster[0]._process
+    assert process is not None
+    for _ in range(20):
+        with cluster[0].paused():
+            assert os.waitid(os.P_PID, process.pid, os.WSTOPPED | os.WNOHANG | os.WNOWAIT)
+
+
+@pytest.mark.slow
+def test_clear_starts_a_cluster_whose_members_were_all_killed_or_paused() -> None:
+    with Cluster(3) as cluster:
+        cluster[0].call("kv/put", key=KEY)
+        cluster[0].kill()
+        cluster[1].kill()
+        cluster[2].pause()
+        cluster.clear()
+        assert [keys(member) for member in cluster] == [0, 0, 0]
 
 
 @pytest.mark.slow
