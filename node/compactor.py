@@ -37,7 +37,11 @@ SLICE_PAUSE_SECONDS = 0.001
 not meet a slice in each of them. There is no such pause while another job or a barrier waits.
 """
 QUIET_SECONDS = 0.5
-"""After this time without a new entry of the log, the compactor assumes that no client writes."""
+"""After this time without a new entry of the log, the compactor assumes that no client writes.
+
+The compaction itself counts as such an entry. A loop without pauses keeps the interpreter's lock
+from the thread of the log, so the first put of each compaction would wait for about 10 ms.
+"""
 
 
 class _Item(NamedTuple):
@@ -141,7 +145,7 @@ class Compactor:
         """Delete the rows of a job in slices, with a longer pause after each `batch_rows` rows."""
         loop = asyncio.get_running_loop()
         left, wanted = self._batch_rows, SLICE_ROWS_MIN
-        applied, quiet_at = self._backend.applied(), 0.0
+        applied, quiet_at = self._backend.applied(), loop.time() + QUIET_SECONDS
         while generation == self._generation:
             rows = min(wanted, left, SLICE_ROWS_MAX)
             before, had_deleted = loop.time(), job.deleted

@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Callable
 
 import pytest
 
-from esker.node.compactor import Compactor
+from esker.node.compactor import QUIET_SECONDS, SLICE_PAUSE_SECONDS, Compactor
 from esker.node.histograms import Histograms
 
 
@@ -49,16 +49,20 @@ class FakeJob:
         return self.steps <= 0
 
 
-@pytest.fixture
-async def running() -> AsyncIterator[tuple[Compactor, FakeBackend]]:
-    backend = FakeBackend()
-    compactor = Compactor(
+def compactor_of(backend: FakeBackend, batch_rows: int) -> Compactor:
+    return Compactor(
         backend,  # type: ignore[arg-type]
-        batch_rows=10,
+        batch_rows=batch_rows,
         pause_seconds=0.0,
         histograms=backend.histograms,
         hit=lambda name: None,
     )
+
+
+@pytest.fixture
+async def running() -> AsyncIterator[tuple[Compactor, FakeBackend]]:
+    backend = FakeBackend()
+    compactor = compactor_of(backend, batch_rows=10)
     task = asyncio.create_task(compactor.run())
     yield compactor, backend
     task.cancel()
@@ -141,13 +145,7 @@ async def test_slices_are_small_unless_clients_keep_the_member_busy(
             asyncio.get_running_loop().call_soon(self.clients_write)
             return super().step(limit)
 
-    compactor = Compactor(
-        backend,  # type: ignore[arg-type]
-        batch_rows=2500,
-        pause_seconds=0.0,
-        histograms=Histograms(),
-        hit=lambda name: None,
-    )
+    compactor = compactor_of(backend, batch_rows=2500)
     task = asyncio.create_task(compactor.run())
     finished = asyncio.Event()
     compactor.submit(LargeJob(backend, 5, 6))
@@ -155,6 +153,28 @@ async def test_slices_are_small_unless_clients_keep_the_member_busy(
     await finished.wait()
     assert turns[::2] == ["25", "117", "225", "1000", "1000", "133"]
     assert set(turns[1::2]) == {"turn"}
+    task.cancel()
+
+
+async def test_pauses_begin_with_the_first_slice_and_end_when_no_client_writes(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    pauses: list[float] = []
+
+    async def sleep(seconds: float) -> None:
+        pauses.append(seconds)
+
+    loop = asyncio.get_running_loop()
+    monkeypatch.setattr(loop, "time", lambda: len(pauses) * QUIET_SECONDS / 2)
+    monkeypatch.setattr(asyncio, "sleep", sleep)
+    backend = FakeBackend()
+    compactor = compactor_of(backend, batch_rows=10_000)
+    finished: asyncio.Future[int] = loop.create_future()
+    compactor.observers.append(finished.set_result)
+    task = asyncio.create_task(compactor.run())
+    compactor.submit(FakeJob(backend, 5, 5))
+    await finished
+    assert pauses == [SLICE_PAUSE_SECONDS, SLICE_PAUSE_SECONDS, 0, 0]
     task.cancel()
 
 
