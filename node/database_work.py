@@ -68,9 +68,14 @@ class DatabaseWork:
 
         A second call waits for the first. So the request of an operator succeeds when the member
         has just begun to defragment by itself.
+
+        The copy also waits for the compactions that this member has applied. Otherwise it would
+        contain the rows that they have not deleted yet, and the file would stay large.
         """
-        backend = self._backend
+        backend, compactor = self._backend, self._replica.compactor
         async with self._defragmenting:
+            if not compactor.idle:
+                await end_of(compactor.barrier)
             before = backend.size().size
             with _no_copy():
                 await answer_of(backend.defragment)

@@ -177,7 +177,9 @@ class Transcript:
 
     def _name(self, found: re.Match[str]) -> str:
         digits = found.group()
-        number = int(digits, 10 if len(digits) > 16 else 16)
+        # A small id has as few decimal digits as other ids have hexadecimal digits.
+        decimal = len(digits) > 16 or (digits.isdigit() and int(digits) in self._names)
+        number = int(digits, 10 if decimal else 16)
         return self._names.setdefault(number, f"<id {len(self._names)}>")
 
 

@@ -61,6 +61,7 @@ def test_recovery_with_the_steps_for_etcd(new_cluster) -> None:
     revision = client.revision()
     client.compact(revision, physical=True)
     for member in cluster:
+        member.client.get(b"churn/5")  # After this read, the member knows of the compaction.
         member.client.defragment()
         size = int(member.client.status()["dbSize"])
         assert size < before[member.name] / 2, f"{member.name}: {before[member.name]} to {size}"

@@ -17,9 +17,12 @@ from esker.mvcc.backend import META
 from esker.mvcc.errors import BackendFailed
 from esker.mvcc.lmdb.backend import LmdbBackend
 from esker.mvcc.lmdb.view import VIEWS_MAX
+from esker.mvcc.store import Store
 from esker.node.apply.errors import NoCopy
 from esker.node.apply.schema import TABLES
+from esker.node.compactor import Compactor
 from esker.node.database_work import DatabaseWork
+from esker.node.histograms import Histograms
 from esker.node.wire.errors import UNKNOWN, Refusal, refusal
 
 
@@ -38,7 +41,10 @@ class Bench:
             clock=time.monotonic,
             hit=self._hit,
         )
-        self.replica: Any = SimpleNamespace(installing=False, store=None)
+        self.compactor = Compactor(
+            self.backend, batch_rows=100, pause_seconds=0.01, histograms=Histograms(), hit=self._hit
+        )
+        self.replica: Any = SimpleNamespace(installing=False, store=None, compactor=self.compactor)
         self.work = DatabaseWork(self.backend, self.replica)
 
     def _hit(self, name: str) -> None:
@@ -59,8 +65,26 @@ class Bench:
 @pytest.fixture
 async def bench(tmp_path: Path) -> AsyncIterator[Bench]:
     bench = Bench(tmp_path)
+    compacting = asyncio.create_task(bench.compactor.run())
     yield bench
+    compacting.cancel()
+    await asyncio.wait([compacting])
     bench.backend.close()
+
+
+async def test_defragmentation_frees_the_rows_of_a_running_compaction(bench: Bench) -> None:
+    store = Store(bench.backend)
+    for index in range(1, 1001):
+        txn = store.write()
+        txn.put(b"key", bytes(1000))
+        txn.end()
+        bench.backend.end_entries(index, 1)
+    await bench.commit()
+    before = bench.work.size().size
+    bench.compactor.submit(store.compact(store.current_rev))
+    bench.backend.end_entries(1001, 1)
+    await bench.work.defragment()
+    assert bench.work.size().size < before / 5
 
 
 async def test_abandoned_hash_leaves_the_commit_to_others(bench: Bench) -> None:
