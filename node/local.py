@@ -384,6 +384,7 @@ def _run(supervisor: Supervisor, demo: bool) -> int:
         return 0
     endpoints = ",".join(child.client_url for child in supervisor.children)
     console.print(f"export ESKERCTL_ENDPOINTS={endpoints}", soft_wrap=True)
+    console.print(f"The web console: {supervisor.children[0].client_url}/ui/", soft_wrap=True)
     console.print("Ctrl-C stops the cluster; its data stays until a start with --fresh.")
     supervisor.watch()
     console.print("stopping")

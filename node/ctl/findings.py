@@ -82,6 +82,7 @@ class Headroom(NamedTuple):
 
     - `left`: None if no quota is known.
     - `seconds_until_full`: None if no quota is known, or if the data do not grow.
+    - `refuses_writes`: the alarm NOSPACE is active, so clients cannot use the room that is left.
     """
 
     endpoint: str
@@ -89,12 +90,15 @@ class Headroom(NamedTuple):
     left: int | None
     growth_per_second: int
     seconds_until_full: int | None
+    refuses_writes: bool
 
     @property
     def forecast(self) -> str:
         """The growth in words, as the end of a sentence about the database."""
         if self.left == 0:
             return "is full"
+        if self.refuses_writes:
+            return "refuses writes until the alarm is disarmed"
         if self.seconds_until_full is None:
             return "does not grow"
         growth, time = human_bytes(self.growth_per_second), _duration(self.seconds_until_full)
@@ -127,14 +131,15 @@ def headrooms(
 
 def _headroom(before: MemberFacts, now: MemberFacts, seconds: float) -> Headroom:
     growth = max(0, round((now.in_use - before.in_use) / seconds))
+    refuses = "NOSPACE" in now.alarms
     if not now.quota:
-        return Headroom(now.endpoint, 0, None, growth, None)
+        return Headroom(now.endpoint, 0, None, growth, None, refuses)
     if now.counted >= now.quota:
-        return Headroom(now.endpoint, now.quota, 0, growth, 0)
+        return Headroom(now.endpoint, now.quota, 0, growth, 0, refuses)
     # The time depends on the data in use also for etcd, because new data fill the free pages before
     # the file grows.
     until_full = (now.quota - now.in_use) // growth if growth else None
-    return Headroom(now.endpoint, now.quota, now.quota - now.counted, growth, until_full)
+    return Headroom(now.endpoint, now.quota, now.quota - now.counted, growth, until_full, refuses)
 
 
 def examine(

@@ -80,7 +80,7 @@ def recover(*, keep: int, dry_run: bool, yes: bool) -> None:
     if dry_run:
         return
     if not yes:
-        click.confirm("Clients can no longer read older revisions. Continue?", abort=True, err=True)
+        _confirm()
     with waiting("compacting", show_progress()):
         _compact(caller, revision)
         _wait_until_deleted(asker, targets)
@@ -91,6 +91,13 @@ def recover(*, keep: int, dry_run: bool, yes: bool) -> None:
     _disarm(caller)
     _prove(caller)
     emit(_view(Recovered(revision, before, _states(asker, targets))))
+
+
+def _confirm() -> None:
+    try:
+        click.confirm("Clients can no longer read older revisions. Continue?", abort=True, err=True)
+    except click.Abort:
+        fail("nothing was changed. Answer with y, or add --yes in a script")
 
 
 def _tell(line: str) -> None:

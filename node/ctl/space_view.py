@@ -27,8 +27,17 @@ def report_view(report: Mapping[str, Any]) -> Printable:
     )
 
 
+def _counted(number: int, noun: str) -> str:
+    """Return a number with its noun.
+
+    >>> _counted(1, "key"), _counted(2000, "key")
+    ('1 key', '2,000 keys')
+    """
+    return f"{number:,} {noun}{'' if number == 1 else 's'}"
+
+
 def _report(report: Mapping[str, Any]) -> Iterator[str]:
-    counts = f"{report['keys']:,} keys, {report['revisions']:,} revisions"
+    counts = f"{_counted(report['keys'], 'key')}, {_counted(report['revisions'], 'revision')}"
     yield f"{human_bytes(report['file'])} in the file, {counts}"
     for part, name in _PARTS.items():
         size = report[part]

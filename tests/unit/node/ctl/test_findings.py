@@ -107,3 +107,9 @@ def test_the_headroom(changed: dict[str, Any], left: int | None, seconds: int | 
     before = HEALTHY._replace(is_esker=False, quota=1000, size=600, in_use=100)
     (room,) = headrooms([before], [before._replace(**changed)], 10.0)
     assert (room.left, room.seconds_until_full) == (left, seconds)
+
+
+def test_the_forecast_names_the_alarm_that_stops_the_growth() -> None:
+    member = HEALTHY._replace(alarms=("NOSPACE",))
+    (room,) = headrooms([member], [member], 10.0)
+    assert room.forecast == "refuses writes until the alarm is disarmed"
