@@ -86,7 +86,7 @@ class Consensus:
         self._access = access
         self._admission = admission
         self._request_bytes_max = config.max_request_bytes
-        self._silence_max = _SILENT_ELECTIONS * config.election_timeout / 1e3
+        self._election_seconds = config.election_timeout / 1e3
         self._led_at = loop.time()
         self._stopping = False
         replica.index_observers.append(self.reads.applied)
@@ -99,6 +99,11 @@ class Consensus:
     def leader(self) -> int:
         """The leader's member id, or 0 when this member knows no leader."""
         return self._driver.leader
+
+    @property
+    def electing(self) -> bool:
+        """Whether this member has been without a leader for less than one election timeout."""
+        return self.leader == NONE and self._loop.time() < self._led_at + self._election_seconds
 
     @property
     def is_leader(self) -> bool:
@@ -167,6 +172,20 @@ class Consensus:
             done(errors.LearnerRefused())
         else:
             self.reads.wait(done)
+
+    def after_election(self, done: Done) -> None:
+        """Call `done` as `linearizable` does, but at the latest when this member has been without
+        a leader for one election timeout.
+        """
+
+        waiting = [done]
+
+        def once(result: object) -> None:
+            if waiting:
+                waiting.pop()(result)
+
+        self._loop.call_at(self._led_at + self._election_seconds, once, errors.NoLeader())
+        self.linearizable(once)
 
     def request_id(self) -> int:
         """Return a new id. No other request of the cluster has the same id."""
@@ -254,7 +273,7 @@ class Consensus:
         self.reads.sweep(now, errors.RequestTimedOut)
         if self.leader != NONE:
             self._led_at = now
-        self.leaderless = now - self._led_at > self._silence_max
+        self.leaderless = now - self._led_at > _SILENT_ELECTIONS * self._election_seconds
 
     def stop(self) -> None:
         """Refuse new requests, and answer the waiting requests with an error, because the member

@@ -47,15 +47,14 @@ class Calls:
 
     def begin(self, credentials: Credentials, call: Callable[[], None]) -> None:
         """Run `call` as soon as this member can check the credentials. Usually this is at once.
-        But if a log entry that this member has not applied yet created the token, wait for that
-        entry.
+        `Gate.behind` names the exceptions.
         """
         if self.gate.behind(credentials):
-            self.catch_up(call)
+            self.catch_up(credentials, call)
         else:
             call()
 
-    def catch_up(self, call: Callable[[], None]) -> None:
+    def catch_up(self, credentials: Credentials, call: Callable[[], None]) -> None:
         """Wait until this member has applied every entry that is committed now, then run `call`.
         If the wait fails, run `call` too, because it then answers the client with the right
         error.
@@ -66,7 +65,7 @@ class Calls:
             # while a batch of entries is being applied.
             self.loop.call_soon(call)
 
-        self.gate.catch_up(caught_up)
+        self.gate.catch_up(credentials, caught_up)
 
     def check_size(self, request: Any, body: bytes) -> None:
         """Raise MessageTooLarge if `request`, which was read from `body`, is larger than one
@@ -111,7 +110,8 @@ class UnaryCall:
         if self._reply is _ignore:
             return
         if not caught_up and calls.gate.behind(credentials):
-            calls.catch_up(partial(self.begin, calls, route, credentials, body, caught_up=True))
+            again = partial(self.begin, calls, route, credentials, body, caught_up=True)
+            calls.catch_up(credentials, again)
             return
         try:
             request = route.decode(body)

@@ -27,20 +27,29 @@ class Gate:
         self._access = access
 
     def behind(self, credentials: Credentials) -> bool:
-        """Return whether the token may come from an entry of the log that this member has not
-        applied yet. If so, the caller must call `catch_up` before it serves the request.
+        """Return whether the caller must call `catch_up` before it serves the request.
+
+        There are two reasons. The token may come from an entry of the log that this member has not
+        applied yet. Or the client needs a leader, and an election has just begun. The clients of a
+        dead leader arrive at this moment, and an error would make Kubernetes load all objects
+        again. etcd accepts these clients, because it misses its leader only after a timeout.
         """
+        if credentials.needs_leader and self._consensus.electing:
+            return True
         return self._access.enabled and self._access.ahead(credentials.token)
 
-    def catch_up(self, done: Done) -> None:
+    def catch_up(self, credentials: Credentials, done: Done) -> None:
         """Call `done` when this member has applied every entry that is committed now, or when that
-        has failed.
+        has failed. A client that needs a leader waits for an election only for a short time.
 
         A client can forge a token that seems to be newer than this member's state. Such a token
         costs the cluster no more than a read, because all waiting requests share one question to
         the leader.
         """
-        self._consensus.linearizable(done)
+        if credentials.needs_leader and not self._consensus.leader:
+            self._consensus.after_election(done)
+        else:
+            self._consensus.linearizable(done)
 
     def admit(self, access: Access, credentials: Credentials) -> Asker:
         """Return the user that the request comes from. Return None while authentication is off, and

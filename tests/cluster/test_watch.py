@@ -116,6 +116,23 @@ def test_a_watch_that_requires_a_leader_ends_without_one(cluster: Cluster) -> No
         stream.kill()
 
 
+def test_a_watch_that_requires_a_leader_can_begin_during_an_election(new_cluster) -> None:
+    """The watches of Kubernetes move to another member as soon as their member has died."""
+    cluster = new_cluster(3, election_timeout=3000, heartbeat_interval=300).start()
+    stays, voter = cluster.followers()
+    leader = cluster.wait_leader()
+    voter.pause()
+    leader.kill()
+    wait_until("the leader is missed", lambda: "leader" not in stays.client.status())
+    headers = ["Grpc-Metadata-hasleader: true"]
+    with Watching(stays.client_url, [create(b"a")], headers=headers) as stream:
+        assert not stream.closed.wait(0.2), stream.error
+        voter.resume()
+        stream.wait_created()
+        stays.client.put(b"a", b"1")
+        stream.wait_events(1)
+
+
 def test_large_ranges_do_not_delay_watches_of_the_same_member(cluster: Cluster) -> None:
     """etcd #15402: a client that reads 64 MB over and over delays no put and no event by more
     than a few reads.

@@ -212,7 +212,7 @@ def _through_gate(operation: Operation, service: Service, access: Access) -> Met
                 told(error)
 
         if gate.behind(credentials):
-            gate.catch_up(lambda _: asyncio.get_running_loop().call_soon(admitted))
+            gate.catch_up(credentials, lambda _: asyncio.get_running_loop().call_soon(admitted))
         else:
             admitted()
 

@@ -168,6 +168,20 @@ async def test_a_stream_that_needs_a_leader(member: LoneMember) -> None:
         assert await wire.answer() == (14, "etcdserver: no leader")
 
 
+async def test_a_stream_keeps_its_messages_during_an_election(member: LoneMember) -> None:
+    member.parts.consensus.sweep()
+    leader = member.driver.leader
+    member.driver.leader, member.driver.confirms = 0, False
+    wire = Wire(member)
+    wire.send(begin(1, WATCH_PATH, hasleader="true"), data(1, create()), data(1, create()))
+    await wire.read()
+    assert member.parts.watches.store.status().watchers == 0
+    member.driver.leader = leader
+    member.driver.confirm()
+    await wire.read()
+    assert member.parts.watches.store.status().watchers == 2
+
+
 async def test_a_malformed_message_ends_its_stream(member: LoneMember) -> None:
     watching = Watching(member)
     await watching.ask(create())

@@ -44,6 +44,15 @@ async def test_a_client_without_the_header_is_served(member: LoneMember) -> None
         assert await told(member, read, **headers) == (200, "")
 
 
+async def test_an_election_without_a_winner_ends_with_the_error(member: LoneMember) -> None:
+    read = Row(None, "/kv/range", {"key": "YQ==", "serializable": True})  # type: ignore[arg-type]
+    member.parts.consensus.sweep()
+    member.driver.leader, member.driver.confirms = 0, False
+    assert await told(member, read, Grpc_Metadata_hasleader="true") == NO_LEADER
+    member.driver.confirm()  # The late answer of a leader must not answer the request again.
+    assert await told(member, read) == (200, "")
+
+
 async def test_when_a_leader_counts_as_lost() -> None:
     member = LoneMember(election_timeout=1000, heartbeat_interval=100)
     consensus = member.parts.consensus
