@@ -174,8 +174,8 @@ class Consensus:
             self.reads.wait(done)
 
     def after_election(self, done: Done) -> None:
-        """Call `done` as `linearizable` does, but at the latest when this member has been without
-        a leader for one election timeout.
+        """Call `done` as `linearizable` does. But call it with NoLeader if this member has no
+        new leader one election timeout after it has lost the last one.
         """
 
         waiting = [done]
@@ -184,7 +184,11 @@ class Consensus:
             if waiting:
                 waiting.pop()(result)
 
-        self._loop.call_at(self._led_at + self._election_seconds, once, errors.NoLeader())
+        def give_up() -> None:
+            if self.leader == NONE:
+                once(errors.NoLeader())
+
+        self._loop.call_at(self._led_at + self._election_seconds, give_up)
         self.linearizable(once)
 
     def request_id(self) -> int:

@@ -259,7 +259,8 @@ def _growth(
     """
     for member, room in zip(now, headrooms(before, now, seconds), strict=True):
         soon = room.seconds_until_full is not None and room.seconds_until_full < FULL_SOON_SECONDS
-        if soon and room.left and member.in_use > GROWN_SHARE * member.quota:
+        writable = room.left and not room.refuses_writes
+        if soon and writable and member.in_use > GROWN_SHARE * member.quota:
             yield Problem(
                 Severity.WARNING,
                 f"{member.endpoint} {room.forecast}.",

@@ -192,7 +192,7 @@ class Stream(ABC):
 
     def resume(self) -> None:
         self.full = False
-        if not self._finished and not self._closed:
+        if self._opened and not self._finished and not self._closed:
             self._session.resume()
             self.read_on()
 

@@ -48,7 +48,7 @@ class Credentials(NamedTuple):
 
     `token` is a token that the Authenticate method has returned. `common_name` is the name in a
     verified certificate. Each of them is empty if the client has not sent it. With `needs_leader`,
-    the client wants an error while this member knows no leader.
+    the client wants an error if this member has no leader, and does not find one soon.
     """
 
     token: str = ""

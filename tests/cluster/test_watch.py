@@ -118,7 +118,7 @@ def test_a_watch_that_requires_a_leader_ends_without_one(cluster: Cluster) -> No
 
 def test_a_watch_that_requires_a_leader_can_begin_during_an_election(new_cluster) -> None:
     """The watches of Kubernetes move to another member as soon as their member has died."""
-    cluster = new_cluster(3, election_timeout=3000, heartbeat_interval=300).start()
+    cluster = new_cluster(3, election_timeout=10_000, heartbeat_interval=300).start()
     stays, voter = cluster.followers()
     leader = cluster.wait_leader()
     voter.pause()

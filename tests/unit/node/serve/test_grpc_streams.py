@@ -168,18 +168,21 @@ async def test_a_stream_that_needs_a_leader(member: LoneMember) -> None:
         assert await wire.answer() == (14, "etcdserver: no leader")
 
 
-async def test_a_stream_keeps_its_messages_during_an_election(member: LoneMember) -> None:
-    member.parts.consensus.sweep()
+async def test_a_stream_keeps_its_messages_and_its_end_during_an_election() -> None:
+    member = LoneMember(election_timeout=50_000)
+    await member.change(m.LeaseGrantRequest(60, 7))
     leader = member.driver.leader
     member.driver.leader, member.driver.confirms = 0, False
     wire = Wire(member)
-    wire.send(begin(1, WATCH_PATH, hasleader="true"), data(1, create()), data(1, create()))
-    await wire.read()
-    assert member.parts.watches.store.status().watchers == 0
+    wire.send(begin(1, KEEP_ALIVE_PATH, hasleader="true"), data(1, m.LeaseKeepAliveRequest(7)))
+    wire.send(frame(Kind.DATA, END_STREAM, 1))
+    wire.protocol.pause_writing()  # Another stream of this connection fills the socket.
+    wire.protocol.resume_writing()
+    assert await wire.read() == []
     member.driver.leader = leader
     member.driver.confirm()
-    await wire.read()
-    assert member.parts.watches.store.status().watchers == 2
+    assert (await wire.headers())[-1] == {"grpc-status": "0"}
+    assert await wire.responses(m.LeaseKeepAliveResponse) == [{"at": 1, "ID": "7", "TTL": "60"}]
 
 
 async def test_a_malformed_message_ends_its_stream(member: LoneMember) -> None:

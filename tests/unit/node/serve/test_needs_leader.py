@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterator
 from types import SimpleNamespace
 
@@ -49,8 +50,22 @@ async def test_an_election_without_a_winner_ends_with_the_error(member: LoneMemb
     member.parts.consensus.sweep()
     member.driver.leader, member.driver.confirms = 0, False
     assert await told(member, read, Grpc_Metadata_hasleader="true") == NO_LEADER
+    await asyncio.sleep(0.01)
+    assert not member.parts.consensus.electing, "the request has not waited"
     member.driver.confirm()  # The late answer of a leader must not answer the request again.
     assert await told(member, read) == (200, "")
+
+
+async def test_after_the_election_a_request_waits_for_the_entry_of_its_token() -> None:
+    member = LoneMember(election_timeout=50, heartbeat_interval=5)
+    member.driver.leader, member.driver.confirms = 0, False
+    results: list[object] = []
+    member.parts.consensus.after_election(results.append)
+    member.driver.leader = 5
+    await asyncio.sleep(0.1)
+    assert results == []
+    member.driver.confirm()
+    assert results == [None]
 
 
 async def test_when_a_leader_counts_as_lost() -> None:
