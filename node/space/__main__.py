@@ -21,7 +21,7 @@ from esker.node.space.report_json import json_of
 from esker.node.space.source import SourceError
 
 PAUSE_SECONDS = 0.002
-"""The pause after some rows, if another process needs this core. It is four times as long as the
+"""The pause after some rows, if another process needs this core. It is 20 times as long as the
 work between two pauses. A low priority does not help: once the analysis runs, it keeps its core for
 milliseconds, and the slowest puts take twice as long.
 """

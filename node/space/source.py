@@ -34,6 +34,10 @@ ROWS_PER_READ = 100
 are analysed, and rows with large values need less memory. For LMDB, each read is a transaction.
 While it is open, a running member cannot use freed pages again, so it must be short.
 """
+MEMBER_ROWS_PER_READ = 20
+"""The same for the database of a member. The analysis can give its core to the member only between
+two reads. With 100 rows, the slowest puts take one and a half times as long.
+"""
 
 _HEAD_BYTES = 512
 _READ: dict[str, Any] = {"readonly": True, "create": False, "max_dbs": 32, "map_size": 0}
@@ -120,7 +124,9 @@ class EtcdFile:
 class EskerFile:
     """A snapshot of esker, or the database of a member."""
 
-    def __init__(self, environment: lmdb.Environment, half: Half | None) -> None:
+    def __init__(self, environment: lmdb.Environment, half: Half | None, rows: int) -> None:
+        """Each read takes `rows` rows."""
+        self._rows = rows
         self._half = half
         self._environment = environment
         with environment.begin() as txn:
@@ -162,7 +168,7 @@ class EskerFile:
     def _read(self, start: bytes) -> list[Row]:
         with self._environment.begin(db=self._tables[b"key"]) as txn:
             cursor = txn.cursor()
-            return list(islice(cursor, ROWS_PER_READ)) if cursor.set_range(start) else []
+            return list(islice(cursor, self._rows)) if cursor.set_range(start) else []
 
     def sizes(self) -> tuple[int, int]:
         with self._environment.begin() as txn:
@@ -185,14 +191,14 @@ def open_source(path: str, half: Half | None = None) -> Iterator[Source]:
     try:
         if os.path.isdir(path):
             with _open_member(path) as environment:
-                yield EskerFile(environment, half)
+                yield EskerFile(environment, half, MEMBER_ROWS_PER_READ)
             return
         with open(path, "rb", buffering=0) as file:
             if is_bbolt(file.read(_HEAD_BYTES)):
                 yield EtcdFile(FileBytes(file), half)
                 return
         with _open_lmdb(path, subdir=False, lock=False) as environment:
-            yield EskerFile(environment, half)
+            yield EskerFile(environment, half, ROWS_PER_READ)
     except OSError as error:
         raise SourceError(f"{path}: {error.strerror}") from error
     except (BadRow, DamagedFile) as error:
