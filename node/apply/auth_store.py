@@ -19,6 +19,7 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Mapping
+from itertools import chain
 from typing import Any
 
 import msgspec
@@ -415,7 +416,7 @@ class AuthStore:
     def _sum_up(self, user: User) -> Rights:
         if ROOT in user.roles:
             return Rights(root=True)
-        return Rights(each for role in user.roles for each in self._roles[role].permissions)
+        return Rights(chain.from_iterable(self._roles[role].permissions for role in user.roles))
 
     def _changed(self) -> None:
         """Increase the auth revision, because something will change now. This also drops the

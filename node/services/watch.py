@@ -23,10 +23,11 @@ from esker.node.wire.messages import FilterType, WatchCreateRequest, WatchReques
 ENCODED_BYTES = 1 << 20
 """The size that counts for a slice of events that was encoded in advance."""
 
-CHECKS_PER_TURN = 1000
+CHECKS_PER_TURN = 200
 CHECKED_BYTES = 1 << 20
 """When users or roles change, one turn of the event loop checks the permissions of so many watchers
-of a stream again. This takes up to 10 ms, and counts as so many bytes.
+of a stream again. This takes up to 10 ms, and counts as so many bytes. The first turn also joins
+the permissions of the user, which takes about 40 ms for 100,000 of them.
 """
 
 
