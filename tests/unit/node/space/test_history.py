@@ -48,12 +48,28 @@ def test_the_number_of_keys_in_memory_is_limited() -> None:
     ]
 
 
+def test_a_waiting_value_stays_with_its_key_when_other_keys_are_dropped() -> None:
+    story = Story()
+    for turn in range(4):
+        for number in range(20):
+            story.put(f"key/{number}", f"{number} turn{turn}")
+    story.put("one key too many", "")
+    for number in range(20):
+        story.put(f"key/{number}", f"turn3 {number}")
+    histories = Histories(keys_max=20)
+    for change in story.changes:
+        histories.add([change])
+    found = [(each.compared, each.reordered) for _, each in histories.items() if each.puts > 1]
+    assert len(found) < 20
+    assert set(found) == {(1, 1)}
+
+
 def test_the_values_in_memory_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(history, "SAMPLES_BYTES_MAX", 1000)
     story = Story()
     for number in range(400):
         story.put(f"key/{number // 4}", f"{number:100}")
-    assert sum(len(each.sample or b"") for _, each in story.histories().items()) <= 1000
+    assert sum(map(len, story.histories()._samples.values())) <= 1000
 
 
 @given(
