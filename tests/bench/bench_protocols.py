@@ -13,6 +13,7 @@ and the table shows the medians of all rounds, in microseconds of all members to
 from __future__ import annotations
 
 import json
+import shutil
 import subprocess
 import sys
 import tempfile
@@ -66,6 +67,9 @@ def microseconds(cluster: Cluster, file: Path, method: str, client: str) -> floa
 
 def main() -> None:
     rounds = int(sys.argv[1]) if len(sys.argv) > 1 else 5
+    if not shutil.which("h2load"):
+        print("h2load is not installed, so this benchmark is skipped")
+        return
     print(environment())
     print(f"{'':<8}" + "".join(f"{client:>12}" for client in CLIENTS))
     with tempfile.TemporaryDirectory() as folder, Cluster(Path(folder), 3) as cluster:

@@ -269,7 +269,7 @@ READS = (
             "if asking is None or token not in asking.tokens:",
             "if asking is None:",
         ),
-        seed=71,
+        seed=20,
         within=500,
     ),
     bug(
@@ -291,7 +291,7 @@ READS = (
             "asking.index = index",
             "asking.index = index\n    asking.readers += self._gathering\n    self._gathering = []",
         ),
-        seed=73,
+        seed=71,
         within=200,
     ),
 )
@@ -650,7 +650,7 @@ LEASES = (
             "ttl = None if self._doubtful else self.expiry.renew(number, now)",
             "ttl = self.expiry.renew(number, now)",
         ),
-        seed=366,
+        seed=433,
         within=500,
     ),
 )
