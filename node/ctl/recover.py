@@ -38,7 +38,7 @@ PROOF = b"eskerctl/space-recover"
 
 class MemberState(NamedTuple):
     """The answer of a member to `maintenance/status`. Sizes are in bytes. `quota` is 0 if the
-    answer does not have it, as that of etcd before 3.6.
+    answer does not have it. etcd sends it from 3.6 on.
     """
 
     endpoint: str

@@ -72,7 +72,7 @@ class Calls:
         message of gRPC may be.
         """
         limit = self.message_bytes_max
-        if len(body) > limit:  # JSON is longer than protobuf, so a shorter body is never too large.
+        if len(body) > limit:  # If JSON is within the limit, the shorter protobuf is, too.
             try:
                 size = wire_size(request)
             except RecursionError:

@@ -32,7 +32,7 @@ class Gate:
         There are two reasons. The token may come from an entry of the log that this member has not
         applied yet. Or the client needs a leader, and an election has just begun. The clients of a
         dead leader arrive at this moment, and an error would make Kubernetes load all objects
-        again. etcd accepts these clients, because it misses its leader only after a timeout.
+        again. etcd accepts these clients, because it notices the death only after a timeout.
         """
         if credentials.needs_leader and self._consensus.electing:
             return True

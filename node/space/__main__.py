@@ -1,7 +1,7 @@
 """Analyses a database in a process of its own. A running member starts it, see
 `node/space_reports.py`.
 
-    python -m esker.node.space PATH PREFIX        the prefix is written in hexadecimal digits
+    python -m esker.node.space PATH PREFIX        a prefix of keys, in hexadecimal digits
 
 The output has lines of JSON: first some numbers, which are the progress in percent, and then the
 report. An error is a line on stderr.

@@ -107,6 +107,10 @@ def etcd_changes(rows: Iterable[Row]) -> list[Change]:
                 if value_end > size or record[value_end] != 0x30:
                     raise _damaged(revision)
                 lease = varint(record[value_end + 1 :])
+                if lease >> 64:
+                    raise _damaged(revision)
+                if lease >> 63:  # A client may choose a negative id.
+                    lease -= 1 << 64
             changes.append((revision, key, record[value_start:value_end], lease, size + _PUT_BYTES))
     except IndexError as error:
         raise BadRow("a record of a revision is too short") from error

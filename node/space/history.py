@@ -1,8 +1,8 @@
 """Histories: all changes of each key that the database still has.
 
 `Histories.add` runs for every revision of databases with gigabytes. So its loop does all the
-common work itself, without calls. It keeps the numbers of all keys in one array. The parts of an
-object would be spread over the memory, and the processor would wait for each of them.
+common work itself. It keeps the numbers of all keys in one array. With one object for each key,
+the numbers would be spread over the memory, and the processor would wait for each of them.
 """
 
 from __future__ import annotations
@@ -18,7 +18,9 @@ from esker.node.space.changes import Change, main_of
 from esker.node.space.values import COMPARED_BYTES_MAX, same_parts
 
 KEYS_MAX = 1_000_000
-"""The number of keys that a process counts at the same time. They take about 300 MB."""
+"""The number of keys that a process counts at the same time. They take about 300 MB, and twice as
+much during `items`.
+"""
 SAMPLES_BYTES_MAX = 32 << 20
 """The size of all values that wait for a comparison."""
 ALL_CHECKSUMS = range(1 << 32)
@@ -59,7 +61,7 @@ class KeyHistory(msgspec.Struct, gc=False):
         return self.revisions - self.deletes
 
 
-_SAMPLE, _REVISIONS, _SIZE, _LIVE_SIZE, _LEASE = range(4, 9)
+_REVISIONS, _SIZE, _LIVE_SIZE, _LEASE = range(5, 9)
 _DELETES, _UNCHANGED, _REPEATED, _REORDERED, _COMPARED, _WIDTH = range(9, 15)
 """The places of the numbers in the record of a key:
 
@@ -127,7 +129,7 @@ class Histories:
                 continue
             offset = at * 8
             one, two, three, four, sampled, revisions, sizes, _, _ = read(table, offset)
-            digest = hash(value) or 1  # A new record has the hashes 0, and so has an empty value.
+            digest = hash(value) or 1  # hash(b"") is 0, but 0 means no value yet.
             if digest == one:
                 table[at + _UNCHANGED] += 1
             else:

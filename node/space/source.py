@@ -56,7 +56,7 @@ class SourceError(Exception):
 
 
 class Half(Enum):
-    """A part of the revisions of a file that does not change."""
+    """One half of the revisions of a file. The file must not change while it is read."""
 
     OLDER = 0
     NEWER = 1

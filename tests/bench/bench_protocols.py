@@ -3,7 +3,7 @@
     python -m tests.bench.bench_protocols [rounds]
 
 The client of both protocols is h2load (Debian's package nghttp2-client). The protocols take turns,
-and the table shows the medians of all rounds, in microseconds of all members together.
+and the table shows the medians of all rounds: microseconds per call, for all members together.
 
     JSON 64      64 connections, each with one call at a time
     gRPC 8x8     8 connections, each with 8 calls at a time

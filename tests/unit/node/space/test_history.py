@@ -9,6 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from esker.node.space import history
+from esker.node.space.changes import BadRow, etcd_changes
 from esker.node.space.history import Histories
 from esker.node.space.prefixes import tree
 from tests.unit.node.space.story import Story
@@ -24,6 +25,15 @@ def test_sums_are_those_of_the_rows() -> None:
     assert (keys[b"a"].revisions, keys[b"a"].deletes, keys[b"a"].live_size) == (2, 0, 52)
     assert (keys[b"b"].revisions, keys[b"b"].deletes, keys[b"b"].live_size) == (2, 1, 0)
     assert sum(each.size for each in keys.values()) == story.histories().size == 52 * 3 + 51
+
+
+def test_lease_ids_of_etcd_have_64_bits_with_a_sign() -> None:
+    revision, record = bytes(8) + b"_" + bytes(8), b"\x0a\x01k\x30" + b"\xff" * 9
+    histories = Histories()
+    histories.add(etcd_changes([(revision, record + b"\x01")]))
+    assert dict(histories.items())[b"k"].lease == -1
+    with pytest.raises(BadRow):
+        etcd_changes([(revision, record + b"\x02")])
 
 
 def test_two_values_that_alternate_are_never_taken_for_equal() -> None:
