@@ -128,6 +128,8 @@ def _member(parts: Parts) -> Iterator[_Family]:
         refused.add(count, refusal(error()).text)
     yield refused
     yield _gauge(name + "quota_backend_bytes", "Quota of the database in bytes.", parts.quota.bytes)
+    compacts = parts.config.compaction[1] > 0
+    yield _gauge("esker_auto_compaction_enabled", "1 if automatic compaction is on.", compacts)
     yield _text(name + "version", "Version of the API.", "server_version", API_VERSION)
     member_id = f"{parts.consensus.member_id:x}"
     yield _text(name + "id", "Id of this member.", "server_id", member_id)

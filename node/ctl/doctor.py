@@ -133,6 +133,7 @@ def _completed(caller: Client, member: MemberFacts, revision: int) -> MemberFact
     return hashed._replace(
         is_esker=b'"esker"' in _optional(lambda: caller.page("/version", url), b""),
         quota=quota if 0 < quota < NO_QUOTA else 0,
+        keeps_all_history=b"\nesker_auto_compaction_enabled 0" in metrics,
         sync_seconds=_percentile(_SYNCS.findall(metrics)),
         alarms=tuple(sorted({alarm.get("alarm", "") for alarm in alarms.get("alarms", [])})),
     )

@@ -53,6 +53,7 @@ class MemberFacts(NamedTuple):
       not tell it, `compact_revision` is None.
     - `quota`: 0 if the member has no quota, or did not tell it.
     - `sync_seconds`: 99 % of the syncs of its log took at most this time; 0 if unknown.
+    - `keeps_all_history`: its automatic compaction is off. etcd does not tell this.
     """
 
     endpoint: str
@@ -70,6 +71,7 @@ class MemberFacts(NamedTuple):
     quota: int = 0
     sync_seconds: float = 0.0
     alarms: tuple[str, ...] = ()
+    keeps_all_history: bool = False
 
     @property
     def counted(self) -> int:
@@ -201,6 +203,13 @@ def _cluster(members: Sequence[MemberFacts]) -> Iterator[Problem]:
             Severity.CRITICAL,
             "The members have different data at the same revision.",
             "Find the member that differs (eskerctl endpoint hashkv --cluster), and replace it.",
+        )
+    if keeping := sum(member.keeps_all_history for member in members):
+        yield Problem(
+            Severity.ADVICE,
+            f"Automatic compaction is off on {keeping} of {len(members)} members,"
+            " so history can fill the database.",
+            "Remove the flags --auto-compaction-*, unless a client such as Kubernetes compacts.",
         )
     versions = sorted({member.version for member in members})
     if len(versions) > 1:

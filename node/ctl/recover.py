@@ -219,7 +219,7 @@ def _view(done: Recovered) -> Printable:
                 f"{before.endpoint}: {human_bytes(before.size)}, now {human_bytes(after.size)}"
                 for before, after in rows
             ),
-            f"The cluster accepts writes again. {human_bytes(max(0, freed))} were freed.",
+            f"The cluster accepts writes again. {human_bytes(max(0, freed))} were freed in total.",
             *_still_full(done.after),
         ],
         json=lambda: {

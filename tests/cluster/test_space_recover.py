@@ -75,6 +75,7 @@ def test_a_full_cluster_is_examined_explained_and_recovered(
     sick = run("doctor", "--seconds=0.2", at=at)
     assert sick.code == 1
     assert "critical The alarm NOSPACE is active." in sick.out
+    assert ("compaction is off on 3 of 3 members" in sick.out) == (not release)
     assert ("the file takes" if release else "the data take") in sick.out
     (finding,) = json.loads(ok("space", "-w", "json", at=at))["findings"]
     assert (finding["cause"], finding["prefix"]) == ("rewritten-unchanged", "/agents/")
@@ -127,6 +128,7 @@ def test_doctor_finds_no_different_data_while_clients_write(
     for writer in writers:
         writer.result()
     assert "different data" not in done.out
+    assert "compaction is off" not in done.out
     assert [room["quota"] for room in json.loads(done.out)["headroom"]] == [2 << 30] * 3
 
 

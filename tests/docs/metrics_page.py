@@ -19,7 +19,7 @@ PAGE = """\
 
 Each member serves its metrics at `/metrics`, in the format of Prometheus. They have the names of
 etcd's metrics, so dashboards and alerts for etcd work. Counters only grow, a gauge has the present
-value, and a histogram counts durations.
+value, and a histogram counts durations. Only esker has the metric that begins with `esker_`.
 
 ```console
 $ curl -s http://127.0.0.1:2379/metrics | grep ^etcd_server_has_leader

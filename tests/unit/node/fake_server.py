@@ -75,6 +75,7 @@ class FakeConfig:
     quota_backend_bytes: int = 2 << 30
     max_txn_ops: int = 128
     metrics: str = "basic"
+    compaction: tuple[str, int] = ("space", 300_000)
     max_concurrent_streams: int = 2**32 - 1
     grpc_keepalive_interval: int = 7_200_000
     grpc_keepalive_timeout: int = 20_000

@@ -15,9 +15,10 @@ import pytest
 
 from esker.node.ctl.__main__ import cli
 from esker.node.ctl.options import global_options
+from tests.cluster.etcd_programs import RELEASES
 from tests.cluster.harness import ROOT
 
-ETCDCTL = os.environ.get("ETCDCTL", "")
+ETCDCTL = os.environ.get("ETCDCTL", RELEASES[-1].etcdctl)
 ALL = "all commands"
 
 
