@@ -72,11 +72,10 @@ class Parts(NamedTuple):
 
     def sweep(self) -> None:
         """Answer or close everything whose deadline has passed. Call this every 50 ms."""
-        consensus, access = self.consensus, self.access
-        consensus.sweep()
+        self.consensus.sweep()
         self.reader.answers.sweep()
-        access.sweep()
-        self.watches.sweep((access.enabled, access.revision, consensus.leaderless))
+        self.access.sweep()
+        self.watches.sweep((self.access.enabled, self.access.revision))
         self.replica.backend.poll()
 
     def stop(self) -> None:

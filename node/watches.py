@@ -178,8 +178,8 @@ class Watches:
         """Flush every stream if `stamp` differs from the `stamp` of the previous call. Call this
         often.
 
-        The stamp changes when permissions change or when the leader is lost. Then each receiver has
-        to check whether its stream may continue, also if there is no response to send.
+        The stamp changes when permissions change. Then each receiver has to check whether its
+        watchers may continue, also if there is no response to send.
         """
         if stamp != self._stamp:
             self._stamp = stamp

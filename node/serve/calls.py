@@ -17,19 +17,23 @@ from esker.node.serve.connections import STALLED_SECONDS
 from esker.node.serve.counters import ApiCounters
 from esker.node.serve.routes import Route
 from esker.node.services.gate import Gate
-from esker.node.services.methods import Credentials
-from esker.node.wire.errors import MalformedMessage, MessageTooLarge
+from esker.node.services.methods import Credentials, Sink
+from esker.node.wire.errors import LeaderNeeded, MalformedMessage, MessageTooLarge
 from esker.node.wire.fields import wire_size
 
 if TYPE_CHECKING:
     from esker.node.proposals import Done, GiveUp
     from esker.node.services.request_tasks import Spawn
 
+ENDS_PER_TURN = 200
+"""The number of streams that end in one turn of the event loop, because there is no leader."""
+
 
 class Calls:
     """The objects that the calls of all connections share.
 
     - `message_bytes_max`: the greatest allowed size of a request, in its protobuf encoding.
+    - `needing_leader`: the open streams whose clients have sent the header `hasleader`.
     """
 
     def __init__(
@@ -44,6 +48,16 @@ class Calls:
         self.loop = loop
         self.message_bytes_max = message_bytes_max
         self.counters = counters
+        self.needing_leader: set[Sink] = set()
+
+    def sweep(self) -> None:
+        """End the streams that need a leader, if this member has had none for a long time. Their
+        clients can then try another member. Call this once a second.
+        """
+        if self.needing_leader and self.gate.leaderless:
+            for _ in range(min(ENDS_PER_TURN, len(self.needing_leader))):
+                self.needing_leader.pop().finish(LeaderNeeded())
+            self.loop.call_soon(self.sweep)
 
     def begin(self, credentials: Credentials, call: Callable[[], None]) -> None:
         """Run `call` as soon as this member can check the credentials. Usually this is at once.

@@ -102,10 +102,11 @@ class HttpServer:
         return listener
 
     def _sweep(self) -> None:
-        """End the connections that have timed out, and update the header `Date` of later answers.
-        This runs once a second.
+        """End the streams and connections that have timed out, and update the header `Date` of
+        later answers. This runs once a second.
         """
         self._sweeper = self._loop.call_later(SWEEP_SECONDS, self._sweep)
+        self.clients.calls.sweep()
         now, crowded = self._loop.time(), self.clients.memory.crowded
         for site in (self.clients, self.metrics):
             site.answers.set_date(time.time())

@@ -89,6 +89,12 @@ class Stream(ABC):
             return
         route = self._route
         try:
+            if credentials.needs_leader:
+                self._calls.gate.require_leader()
+                # An open stream survives an election, so the session must not ask for a leader
+                # again. `Calls.sweep` ends the stream if the election has no winner.
+                self._calls.needing_leader.add(self)
+                credentials = credentials._replace(needs_leader=False)
             if isinstance(route.method, ServerStream):
                 self._session = _Responses(self, self._calls, route, credentials, self._spawn)
             else:
@@ -203,6 +209,7 @@ class Stream(ABC):
         if not self._closed:
             self._closed = True
             self._count(CANCELED)
+            self._calls.needing_leader.discard(self)
             # The session refers to this stream. Without the reference back, both are freed at once.
             session, self._session = self._session, _NO_SESSION
             session.close()

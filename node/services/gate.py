@@ -51,6 +51,16 @@ class Gate:
         else:
             self._consensus.linearizable(done)
 
+    @property
+    def leaderless(self) -> bool:
+        """Whether this member has known no leader for several election timeouts."""
+        return self._consensus.leaderless
+
+    def require_leader(self) -> None:
+        """Raise LeaderNeeded if this member knows no leader."""
+        if not self._consensus.leader:
+            raise LeaderNeeded
+
     def admit(self, access: Access, credentials: Credentials) -> Asker:
         """Return the user that the request comes from. Return None while authentication is off, and
         for public methods.
@@ -59,8 +69,8 @@ class Gate:
         PermissionDenied if the user may not call the method. Raise LeaderNeeded if this member
         knows no leader and the client has asked for an error in this case.
         """
-        if credentials.needs_leader and not self._consensus.leader:
-            raise LeaderNeeded
+        if credentials.needs_leader:
+            self.require_leader()
         users = self._access
         if not users.enabled:
             return None

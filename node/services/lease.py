@@ -113,7 +113,7 @@ class LeaseService:
         """Renew a lease and return its TTL. Return None if only another member can renew it.
 
         Raise PermissionDenied if the client may not write the keys of the lease. Other errors are
-        LearnerRefused, LeaderNeeded, UserEmpty and InvalidAuthToken.
+        LearnerRefused, UserEmpty and InvalidAuthToken.
         """
         self._check(number, credentials)
         return self._leases.clock.renew_now(number)

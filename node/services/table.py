@@ -64,7 +64,7 @@ def all_methods(parts: Parts, tasks: RequestTasks) -> list[Method]:
         return KeepAliveStream(lease, tasks, sink, credentials)
 
     def open_watch(sink: Sink, credentials: Credentials) -> WatchSession:
-        return WatchSession(consensus, access, watches, sink, credentials)
+        return WatchSession(access, watches, sink, credentials)
 
     kept = m.LeaseKeepAliveRequest, m.LeaseKeepAliveResponse
     methods = [

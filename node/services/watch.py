@@ -14,10 +14,9 @@ from esker.mvcc.kv import WatchOptions
 from esker.node.access import AccessControl
 from esker.node.apply.errors import ApplyError, InvalidAuthToken
 from esker.node.apply.requests import Asker, Identity
-from esker.node.consensus import Consensus
 from esker.node.services.methods import Credentials, Sink
 from esker.node.watches import Watches
-from esker.node.wire.errors import CODE_NAMES, LeaderNeeded, refusal
+from esker.node.wire.errors import CODE_NAMES, refusal
 from esker.node.wire.messages import FilterType, WatchCreateRequest, WatchRequest
 
 ENCODED_BYTES = 1 << 20
@@ -35,8 +34,7 @@ class WatchSession:
     """The session of one stream of watchers.
 
     The session checks the client's permissions for each new watcher. When users or roles change, it
-    checks them again for all watchers of the stream. A client may ask for an error while this
-    member knows no leader. Its stream then ends when there has been no leader for a long time.
+    checks them again for all watchers of the stream.
 
     - `_asker`: the user who began the newest watcher; None while authentication was off.
     - `_rights`: the auth revision at which the permissions were last checked; -1 while
@@ -46,16 +44,8 @@ class WatchSession:
     """
 
     def __init__(
-        self,
-        consensus: Consensus,
-        access: AccessControl,
-        watches: Watches,
-        sink: Sink,
-        credentials: Credentials,
+        self, access: AccessControl, watches: Watches, sink: Sink, credentials: Credentials
     ) -> None:
-        if credentials.needs_leader and not consensus.leader:
-            raise LeaderNeeded
-        self._consensus = consensus
         self._access = access
         self._sink = sink
         self._credentials = credentials
@@ -116,10 +106,6 @@ class WatchSession:
         If a transaction has very many events, they are first encoded in slices. Each call then
         encodes one slice, and the responses stay in the queue until the last one.
         """
-        if self._credentials.needs_leader and self._consensus.leaderless:
-            self._sink.finish(LeaderNeeded())
-            self._subscription.close()
-            return 0
         if self._rights != self._present_rights():
             self._rights = self._present_rights()
             self._unchecked = iter(self._stream.watch_ids())

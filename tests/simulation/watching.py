@@ -389,7 +389,7 @@ class Hearing:
         if self.closed:
             return
         parts, credentials = self.parts, Credentials(self.token)
-        self.session = WatchSession(parts.consensus, parts.access, parts.watches, self, credentials)
+        self.session = WatchSession(parts.access, parts.watches, self, credentials)
         request = WatchCreateRequest(self.key, self.range_end)
         self.session.receive(WatchRequest(create_request=request))
 

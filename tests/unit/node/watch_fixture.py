@@ -98,7 +98,7 @@ class WatchBench:
         self.sweep()
 
     def sweep(self) -> None:
-        self.watches.sweep((self.auth.enabled, self.auth.revision, self.server.leaderless))
+        self.watches.sweep((self.auth.enabled, self.auth.revision))
 
     def put(self, *keys: bytes, value: bytes = b"v") -> int:
         txn = self.store.write()
@@ -111,12 +111,9 @@ class WatchBench:
         txn.delete_range(key)
         return txn.end()
 
-    def session(
-        self, token: str = "", sink: FakeSink | None = None, *, needs_leader: bool = False
-    ) -> tuple[Any, FakeSink]:
+    def session(self, token: str = "", sink: FakeSink | None = None) -> tuple[Any, FakeSink]:
         sink = sink or FakeSink()
-        credentials = Credentials(token, needs_leader=needs_leader)
-        return WatchSession(self.server, self.auth, self.watches, sink, credentials), sink
+        return WatchSession(self.auth, self.watches, sink, Credentials(token)), sink
 
     def turn(self) -> None:
         while self.watches.store.behind:

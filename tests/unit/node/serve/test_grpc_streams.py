@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 
 from esker.node.client_port import ClientPort
+from esker.node.serve.calls import ENDS_PER_TURN
 from esker.node.serve.http2.frames import PREFACE, Kind, frame
 from esker.node.wire import messages as m
 from esker.node.wire.log_messages import UserAddRequest
@@ -183,6 +184,59 @@ async def test_a_stream_keeps_its_messages_and_its_end_during_an_election() -> N
     member.driver.confirm()
     assert (await wire.headers())[-1] == {"grpc-status": "0"}
     assert await wire.responses(m.LeaseKeepAliveResponse) == [{"at": 1, "ID": "7", "TTL": "60"}]
+
+
+async def test_an_open_stream_of_renewals_survives_an_election(member: LoneMember) -> None:
+    """If such a stream ends with `no leader`, etcd's Go client gives up the leases, and so the
+    locks, of every caller that has asked for a leader.
+    """
+    await member.change(m.LeaseGrantRequest(60, 7))
+    renewal, answer = data(1, m.LeaseKeepAliveRequest(7)), {"at": 1, "ID": "7", "TTL": "60"}
+    wire = Wire(member)
+    wire.send(begin(1, KEEP_ALIVE_PATH, hasleader="true"), renewal)
+    assert await wire.responses(m.LeaseKeepAliveResponse) == [answer]
+    leader, member.driver.leader = member.driver.leader, 0
+    wire.send(renewal)
+    assert await wire.headers() == []
+    member.driver.leader = leader
+    assert await wire.responses(m.LeaseKeepAliveResponse) == [answer]
+
+
+@pytest.mark.parametrize(
+    ("path", "message"),
+    [
+        (WATCH_PATH, create()),
+        (KEEP_ALIVE_PATH, m.LeaseKeepAliveRequest(7)),
+        ("v3electionpb.Election/Observe", m.LeaderRequest(b"election")),
+    ],
+)
+async def test_a_stream_that_needs_a_leader_ends_after_a_long_time_without_one(
+    member: LoneMember, path: str, message: Any
+) -> None:
+    needy, patient = Wire(member), Wire(member)
+    needy.send(begin(1, path, hasleader="true"), data(1, message))
+    patient.send(begin(1, path), data(1, message))
+    await needy.read()
+    await patient.read()
+    member.driver.leader = 0
+    needy.site.calls.sweep()
+    assert await needy.read() == []
+    member.parts.consensus.leaderless = True
+    needy.site.calls.sweep()
+    assert await needy.answer() == (14, "etcdserver: no leader")
+    assert await patient.read() == []
+
+
+async def test_many_streams_without_a_leader_end_in_several_turns(member: LoneMember) -> None:
+    wire, numbers = Wire(member), range(1, 2 * (ENDS_PER_TURN + 11), 2)
+    wire.send(*[begin(number, WATCH_PATH, hasleader="true") for number in numbers])
+    await wire.read()
+    wire.send(frame(Kind.RST_STREAM, 0, 1, bytes(4)))
+    assert len(wire.site.calls.needing_leader) == ENDS_PER_TURN + 10
+    member.parts.consensus.leaderless = True
+    wire.site.calls.sweep()
+    assert len(wire.site.calls.needing_leader) == 10
+    assert [each["grpc-status"] for each in await wire.headers()] == ["14"] * (ENDS_PER_TURN + 10)
 
 
 async def test_a_malformed_message_ends_its_stream(member: LoneMember) -> None:

@@ -7,7 +7,6 @@ from __future__ import annotations
 from typing import Any
 
 from esker.mvcc.watcher import Limits
-from esker.node.wire.errors import LeaderNeeded
 from tests.unit.node.raw_http import b64
 from tests.unit.node.services.test_watch_session import create, request
 from tests.unit.node.watch_fixture import FakeSink, WatchBench
@@ -27,10 +26,10 @@ class SlowSink(FakeSink):
 class Bench(WatchBench):
     """One client watches all keys, with previous values. Then five keys are deleted at once."""
 
-    def __init__(self, *, needs_leader: bool = False, **fields: Any) -> None:
+    def __init__(self, **fields: Any) -> None:
         super().__init__(TINY)
         self.put(*KEYS, value=b"before")
-        self.client, self.sink = self.session("ann", SlowSink(), needs_leader=needs_leader)
+        self.client, self.sink = self.session("ann", SlowSink())
         self.client.receive(create(b"\0", range_end=b64(b"\0"), prev_kv=True, **fields))
         self.read()
         assert "created" in self.sink.results()[0]
@@ -129,11 +128,3 @@ def test_a_stream_that_is_closed_between_two_fragments() -> None:
     bench.read(5)
     assert len(bench.sink.messages) == 1
     assert bench.watches.store.status()[:3] == (0, 0, 0)
-
-
-def test_a_lost_leader_ends_the_stream_between_two_fragments() -> None:
-    bench = Bench(fragment=True, needs_leader=True)
-    bench.server.leaderless = True
-    bench.read()
-    assert list(map(type, bench.sink.finished)) == [LeaderNeeded]
-    assert len(bench.sink.messages) == 1

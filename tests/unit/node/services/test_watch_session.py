@@ -8,8 +8,7 @@ from typing import Any
 import pytest
 
 from esker.mvcc.watcher import Limits
-from esker.node.apply.errors import NoLeader
-from esker.node.wire.errors import LeaderNeeded, MalformedMessage
+from esker.node.wire.errors import MalformedMessage
 from esker.node.wire.json_codec import decoder
 from esker.node.wire.messages import WatchRequest
 from tests.unit.node.raw_http import HEADER, b64
@@ -319,25 +318,3 @@ def test_a_watcher_with_the_id_of_an_ended_one_needs_permission_too(watch_id: in
     (ended,) = sink.results()
     assert ended["canceled"]
     assert NO_PERMISSION in ended["cancel_reason"]
-
-
-def test_a_stream_that_needs_a_leader_ends_when_the_leader_is_lost() -> None:
-    """A short election does not end the stream. After a longer one the error is that of a unary
-    call.
-    """
-    bench = WatchBench()
-    (needy, its_sink), (other, other_sink) = bench.session(needs_leader=True), bench.session()
-    for session in (needy, other):
-        session.receive(create())
-    bench.server.leader = 0
-    bench.sweep()
-    bench.turn()
-    assert its_sink.finished == []
-    bench.server.leaderless = True
-    bench.sweep()
-    bench.turn()
-    assert list(map(type, its_sink.finished)) == [LeaderNeeded]
-    assert other_sink.finished == []
-    with pytest.raises(NoLeader):
-        bench.session(needs_leader=True)
-    bench.session()
