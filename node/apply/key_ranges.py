@@ -8,8 +8,8 @@ keys that a transaction deletes.
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Collection, Iterable, Sequence
-from itertools import pairwise
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from itertools import pairwise, repeat
 
 from esker.node.wire.messages import Permission
 
@@ -46,32 +46,25 @@ def end_of(key: bytes, range_end: bytes) -> bytes:
 
 
 class KeyRanges:
-    """A union of ranges. Its parts neither overlap nor touch, so both their starts and their
-    ends are ascending.
+    """A union of ranges, whose parts neither overlap nor touch.
+
+    `_bounds` has the start and the end of each part, and so is ascending. A key is in the union if
+    an odd number of bounds is less than or equal to the key.
     """
 
     def __init__(self, permissions: Iterable[Permission] = ()) -> None:
-        """Join the ranges of permissions, which are ascending by key. A role may have 100,000 of
-        them. To join so many takes 25 ms, and to add them one by one takes ten times as long.
+        """Join the ranges of permissions, which are ascending by key. A user may have 25,000 of
+        them. To join so many takes 6 ms, and to add them one by one takes ten times as long.
         """
-        self._starts = starts = list[bytes]()
-        self._ends = ends = list[bytes]()
-        last = b""
+        self._bounds = bounds = list[bytes]()
         for each in permissions:
-            start, end = each.key, each.range_end
-            # This does the same as `end_of`. A call would take as long as the rest.
-            if not end:
-                end = start + b"\0"
-            elif end == b"\0":
-                end = NO_END
+            start, end = each.key, end_of(each.key, each.range_end)
             if start >= end:
                 continue
-            if start > last or not ends:
-                starts.append(start)
-                ends.append(end)
-                last = end
-            elif end > last:
-                ends[-1] = last = end
+            if not bounds or start > bounds[-1]:
+                bounds += start, end
+            elif end > bounds[-1]:
+                bounds[-1] = end
 
     def add(self, start: bytes, end: bytes) -> None:
         """Add a range, and join it with the ranges that it touches. Finding them takes O(log n).
@@ -79,56 +72,57 @@ class KeyRanges:
         """
         if start >= end:
             return
-        low = bisect_left(self._ends, start)
-        high = bisect_right(self._starts, end)
-        if low < high:
-            start = min(start, self._starts[low])
-            end = max(end, self._ends[high - 1])
-        self._starts[low:high] = [start]
-        self._ends[low:high] = [end]
+        bounds = self._bounds
+        low, high = bisect_left(bounds, start), bisect_right(bounds, end)
+        if low % 2:  # The range starts in a part, or at the end of a part.
+            low -= 1
+            start = bounds[low]
+        if high % 2:  # The range ends in a part, or at the start of a part.
+            end = bounds[high]
+            high += 1
+        bounds[low:high] = start, end
 
     def update(self, other: KeyRanges) -> None:
         """Add another union. This may exchange the contents of the two objects, to add the
         smaller union to the larger one. So the caller must not use `other` afterwards.
         """
-        if len(other._starts) > len(self._starts):
-            self._starts, other._starts = other._starts, self._starts
-            self._ends, other._ends = other._ends, self._ends
-        for start, end in zip(other._starts, other._ends, strict=True):
+        if len(other._bounds) > len(self._bounds):
+            self._bounds, other._bounds = other._bounds, self._bounds
+        for start, end in other._parts():
             self.add(start, end)
 
     def __contains__(self, key: bytes) -> bool:
-        at = bisect_right(self._starts, key) - 1
-        return at >= 0 and key < self._ends[at]
+        return bisect_right(self._bounds, key) % 2 == 1
 
     def meets(self, keys: Sequence[bytes]) -> bool:
         """Return whether the union contains any of these keys, which must be ascending. This
-        takes one search in the longer of the two lists for each item of the shorter one.
+        searches in the longer of the two lists for each item of the shorter one.
         """
-        if len(keys) <= len(self._starts):
+        if len(keys) <= len(self._bounds) // 2:
             return any(key in self for key in keys)
-        for start, end in zip(self._starts, self._ends, strict=True):
-            at = bisect_left(keys, start)
-            if at < len(keys) and keys[at] < end:
-                return True
-        return False
+        return any(
+            bisect_left(keys, start) < bisect_left(keys, end) for start, end in self._parts()
+        )
 
     def covers(self, start: bytes, end: bytes) -> bool:
         """Return whether the union contains all of [start, end). If that range is empty, return
         whether the union contains `start`.
         """
-        at = bisect_right(self._starts, start) - 1
-        return at >= 0 and start < self._ends[at] and end <= self._ends[at]
+        at = bisect_right(self._bounds, start)
+        return at % 2 == 1 and end <= self._bounds[at]
 
     def contains_all(self, keys: Collection[bytes]) -> bool:
         """Return whether the union contains all of these keys. Usually one range contains all of
-        them, so the smallest and the largest key are checked first. Next come the keys with which a
-        range starts, because each search for another key takes ten times as long.
+        them, so the smallest and the largest key are checked first. A lease may have 100,000 keys,
+        so the other searches run in `map`, which takes a third of the time of a loop.
         """
         if not keys or self.covers(min(keys), max(keys) + b"\0"):
             return True
-        return all(key in self for key in set(keys).difference(self._starts))
+        return all(at % 2 for at in set(map(bisect_right, repeat(self._bounds), keys)))
 
     def check_invariants(self) -> None:
-        bounds = [bound for pair in zip(self._starts, self._ends, strict=True) for bound in pair]
-        assert all(a < b for a, b in pairwise(bounds)), bounds
+        assert len(self._bounds) % 2 == 0, self._bounds
+        assert all(a < b for a, b in pairwise(self._bounds)), self._bounds
+
+    def _parts(self) -> Iterator[tuple[bytes, bytes]]:
+        return zip(self._bounds[::2], self._bounds[1::2], strict=True)
