@@ -44,7 +44,6 @@ from esker.node.wire.messages import (
     AlarmRequest,
     AlarmResponse,
     AlarmType,
-    AuthRoleDeleteRequest,
     CompactionRequest,
     CompactionResponse,
     DeleteRangeRequest,
@@ -145,7 +144,7 @@ class Applier:
             TxnRequest: self._txn,
             LeaseRevokeRequest: self._revoke,
             LeaseExpireRequest: self._expire,
-            AuthRoleDeleteRequest: self._delete_role,
+            **dict.fromkeys(auth.long_operations, self._long_auth),
         }
         """The requests that may concern very many keys or users."""
         self._execute: dict[type[Any], Callable[[Any], Response]] = {
@@ -339,8 +338,8 @@ class Applier:
         self.auth.operations[type(request)](request)
         return RevisionResponse(self.store.current_rev)
 
-    def _delete_role(self, request: AuthRoleDeleteRequest) -> Steps[RevisionResponse]:
-        yield from self.auth.delete_role(request)
+    def _long_auth(self, request: AuthRequest) -> Steps[RevisionResponse]:
+        yield from self.auth.long_operations[type(request)](request)
         return RevisionResponse(self.store.current_rev)
 
     def _token(self, request: AuthTokenRequest) -> AuthTokenResponse:

@@ -47,6 +47,7 @@ from .errors import (
     AuthFailed,
     AuthNotEnabled,
     AuthOldRevision,
+    InvalidArgument,
     InvalidAuthManagement,
     PermissionDenied,
     PermissionMissing,
@@ -77,6 +78,12 @@ granted to that role.
 """
 
 FIRST_REVISION = 1
+
+PERMISSIONS_MAX = 25_000
+"""The number of permissions that one user may have through all roles. After each change of users or
+roles, the next request of a user joins that user's permissions (`Rights`), and holds the event loop
+meanwhile. For so many permissions this takes up to 20 ms.
+"""
 
 
 class AuthState(msgspec.Struct, omit_defaults=True, frozen=True):
@@ -138,12 +145,16 @@ class AuthStore:
             AuthUserGrantRoleRequest: self._user_grant_role,
             AuthUserRevokeRoleRequest: self._user_revoke_role,
             AuthRoleAddRequest: self._role_add,
-            AuthRoleGrantPermissionRequest: self._role_grant,
             AuthRoleRevokePermissionRequest: self._role_revoke,
         }
-        """The methods for the requests that change users, roles and the state, except for
-        `delete_role`. If a method raises a RequestError, nothing has changed.
+        """The methods for the requests that change users, roles and the state. If a method raises a
+        RequestError, nothing has changed.
         """
+        self.long_operations: Mapping[type[Any], Callable[[Any], Steps[None]]] = {
+            AuthRoleDeleteRequest: self._role_delete,
+            AuthRoleGrantPermissionRequest: self._role_grant,
+        }
+        """The same for the requests that look at every user of a role, and so work in steps."""
         self._take(AuthState(), {}, {})
 
     def restore(self) -> None:
@@ -305,8 +316,9 @@ class AuthStore:
         if request.role != ROOT:
             self._role(request.role)
         if request.role not in user.roles:
-            self._changed()
             roles = tuple(sorted((*user.roles, request.role)))
+            self._check_count(request.user, roles)
+            self._changed()
             self._put_user(request.user, replace(user, roles=roles))
 
     def _user_revoke_role(self, request: AuthUserRevokeRoleRequest) -> None:
@@ -326,7 +338,7 @@ class AuthStore:
         self._changed()
         self._put_role(request.name, AuthRole())
 
-    def delete_role(self, request: AuthRoleDeleteRequest) -> Steps[None]:
+    def _role_delete(self, request: AuthRoleDeleteRequest) -> Steps[None]:
         """Delete a role in steps, and remove it from its users. Until the last step, the users and
         roles in memory stay as they were, because other requests need them.
         """
@@ -334,20 +346,18 @@ class AuthStore:
             raise InvalidAuthManagement
         self._role(request.role)
         changed = {}
-        for name in self.users():  # Sorted, so that all members write the rows in the same order.
-            user = self._users[name]
-            if request.role in user.roles:
-                changed[name] = _without(user, request.role)
-                self._backend.put(AUTH_USERS, name.encode(), _ENCODE(changed[name]))
+        for name in self._users_of(request.role):
+            changed[name] = user = _without(self._users[name], request.role)
+            self._backend.put(AUTH_USERS, name.encode(), _ENCODE(user))
             yield Work(PAIR_BYTES * (1 + len(user.roles)))
         self._changed()
         self._users.update(changed)
         del self._roles[request.role]
         self._backend.delete(AUTH_ROLES, request.role.encode())
 
-    def _role_grant(self, request: AuthRoleGrantPermissionRequest) -> None:
+    def _role_grant(self, request: AuthRoleGrantPermissionRequest) -> Steps[None]:
         """Grant a permission to a role. It replaces the role's permission for exactly the same
-        range.
+        range. The steps only check the users of the role, and nothing changes before the last one.
         """
         granted = request.perm
         if granted is None:
@@ -360,6 +370,10 @@ class AuthStore:
         permissions = list(self._role(request.name).permissions)
         at = _place(permissions, granted.key, granted.range_end)
         if at is None:
+            for name in self._users_of(request.name):
+                roles = self._users[name].roles
+                self._check_count(name, roles, more=1)
+                yield Work(PAIR_BYTES * len(roles))
             at = bisect_right(permissions, granted.key, key=lambda each: each.key)
             permissions.insert(at, granted)
         else:
@@ -412,6 +426,23 @@ class AuthStore:
         if role is None:
             raise RoleNotFound
         return role
+
+    def _users_of(self, role: str) -> list[str]:
+        """Return the names of the users who have `role`. They are ascending, so that all members
+        handle them in the same order.
+        """
+        return sorted([name for name, user in self._users.items() if role in user.roles])
+
+    def _check_count(self, user: str, roles: tuple[str, ...], *, more: int = 0) -> None:
+        """Raise InvalidArgument if the permissions of `roles`, and `more`, are too many for one
+        user. The role root does not count, because its permissions are never joined.
+        """
+        count = more + sum([len(self._roles[role].permissions) for role in roles if role != ROOT])
+        if count > PERMISSIONS_MAX:
+            raise InvalidArgument(
+                f"user {user} would have {count} permissions, but the limit is {PERMISSIONS_MAX};"
+                " grant a prefix instead of many keys"
+            )
 
     def _sum_up(self, user: User) -> Rights:
         if ROOT in user.roles:

@@ -26,7 +26,7 @@ CHECKS_PER_TURN = 200
 CHECKED_BYTES = 1 << 20
 """When users or roles change, one turn of the event loop checks the permissions of so many watchers
 of a stream again. This takes up to 10 ms, and counts as so many bytes. The first turn also joins
-the permissions of the user, which takes about 40 ms for 100,000 of them.
+the permissions of the user, which takes up to 20 ms.
 """
 
 

@@ -4,8 +4,8 @@ holds a member's event loop.
     python -m tests.bench.bench_tables [count] [words in the name]
 
 This continues `tests/bench/bench_requests.py`, which explains the columns and the goal of 50 ms.
-The member has `count` of each: leases, keys (half of them of one lease), users, roles, roles of one
-user, and permissions of one role.
+The member has `count` of each: leases, keys (half of them of one lease), users, roles, and roles of
+one user. Another user has nearly as many permissions as the limit allows.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from collections.abc import Iterator
 import grpc
 import uvloop
 
-from esker.node.apply.auth_store import AuthRole, User
+from esker.node.apply.auth_store import PERMISSIONS_MAX, AuthRole, User
 from esker.node.tokens import digest_of, new_letters
 from esker.node.wire.log_messages import AuthTokenRequest
 from esker.node.wire.messages import (
@@ -45,7 +45,14 @@ GRPC = "gRPC "
 
 
 def permission(number: int) -> Permission:
-    return Permission(PermissionType.READWRITE, b"k/%d" % number)
+    return Permission(PermissionType.READWRITE, b"p/%d" % number)
+
+
+def digit_range(digit: int) -> Permission:
+    """Return the permission for the keys whose number begins with `digit`. These ranges do not
+    touch, so a member must search for each key of the lease.
+    """
+    return Permission(PermissionType.READWRITE, b"k/%d" % digit, b"k/%d:" % digit)
 
 
 def without_login() -> Iterator[Case]:
@@ -65,6 +72,8 @@ def without_login() -> Iterator[Case]:
     yield case("user: delete", "auth/user/delete", {"name": "rich"})
     granted = {"key": b64(b"other"), "permType": "READ"}
     yield case("role: grant a permission", "auth/role/grant", {"name": "wide", "perm": granted})
+    shared = {"name": "common", "perm": granted}
+    yield case("role: grant, all users have it", "auth/role/grant", shared)
     revoked = {"role": "wide", "key": granted["key"]}
     yield case("role: revoke a permission", "auth/role/revoke", revoked)
     yield case("role: delete, all users have it", "auth/role/delete", {"role": "common"})
@@ -116,7 +125,12 @@ class TablesBench(Bench):
             lessor.grant(1000 + number, 100_000 + number * 7919 % count)
             auth._put_role(role, AuthRole())
             auth._put_user(f"u{number:06}", User(HASH, ("common",)))
-        permissions = sorted(map(permission, range(count)), key=lambda each: each.key)
+        # With a permission only to read, the member joins the others twice: to read and to write.
+        permissions = [
+            Permission(PermissionType.READ, b"a"),
+            *map(digit_range, range(10)),
+            *sorted(map(permission, range(PERMISSIONS_MAX - 15)), key=lambda each: each.key),
+        ]
         auth._put_role("common", AuthRole((permission(1),)))
         auth._put_role("wide", AuthRole(tuple(permissions)))
         auth._put_user("rich", User(HASH, tuple(roles)))
@@ -154,7 +168,7 @@ class TablesBench(Bench):
                 await asyncio.sleep(0.1)
             for name, change in (
                 ("change of the role", AuthRoleGrantPermissionRequest("wide", permission(-1))),
-                ("they lose the right", AuthRoleRevokePermissionRequest("wide", b"k/1")),
+                ("they lose the right", AuthRoleRevokePermissionRequest("wide", b"k/1", b"k/1:")),
             ):
                 heart = Heart()
                 await self._propose(change)

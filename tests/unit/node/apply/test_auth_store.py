@@ -8,7 +8,7 @@ import pytest
 
 from esker.mvcc.memory_backend import MemoryBackend
 from esker.mvcc.steps import keys_in_slice
-from esker.node.apply import errors
+from esker.node.apply import auth_store, errors
 from esker.node.apply.auth_store import EVERYTHING
 from esker.node.apply.requests import CLUSTER, Request
 from esker.node.apply.responses import AuthTokenResponse
@@ -281,6 +281,48 @@ def test_a_role_with_very_many_users_is_deleted_in_slices(machine: Machine) -> N
     assert not any(machine.auth.roles_of(name) for name in (*names, "alice"))
     assert not machine.auth.rights_of(names[0]).may_write(b"a")
     machine.check()
+
+
+def test_no_grant_gives_a_user_too_many_permissions(
+    machine: Machine, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(auth_store, "PERMISSIONS_MAX", 2)
+    done(
+        machine,
+        AuthRoleAddRequest("reader"),
+        AuthRoleAddRequest("other"),
+        AuthRoleGrantPermissionRequest("other", Permission(READ, b"x")),
+        AuthUserGrantRoleRequest("alice", "reader"),
+        AuthRoleGrantPermissionRequest("reader", Permission(READ, b"d")),
+    )
+    revision = machine.auth.revision
+    for request in (
+        AuthRoleGrantPermissionRequest("editor", Permission(READ, b"e")),
+        AuthUserGrantRoleRequest("alice", "other"),
+    ):
+        error = machine.apply(request, CLUSTER)
+        assert refused(error) is errors.InvalidArgument
+        assert "user alice would have 3 permissions, but the limit is 2" in str(error)
+    assert machine.auth.revision == revision
+    machine.check()
+    done(
+        machine,
+        AuthRoleGrantPermissionRequest("reader", Permission(READWRITE, b"d")),  # It replaces one.
+        AuthRoleGrantPermissionRequest("other", Permission(READ, b"y")),  # Alice lacks this role.
+        AuthUserGrantRoleRequest("alice", "root"),
+    )
+
+
+def test_a_grant_checks_very_many_users_in_slices(machine: Machine) -> None:
+    for number in range(3 * keys_in_slice()):
+        name = f"user{number}"
+        done(machine, UserAddRequest(name), AuthUserGrantRoleRequest(name, "editor"))
+    granted: list[bool] = []
+    machine.between_slices = lambda: granted.append(machine.auth.rights_of("alice").may_read(b"x"))
+    done(machine, AuthRoleGrantPermissionRequest("editor", Permission(READ, b"x")))
+    assert len(granted) >= 3
+    assert not any(granted)
+    assert machine.auth.rights_of("alice").may_read(b"x")
 
 
 def test_a_user_without_a_password_does_not_get_one(machine: Machine) -> None:
