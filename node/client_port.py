@@ -47,36 +47,23 @@ class ClientPort:
             Gate(consensus, parts.access),
             loop,
             self.counters,
+            spawn=self._tasks.run,
+            memory=parts.reader.answers,
             message_bytes_max=config.max_request_bytes + GRPC_OVERHEAD_BYTES,
         )
         health = Health(consensus, parts.reader, parts.replica.applier.alarms, self.counters)
-
-        def site(
-            connections: Connections,
-            rules: RequestRules,
-            pages: Pages,
-            grpc: GrpcRules | None = None,
-        ) -> Site:
-            return Site(
-                connections,
-                calls,
-                rules,
-                pages,
-                memory=parts.reader.answers,
-                spawn=self._tasks.run,
-                grpc=grpc,
-            )
-
         now = loop.time()
         self.http = HttpServer(
-            site(
+            Site(
                 Connections(connections_max(), now),
+                calls,
                 RequestRules(self.routes, config.host_whitelist, config.cors),
                 Pages(health, self._metrics, self._values, Console().get),
                 self._grpc_rules(),
             ),
-            site(
+            Site(
                 Connections(sys.maxsize, now),
+                calls,
                 RequestRules({}, ("*",), ()),
                 Pages(health, self._metrics),
             ),

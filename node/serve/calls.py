@@ -22,6 +22,7 @@ from esker.node.wire.errors import LeaderNeeded, MalformedMessage, MessageTooLar
 from esker.node.wire.fields import wire_size
 
 if TYPE_CHECKING:
+    from esker.node.large_answers import LargeAnswers
     from esker.node.proposals import Done, GiveUp
     from esker.node.services.request_tasks import Spawn
 
@@ -32,6 +33,8 @@ ENDS_PER_TURN = 200
 class Calls:
     """The objects that the calls of all connections share.
 
+    - `spawn`: runs a coroutine in a task. The task ends with the member at the latest.
+    - `memory`: the memory that all large answers share.
     - `message_bytes_max`: the greatest allowed size of a request, in its protobuf encoding.
     - `needing_leader`: the open streams whose clients have sent the header `hasleader`.
     """
@@ -42,10 +45,14 @@ class Calls:
         loop: asyncio.AbstractEventLoop,
         counters: ApiCounters,
         *,
+        spawn: Spawn,
+        memory: LargeAnswers,
         message_bytes_max: int,
     ) -> None:
         self.gate = gate
         self.loop = loop
+        self.spawn = spawn
+        self.memory = memory
         self.message_bytes_max = message_bytes_max
         self.counters = counters
         self.needing_leader: set[Sink] = set()

@@ -229,10 +229,10 @@ class HttpConnection(ClientConnection):
             self._fail(route, error)
             return
         if slices is not None:
-            self._write_slices(route, site.memory.encoded(response, slices))
+            self._write_slices(route, site.calls.memory.encoded(response, slices))
             return
         if len(body) > WRITE_BYTES_MAX:
-            self._write_slices(route, site.memory.pieces(body))
+            self._write_slices(route, site.calls.memory.pieces(body))
             return
         route.method.handled[OK] += 1
         site.calls.counters.sent_bytes += len(body)
@@ -290,9 +290,8 @@ class HttpConnection(ClientConnection):
         query = parse_qs(head.query, keep_blank_values=True)
         call = UnaryCall(self._shown)
         self.exchange = call
-        call.run(
-            self._site.spawn, self._site.pages.get(head.method, head.path, query, head.headers)
-        )
+        page = self._site.pages.get(head.method, head.path, query, head.headers)
+        call.run(self._site.calls.spawn, page)
 
     def _shown(self, result: object) -> None:
         if isinstance(result, Page):
@@ -306,7 +305,7 @@ class HttpConnection(ClientConnection):
         route.method.started += 1
         site.calls.counters.received_bytes += len(body)
         answer = self._answer_in_parts()
-        stream = HttpStream(site.calls, route, site.spawn, answer, self._answered)
+        stream = HttpStream(site.calls, route, answer, self._answered)
         self.exchange = stream
         stream.begin(self._credentials(request), body, last=True)
 

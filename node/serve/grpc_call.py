@@ -107,7 +107,7 @@ class GrpcCall:
             self._refuse(error)
             return
         if len(body) > SLICE_BYTES:
-            pieces = self._connection.site.memory.pieces(body)
+            pieces = self._connection.site.calls.memory.pieces(body)
             self._begin_sending(len(body), pieces)
         else:
             self._connection.send(
@@ -143,7 +143,7 @@ class GrpcCall:
             if work.do_slice():
                 pieces = work.result or []
                 size = sum([len(piece) for piece in pieces])
-                self._begin_sending(size, self._connection.site.memory.counted(pieces))
+                self._begin_sending(size, self._connection.site.calls.memory.counted(pieces))
             else:
                 self._connection.site.calls.loop.call_soon(self._encode, work)
 

@@ -107,7 +107,7 @@ class HttpServer:
         """
         self._sweeper = self._loop.call_later(SWEEP_SECONDS, self._sweep)
         self.clients.calls.sweep()
-        now, crowded = self._loop.time(), self.clients.memory.crowded
+        now, crowded = self._loop.time(), self.clients.calls.memory.crowded
         for site in (self.clients, self.metrics):
             site.answers.set_date(time.time())
             site.connections.sweep(now, crowded=crowded)

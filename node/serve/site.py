@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from typing import TYPE_CHECKING
 
 from esker.node.serve.answers import Answers
 from esker.node.serve.calls import Calls
@@ -14,10 +13,6 @@ from esker.node.serve.http1 import Heads
 from esker.node.serve.http2.heads import HeadCache
 from esker.node.serve.pages import Pages
 from esker.node.serve.request import RequestRules
-
-if TYPE_CHECKING:
-    from esker.node.large_answers import LargeAnswers
-    from esker.node.services.request_tasks import Spawn
 
 log = logging.getLogger("esker.http")
 
@@ -31,8 +26,6 @@ class Site:
     methods.
 
     - `grpc`: the methods for gRPC clients, if there are any.
-    - `memory`: the memory that all large answers share.
-    - `spawn`: runs a coroutine in a task. The task ends with the member at the latest.
     """
 
     def __init__(
@@ -41,9 +34,6 @@ class Site:
         calls: Calls,
         rules: RequestRules,
         pages: Pages,
-        *,
-        memory: LargeAnswers,
-        spawn: Spawn,
         grpc: GrpcRules | None = None,
     ) -> None:
         self.connections = connections
@@ -52,8 +42,6 @@ class Site:
         self.grpc = grpc
         self.grpc_heads = HeadCache()
         self.pages = pages
-        self.memory = memory
-        self.spawn = spawn
         # The limit on a message is measured in protobuf. Its JSON is a third longer because of
         # base64, and blanks and escapes make it even longer.
         self.heads = Heads(rules.parse, 2 * calls.message_bytes_max + (1 << 16))

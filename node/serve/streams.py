@@ -32,7 +32,6 @@ from esker.node.wire.json_text import split_messages
 if TYPE_CHECKING:
     from esker.mvcc.kv import Notice
     from esker.node.proposals import GiveUp
-    from esker.node.services.request_tasks import Spawn
 
 MESSAGES_PER_TURN = 200
 BYTES_PER_TURN = 1 << 16
@@ -63,15 +62,13 @@ class Stream(ABC):
         "_received",
         "_route",
         "_session",
-        "_spawn",
         "_unreadable",
         "full",
     )
 
-    def __init__(self, calls: Calls, route: Route, spawn: Spawn) -> None:
+    def __init__(self, calls: Calls, route: Route) -> None:
         self._calls = calls
         self._route = route
-        self._spawn = spawn
         self._messages: Iterator[bytes] = iter(())
         self._last = self._received = self._unreadable = False
         self._finished = self._closed = False
@@ -96,7 +93,7 @@ class Stream(ABC):
                 self._calls.needing_leader.add(self)
                 credentials = credentials._replace(needs_leader=False)
             if isinstance(route.method, ServerStream):
-                self._session = _Responses(self, self._calls, route, credentials, self._spawn)
+                self._session = _Responses(self, self._calls, route, credentials)
             else:
                 self._session = route.method.handler(self, credentials)
         except Exception as error:
@@ -286,16 +283,11 @@ class HttpStream(Stream):
     __slots__ = ("_answer", "_when_over")
 
     def __init__(
-        self,
-        calls: Calls,
-        route: Route,
-        spawn: Spawn,
-        answer: PartialAnswer,
-        over: Callable[[], None],
+        self, calls: Calls, route: Route, answer: PartialAnswer, over: Callable[[], None]
     ) -> None:
         self._answer = answer
         self._when_over = over
-        super().__init__(calls, route, spawn)
+        super().__init__(calls, route)
 
     def _write(self, lines: list[bytes]) -> None:
         self._answer.write(lines)
@@ -318,19 +310,11 @@ class _Responses:
     that the method yields.
     """
 
-    def __init__(
-        self,
-        sink: Stream,
-        calls: Calls,
-        route: Route,
-        credentials: Credentials,
-        spawn: Spawn,
-    ) -> None:
+    def __init__(self, sink: Stream, calls: Calls, route: Route, credentials: Credentials) -> None:
         self._sink = sink
         self._calls = calls
         self._route = route
         self._credentials = credentials
-        self._spawn = spawn
         self._resumed = asyncio.Event()
         self._stop: GiveUp | None = None
 
@@ -338,7 +322,8 @@ class _Responses:
         if self._stop is None:
             method = self._route.method
             asker = self._calls.gate.admit(method.access, self._credentials)
-            self._stop = self._spawn(self._send_all(method.handler(request, asker)), self._ended)
+            responses = method.handler(request, asker)
+            self._stop = self._calls.spawn(self._send_all(responses), self._ended)
 
     async def _send_all(self, responses: AsyncGenerator[Any, None]) -> None:
         async with aclosing(responses):

@@ -180,7 +180,7 @@ class _WebSocketStream(Stream):
     __slots__ = ("_connection",)
 
     def __init__(self, site: Site, route: Route, connection: WebSocketConnection) -> None:
-        super().__init__(site.calls, route, site.spawn)
+        super().__init__(site.calls, route)
         self._connection = connection
 
     def _write(self, lines: list[bytes]) -> None:

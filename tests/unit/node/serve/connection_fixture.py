@@ -116,11 +116,16 @@ class Bench:
         health = Health(self.server, self.server, self.server.alarms, counters)
         self.site = Site(
             Connections(100, now=0.0),
-            Calls(gate, self.loop, counters, message_bytes_max=2 << 20),
+            Calls(
+                gate,
+                self.loop,
+                counters,
+                spawn=ImmediateTasks().run,
+                memory=self.server.answers,
+                message_bytes_max=2 << 20,
+            ),
             RequestRules(self.routes, ("here", "x"), ("*",)),
             Pages(health, lambda: b"metrics", dict),
-            memory=self.server.answers,
-            spawn=ImmediateTasks().run,
         )
         self.transport = FakeTransport()
         self.connection = HttpConnection(self.site)
