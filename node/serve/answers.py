@@ -77,10 +77,10 @@ class Answers:
         answer, even if the client has asked to keep it open. The status 304 tells the client to
         use its copy of `body`, which is not sent.
         """
-        if last or not request.head.keep_alive:
+        if last or not request.keep_alive:
             headers += "Connection: close\r\n"
-        head = self._head(status, kind, request.headers + headers)
-        written = b"" if request.head.method == "HEAD" or status == 304 else body
+        head = self._head(status, kind, request.cors + headers)
+        written = b"" if request.method == "HEAD" or status == 304 else body
         return f"{head}Content-Length: {len(body)}\r\n\r\n".encode("latin-1") + written
 
     def refusal(
@@ -96,7 +96,7 @@ class Answers:
     def upgrade(self, request: Request, headers: str) -> bytes:
         """Return the answer that accepts a change of protocol. `headers` name the new protocol."""
         start = "HTTP/1.1 101 Switching Protocols\r\n"
-        return f"{start}{headers}{request.headers}{self._date}\r\n".encode("latin-1")
+        return f"{start}{headers}{request.cors}{self._date}\r\n".encode("latin-1")
 
     def malformed(self) -> bytes:
         """Return the last answer for a client that does not send HTTP/1.1."""
@@ -107,10 +107,10 @@ class Answers:
         """Return the head of an answer that is written in parts."""
         if request.plain:
             return self.chunked
-        headers = request.headers + _FROM_METHOD
-        if not request.head.keep_alive:
+        headers = request.cors + _FROM_METHOD
+        if not request.keep_alive:
             headers += "Connection: close\r\n"
-        if not request.head.http10:
+        if not request.http10:
             headers += "Transfer-Encoding: chunked\r\n"
         return f"{self._head(200, JSON, headers)}\r\n".encode()
 
@@ -140,7 +140,7 @@ class PartialAnswer:
         """Write all `parts`. The first call also writes the head of the answer."""
         head = b"" if self._begun else self._answers.begin(self._request)
         self._begun = True
-        if self._request.head.http10:
+        if self._request.http10:
             self._write(head + b"".join(parts))
             return
         pieces = [head]
@@ -157,7 +157,7 @@ class PartialAnswer:
 
     def end(self) -> None:
         """End the answer. Nothing may be written after this."""
-        last = b"" if self._request.head.http10 else b"0\r\n\r\n"
+        last = b"" if self._request.http10 else b"0\r\n\r\n"
         self._write(last if self._begun else self._answers.begin(self._request) + last)
 
     def fail(self, refusal: Refusal, body: bytes) -> None:

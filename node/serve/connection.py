@@ -177,7 +177,7 @@ class HttpConnection(ClientConnection):
         self.since = self.connections.now
         request = self._request
         assert request is not None
-        if not (request.plain or request.head.keep_alive):
+        if not request.keep_alive:
             if self.transport is not None:
                 self.hand_over(LingeringConnection(self.connections))
         elif not self._in_turn and (
@@ -257,20 +257,20 @@ class HttpConnection(ClientConnection):
     # -- streams, pages, and requests that are answered at once
 
     def _begin_other(self, request: Request, body: bytes) -> None:
-        head, route = request.head, request.route
+        route = request.route
         if not request.allowed:
             self._answer(Page(421, b"host is not whitelisted\n"))
-        elif head.method == "OPTIONS":
+        elif request.method == "OPTIONS":
             self._answer(Page(200, b"", kind=""))
-        elif head.path == "/v3":
+        elif request.path == "/v3":
             self._answer(Page(301, b"", headers="Location: /v3/\r\n"))
-        elif not head.path.startswith(("/v3/", "/v3beta/")):
+        elif not request.path.startswith(("/v3/", "/v3beta/")):
             self._show(request)
         elif route is None:
             self._refuse(refusal(NotFound()))
-        elif head.method == "POST":
+        elif request.method == "POST":
             self._begin_stream(request, route, body)
-        elif is_upgrade(head) and not isinstance(route.method, Unary):
+        elif is_upgrade(request) and not isinstance(route.method, Unary):
             self._upgrade(request, route)
         else:
             self._refuse(refusal(MethodNotAllowed()))
@@ -286,11 +286,10 @@ class HttpConnection(ClientConnection):
         self._answered()
 
     def _show(self, request: Request) -> None:
-        head = request.head
-        query = parse_qs(head.query, keep_blank_values=True)
+        query = parse_qs(request.query, keep_blank_values=True)
         call = UnaryCall(self._shown)
         self.exchange = call
-        page = self._site.pages.get(head.method, head.path, query, head.headers)
+        page = self._site.pages.get(request.method, request.path, query, request.headers)
         call.run(self._site.calls.spawn, page)
 
     def _shown(self, result: object) -> None:
@@ -313,7 +312,7 @@ class HttpConnection(ClientConnection):
         # Import this module only when a client needs it.
         from esker.node.serve.websocket import WebSocketConnection, handshake
 
-        accepted = handshake(request.head)
+        accepted = handshake(request)
         if not accepted:
             self._answer(Page(400, b"not a WebSocket handshake\n"))
             return

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any, Generic, TypeVar
 from urllib.parse import unquote
 
 HEAD_BYTES_MAX = 32 << 10
@@ -79,6 +79,9 @@ class BodyTooLarge(Exception):
 class Head:
     """The request line and the headers of one request.
 
+    The constructor parses a whole head, which ends with a blank line. It raises BadRequest if the
+    head is invalid.
+
     - `path`: the decoded path without the query.
     - `query`: the query as the client sent it.
     - `headers`: the value of each header by its name in lower case. Repeated headers are joined
@@ -100,11 +103,16 @@ class Head:
         "query",
     )
 
-    def __init__(self, method: str, target: str, headers: dict[str, str], *, http10: bool) -> None:
-        self.method = method
+    def __init__(self, raw: bytes) -> None:
+        if len(raw) > HEAD_BYTES_MAX:
+            raise BadRequest("a head that is too long")
+        line, *lines = raw[:-4].decode("latin-1").split("\r\n")
+        self.method, target, http10 = _request_line(line)
+        self.headers = headers = _headers(lines)
+        if "host" not in headers and not http10:
+            raise BadRequest("no host")
         path, _, self.query = target.partition("?")
         self.path = unquote(path) if "%" in path else path
-        self.headers = headers
         self.http10 = http10
         self.keep_alive = not http10 and "close" not in words(headers.get("connection", ""))
         self.expects_continue = headers.get("expect", "").lower() == "100-continue" and not http10
@@ -128,11 +136,8 @@ def words(header: str) -> list[str]:
     return [word.strip() for word in header.lower().split(",")]
 
 
-def parse_head(raw: bytes) -> Head:
-    """Parse a whole head, which ends with a blank line. Raise BadRequest if it is invalid."""
-    if len(raw) > HEAD_BYTES_MAX:
-        raise BadRequest("a head that is too long")
-    line, *lines = raw[:-4].decode("latin-1").split("\r\n")
+def _request_line(line: str) -> tuple[str, str, bool]:
+    """Return the method, the path with its query, and whether the client speaks HTTP/1.0."""
     found = _REQUEST_LINE.fullmatch(line)
     if found is None or len(line) > LINE_BYTES_MAX:
         raise BadRequest("not the first line of an HTTP/1.1 request")
@@ -143,6 +148,10 @@ def parse_head(raw: bytes) -> Head:
         if not count:
             raise BadRequest("a target that is no path")
         target = target if target[:1] == "/" else "/" + target
+    return method, target, minor == "0"
+
+
+def _headers(lines: list[str]) -> dict[str, str]:
     headers: dict[str, str] = {}
     for line in lines:
         header = _HEADER.fullmatch(line)
@@ -154,22 +163,10 @@ def parse_head(raw: bytes) -> Head:
                 raise BadRequest(f"two headers {name}")
             value = f"{headers[name]}, {value}"
         headers[name] = value
-    if "host" not in headers and minor == "1":
-        raise BadRequest("no host")
-    return Head(method, target, headers, http10=minor == "0")
+    return headers
 
 
-class HasBody(Protocol):
-    """The values in a head that are needed to find the end of the request."""
-
-    @property
-    def length(self) -> int: ...
-
-    @property
-    def expects_continue(self) -> bool: ...
-
-
-H = TypeVar("H", bound=HasBody)
+H = TypeVar("H", bound=Head)
 
 
 class Heads(Generic[H]):

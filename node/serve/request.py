@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from urllib.parse import urlsplit
 
-from esker.node.serve.http1 import Head, parse_head, words
+from esker.node.serve.http1 import Head, words
 from esker.node.serve.routes import Route
 from esker.node.services.methods import Credentials, Unary
 
@@ -21,7 +21,7 @@ _CORS = (
 )
 
 
-class Request:
+class Request(Head):
     """The head of a request, and the values that follow from it. All requests with the same head
     share this object.
 
@@ -33,38 +33,23 @@ class Request:
     - `certificate_counts`: the client's TLS certificate may identify the user. A browser sends
       this certificate with the requests of every web page. So it proves nothing for a page whose
       origin is missing in `--cors`.
-    - `headers`: the headers for browsers that every answer to the request has.
+    - `cors`: the headers for browsers that every answer to the request has.
     - `plain`: the answer begins like most answers, so prepared bytes can be used.
     """
 
-    __slots__ = (
-        "allowed",
-        "certificate_counts",
-        "credentials",
-        "expects_continue",
-        "head",
-        "headers",
-        "length",
-        "plain",
-        "route",
-        "unary",
-    )
+    __slots__ = ("allowed", "certificate_counts", "cors", "credentials", "plain", "route", "unary")
 
-    def __init__(
-        self, head: Head, route: Route | None, origins: Collection[str], *, allowed: bool
-    ) -> None:
-        self.head = head
-        self.length = head.length
-        self.expects_continue = head.expects_continue
-        self.allowed = allowed
-        self.route = route
-        called = route if allowed and head.method == "POST" else None
+    def __init__(self, raw: bytes, rules: RequestRules) -> None:
+        super().__init__(raw)
+        self.allowed = rules.host_allowed(self.headers.get("host", ""))
+        self.route = rules.routes.get(self.path)
+        called = self.route if self.allowed and self.method == "POST" else None
         self.unary = called if called and isinstance(called.method, Unary) else None
-        self.credentials = _credentials(head.headers)
-        origin = head.headers.get("origin")
-        self.certificate_counts = origin is None or origin in origins
-        self.headers = cors_headers(origins, origin)
-        self.plain = head.keep_alive and self.headers == cors_headers(origins, None)
+        self.credentials = _credentials(self.headers)
+        origin = self.headers.get("origin")
+        self.certificate_counts = origin is None or origin in rules.origins
+        self.cors = cors_headers(rules.origins, origin)
+        self.plain = self.keep_alive and self.cors == cors_headers(rules.origins, None)
 
 
 def cors_headers(origins: Collection[str], origin: str | None) -> str:
@@ -102,18 +87,15 @@ class RequestRules:
     def __init__(
         self, routes: Mapping[str, Route], hosts: Collection[str], origins: Collection[str]
     ) -> None:
-        self._routes = routes
+        self.routes = routes
         self._hosts = frozenset(host.lower() for host in hosts)
         self.origins = frozenset(origins)
 
     def parse(self, raw: bytes) -> Request:
         """Parse a head. Raise BadRequest if it is invalid."""
-        head = parse_head(raw)
-        route = self._routes.get(head.path)
-        host = head.headers.get("host", "")
-        return Request(head, route, self.origins, allowed=self._host_allowed(host))
+        return Request(raw, self)
 
-    def _host_allowed(self, host: str) -> bool:
+    def host_allowed(self, host: str) -> bool:
         """Return whether a client may use this name of the member, with or without a port.
 
         A hostile web site can let its own name lead to this member's address (DNS rebinding). Its

@@ -17,7 +17,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from esker.node.serve import http1
-from esker.node.serve.http1 import BadRequest, BodyTooLarge, Head, Heads, RequestReader, parse_head
+from esker.node.serve.http1 import BadRequest, BodyTooLarge, Head, Heads, RequestReader
 from tests.examples import examples
 from tests.unit.node.raw_http import post
 
@@ -25,7 +25,7 @@ LIMIT = 1000
 
 
 def reader(limit: int = LIMIT) -> RequestReader[Head]:
-    return RequestReader(Heads(parse_head, limit))
+    return RequestReader(Heads(Head, limit))
 
 
 def requests(stream: bytes, *cuts: int) -> list[tuple[str, bytes | None]]:
@@ -118,7 +118,7 @@ def test_the_parts_of_a_head() -> None:
         b"User-Agent: curl/8\r\nAccept: */*\r\nContent-Length:14\r\nX-Empty:\r\n"
         b"X-Text: \xfc\t b \r\nx-text: again\r\n\r\n"
     )
-    head = parse_head(raw)
+    head = Head(raw)
     assert (head.method, head.path, head.query) == ("POST", "/v3/kv/range", "pretty=true")
     assert head.headers == {
         "host": "127.0.0.1:2379",
@@ -144,7 +144,7 @@ def test_the_parts_of_a_head() -> None:
     ],
 )
 def test_keep_alive(line: str, more: str, keep_alive: bool) -> None:
-    assert parse_head(f"{line}\r\nHost: x\r\n{more}\r\n".encode()).keep_alive is keep_alive
+    assert Head(f"{line}\r\nHost: x\r\n{more}\r\n".encode()).keep_alive is keep_alive
 
 
 @pytest.mark.parametrize(
@@ -157,7 +157,7 @@ def test_keep_alive(line: str, more: str, keep_alive: bool) -> None:
     ],
 )
 def test_a_target_may_be_a_whole_url(target: str, path: str) -> None:
-    assert parse_head(f"GET {target} HTTP/1.1\r\nHost: x\r\n\r\n".encode()).path == path
+    assert Head(f"GET {target} HTTP/1.1\r\nHost: x\r\n\r\n".encode()).path == path
 
 
 MALFORMED = [
@@ -304,7 +304,7 @@ def test_many_small_chunks_are_read_in_turns(monkeypatch: pytest.MonkeyPatch) ->
 
 def test_heads_are_remembered_within_bounds(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(http1, "REMEMBERED_MAX", 3)
-    heads: Heads[Any] = Heads(parse_head, LIMIT)
+    heads: Heads[Any] = Heads(Head, LIMIT)
     reading = RequestReader(heads)
 
     def read(raw: bytes) -> Head:
