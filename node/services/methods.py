@@ -16,8 +16,9 @@ chooses the codec, so a method works with every protocol. `node.services.table` 
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Callable, Sequence
+from dataclasses import dataclass, field
 from enum import Enum, auto
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple, Protocol
 
 from esker.node.histograms import Histogram
 from esker.node.wire.errors import OK, Refusal, refusal
@@ -59,6 +60,7 @@ class Credentials(NamedTuple):
 ANONYMOUS = Credentials()
 
 
+@dataclass(slots=True, eq=False, repr=False)
 class Method:
     """The description of one method, and its counters for /metrics.
 
@@ -75,44 +77,18 @@ class Method:
     - `seconds`: the durations of the calls. None unless the member measures them.
     """
 
-    __slots__ = (
-        "access",
-        "check",
-        "handled",
-        "handler",
-        "name",
-        "on_learner",
-        "refusal",
-        "request",
-        "response",
-        "seconds",
-        "started",
-    )
-    kind: str
-
-    def __init__(
-        self,
-        name: str,
-        access: Access,
-        request: type,
-        response: type,
-        handler: Callable[..., Any],
-        *,
-        on_learner: bool = False,
-        check: Callable[[Any], None] = lambda request: None,
-        refusal: Callable[[BaseException], Refusal] = refusal,
-    ) -> None:
-        self.name = name
-        self.access = access
-        self.request = request
-        self.response = response
-        self.handler = handler
-        self.on_learner = on_learner
-        self.check = check
-        self.refusal = refusal
-        self.started = 0
-        self.handled: dict[int, int] = {OK: 0}
-        self.seconds: Histogram | None = None
+    kind: ClassVar[str]
+    name: str
+    access: Access
+    request: type
+    response: type
+    handler: Callable[..., Any]
+    on_learner: bool = False
+    check: Callable[[Any], None] = lambda request: None
+    refusal: Callable[[BaseException], Refusal] = refusal
+    started: int = 0
+    handled: dict[int, int] = field(default_factory=lambda: {OK: 0})
+    seconds: Histogram | None = None
 
     def count(self, code: int) -> None:
         """Count a call that has ended with `code`."""

@@ -6,6 +6,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
+from functools import partial
 from inspect import iscoroutinefunction
 from typing import Any
 
@@ -26,15 +27,7 @@ from esker.node.services.lease import KeepAliveStream, LeaseService
 from esker.node.services.lock import LockService
 from esker.node.services.maintenance import MaintenanceService
 from esker.node.services.member_maintenance import MemberMaintenance
-from esker.node.services.methods import (
-    Access,
-    Credentials,
-    Duplex,
-    Method,
-    ServerStream,
-    Sink,
-    Unary,
-)
+from esker.node.services.methods import Access, Duplex, Method, ServerStream, Unary
 from esker.node.services.request_tasks import RequestTasks
 from esker.node.services.watch import WatchSession
 from esker.node.txn_checks import check_txn
@@ -59,13 +52,8 @@ def all_methods(parts: Parts, tasks: RequestTasks) -> list[Method]:
         parts.space_reports,
         quota=parts.quota,
     )
-
-    def open_keep_alive(sink: Sink, credentials: Credentials) -> KeepAliveStream:
-        return KeepAliveStream(lease, tasks, sink, credentials)
-
-    def open_watch(sink: Sink, credentials: Credentials) -> WatchSession:
-        return WatchSession(access, watches, sink, credentials)
-
+    open_keep_alive = partial(KeepAliveStream, lease, tasks)
+    open_watch = partial(WatchSession, access, watches)
     kept = m.LeaseKeepAliveRequest, m.LeaseKeepAliveResponse
     methods = [
         *_kv(kv, parts.config.max_txn_ops),
