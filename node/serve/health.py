@@ -16,7 +16,7 @@ these data are current. A learner is a member without a vote.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Collection
 from typing import Any, NamedTuple
 
 from esker.node.apply.alarm import Alarms
@@ -37,8 +37,10 @@ class Report(NamedTuple):
     text: str
 
 
-_LIVE = ("serializable_read",)
-_READY = ("data_corruption", "serializable_read", "linearizable_read", "non_learner")
+_CHECKS = {
+    "livez": ("serializable_read",),
+    "readyz": ("data_corruption", "serializable_read", "linearizable_read", "non_learner"),
+}
 
 
 class Health:
@@ -51,12 +53,6 @@ class Health:
         self._reader = reader
         self._alarms = alarms
         self._counters = counters
-        self._checks: dict[str, Callable[[], Awaitable[str]]] = {
-            "data_corruption": self._data_corruption,
-            "serializable_read": lambda: self._read(serializable=True),
-            "linearizable_read": lambda: self._read(serializable=False),
-            "non_learner": self._non_learner,
-        }
 
     async def health(self, exclude: Collection[str] = (), *, serializable: bool = False) -> str:
         """Return the reason why this member is unhealthy, or an empty text if it is healthy."""
@@ -77,25 +73,18 @@ class Health:
         failure = await self._read(serializable=serializable)
         return f"RANGE ERROR:{failure}" if failure else ""
 
-    async def livez(self, exclude: Collection[str] = (), *, verbose: bool = False) -> Report:
-        return await self._run([name for name in _LIVE if name not in exclude], verbose=verbose)
+    async def report(
+        self, page: str, exclude: Collection[str] = (), *, only: str = "", verbose: bool = False
+    ) -> Report | None:
+        """Run the checks of the page `livez` or `readyz`. With `only`, run this single check, or
+        return None if the page has no such check.
 
-    async def readyz(self, exclude: Collection[str] = (), *, verbose: bool = False) -> Report:
-        return await self._run([name for name in _READY if name not in exclude], verbose=verbose)
-
-    async def single(self, page: str, name: str, *, verbose: bool = False) -> Report | None:
-        """Run only the check `name` of /livez or /readyz. Return None if `page` has no such
-        check.
+        The text has a line for each check if one has failed, or if the client wants it (`verbose`).
         """
-        if name not in (_LIVE if page == "livez" else _READY):
+        if only and only not in _CHECKS[page]:
             return None
-        return await self._run([name], verbose=verbose)
-
-    async def _run(self, names: Collection[str], *, verbose: bool) -> Report:
-        """Run checks. The text has a line for each of them if one has failed, or if the client
-        wants it (`verbose`).
-        """
-        failures = {name: await self._checks[name]() for name in names}
+        names = [only] if only else [name for name in _CHECKS[page] if name not in exclude]
+        failures = {name: await self._failure(name) for name in names}
         ok = not any(failures.values())
         lines = [
             f"[-]{name} failed: {failure}\n" if failure else f"[+]{name} ok\n"
@@ -103,11 +92,13 @@ class Health:
         ]
         return Report(ok, ("".join(lines) if verbose or not ok else "") + ("ok\n" if ok else "\n"))
 
-    async def _data_corruption(self) -> str:
-        return "alarm activated: CORRUPT" if self._alarms.get(AlarmType.CORRUPT) else ""
-
-    async def _non_learner(self) -> str:
-        return "not supported for learner" if self._consensus.is_learner else ""
+    async def _failure(self, check: str) -> str:
+        """Run one check. Return the reason why it fails, or an empty text if it succeeds."""
+        if check == "data_corruption":
+            return "alarm activated: CORRUPT" if self._alarms.get(AlarmType.CORRUPT) else ""
+        if check == "non_learner":
+            return "not supported for learner" if self._consensus.is_learner else ""
+        return await self._read(serializable=check == "serializable_read")
 
     async def _read(self, *, serializable: bool) -> str:
         """Read one key. Return the error text if that fails, or an empty text if it succeeds.

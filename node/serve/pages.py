@@ -106,12 +106,8 @@ class Pages:
 
     async def _show_checks(self, page: str, check: str, query: Mapping[str, list[str]]) -> Page:
         """Run all checks of /livez or /readyz, or the single check that the path names."""
-        verbose = "verbose" in query
-        if check:
-            report = await self._health.single(page, check, verbose=verbose)
-            if report is None:
-                return NOT_FOUND
-        else:
-            run = self._health.livez if page == "livez" else self._health.readyz
-            report = await run(query.get("exclude", ()), verbose=verbose)
+        exclude, verbose = query.get("exclude", ()), "verbose" in query
+        report = await self._health.report(page, exclude, only=check, verbose=verbose)
+        if report is None:
+            return NOT_FOUND
         return Page(200 if report.ok else 503, report.text.encode())

@@ -21,8 +21,8 @@ async def test_a_well_member() -> None:
     counters = ApiCounters([])
     health = health_of(FakeServer(), counters)
     assert await health.health() == ""
-    assert await health.livez() == (True, "ok\n")
-    assert await health.readyz() == (True, "ok\n")
+    assert await health.report("livez") == (True, "ok\n")
+    assert await health.report("readyz") == (True, "ok\n")
     assert (counters.healthy, counters.unhealthy) == (1, 0)
 
 
@@ -64,8 +64,8 @@ async def test_the_read_is_as_consistent_as_the_question() -> None:
     server = FakeServer()
     await health_of(server).health()
     await health_of(server).health(serializable=True)
-    await health_of(server).livez()
-    await health_of(server).readyz()
+    await health_of(server).report("livez")
+    await health_of(server).report("readyz")
     reads = [request.serializable for request in server.asked]
     assert reads == [False, True, True, True, False]
     assert all(isinstance(request, RangeRequest) for request in server.asked)
@@ -74,11 +74,11 @@ async def test_the_read_is_as_consistent_as_the_question() -> None:
 async def test_ready_checks_one_by_one() -> None:
     server = FakeServer()
     server.alarms.raised = [AlarmMember(5, 1)]
-    assert (await health_of(server).readyz()).ok, "NOSPACE does not count"
+    assert (await health_of(server).report("readyz")).ok, "NOSPACE does not count"
     server.alarms.raised = [AlarmMember(5, 2)]
     server.is_learner = True
     server.failure = RequestTimedOut()
-    report = await health_of(server).readyz()
+    report = await health_of(server).report("readyz")
     assert not report.ok
     assert report.text.splitlines() == [
         "[-]data_corruption failed: alarm activated: CORRUPT",
@@ -88,8 +88,10 @@ async def test_ready_checks_one_by_one() -> None:
         "",
     ]
     server.failure = None
-    assert (await health_of(server).livez()).ok
-    report = await health_of(server).readyz(["data_corruption", "non_learner"], verbose=True)
+    assert (await health_of(server).report("livez")).ok
+    report = await health_of(server).report(
+        "readyz", ["data_corruption", "non_learner"], verbose=True
+    )
     assert report == (True, "[+]serializable_read ok\n[+]linearizable_read ok\nok\n")
 
 
@@ -97,14 +99,14 @@ async def test_single_checks() -> None:
     server = FakeServer()
     server.is_learner = True
     health = health_of(server)
-    assert await health.single("readyz", "serializable_read") == (True, "ok\n")
-    told = await health.single("livez", "serializable_read", verbose=True)
+    assert await health.report("readyz", only="serializable_read") == (True, "ok\n")
+    told = await health.report("livez", only="serializable_read", verbose=True)
     assert told == (True, "[+]serializable_read ok\nok\n")
-    failed = await health.single("readyz", "non_learner")
+    failed = await health.report("readyz", only="non_learner")
     assert failed is not None
     assert not failed.ok
-    assert await health.single("readyz", "nothing") is None
-    assert await health.single("livez", "linearizable_read") is None
+    assert await health.report("readyz", only="nothing") is None
+    assert await health.report("livez", only="linearizable_read") is None
 
 
 async def test_an_answer_after_the_client_is_gone_is_dropped() -> None:
