@@ -13,7 +13,7 @@ import ipaddress
 import logging
 import os
 import ssl
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from typing import Any
 
 from esker.node.ciphers import OPENSSL_NAMES
@@ -52,11 +52,23 @@ class Tls:
         self._purpose = purpose
         self._required = required
         if prefix:
+            self._certificate, self._key = config.peer_cert_file, config.peer_key_file
+            self._authority, self._revoked = config.peer_trusted_ca_file, config.peer_crl_file
             self._common_names = config.peer_cert_allowed_cn
             self._hostnames = config.peer_cert_allowed_hostname
         else:
+            self._certificate, self._key = config.cert_file, config.key_file
+            self._authority, self._revoked = config.trusted_ca_file, config.client_crl_file
             self._common_names = config.client_cert_allowed_cn
             self._hostnames = config.client_cert_allowed_hostname
+        if purpose == ssl.Purpose.SERVER_AUTH:
+            # As in etcd, the revocation list is only for the certificates of callers.
+            self._revoked = ""
+            if config.peer_client_cert_file:
+                self._certificate = config.peer_client_cert_file
+                self._key = config.peer_client_key_file
+        paths = self._certificate, self._key, self._authority, self._revoked
+        self._files = [path for path in paths if path]
         self._seen = self._look()
         self._context = self._build()
 
@@ -72,7 +84,7 @@ class Tls:
             except OSError as error:
                 log.error("certificates have changed, the old ones stay in use: %s", error)
             else:
-                log.info("certificates have changed: %s", ", ".join(self._files()))
+                log.info("certificates have changed: %s", ", ".join(self._files))
         return self._context
 
     def refusal(self, certificate: Certificate) -> str:
@@ -97,37 +109,13 @@ class Tls:
             return ""
         return common_name(certificate_of(transport))
 
-    def _setting(self, name: str) -> str:
-        if self._purpose == ssl.Purpose.SERVER_AUTH and self._config.peer_client_cert_file:
-            name = {"cert_file": "client_cert_file", "key_file": "client_key_file"}.get(name, name)
-        value: str = getattr(self._config, self._attribute + name)
-        return value
-
-    @property
-    def _attribute(self) -> str:
-        return self._prefix.replace("-", "_")
-
-    def _files(self) -> Iterator[str]:
-        for name in ("cert_file", "key_file", "trusted_ca_file"):
-            if path := self._setting(name):
-                yield path
-        if self._revoked:
-            yield self._revoked
-
-    @property
-    def _revoked(self) -> str:
-        """The revocation list. As in etcd it is only for the certificates of callers."""
-        if self._purpose == ssl.Purpose.SERVER_AUTH:
-            return ""
-        return self._config.peer_crl_file if self._prefix else self._config.client_crl_file
-
     def _look(self) -> list[tuple[int, int, int] | None]:
-        return [_stamp(path) for path in self._files()]
+        return [_stamp(path) for path in self._files]
 
     def _build(self) -> ssl.SSLContext:
         prefix, config = self._prefix, self._config
-        authority, revoked = self._setting("trusted_ca_file"), self._revoked
-        certificate, key = self._setting("cert_file"), self._setting("key_file")
+        authority, revoked = self._authority, self._revoked
+        certificate, key = self._certificate, self._key
         try:
             context = _new_context(self._purpose, authority)
         except OSError as error:

@@ -23,6 +23,7 @@ import socket
 import ssl
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 from esker.node.tls import Tls, certificate_of
@@ -183,7 +184,7 @@ class TlsListener:
         handshake = ServerHandshake(connection)
         try:
             await self._loop.connect_accepted_socket(
-                lambda: _HandshakeDone(self, host, task),
+                lambda: _HandshakeDone(partial(self._hand_over, host, task)),
                 connection,
                 ssl=self._tls.context(),
                 ssl_handshake_timeout=HANDSHAKE_SECONDS,
@@ -211,7 +212,7 @@ class TlsListener:
         finally:
             connection.close()
 
-    def hand_over(self, transport: Any, host: str, task: asyncio.Task[Any]) -> None:
+    def _hand_over(self, host: str, task: asyncio.Task[Any], transport: Any) -> None:
         """Give a connection to its protocol after the handshake, or close it if its certificate
         is refused.
         """
@@ -238,13 +239,11 @@ class _HandshakeDone(asyncio.Protocol):
     sends.
     """
 
-    def __init__(self, listener: TlsListener, host: str, task: asyncio.Task[Any]) -> None:
-        self._listener = listener
-        self._host = host
-        self._task = task
+    def __init__(self, hand_over: Callable[[asyncio.BaseTransport], None]) -> None:
+        self._hand_over = hand_over
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._listener.hand_over(transport, self._host, self._task)
+        self._hand_over(transport)
 
 
 async def _peek(loop: asyncio.AbstractEventLoop, connection: socket.socket) -> bytes:
