@@ -61,13 +61,12 @@ class HttpConnection(ClientConnection):
 
     - `_reader`: cuts the received bytes into requests.
     - `_request`: the request that was read last.
-    - `_reading`: True while the connection reads from its socket.
     - `_in_turn`: True while `_serve` runs. `_serve` then begins the next request by itself.
     - `_user`: the user that the client's certificate names, or an empty text.
       `_user_of(transport)` returns this user.
     """
 
-    __slots__ = ("_in_turn", "_reader", "_reading", "_request", "_site", "_user", "_user_of")
+    __slots__ = ("_in_turn", "_reader", "_request", "_site", "_user", "_user_of")
 
     def __init__(
         self, site: Site, user_of: Callable[[asyncio.BaseTransport], str] = lambda _: ""
@@ -75,7 +74,6 @@ class HttpConnection(ClientConnection):
         super().__init__(site.connections)
         self._site = site
         self._reader = RequestReader(site.heads)
-        self._reading = True
         self._in_turn = False
         self._user = ""
         self._user_of = user_of
@@ -106,14 +104,12 @@ class HttpConnection(ClientConnection):
         self._site.calls.loop.call_soon(self._serve)
 
     def _stop_reading(self) -> None:
-        assert self.transport is not None
         if self.exchange is not None and self.exchange.endless:
             # This stream ends only when the client or the member ends it. So requests behind it
             # would never be served.
             self.abort()
-        elif self._reading:
-            self._reading = False
-            self.transport.pause_reading()
+        else:
+            self._set_reading(False)
 
     def _deadline(self) -> float:
         waiting = self._reader.waiting
@@ -159,12 +155,10 @@ class HttpConnection(ClientConnection):
         """Prepare the connection for more requests, or close it if the member stops. With
         `more`, the reader may already hold a complete request.
         """
-        transport = self.transport
-        if transport is None or self.full:
+        if self.transport is None or self.full:
             return
         if not self._reading and self._reader.waiting <= READ_AHEAD_BYTES_MAX:
-            self._reading = True
-            transport.resume_reading()
+            self._set_reading(True)
         if self.exchange is None:
             if more:
                 self._site.calls.loop.call_soon(self._serve)

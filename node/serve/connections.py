@@ -137,9 +137,10 @@ class ClientConnection(asyncio.Protocol):
     - `exchange`: the request that is being served, with its answer; None between two requests.
     - `full`: True while the client reads slower than this member writes.
     - `since`: the time when the present state began, by `Connections.now`.
+    - `_reading`: True while the connection reads from its socket.
     """
 
-    __slots__ = ("connections", "exchange", "full", "since", "transport")
+    __slots__ = ("_reading", "connections", "exchange", "full", "since", "transport")
 
     def __init__(self, connections: Connections) -> None:
         self.connections = connections
@@ -147,6 +148,17 @@ class ClientConnection(asyncio.Protocol):
         self.exchange: Exchange | None = None
         self.full = False
         self.since = connections.now
+        self._reading = True
+
+    def _set_reading(self, reading: bool) -> None:
+        """Stop reading from the socket, or begin again."""
+        assert self.transport is not None
+        if reading != self._reading:
+            self._reading = reading
+            if reading:
+                self.transport.resume_reading()
+            else:
+                self.transport.pause_reading()
 
     # -- called by the transport
 

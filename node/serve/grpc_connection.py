@@ -44,7 +44,6 @@ class GrpcConnection(ClientConnection):
     - `_exchanges`: the open calls and streams by the number of their HTTP/2 stream.
     - `_flushing`: True if the bytes to send will be written at the end of this turn of the event
       loop.
-    - `_reading`: True while the connection reads from its socket.
     - `_receiving`: True if the next turn of the event loop handles more of the received frames.
     - `_pinged`: True if the client has got a ping since its last bytes.
     - `_user`: the user that the client's certificate names, or an empty text.
@@ -56,7 +55,6 @@ class GrpcConnection(ClientConnection):
         "_http2",
         "_pinged",
         "_preface",
-        "_reading",
         "_receiving",
         "_rules",
         "_user",
@@ -77,7 +75,6 @@ class GrpcConnection(ClientConnection):
         self._preface = PREFACE
         self._exchanges: dict[int, GrpcCall | GrpcStream] = {}
         self._flushing = self._receiving = self._pinged = False
-        self._reading = True
         self._user = ""
         self._user_of = user_of
 
@@ -124,13 +121,7 @@ class GrpcConnection(ClientConnection):
         if paused and not self.full and not self._receiving:
             self._receiving = True
             self.site.calls.loop.call_soon(self._receive_more)
-        reading = not (paused or self.full)
-        if reading != self._reading:
-            self._reading = reading
-            if reading:
-                transport.resume_reading()
-            else:
-                transport.pause_reading()
+        self._set_reading(not (paused or self.full))
 
     # -- the client's frames
 
@@ -312,8 +303,7 @@ class GrpcConnection(ClientConnection):
             return
         self._http2.refuse_streams()
         transport.write(self._http2.take())
-        if not self._reading:
-            transport.resume_reading()
+        self._set_reading(True)
         self.hand_over(LingeringConnection(self.connections))
 
     def _abandon(self) -> None:

@@ -63,20 +63,12 @@ class WebSocketConnection(ClientConnection):
     - `_message`: the beginning of a message whose other parts have not arrived yet.
     - `_ready`: the session has finished with the last message, so it can take the next one.
     - `_in_turn`: `_read_frames` is running, or will run in the next turn of the event loop.
-    - `_reading`: True while the connection reads from its socket. It does not read while received
-      frames wait for the session. So a client that sends too fast fills no memory.
+
+    The connection does not read from its socket while received frames wait for the session. So a
+    client that sends too fast fills no memory.
     """
 
-    __slots__ = (
-        "_credentials",
-        "_frames",
-        "_in_turn",
-        "_message",
-        "_reading",
-        "_ready",
-        "_site",
-        "_stream",
-    )
+    __slots__ = ("_credentials", "_frames", "_in_turn", "_message", "_ready", "_site", "_stream")
 
     def __init__(self, site: Site, route: Route, credentials: Credentials) -> None:
         super().__init__(site.connections)
@@ -86,7 +78,6 @@ class WebSocketConnection(ClientConnection):
         self._message = bytearray()
         self._ready = False
         self._in_turn = False
-        self._reading = True
         self._stream = _WebSocketStream(site, route, self)
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -123,12 +114,8 @@ class WebSocketConnection(ClientConnection):
         self._in_turn = self._ready and not all_read
         if self._in_turn:
             self._site.calls.loop.call_soon(self._read_frames)
-        if self.transport is not None and all_read != self._reading:
-            self._reading = all_read
-            if all_read:
-                self.transport.resume_reading()
-            else:
-                self.transport.pause_reading()
+        if self.transport is not None:
+            self._set_reading(all_read)
 
     def _handle(self, event: Event) -> None:
         if isinstance(event, TextMessage | BytesMessage):
