@@ -333,7 +333,7 @@ class HttpConnection(ClientConnection):
             # Import this module only when a client needs it.
             from esker.node.serve.grpc_connection import GrpcConnection
 
-            successor = GrpcConnection(self._site, grpc, self._user_of)
+            successor = GrpcConnection(self._site, grpc, self._user)
             self.hand_over(successor)
             successor.data_received(rest)
         elif rest.startswith(_TLS_HELLO):

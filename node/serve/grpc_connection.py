@@ -8,8 +8,6 @@ that are ready in one turn of the event loop are sent in one write.
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Callable
 from math import inf
 
 from esker.node.serve.connections import (
@@ -58,13 +56,10 @@ class GrpcConnection(ClientConnection):
         "_receiving",
         "_rules",
         "_user",
-        "_user_of",
         "site",
     )
 
-    def __init__(
-        self, site: Site, rules: GrpcRules, user_of: Callable[[asyncio.BaseTransport], str]
-    ) -> None:
+    def __init__(self, site: Site, rules: GrpcRules, user: str) -> None:
         super().__init__(site.connections)
         self.site = site
         window = site.calls.message_bytes_max + PREFIX_BYTES + WINDOW_EXTRA_BYTES
@@ -75,14 +70,9 @@ class GrpcConnection(ClientConnection):
         self._preface = PREFACE
         self._exchanges: dict[int, GrpcCall | GrpcStream] = {}
         self._flushing = self._receiving = self._pinged = False
-        self._user = ""
-        self._user_of = user_of
+        self._user = user
 
     # -- called by the transport
-
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._user = self._user_of(transport)
-        super().connection_made(transport)
 
     def data_received(self, data: bytes) -> None:
         if self._preface:
