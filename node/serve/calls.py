@@ -13,7 +13,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from esker.node.apply.errors import RequestError
-from esker.node.serve.connections import STALLED_SECONDS
+from esker.node.serve.connections import Exchange
 from esker.node.serve.counters import ApiCounters
 from esker.node.serve.routes import Route
 from esker.node.services.gate import Gate
@@ -102,7 +102,7 @@ class Calls:
                 raise MessageTooLarge(size, limit)
 
 
-class UnaryCall:
+class UnaryCall(Exchange):
     """A unary call, as the `Exchange` of its connection (`node.serve.connections`).
 
     `reply` is called once with the response or the error. If the connection abandons the call
@@ -110,7 +110,6 @@ class UnaryCall:
     """
 
     __slots__ = ("_abandon", "_reply")
-    endless = False
 
     def __init__(self, reply: Done) -> None:
         self._reply: Done | None = reply
@@ -162,15 +161,6 @@ class UnaryCall:
     def run(self, spawn: Spawn, work: Coroutine[Any, Any, object]) -> None:
         """Run a coroutine, and answer the call with its result."""
         self._abandon = spawn(work, self._done)
-
-    def patience(self, *, crowded: bool) -> float:
-        return STALLED_SECONDS
-
-    def pause(self) -> None:
-        """Do nothing, because no part of the answer is written yet."""
-
-    def resume(self) -> None:
-        """Do nothing, because no part of the answer is written yet."""
 
     def abandon(self) -> None:
         """Give up the call, because the client has disconnected. The request may still take

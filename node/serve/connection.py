@@ -27,6 +27,7 @@ from esker.node.serve.connections import (
     IDLE_SECONDS,
     STALLED_SECONDS,
     ClientConnection,
+    Exchange,
     LingeringConnection,
 )
 from esker.node.serve.http1 import BadRequest, BodyTooLarge, RequestReader
@@ -356,12 +357,10 @@ class HttpConnection(ClientConnection):
             self.transport.write(data)
 
 
-class _Slices:
+class _Slices(Exchange):
     """The exchange that sends a large response in slices. It writes the next slice when the
     client has read enough of the earlier ones.
     """
-
-    endless = False
 
     def __init__(
         self,

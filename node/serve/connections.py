@@ -16,7 +16,8 @@ from __future__ import annotations
 
 import asyncio
 from abc import abstractmethod
-from typing import Protocol
+
+from esker.node.tls_listener import TlsListener
 
 HALF_REQUEST_SECONDS = 10.0
 BODY_BYTES_PER_SECOND_MIN = 1 << 16
@@ -46,20 +47,26 @@ _FLUSH_SECONDS = 0.05
 _FLUSH_POLL_SECONDS = 0.001
 
 
-class Exchange(Protocol):
+class Exchange:
     """A request that is being served, together with its answer. The connection calls these
     methods when the client reads slowly or disconnects.
+
+    An exchange that writes its answer in one piece needs only `abandon`.
     """
+
+    __slots__ = ()
 
     @property
     def endless(self) -> bool:
         """True for a stream that goes on until the client or the member ends it."""
+        return False
 
     def patience(self, *, crowded: bool) -> float:
         """Return how many seconds the client may leave the answer unread.
 
         `crowded`: other clients wait for the memory that large answers use.
         """
+        return STALLED_SECONDS
 
     def pause(self) -> None:
         """Stop writing, because the client reads slower than the answer is written."""
@@ -67,17 +74,9 @@ class Exchange(Protocol):
     def resume(self) -> None:
         """Write again, because the client has read enough of the answer."""
 
+    @abstractmethod
     def abandon(self) -> None:
         """Give up the answer, because the connection ends. The request may still take effect."""
-
-
-class PendingHandshakes(Protocol):
-    """A listener for TLS. `pending` is the number of its connections that are still in the TLS
-    handshake.
-    """
-
-    @property
-    def pending(self) -> int: ...
 
 
 class Connections:
@@ -97,7 +96,7 @@ class Connections:
         self.limit = limit
         self.now = now
         self.stopping = False
-        self.listeners: list[PendingHandshakes] = []
+        self.listeners: list[TlsListener] = []
 
     def full(self) -> bool:
         """Return whether a new connection must be refused."""

@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING, Any
 
 from esker.node.serve.answers import PartialAnswer
 from esker.node.serve.calls import Calls
-from esker.node.serve.connections import STALLED_SECONDS
+from esker.node.serve.connections import STALLED_SECONDS, Exchange
 from esker.node.serve.routes import Route
 from esker.node.services.methods import Credentials, Duplex, ServerStream, Session
 from esker.node.wire.errors import CANCELED, OK, MalformedMessage, Refusal
@@ -40,7 +40,7 @@ event loop. Then other connections get their turn. The last message may exceed t
 """
 
 
-class Stream(ABC):
+class Stream(Exchange, ABC):
     """Passes the client's messages to the session, and the session's responses to the client.
 
     - `_messages`: the messages that the session has not received yet.
