@@ -66,24 +66,20 @@ class HttpServer:
         `tls` holds the certificates for https. Call this again to add more URLs. Raise OSError,
         with the URL in its text, if listening fails.
         """
+        site = self.metrics if metrics_only else self.clients
         bound = []
         for url in urls:
             try:
-                listener = await self._listen(
-                    url, tls, self.metrics if metrics_only else self.clients
-                )
+                listener = await self._listen(url, tls, site)
             except OSError as error:
                 # The text of the loop's own error would name the address a second time.
                 number = error.errno or 0
                 reason = os.strerror(number) if number > 0 else error
                 raise OSError(error.errno, f"cannot listen on {url}: {reason}") from error
             self._listeners.append(listener)
-            addresses = [
-                listening.getsockname()[:2]
-                for listening in listener.sockets
-                if listening.family != socket.AF_UNIX
-            ]
-            for listening in listener.sockets:
+            ports = [each for each in listener.sockets if each.family != socket.AF_UNIX]
+            addresses = [listening.getsockname()[:2] for listening in ports]
+            for listening in ports:
                 _keep_alive(listening)
             places = " ".join(f"{host}:{port}" for host, port in addresses)
             log.info("listening for clients", extra={"url": url, "addresses": places})
@@ -127,8 +123,6 @@ def _keep_alive(listening: Any) -> None:
     """Make the system probe silent clients. Each connection inherits these settings from the
     socket that accepts it.
     """
-    if listening.family == socket.AF_UNIX:
-        return
     listening.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     for name, value in (
         ("TCP_KEEPIDLE", KEEPALIVE_IDLE_SECONDS),
