@@ -18,14 +18,6 @@ TEXT = "text/plain; charset=utf-8"
 
 CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
 
-_REASONS = {
-    **REASONS,
-    301: "Moved Permanently",
-    302: "Found",
-    304: "Not Modified",
-    405: "Method Not Allowed",
-    421: "Misdirected Request",
-}
 _FROM_METHOD = "Grpc-Metadata-Content-Type: application/grpc\r\n"
 """A header in every response of an API method. etcd's gateway sends it, too."""
 
@@ -53,7 +45,7 @@ class Answers:
 
     def _head(self, status: int, kind: str, headers: str) -> str:
         content = f"Content-Type: {kind}\r\n" if kind else ""
-        return f"HTTP/1.1 {status} {_REASONS[status]}\r\n{content}{headers}{self._date}"
+        return f"HTTP/1.1 {status} {REASONS[status]}\r\n{content}{headers}{self._date}"
 
     def response(self, request: Request, body: bytes) -> bytes:
         """Return the answer that holds the whole response of an API method."""

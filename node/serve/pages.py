@@ -6,16 +6,14 @@ Monitoring programs and people read them.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from types import MappingProxyType
 from typing import NamedTuple
 
 import msgspec
 
+from esker.node.serve.answers import JSON, TEXT
 from esker.node.serve.health import Health
 from esker.node.version import API_VERSION, CLUSTER_VERSION, STORAGE_VERSION, VERSION
 
-JSON = "application/json"
-TEXT = "text/plain; charset=utf-8"
 METRICS = "text/plain; version=0.0.4; charset=utf-8"
 
 VERSIONS = {
@@ -65,11 +63,7 @@ class Pages:
         self._console = console
 
     async def get(
-        self,
-        method: str,
-        path: str,
-        query: Mapping[str, list[str]],
-        headers: Mapping[str, str] = MappingProxyType({}),
+        self, method: str, path: str, query: Mapping[str, list[str]], headers: Mapping[str, str]
     ) -> Page:
         """Return the page for a request. `query` holds the values of each parameter, and
         `headers` the value of each header by its name in lower case.

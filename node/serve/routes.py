@@ -11,7 +11,6 @@ from typing import Any, Protocol
 
 from esker.mvcc.kv import Notice
 from esker.node.services.methods import Method
-from esker.node.wire.json_codec import JsonCodec
 
 VERSIONS = ("/v3", "/v3beta")
 """The prefixes of all paths. Both lead to the same methods."""
@@ -122,7 +121,7 @@ class Route:
         return self._codec.encode_ahead(notice)
 
 
-def routes_of(methods: Iterable[Method], codec: JsonCodec) -> dict[str, Route]:
+def routes_of(methods: Iterable[Method], codec: Codec) -> dict[str, Route]:
     """Return the route of each path."""
     found = {}
     for method in methods:

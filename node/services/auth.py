@@ -13,7 +13,6 @@ grows with each change of users, roles or permissions.
 from __future__ import annotations
 
 from base64 import b64decode
-from binascii import Error as Base64Error
 from typing import Any
 
 from esker.node.access import AccessControl
@@ -142,7 +141,7 @@ class AuthService:
             return await self._passwords.hash(request.password)
         try:
             hashed = b64decode(request.hashedPassword, validate=True)
-        except (Base64Error, ValueError):
+        except ValueError:
             raise InvalidArgument("a hashed password that is not base64") from None
         self._passwords.check_foreign(hashed)
         return hashed

@@ -45,10 +45,15 @@ HTTP_STATUS = {code: status for code, (_, status) in _CODES.items()}
 
 REASONS = {
     200: "OK",
+    301: "Moved Permanently",
+    302: "Found",
+    304: "Not Modified",
     400: "Bad Request",
     401: "Unauthorized",
     403: "Forbidden",
     404: "Not Found",
+    405: "Method Not Allowed",
+    421: "Misdirected Request",
     429: "Too Many Requests",
     499: "Client Closed Request",
     500: "Internal Server Error",
@@ -75,8 +80,6 @@ class MessageTooLarge(Exception):
 
     def __init__(self, size: int, limit: int) -> None:
         super().__init__(f"grpc: received message larger than max ({size} vs. {limit})")
-        self.size = size
-        self.limit = limit
 
 
 class NotFound(Exception):

@@ -19,7 +19,6 @@ from __future__ import annotations
 
 import json
 import re
-from binascii import Error as Base64Error
 from binascii import a2b_base64
 from decimal import Decimal
 from functools import cache
@@ -146,5 +145,5 @@ def _read_bytes(value: Any, field: Field) -> bytes:
         raise MalformedMessage(f"bad base64 padding in {field.name}")
     try:
         return a2b_base64(text + "=" * missing, strict_mode=True)
-    except (Base64Error, ValueError) as error:
+    except ValueError as error:
         raise MalformedMessage(f"bad base64 in {field.name}: {error}") from None
