@@ -282,11 +282,11 @@ class MemberChanges:
         return since is not None and self._loop.time() - since >= _CONNECTED_SECONDS
 
     def _caught_up(self, number: int) -> bool:
-        progress = self._driver.status().progress
-        own, learner = progress.get(self._consensus.member_id), progress.get(number)
+        matches = self._driver.matches()
+        own, learner = matches.get(self._consensus.member_id), matches.get(number)
         if own is None or learner is None:
             return False
-        return learner.match > 0 and learner.match >= own.match * _CAUGHT_UP_SHARE
+        return learner > 0 and learner >= own * _CAUGHT_UP_SHARE
 
     async def _change(self, kind: ChangeKind, member: Member) -> MembersResponse:
         def change(request_id: int) -> ConfChange:

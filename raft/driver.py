@@ -28,7 +28,7 @@ from esker.raft.checkpoints import Checkpoints
 from esker.raft.config import DriverConfig
 from esker.raft.core.conf_change import ConfChange, encode_conf_change
 from esker.raft.core.errors import ProposalDropped
-from esker.raft.core.raw_node import RawNode, Status
+from esker.raft.core.raw_node import RawNode
 from esker.raft.core.storage import MemoryStorage
 from esker.raft.core.types import NONE, ConfState, Role, Snapshot
 from esker.raft.elections import Elections
@@ -177,9 +177,11 @@ class RaftDriver:
         """The present configuration, which results from the last change that was applied."""
         return self._checkpoints.conf_state
 
-    def status(self) -> Status:
-        """The state of the core. Do not call this for each request, because it takes some time."""
-        return self._node.status()
+    def matches(self) -> dict[int, int]:
+        """For each member, the index up to which it has the leader's log on its disk. The result is
+        empty unless this member is the leader.
+        """
+        return self._node.matches()
 
     def check_invariants(self) -> None:
         for part in (self._node, self._applying, self._checkpoints, self._wal):

@@ -69,8 +69,8 @@ class SnapshotSender:
             log.warning("no snapshot for member %x: %s", member, error)
             self.ended(member, False)
             return
-        status = self._node.status()
-        if status.role != Role.LEADER or status.term != message.term:
+        raft = self._node.raft
+        if raft.role != Role.LEADER or raft.term != message.term:
             await asyncio.get_running_loop().run_in_executor(None, source.close)
             self.ended(member, False)
             return

@@ -15,7 +15,6 @@ from __future__ import annotations
 
 from collections import deque
 from enum import IntEnum
-from typing import NamedTuple
 
 
 class ProgressState(IntEnum):
@@ -57,19 +56,6 @@ class Inflights:
 
     def reset(self) -> None:
         self.sent.clear()
-
-
-class PeerStatus(NamedTuple):
-    """A copy of a peer's Progress, for status reports."""
-
-    match: int
-    next: int
-    state: ProgressState
-    recent_active: bool
-    paused: bool
-    inflight: int
-    pending_snapshot: int
-    learner: bool
 
 
 class Progress:
@@ -200,18 +186,6 @@ class Progress:
         self.sent_commit = min(self.sent_commit, self.next - 1)
         self.paused = False
         return True
-
-    def status(self, *, learner: bool) -> PeerStatus:
-        return PeerStatus(
-            self.match,
-            self.next,
-            self.state,
-            self.recent_active,
-            self.is_paused(),
-            len(self.inflights),
-            self.pending_snapshot,
-            learner,
-        )
 
     def check_invariants(self) -> None:
         assert 0 <= self.match < self.next, f"match {self.match}, next {self.next}"

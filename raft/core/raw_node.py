@@ -6,8 +6,7 @@ caller must do with each Ready.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
-from typing import NamedTuple
+from collections.abc import Callable, Sequence
 
 import msgspec
 
@@ -15,7 +14,6 @@ from esker.raft.core import election, follower, leader, read_index, step
 from esker.raft.core.conf_change import ConfChange
 from esker.raft.core.config import Config
 from esker.raft.core.message import Message
-from esker.raft.core.progress import PeerStatus
 from esker.raft.core.raft import Logger, Raft
 from esker.raft.core.storage import Storage
 from esker.raft.core.types import (
@@ -65,22 +63,6 @@ class Ready(msgspec.Struct, frozen=True, gc=False):
     committed: list[Entry]
     read_states: list[ReadState]
     mark: AppendMark
-
-
-class Status(NamedTuple):
-    """The state of a member at one moment. `progress` is empty unless this member is the leader."""
-
-    id: int
-    term: int
-    vote: int
-    commit: int
-    applied: int
-    last_index: int
-    leader: int
-    role: Role
-    progress: Mapping[int, PeerStatus]
-    lead_transferee: int
-    conf_state: ConfState
 
 
 class RawNode:
@@ -310,27 +292,13 @@ class RawNode:
         """The index of the last entry in this member's log."""
         return self.raft.log.last_index()
 
-    def status(self) -> Status:
-        raft = self.raft
-        progress = {}
-        if raft.role == Role.LEADER:
-            progress = {
-                member: peer.status(learner=raft.tracker.is_learner(member))
-                for member, peer in raft.tracker.progress.items()
-            }
-        return Status(
-            id=raft.id,
-            term=raft.term,
-            vote=raft.vote,
-            commit=raft.log.committed,
-            applied=raft.log.applied,
-            last_index=raft.log.last_index(),
-            leader=raft.leader,
-            role=raft.role,
-            progress=progress,
-            lead_transferee=raft.transferee,
-            conf_state=raft.tracker.conf,
-        )
+    def matches(self) -> dict[int, int]:
+        """For each member, the index up to which it has the leader's log on its disk. The result is
+        empty unless this member is the leader.
+        """
+        if self.raft.role != Role.LEADER:
+            return {}
+        return {member: peer.match for member, peer in self.raft.tracker.progress.items()}
 
     def check_invariants(self) -> None:
         self.raft.check_invariants()

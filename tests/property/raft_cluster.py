@@ -26,6 +26,7 @@ from esker.raft.core.message import Message, MessageType
 from esker.raft.core.raw_node import RawNode, Ready
 from esker.raft.core.storage import MemoryStorage
 from esker.raft.core.types import ConfState, Entry, EntryType, HardState, Role, Snapshot
+from tests.raft_status import status_of
 
 FIRST = Snapshot(1, 1, ConfState(voters=(1, 2, 3)))
 """The initial state of each cluster. Entry 1 is in no log, so a new member needs a snapshot."""
@@ -147,7 +148,7 @@ class Member:
         for read in ready.read_states:
             self.world.judge.may_read(read.token, read.index)
         if ready.soft_state is not None and ready.soft_state.role == Role.LEADER:
-            self.world.judge.leads(self.number, self.core.status().term, self.storage)
+            self.world.judge.leads(self.number, status_of(self.core).term, self.storage)
 
     def write(self) -> None:
         ready = self.writes.popleft()
@@ -191,7 +192,7 @@ class Member:
                     change = decode_conf_change(item.data)
                     self.conf = self.core.apply_conf_change(change)
                 except ConfChangeRefused:
-                    assert self.conf == self.core.status().conf_state
+                    assert self.conf == status_of(self.core).conf_state
         self.core.applied(self.applied)
 
     def checkpoint(self, keep: int) -> None:
@@ -329,7 +330,7 @@ class World:
             member.core.raft.forget_leader()
         elif kind == "gone":
             # Usually the report is wrong. If it is right, the election comes sooner.
-            member.core.leader_gone(member.core.status().leader)
+            member.core.leader_gone(status_of(member.core).leader)
         elif kind == "checkpoint":
             member.checkpoint(self.random.choice([0, 5]))
 
@@ -377,8 +378,8 @@ class World:
         raise AssertionError("the network never falls silent")
 
     def leader(self) -> Member | None:
-        leaders = [m for m in self.members.values() if m.core.status().role == Role.LEADER]
-        return max(leaders, key=lambda m: m.core.status().term, default=None)
+        leaders = [m for m in self.members.values() if status_of(m.core).role == Role.LEADER]
+        return max(leaders, key=lambda m: status_of(m.core).term, default=None)
 
     def check_logs(self) -> None:
         members = list(self.members.values())

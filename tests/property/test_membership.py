@@ -39,6 +39,7 @@ from esker.raft.core.types import Entry, EntryType, Role, Snapshot
 from tests.examples import examples
 from tests.property.raft_cluster import FIRST, Member, World
 from tests.property.test_raft_cluster import converge
+from tests.raft_status import status_of
 
 MEMBERS_MAX = 9
 TABLES = (MEMBERS, MEMBERS_REMOVED, CLUSTER, META)
@@ -144,7 +145,7 @@ class Replica(Member):
         """Compare the table with raft's configuration, and with the tables of other members at
         the same index.
         """
-        status = self.core.status().conf_state
+        status = status_of(self.core).conf_state
         listed = self.table.list()
         assert status == self.table.conf_state, (status, self.table.conf_state)
         voters = [row.ID for row in listed if not row.isLearner]
@@ -203,7 +204,7 @@ class Town(World):
 
     def _ask_change(self, member: Replica) -> None:
         """Check a change as the leader does, then propose it. Only one change may be pending."""
-        if member.core.status().role != Role.LEADER or member.core.conf_change_pending():
+        if status_of(member.core).role != Role.LEADER or member.core.conf_change_pending():
             return
         learners = [each.ID for each in member.table.list() if each.isLearner]
         kind = self.random.choice([*ChangeKind, *[ChangeKind.PROMOTE] * bool(learners)])

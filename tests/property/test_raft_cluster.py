@@ -8,6 +8,7 @@ from hypothesis import strategies as st
 
 from tests.examples import examples
 from tests.property.raft_cluster import World
+from tests.raft_status import status_of
 
 ROUNDS_MAX = 60
 """Election timeouts are below 10 ticks, so this allows several elections, and a snapshot for
@@ -33,7 +34,7 @@ def converge(world: World) -> None:
         leader = world.leader()
         if leader is None:
             continue
-        status = leader.core.status()
+        status = status_of(leader.core)
         if status.conf_state.voters_outgoing and not status.conf_state.auto_leave:
             continue
         members = (*status.conf_state.voters, *status.conf_state.learners)
@@ -45,7 +46,7 @@ def converge(world: World) -> None:
     leader.core.propose([b"at last"])
     for _ in range(ROUNDS_MAX):
         world.round()
-    status = leader.core.status()
+    status = status_of(leader.core)
     assert world.judge.committed[status.commit].index == status.last_index
     assert b"at last" in [entry.data for entry in world.judge.committed.values()]
     for member in (*status.conf_state.voters, *status.conf_state.learners):

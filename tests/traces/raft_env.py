@@ -24,6 +24,7 @@ from esker.raft.core.message import Message, MessageType
 from esker.raft.core.raw_node import AppendMark, RawNode, Ready
 from esker.raft.core.storage import MemoryStorage
 from esker.raft.core.types import ConfState, Entry, EntryType, HardState, Role, Snapshot
+from tests.raft_status import status_of
 from tests.traces.datadriven import Command
 
 CHANGE_LETTERS = {
@@ -253,7 +254,7 @@ class RaftEnv:
     def do_status(self, command: Command) -> None:
         """status 1 2: the state of these members; for a leader also that of its peers"""
         for word in command.words:
-            status = self.nodes[int(word)].core.status()
+            status = status_of(self.nodes[int(word)].core)
             line = f"{status.id}: {status.role.name.lower()} of term {status.term}"
             if status.role == Role.FOLLOWER:
                 line += f", leader {status.leader}"

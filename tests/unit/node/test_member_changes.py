@@ -169,7 +169,7 @@ class FakeCluster:
         )
         self.match = 100
         self.dropping = 0
-        self.driver = SimpleNamespace(status=self._status)
+        self.driver = SimpleNamespace(matches=lambda: {1: 100, 2: self.match})
         self.transport = SimpleNamespace(active_since=lambda member: -100.0, call=self._call)
         self.peer_calls = PeerCalls(self.transport)  # type: ignore[arg-type]
         self.called: Callable[[bytes], Awaitable[bytes]]
@@ -187,10 +187,6 @@ class FakeCluster:
             raise errors.NotLeader
         self.proposed.append(decode_change(change(7).context))
         self.waiting.append(done)
-
-    def _status(self) -> Any:
-        own, learner = SimpleNamespace(match=100), SimpleNamespace(match=self.match)
-        return SimpleNamespace(progress={1: own, 2: learner})
 
     async def _call(self, member: int, kind: int, body: bytes, seconds: float) -> bytes:
         return await self.called(body)

@@ -7,6 +7,7 @@ from esker.raft.core.message import Message, MessageType
 from esker.raft.core.raw_node import RawNode, Ready
 from esker.raft.core.storage import MemoryStorage
 from esker.raft.core.types import ConfState, Entry, HardState, Role, Snapshot
+from tests.raft_status import status_of
 
 ELECTION_TICKS = 5
 
@@ -34,11 +35,11 @@ class Core:
 
     @property
     def term(self) -> int:
-        return self.node.status().term
+        return status_of(self.node).term
 
     @property
     def role(self) -> Role:
-        return self.node.status().role
+        return status_of(self.node).role
 
     def take(self) -> Ready:
         ready = self.node.ready()

@@ -19,6 +19,7 @@ from esker.raft.wal.disk import OsDisk
 from esker.raft.wal.snapshotter import Snapshotter
 from esker.raft.wal.thread import WalThread
 from esker.raft.wal.wal import Wal, WalJob, WalState
+from tests.raft_status import Status, status_of
 
 TICK_SECONDS = 0.005
 
@@ -369,6 +370,9 @@ class Node:
         """Begin an election now."""
         self.driver._node.campaign()
         self.driver._runner.wake()
+
+    def status(self) -> Status:
+        return status_of(self.driver._node)
 
     @property
     def log_start(self) -> int:

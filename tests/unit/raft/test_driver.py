@@ -119,7 +119,7 @@ async def test_entries_are_acknowledged_and_applied_after_they_are_durable(
     node.wal.write()
     assert types(node.transport) == [MessageType.APPEND_RESPONSE]
     assert node.machine.batches == [[1, 2]]
-    assert (node.driver.status().applied, node.driver.commit_index) == (2, 2)
+    assert (node.status().applied, node.driver.commit_index) == (2, 2)
 
 
 async def test_responses_keep_the_order_of_the_writes(start_node: StartNode) -> None:
@@ -285,13 +285,13 @@ async def test_a_message_with_an_unreadable_proposal_is_refused_as_a_whole(
     node = await lead(start_node)
     node.wal.write()
     good = Entry(0, 0, EntryType.NORMAL, b"good")
-    last = node.driver.status().last_index
+    last = node.status().last_index
     node.receive(Message(type=MessageType.PROPOSE, to=1, sender=2, entries=[good, entry]))
     await turn()
-    assert node.driver.status().last_index == last
+    assert node.status().last_index == last
     node.receive(Message(type=MessageType.PROPOSE, to=1, sender=2, entries=[good]))
     await turn()
-    assert node.driver.status().last_index == last + 1
+    assert node.status().last_index == last + 1
 
 
 async def test_impossible_messages_are_refused_and_logged_once(
@@ -321,7 +321,7 @@ async def test_blocked_machine_gets_entries_after_resume(start_node: StartNode) 
     node.machine.unblock()
     await turn()
     assert node.machine.batches == [[1, 2], [3]]
-    assert node.driver.status().applied == 3
+    assert node.status().applied == 3
 
 
 async def test_configuration_changes_are_applied_alone(start_node: StartNode) -> None:
@@ -367,8 +367,8 @@ async def test_long_applies_come_in_bounded_batches(start_node: StartNode) -> No
     node.receive(append(*[line(i, bytes(300)) for i in range(1, 11)], commit=10))
     await turn()
     node.wal.write()
-    assert node.driver.status().applied < 10
-    await eventually(lambda: node.driver.status().applied == 10)
+    assert node.status().applied < 10
+    await eventually(lambda: node.status().applied == 10)
     assert max(len(batch) for batch in node.machine.batches) == 3
     assert [i for batch in node.machine.batches for i in batch] == list(range(1, 11))
 
@@ -385,7 +385,7 @@ async def test_a_long_entry_leaves_the_loop_to_others(start_node: StartNode) -> 
     await turn()
     assert (node.driver.leader, node.machine.lines) == (3, [])
     assert MessageType.HEARTBEAT_RESPONSE in types(node.transport)
-    await eventually(lambda: node.driver.status().applied == 2)
+    await eventually(lambda: node.status().applied == 2)
     assert node.machine.lines == [b"long 20", b"x"]
 
 
@@ -398,7 +398,7 @@ async def test_a_stop_leaves_a_long_entry_half_done(start_node: StartNode) -> No
     slices = node.machine.slices
     assert slices > 0
     await turn()
-    assert (node.driver.status().applied, node.machine.slices) == (0, slices)
+    assert (node.status().applied, node.machine.slices) == (0, slices)
 
 
 # -- reads
@@ -537,7 +537,7 @@ async def test_leader_with_a_stalled_disk_hands_over(start_node: StartNode) -> N
     node.tick()
     await turn()
     assert MessageType.TIMEOUT_NOW in types(node.transport)
-    assert node.driver.status().lead_transferee == 3
+    assert node.status().lead_transferee == 3
 
 
 # -- the log's length

@@ -13,6 +13,7 @@ from esker.raft.core.errors import ProposalDropped
 from esker.raft.core.message import MessageType
 from esker.raft.core.raw_node import RawNode
 from esker.raft.core.types import Role
+from tests.raft_status import status_of
 from tests.unit.raft.core_fixture import ELECTION_TICKS, Core, of_type
 from tests.unit.raft.driver_fixture import StartNode, eventually
 
@@ -43,7 +44,7 @@ def test_a_hastened_election_deposes_no_leader() -> None:
     (asked, _) = of_type(core.tick(), MessageType.PRE_VOTE)
     follower.step(MessageType.HEARTBEAT, 3, 1)
     follower.step(MessageType.PRE_VOTE, 2, asked.term, index=asked.index, log_term=asked.log_term)
-    assert (follower.term, follower.node.status().leader) == (1, 3)
+    assert (follower.term, status_of(follower.node).leader) == (1, 3)
     core.step(MessageType.HEARTBEAT, 3, 1)
     assert (core.role, core.term) == (Role.FOLLOWER, 1)
 

@@ -42,7 +42,8 @@ class Bench:
     def send_snapshot(self, message: Message, source: SnapshotSource) -> None:
         self.sent.append((message, source))
 
-    def status(self) -> SimpleNamespace:
+    @property
+    def raft(self) -> SimpleNamespace:
         return SimpleNamespace(role=Role.LEADER, term=self.term)
 
     def report_snapshot(self, member: int, ok: bool) -> None:

@@ -9,6 +9,7 @@ import pytest
 
 from esker.raft.core.message import Message, MessageType
 from esker.raft.core.types import Entry, HardState, Role
+from tests.raft_status import status_of
 from tests.unit.raft.core_fixture import ELECTION_TICKS, Core, of_type
 
 # --- §5.1 terms
@@ -128,7 +129,7 @@ def test_5_2_a_candidate_accepts_a_leader_of_its_own_term() -> None:
     core = Core()
     core.campaign()
     core.step(MessageType.APPEND, 3, 1)
-    assert (core.role, core.node.status().leader) == (Role.FOLLOWER, 3)
+    assert (core.role, status_of(core.node).leader) == (Role.FOLLOWER, 3)
 
 
 # --- §5.3 log replication
@@ -177,7 +178,7 @@ def test_5_3_commit_needs_a_majority(
     assert core.role == Role.LEADER
     for voter in acknowledge:
         core.step(MessageType.APPEND_RESPONSE, voter, 1, index=1)
-    assert (core.node.status().commit == 1) is committed
+    assert (status_of(core.node).commit == 1) is committed
 
 
 def test_5_3_a_follower_learns_of_commits_and_applies_in_log_order() -> None:
@@ -193,7 +194,7 @@ def test_5_3_commit_is_bound_by_the_last_new_entry() -> None:
     """Entries behind those of the append are not confirmed. The leader may have others there."""
     core = Core(terms=(1, 1, 1))
     core.step(MessageType.APPEND, 2, 2, index=1, log_term=1, commit=3)
-    assert core.node.status().commit == 1
+    assert status_of(core.node).commit == 1
 
 
 @pytest.mark.parametrize(
@@ -295,9 +296,9 @@ def test_5_4_2_only_entries_of_the_own_term_are_committed_by_counting() -> None:
     core = Core(terms=(1, 1))
     core.lead()
     core.step(MessageType.APPEND_RESPONSE, 2, 2, index=2)
-    assert core.node.status().commit == 0
+    assert status_of(core.node).commit == 0
     core.step(MessageType.APPEND_RESPONSE, 2, 2, index=3)
-    assert core.node.status().commit == 3
+    assert status_of(core.node).commit == 3
 
 
 # --- §6 and thesis 4.2.3: disruptive members

@@ -16,6 +16,7 @@ from esker.raft.core.config import Config
 from esker.raft.core.errors import ConfChangeRefused, ProposalDropped, StepRefused
 from esker.raft.core.message import Message, MessageType
 from esker.raft.core.types import ConfState, Entry, HardState, Role, Snapshot
+from tests.raft_status import status_of
 from tests.unit.raft.core_fixture import Core, of_type
 
 
@@ -55,10 +56,10 @@ def append(term: int, index: int, log_term: int, entries: list[Entry], commit: i
 )
 def test_an_impossible_message_is_refused_and_changes_nothing(message: Message) -> None:
     core = Core()
-    before = core.node.status()
+    before = status_of(core.node)
     with pytest.raises(StepRefused):
         core.node.step(message)
-    assert core.node.status() == before
+    assert status_of(core.node) == before
     assert not core.node.has_ready()
 
 
@@ -75,7 +76,7 @@ def test_an_acknowledgement_past_the_end_is_refused() -> None:
     core.lead()
     with pytest.raises(StepRefused):
         core.step(MessageType.APPEND_RESPONSE, 2, 1, index=50)
-    assert core.node.status().commit == 0
+    assert status_of(core.node).commit == 0
 
 
 def test_a_commit_past_the_last_index_stops_the_member() -> None:
@@ -90,7 +91,7 @@ def test_a_state_machine_ahead_of_the_saved_commit_is_believed() -> None:
     core = Core(terms=(1, 1, 1))
     config = Config(id=1, jitter=lambda ticks: 0, applied=2)
     node = type(core.node)(config, core.storage)
-    assert (node.status().commit, node.status().applied) == (2, 2)
+    assert (status_of(node).commit, status_of(node).applied) == (2, 2)
 
 
 def test_an_entry_overwritten_twice_is_not_durable_by_its_first_write() -> None:
@@ -175,10 +176,10 @@ def test_a_dropped_proposal_leaves_no_trace() -> None:
         core.node.propose([b"a", b"b"])
     assert not core.node.has_ready()
     core.lead()
-    before = core.node.status()
+    before = status_of(core.node)
     with pytest.raises(ProposalDropped):
         core.node.propose_conf_change(b"\xc1 not a change")
-    assert core.node.status() == before
+    assert status_of(core.node) == before
 
 
 def test_a_change_of_configuration_round_trips() -> None:
@@ -214,7 +215,7 @@ def test_configurations(
     changes = [ConfChangeSingle(kind, member) for kind, member in parts]
     assert core.node.apply_conf_change(ConfChange(changes, way)) == expected
     core.node.check_invariants()
-    assert core.node.status().conf_state == expected
+    assert status_of(core.node).conf_state == expected
 
 
 @pytest.mark.parametrize(
@@ -229,7 +230,7 @@ def test_a_refused_change_leaves_the_configuration(change: ConfChange) -> None:
     core = Core()
     with pytest.raises(ConfChangeRefused):
         core.node.apply_conf_change(change)
-    assert core.node.status().conf_state == ConfState((1, 2, 3))
+    assert status_of(core.node).conf_state == ConfState((1, 2, 3))
     core.node.check_invariants()
 
 
@@ -243,11 +244,11 @@ def test_a_snapshot_takes_effect_when_it_is_applied() -> None:
     assert not ready.committed
     core.storage.apply_snapshot(snapshot)
     core.node.appended(ready.mark)
-    assert core.node.status().conf_state == ConfState((1, 2, 3))
+    assert status_of(core.node).conf_state == ConfState((1, 2, 3))
     core.node.campaign()
     assert core.role == Role.FOLLOWER, "it does not know its configuration yet"
     core.node.applied(9)
-    assert core.node.status().conf_state == snapshot.conf_state
+    assert status_of(core.node).conf_state == snapshot.conf_state
 
 
 def test_a_refused_vote_tells_the_commit_index() -> None:
@@ -259,9 +260,17 @@ def test_a_refused_vote_tells_the_commit_index() -> None:
     core.node.campaign()
     core.finish()
     core.step(MessageType.PRE_VOTE_RESPONSE, 2, 1, reject=True, commit=3, log_term=1)
-    assert core.node.status().commit == 3
+    assert status_of(core.node).commit == 3
     core.step(MessageType.PRE_VOTE_RESPONSE, 3, 1, reject=True, commit=9, log_term=1)
-    assert core.node.status().commit == 3, "this log has no entry 9"
+    assert status_of(core.node).commit == 3, "this log has no entry 9"
+
+
+def test_only_a_leader_knows_how_much_each_member_has() -> None:
+    core = Core()
+    assert core.node.matches() == {}
+    core.lead()
+    core.step(MessageType.APPEND_RESPONSE, 2, core.term, index=1)
+    assert core.node.matches() == {1: 1, 2: 1, 3: 0}
 
 
 def test_every_fault_of_a_config_is_named() -> None:

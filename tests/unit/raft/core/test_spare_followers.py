@@ -6,6 +6,7 @@ import pytest
 
 from esker.raft.core.conf_change import ConfChange, ConfChangeSingle, ConfChangeType
 from esker.raft.core.message import MessageType
+from tests.raft_status import status_of
 from tests.unit.raft.core_fixture import Core, of_type
 
 
@@ -51,7 +52,7 @@ def test_a_spare_follower_gets_one_append_and_replaces_a_silent_follower() -> No
     core.node.send_delayed()
     assert [(each.to, len(each.entries)) for each in core.finish()] == [(3, 2)]
     core.step(MessageType.APPEND_RESPONSE, 3, 1, index=3)
-    assert core.node.status().commit == 3
+    assert status_of(core.node).commit == 3
     core.node.propose([b"c"])
     assert served_at_once(core) == [3]
 
