@@ -186,7 +186,7 @@ def send_append(raft: Raft, peer: int, progress: Progress, *, even_empty: bool) 
         # If too many appends are unanswered, send an append without entries. Some of the earlier
         # appends may be lost, and they still count as unanswered. The response to the empty append
         # shows which of them arrived.
-        if progress.state != ProgressState.REPLICATE or not progress.inflights.full():
+        if progress.state != ProgressState.REPLICATE or not progress.inflights_full():
             entries = log.entries(
                 progress.next, log.last_index() + 1, raft.config.max_message_bytes
             )
@@ -410,7 +410,7 @@ def _accepted(raft: Raft, message: Message, progress: Progress) -> None:
     if not progress.maybe_update(message.index) and not probed:
         return
     if progress.state == ProgressState.REPLICATE:
-        progress.inflights.free_to(message.index)
+        progress.free_inflights(message.index)
     elif progress.state == ProgressState.PROBE:
         progress.become_replicate()
     elif progress.match + 1 >= raft.log.first_index():

@@ -16,6 +16,8 @@ from __future__ import annotations
 from collections import deque
 from enum import IntEnum
 
+import msgspec
+
 
 class ProgressState(IntEnum):
     """The way in which a leader sends to a peer."""
@@ -25,40 +27,7 @@ class ProgressState(IntEnum):
     SNAPSHOT = 2
 
 
-class Inflights:
-    """The appends that were sent to a peer and not yet answered, at most `capacity`.
-
-    `sent` holds the last index of each append, in ascending order.
-    """
-
-    __slots__ = ("capacity", "sent")
-
-    def __init__(self, capacity: int) -> None:
-        self.capacity = capacity
-        self.sent: deque[int] = deque()
-
-    def __len__(self) -> int:
-        return len(self.sent)
-
-    def full(self) -> bool:
-        """Whether the next append must wait for a response."""
-        return len(self.sent) >= self.capacity
-
-    def add(self, index: int) -> None:
-        assert not self.full(), f"append up to {index} sent into a full window"
-        self.sent.append(index)
-
-    def free_to(self, index: int) -> None:
-        """Remove the appends up to `index`, because the peer has confirmed them."""
-        sent = self.sent
-        while sent and sent[0] <= index:
-            sent.popleft()
-
-    def reset(self) -> None:
-        self.sent.clear()
-
-
-class Progress:
+class Progress(msgspec.Struct, kw_only=True):
     """The leader's record of one peer. Always match < next.
 
     match             the peer has the leader's log up to this index on its disk
@@ -70,33 +39,22 @@ class Progress:
     commit            the greatest commit index that the peer reported
     spare             the last commit had its quorum before this peer answered
     spare_for_reads   the same for the last read; a peer with a slow disk still confirms reads fast
+    inflights         the last index of each append that is not answered yet, in ascending order
+    max_inflight      the greatest number of such appends
     """
 
-    __slots__ = (
-        "commit",
-        "inflights",
-        "match",
-        "next",
-        "paused",
-        "pending_snapshot",
-        "recent_active",
-        "sent_commit",
-        "spare",
-        "spare_for_reads",
-        "state",
-    )
-
-    def __init__(self, next_index: int, inflights: Inflights) -> None:
-        self.match = 0
-        self.next = next_index
-        self.state = ProgressState.PROBE
-        self.recent_active = False
-        self.paused = False
-        self.pending_snapshot = 0
-        self.sent_commit = 0
-        self.commit = 0
-        self.spare = self.spare_for_reads = False
-        self.inflights = inflights
+    match: int = 0
+    next: int
+    state: ProgressState = ProgressState.PROBE
+    recent_active: bool = False
+    paused: bool = False
+    pending_snapshot: int = 0
+    sent_commit: int = 0
+    commit: int = 0
+    spare: bool = False
+    spare_for_reads: bool = False
+    inflights: deque[int] = msgspec.field(default_factory=deque)
+    max_inflight: int
 
     def become_probe(self) -> None:
         """Look again for the index at which the two logs match.
@@ -126,21 +84,33 @@ class Progress:
         self.paused = False
         self.pending_snapshot = 0
         self.state = state
-        self.inflights.reset()
+        self.inflights.clear()
 
     def is_paused(self) -> bool:
         return self.paused or self.state == ProgressState.SNAPSHOT
+
+    def inflights_full(self) -> bool:
+        """Whether the next append must wait for a response."""
+        return len(self.inflights) >= self.max_inflight
+
+    def free_inflights(self, index: int) -> None:
+        """Remove the appends up to `index`, because the peer has confirmed them."""
+        inflights = self.inflights
+        while inflights and inflights[0] <= index:
+            inflights.popleft()
 
     def sent_entries(self, count: int) -> None:
         """Record that an append was sent. Its `count` entries (possibly none) began at `next`."""
         if self.state == ProgressState.REPLICATE:
             if count:
                 self.next += count
-                self.inflights.add(self.next - 1)
+                last = self.next - 1
+                assert not self.inflights_full(), f"append up to {last} sent into a full window"
+                self.inflights.append(last)
             # When too many appends are unanswered, the leader still sends one append without
             # entries. Then `paused` is set. Otherwise the leader would send another empty append
             # whenever it handles a message or a tick.
-            self.paused = self.inflights.full()
+            self.paused = self.inflights_full()
         elif count:
             self.paused = True
 
@@ -191,7 +161,7 @@ class Progress:
         assert 0 <= self.match < self.next, f"match {self.match}, next {self.next}"
         assert (self.state == ProgressState.SNAPSHOT) == (self.pending_snapshot > 0)
         if self.state != ProgressState.REPLICATE:
-            assert not self.inflights.sent, f"{len(self.inflights)} inflight in {self.state.name}"
-        if self.inflights.sent:
-            assert self.match < self.inflights.sent[0]
-            assert self.inflights.sent[-1] < self.next
+            assert not self.inflights, f"{len(self.inflights)} inflight in {self.state.name}"
+        if self.inflights:
+            assert self.match < self.inflights[0]
+            assert self.inflights[-1] < self.next

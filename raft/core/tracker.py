@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from itertools import chain
 
-from esker.raft.core.progress import Inflights, Progress
+from esker.raft.core.progress import Progress
 from esker.raft.core.quorum import VoteResult, joint_committed, joint_vote
 from esker.raft.core.types import ConfState
 
@@ -38,7 +38,7 @@ class Tracker:
         self._max_inflight = max_inflight
 
     def new_progress(self, next_index: int) -> Progress:
-        return Progress(next_index, Inflights(self._max_inflight))
+        return Progress(next=next_index, max_inflight=self._max_inflight)
 
     def restore(self, conf: ConfState, next_index: int) -> None:
         """Take over a configuration from a snapshot or from disk. Each member gets a new
