@@ -38,8 +38,9 @@ from esker.raft.outbox import Outbox
 from esker.raft.ready_handler import ReadyHandler
 from esker.raft.runner import Runner
 from esker.raft.snapshot_sender import SnapshotSender
-from esker.raft.state_machine import Snapshots, StateMachine
+from esker.raft.state_machine import StateMachine
 from esker.raft.ticker import Ticker
+from esker.raft.wal.snapshotter import Snapshotter
 from esker.raft.wal.wal import WalState
 from esker.raft.wal_queue import WalQueue, WalWriter
 
@@ -65,7 +66,7 @@ class RaftDriver:
         conf_state: ConfState,
         wal: WalWriter,
         transport: Transport,
-        snapshots: Snapshots,
+        snapshots: Snapshotter,
         state_machine: StateMachine,
         on_fatal: Callable[[BaseException], None],
         serve: Serve = _refuse,

@@ -15,7 +15,8 @@ from esker.raft.outbox import Outbox
 from esker.raft.ready_handler import ReadyHandler
 from esker.raft.runner import Runner
 from esker.raft.snapshot_sender import SnapshotSender
-from esker.raft.state_machine import Snapshots, StateMachine
+from esker.raft.state_machine import StateMachine
+from esker.raft.wal.snapshotter import Snapshotter
 
 log = logging.getLogger("esker.raft")
 
@@ -44,7 +45,7 @@ class Inbox:
         handler: ReadyHandler,
         *,
         outbox: Outbox,
-        snapshots: Snapshots,
+        snapshots: Snapshotter,
         snapshot_sender: SnapshotSender,
         serve: Serve,
         hit: Callable[[str], None],

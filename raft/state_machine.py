@@ -1,8 +1,7 @@
-"""The interfaces that the driver (`driver.py`) needs: a state machine, and a directory for snapshot
-files.
+"""StateMachine: the interface through which the driver (`driver.py`) has entries executed.
 
-The state machine executes the committed entries. `raft` knows only these interfaces, so it does not
-depend on the code behind them.
+The state machine executes the committed entries. `raft` knows only this interface, so it does not
+depend on the code behind it.
 """
 
 from __future__ import annotations
@@ -14,7 +13,7 @@ import msgspec
 
 from esker.raft.core.errors import ProposalDropped
 from esker.raft.core.types import ConfState, Snapshot, SoftState
-from esker.raft.net.transport import SnapshotSink, SnapshotSource
+from esker.raft.net.transport import SnapshotSource
 
 
 class CommittedEntry(msgspec.Struct, gc=False):
@@ -106,18 +105,3 @@ class StateMachine(Protocol):
 
     async def install_snapshot(self, snapshot: Snapshot, path: str) -> None:
         """Replace the state by the file at `path`. No entry is applied in the meantime."""
-
-
-class Snapshots(Protocol):
-    """The directory of received snapshot files (`raft.wal.snapshotter`)."""
-
-    def begin(self, snapshot: Snapshot, size: int) -> SnapshotSink:
-        """Open a file for a snapshot of `size` bytes. Raises RaftError or OSError if there is no
-        room.
-        """
-
-    def path(self, snapshot: Snapshot) -> str:
-        """The path of the complete file with a snapshot that this process has received."""
-
-    def purge(self, index: int) -> None:
-        """Remove the complete files up to `index`. This call blocks."""

@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections import deque
 
 from esker.raft.core.errors import EntriesCompacted, Unavailable
-from esker.raft.core.storage import Storage, entries_bytes, limit_bytes
+from esker.raft.core.storage import MemoryStorage, entries_bytes, limit_bytes
 from esker.raft.core.types import Entry, HardState, Snapshot
 from esker.raft.core.unstable import Unstable
 
@@ -28,7 +28,7 @@ class RaftLog:
     """
 
     def __init__(
-        self, storage: Storage, hard_state: HardState, applied: int, max_apply: int
+        self, storage: MemoryStorage, hard_state: HardState, applied: int, max_apply: int
     ) -> None:
         first, last = storage.first_index(), storage.last_index()
         # The commit index is written to disk without a sync, so a power cut may lose it. But every

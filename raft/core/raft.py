@@ -18,7 +18,7 @@ from esker.raft.core.config import Config
 from esker.raft.core.log import RaftLog
 from esker.raft.core.message import Message, MessageType
 from esker.raft.core.read_queue import ReadQueue
-from esker.raft.core.storage import Storage, payload_bytes
+from esker.raft.core.storage import MemoryStorage, payload_bytes
 from esker.raft.core.tracker import Tracker
 from esker.raft.core.types import NONE, Entry, HardState, ReadState, Role, Snapshot, SoftState
 
@@ -60,7 +60,9 @@ class Raft:
     after_append        messages to send once everything accepted before them is durable
     """
 
-    def __init__(self, config: Config, storage: Storage, logger: Logger | None = None) -> None:
+    def __init__(
+        self, config: Config, storage: MemoryStorage, logger: Logger | None = None
+    ) -> None:
         config.validate()
         self.config = config
         self.id = config.id

@@ -15,7 +15,7 @@ from esker.raft.core.conf_change import ConfChange
 from esker.raft.core.config import Config
 from esker.raft.core.message import Message
 from esker.raft.core.raft import Logger, Raft
-from esker.raft.core.storage import Storage
+from esker.raft.core.storage import MemoryStorage
 from esker.raft.core.types import (
     ConfState,
     Entry,
@@ -72,7 +72,9 @@ class RawNode:
     `jitter` in the Config, and `notify` and `delay` of `ready`.
     """
 
-    def __init__(self, config: Config, storage: Storage, logger: Logger | None = None) -> None:
+    def __init__(
+        self, config: Config, storage: MemoryStorage, logger: Logger | None = None
+    ) -> None:
         """Continue from the state in `storage` and from `config.applied`.
 
         Raises ValueError if `config` has a wrong setting.

@@ -1,5 +1,4 @@
-"""Storage: the interface through which the core reads the log. MemoryStorage keeps the log in a
-list.
+"""MemoryStorage: the log in memory, from which the core reads. It keeps the entries in a list.
 
 list      [ dead │ first ............ last ]
 index       start  first              last
@@ -11,7 +10,6 @@ Python copies the rest. So dead entries stay until they are half of the list.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Protocol
 
 from esker.raft.core.errors import EntriesCompacted, SnapshotTemporarilyUnavailable, Unavailable
 from esker.raft.core.types import ConfState, Entry, HardState, Snapshot
@@ -45,42 +43,13 @@ def limit_bytes(entries: list[Entry], max_bytes: int) -> list[Entry]:
     return entries
 
 
-class Storage(Protocol):
-    """The part of the log that the core has handed out to its caller.
+class MemoryStorage:
+    """The part of the log that the core has handed out to its caller. The caller appends the
+    entries of each Ready when it takes that Ready.
 
     The entry at `first_index() - 1` is no longer in the log, but its term is still known.
+    `size_bytes` is the size of the entries that are not dead, with their overhead.
     """
-
-    def initial_state(self) -> tuple[HardState, ConfState]:
-        """The hard state saved before the start, and the configuration of the newest snapshot."""
-
-    def entries(self, lo: int, hi: int, max_bytes: int) -> list[Entry]:
-        """The entries from `lo` to `hi - 1`, as many as fit into `max_bytes`, but at least one
-        entry.
-
-        Raises Compacted if `lo` is before the first entry, and Unavailable if `hi - 1` is after the
-        last.
-        """
-
-    def term(self, index: int) -> int:
-        """The term at `index`, for `first_index() - 1 <= index <= last_index()`.
-
-        Raises Compacted if `index` is below that range, and Unavailable if it is above.
-        """
-
-    def first_index(self) -> int: ...
-
-    def last_index(self) -> int: ...
-
-    def snapshot(self) -> Snapshot:
-        """The newest snapshot. This storage has all entries that follow it.
-
-        Raises SnapshotTemporarilyUnavailable if there is no such snapshot yet.
-        """
-
-
-class MemoryStorage:
-    """A log in memory. The caller appends the entries of each Ready when it takes that Ready."""
 
     def __init__(self) -> None:
         self._hard_state = HardState()
@@ -89,9 +58,10 @@ class MemoryStorage:
         self._start = 1  # index of _entries[0]
         self._first = 1  # index of the first entry that is not dead; _start <= _first <= last + 1
         self._previous_term = 0  # term of the entry before _first
-        self._bytes = 0
+        self.size_bytes = 0
 
     def initial_state(self) -> tuple[HardState, ConfState]:
+        """The hard state saved before the start, and the configuration of the newest snapshot."""
         return self._hard_state, self._snapshot.conf_state
 
     def first_index(self) -> int:
@@ -100,12 +70,11 @@ class MemoryStorage:
     def last_index(self) -> int:
         return self._start + len(self._entries) - 1
 
-    @property
-    def size_bytes(self) -> int:
-        """The size of the entries that are not dead, with their overhead."""
-        return self._bytes
-
     def term(self, index: int) -> int:
+        """The term at `index`, for `first_index() - 1 <= index <= last_index()`.
+
+        Raises EntriesCompacted if `index` is below that range, and Unavailable if it is above.
+        """
         if index < self._first - 1:
             raise EntriesCompacted(f"term of {index}, first index is {self._first}")
         if index == self._first - 1:
@@ -115,6 +84,12 @@ class MemoryStorage:
         return self._entries[index - self._start].term
 
     def entries(self, lo: int, hi: int, max_bytes: int) -> list[Entry]:
+        """The entries from `lo` to `hi - 1`, as many as fit into `max_bytes`, but at least one
+        entry.
+
+        Raises EntriesCompacted if `lo` is before the first entry, and Unavailable if `hi - 1` is
+        after the last.
+        """
         if lo < self._first:
             raise EntriesCompacted(f"entries from {lo}, first index is {self._first}")
         if hi > self.last_index() + 1:
@@ -122,6 +97,10 @@ class MemoryStorage:
         return limit_bytes(self._entries[lo - self._start : hi - self._start], max_bytes)
 
     def snapshot(self) -> Snapshot:
+        """The newest snapshot. This storage has all entries that follow it.
+
+        Raises SnapshotTemporarilyUnavailable if there is no such snapshot yet.
+        """
         if self._snapshot.index == 0 or self._snapshot.index < self._first - 1:
             raise SnapshotTemporarilyUnavailable(
                 f"newest snapshot {self._snapshot.index}, first index is {self._first}"
@@ -143,10 +122,10 @@ class MemoryStorage:
         cut = entries[0].index - self._start
         assert cut <= len(self._entries), f"hole before {entries[0].index}"
         if cut < len(self._entries):
-            self._bytes -= entries_bytes(self._entries[cut:])
+            self.size_bytes -= entries_bytes(self._entries[cut:])
             del self._entries[cut:]
         self._entries.extend(entries)
-        self._bytes += entries_bytes(entries)
+        self.size_bytes += entries_bytes(entries)
 
     def apply_snapshot(self, snapshot: Snapshot) -> None:
         """Replace the log by `snapshot`. A snapshot with index 0 contains only the first
@@ -157,7 +136,7 @@ class MemoryStorage:
         self._entries = []
         self._start = self._first = snapshot.index + 1
         self._previous_term = snapshot.term
-        self._bytes = 0
+        self.size_bytes = 0
 
     def create_snapshot(self, index: int, conf_state: ConfState) -> Snapshot:
         """Record that there is a snapshot of the state at `index`, and return the newest snapshot.
@@ -179,7 +158,7 @@ class MemoryStorage:
             raise EntriesCompacted(f"compact {index}, first index is {self._first}")
         self._previous_term = self.term(index)
         dropped = self._entries[self._first - self._start : index + 1 - self._start]
-        self._bytes -= entries_bytes(dropped)
+        self.size_bytes -= entries_bytes(dropped)
         self._first = index + 1
         dead = self._first - self._start
         if dead * 2 >= len(self._entries):
