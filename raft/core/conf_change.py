@@ -16,7 +16,7 @@ import msgspec
 
 from esker.raft.core.errors import ConfChangeRefused
 from esker.raft.core.progress import Progress
-from esker.raft.core.tracker import Tracker, ascending, check_conf_state
+from esker.raft.core.tracker import Tracker, ascending, check_conf_state, members_of
 from esker.raft.core.types import NONE, ConfState
 
 
@@ -67,9 +67,6 @@ class ConfChange(msgspec.Struct, array_like=True, frozen=True):
     def enters_joint(self) -> bool:
         return len(self.changes) > 1 or (bool(self.changes) and self.transition != Transition.AUTO)
 
-    def auto_leave(self) -> bool:
-        return self.transition != Transition.JOINT_EXPLICIT
-
 
 _decoder = msgspec.msgpack.Decoder(ConfChange)
 
@@ -105,10 +102,10 @@ class Changer:
         self._tracker = tracker
         self._next_index = max(last_index, 1)
         conf = tracker.conf
-        self._voters = list(conf.voters)
-        self._outgoing = list(conf.voters_outgoing)
-        self._learners = list(conf.learners)
-        self._learners_next = list(conf.learners_next)
+        self._voters = set(conf.voters)
+        self._outgoing = set(conf.voters_outgoing)
+        self._learners = set(conf.learners)
+        self._learners_next = set(conf.learners_next)
         self._progress = dict(tracker.progress)
 
     def change(self, change: ConfChange) -> tuple[ConfState, dict[int, Progress]]:
@@ -117,99 +114,68 @@ class Changer:
         Raises ConfChangeRefused if `change` is not possible in the present configuration.
         """
         if change.leaves_joint():
-            return self.leave_joint()
-        if change.enters_joint():
-            return self.enter_joint(change)
-        return self.simple(change)
-
-    def simple(self, change: ConfChange) -> tuple[ConfState, dict[int, Progress]]:
-        if self._outgoing:
-            raise ConfChangeRefused("a simple change while joint")
-        before = list(self._voters)
-        self._apply(change)
-        added = [voter for voter in self._voters if voter not in before]
-        removed = [voter for voter in before if voter not in self._voters]
-        if len(added) + len(removed) > 1:
-            raise ConfChangeRefused("more than one voter changed without a joint configuration")
-        return self._result(auto_leave=False)
-
-    def enter_joint(self, change: ConfChange) -> tuple[ConfState, dict[int, Progress]]:
-        if self._outgoing:
-            raise ConfChangeRefused("the configuration is joint already")
-        if not self._voters:
-            raise ConfChangeRefused("there are no voters to be joined with")
-        self._outgoing = list(self._voters)
-        self._apply(change)
-        return self._result(auto_leave=change.auto_leave())
-
-    def leave_joint(self) -> tuple[ConfState, dict[int, Progress]]:
-        if not self._outgoing:
-            raise ConfChangeRefused("the configuration is not joint")
-        self._learners += self._learners_next
-        self._learners_next = []
-        for member in self._outgoing:
-            if member not in self._voters and member not in self._learners:
-                del self._progress[member]
-        self._outgoing = []
-        return self._result(auto_leave=False)
-
-    def _apply(self, change: ConfChange) -> None:
-        for single in change.changes:
-            if single.member == NONE:
-                raise ConfChangeRefused("a change of member 0")
-            if single.type == ConfChangeType.ADD_VOTER:
-                self._make_voter(single.member)
-            elif single.type == ConfChangeType.ADD_LEARNER:
-                self._make_learner(single.member)
-            else:
-                self._remove(single.member)
-        if not self._voters:
-            raise ConfChangeRefused("no voter would be left")
-
-    def _make_voter(self, member: int) -> None:
-        self._discard(member)
-        self._voters.append(member)
-        self._ensure_progress(member)
-
-    def _make_learner(self, member: int) -> None:
-        """Make `member` a learner. A voter of the old half becomes a learner when the joint
-        configuration ends.
-
-        Otherwise this member would be a voter and a learner at the same time.
-        """
-        self._discard(member)
-        if member in self._outgoing:
-            self._learners_next.append(member)
+            self._leave_joint()
+        elif change.enters_joint():
+            self._enter_joint(change)
         else:
-            self._learners.append(member)
-        self._ensure_progress(member)
-
-    def _remove(self, member: int) -> None:
-        """Remove `member`. A voter of the old half keeps its Progress until the joint
-        configuration ends.
-        """
-        self._discard(member)
-        if member not in self._outgoing:
-            self._progress.pop(member, None)
-
-    def _discard(self, member: int) -> None:
-        for ids in (self._voters, self._learners, self._learners_next):
-            if member in ids:
-                ids.remove(member)
-
-    def _ensure_progress(self, member: int) -> None:
-        if member not in self._progress:
-            progress = self._tracker.new_progress(self._next_index)
-            progress.recent_active = True
-            self._progress[member] = progress
-
-    def _result(self, *, auto_leave: bool) -> tuple[ConfState, dict[int, Progress]]:
+            self._simple(change)
         conf = ConfState(
             voters=ascending(self._voters),
             learners=ascending(self._learners),
             voters_outgoing=ascending(self._outgoing),
             learners_next=ascending(self._learners_next),
-            auto_leave=auto_leave,
+            auto_leave=change.enters_joint() and change.transition != Transition.JOINT_EXPLICIT,
         )
         check_conf_state(conf)
-        return conf, {member: self._progress[member] for member in sorted(self._progress)}
+        return conf, {member: self._progress_of(member) for member in members_of(conf)}
+
+    def _simple(self, change: ConfChange) -> None:
+        if self._outgoing:
+            raise ConfChangeRefused("a simple change while joint")
+        before = set(self._voters)
+        self._apply(change)
+        if len(before ^ self._voters) > 1:
+            raise ConfChangeRefused("more than one voter changed without a joint configuration")
+
+    def _enter_joint(self, change: ConfChange) -> None:
+        if self._outgoing:
+            raise ConfChangeRefused("the configuration is joint already")
+        if not self._voters:
+            raise ConfChangeRefused("there are no voters to be joined with")
+        self._outgoing = set(self._voters)
+        self._apply(change)
+
+    def _leave_joint(self) -> None:
+        if not self._outgoing:
+            raise ConfChangeRefused("the configuration is not joint")
+        self._learners |= self._learners_next
+        self._learners_next.clear()
+        self._outgoing.clear()
+
+    def _apply(self, change: ConfChange) -> None:
+        for single in change.changes:
+            member = single.member
+            if member == NONE:
+                raise ConfChangeRefused("a change of member 0")
+            for ids in (self._voters, self._learners, self._learners_next):
+                ids.discard(member)
+            if single.type == ConfChangeType.ADD_VOTER:
+                self._voters.add(member)
+            elif single.type == ConfChangeType.ADD_LEARNER:
+                # A voter of the old half becomes a learner when the joint configuration ends.
+                # Otherwise this member would be a voter and a learner at the same time.
+                learners = self._learners_next if member in self._outgoing else self._learners
+                learners.add(member)
+            elif member not in self._outgoing:
+                # A removed voter of the old half keeps its Progress until the joint configuration
+                # ends. Any other removed member loses its Progress now.
+                self._progress.pop(member, None)
+        if not self._voters:
+            raise ConfChangeRefused("no voter would be left")
+
+    def _progress_of(self, member: int) -> Progress:
+        progress = self._progress.get(member)
+        if progress is None:
+            progress = self._tracker.new_progress(self._next_index)
+            progress.recent_active = True
+        return progress

@@ -23,6 +23,11 @@ def ascending(ids: Iterable[int]) -> tuple[int, ...]:
     return tuple(sorted(dict.fromkeys(ids)))
 
 
+def members_of(conf: ConfState) -> tuple[int, ...]:
+    """The ids of all voters and learners, in ascending order."""
+    return ascending(chain(conf.voters, conf.voters_outgoing, conf.learners))
+
+
 class Tracker:
     """The members of the configuration, and what this member knows about each of them.
 
@@ -46,8 +51,7 @@ class Tracker:
         """
         check_conf_state(conf)
         self.conf = conf
-        members = ascending(chain(conf.voters, conf.voters_outgoing, conf.learners))
-        self.progress = {member: self.new_progress(next_index) for member in members}
+        self.progress = {member: self.new_progress(next_index) for member in members_of(conf)}
 
     # --- roles in the configuration
 
@@ -106,8 +110,7 @@ class Tracker:
 
     def check_invariants(self) -> None:
         check_conf_state(self.conf)
-        conf = self.conf
-        members = ascending(chain(conf.voters, conf.voters_outgoing, conf.learners))
+        members = members_of(self.conf)
         assert tuple(self.progress) == members, f"{tuple(self.progress)} != {members}"
         for progress in self.progress.values():
             progress.check_invariants()
