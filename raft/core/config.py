@@ -70,11 +70,10 @@ class Config:
                 f"election_ticks {self.election_ticks} must be greater than "
                 f"heartbeat_ticks {self.heartbeat_ticks}"
             )
-        for name in ("max_message_bytes", "max_inflight", "max_apply_bytes"):
+        limits = ("max_message_bytes", "max_inflight", "max_apply_bytes", "max_uncommitted_bytes")
+        for name in limits:
             if getattr(self, name) < 1:
                 faults.append(f"{name} {getattr(self, name)} must be at least 1")
-        if self.max_uncommitted_bytes < 1:
-            faults.append(f"max_uncommitted_bytes {self.max_uncommitted_bytes} must be at least 1")
         if self.applied < 0:
             faults.append(f"applied {self.applied} must not be negative")
         if faults:

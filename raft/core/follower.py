@@ -54,24 +54,22 @@ def _acknowledge(raft: Raft, to: int, index: int) -> None:
     )
 
 
-def _restore(raft: Raft, snapshot: Snapshot) -> bool:
-    """Replace the log by `snapshot`. Return False if the log already has everything up to the
-    snapshot.
+def _restore(raft: Raft, snapshot: Snapshot) -> None:
+    """Replace the log by `snapshot`, unless the log already has everything up to the snapshot.
 
     The configuration in the snapshot may lack this member. In that case the entry that added this
     member comes after the snapshot.
     """
     log = raft.log
     if snapshot.index <= log.committed:
-        return False
+        return
     if log.match_term(snapshot.index, snapshot.term):
         # The log has these entries already. The snapshot only shows that they are committed.
         log.commit_to(snapshot.index)
-        return False
+        return
     log.restore(snapshot)
     raft.restoring.append(snapshot)
     raft.note(f"restores the snapshot of {snapshot.index}, term {snapshot.term}")
-    return True
 
 
 # --- handlers
@@ -134,10 +132,8 @@ def on_heartbeat(raft: Raft, message: Message) -> None:
 def on_snapshot(raft: Raft, message: Message) -> None:
     raft.follow(message.sender)
     assert message.snapshot is not None, "step() lets no SNAPSHOT without snapshot in"
-    if _restore(raft, message.snapshot):
-        _acknowledge(raft, message.sender, raft.log.last_index())
-    else:
-        _acknowledge(raft, message.sender, raft.log.committed)
+    _restore(raft, message.snapshot)
+    _acknowledge(raft, message.sender, raft.log.committed)
 
 
 def on_transfer_leader(raft: Raft, message: Message) -> None:

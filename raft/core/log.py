@@ -9,6 +9,7 @@ first          applied   applying   committed   last
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections import deque
 
 from esker.raft.core.errors import EntriesCompacted, Unavailable
@@ -119,8 +120,7 @@ class RaftLog:
         """Whether a log that ends with (`index`, `term`) is at least as complete as this log
         (§5.4.1).
         """
-        own = self.last_term()
-        return term > own or (term == own and index >= self.last_index())
+        return (term, index) >= (self.last_term(), self.last_index())
 
     def find_conflict_by_term(self, index: int, term: int) -> tuple[int, int]:
         """The greatest index up to `index` whose term is at most `term`, together with its term.
@@ -132,15 +132,8 @@ class RaftLog:
         high = min(index, self.last_index())
         if high < low:
             return high, 0
-        if self.term(low) > term:
-            return low - 1, 0
-        while low < high:
-            middle = (low + high + 1) // 2
-            if self.term(middle) <= term:
-                low = middle
-            else:
-                high = middle - 1
-        return low, self.term(low)
+        found = low - 1 + bisect_right(range(low, high + 1), term, key=self.term)
+        return found, (self.term(found) if found >= low else 0)
 
     # --- writing
 
