@@ -90,8 +90,9 @@ def campaign(raft: Raft, *, pre: bool, forced: bool = False) -> None:
 
 
 def count_vote(raft: Raft, voter: int, *, granted: bool) -> None:
-    raft.tracker.record_vote(voter, granted)
-    result = raft.tracker.vote_result()
+    """Count the answer of `voter`. Only its first answer counts."""
+    raft.tracker.votes.setdefault(voter, granted)
+    result = raft.tracker.tally(raft.tracker.votes)
     if result == VoteResult.LOST:
         raft.note("lost the election")
         raft.become_follower(raft.term, NONE)

@@ -247,14 +247,6 @@ class RaftLog:
         while batches and batches[0][0] <= index:
             self._applying_bytes -= batches.popleft()[1]
 
-    # --- durability
-
-    def stable_to(self, index: int, term: int) -> None:
-        self.unstable.stable_to(index, term)
-
-    def stable_snapshot(self, index: int) -> None:
-        self.unstable.stable_snapshot(index)
-
     def check_invariants(self) -> None:
         assert self.applied <= self.applying <= self.committed <= self.last_index()
         self.unstable.check_invariants()

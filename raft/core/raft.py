@@ -20,7 +20,7 @@ from esker.raft.core.message import Message, MessageType
 from esker.raft.core.read_queue import ReadQueue
 from esker.raft.core.storage import MemoryStorage, payload_bytes
 from esker.raft.core.tracker import Tracker
-from esker.raft.core.types import NONE, Entry, HardState, ReadState, Role, Snapshot, SoftState
+from esker.raft.core.types import NONE, Entry, ReadState, Role, Snapshot
 
 Logger = Callable[[str], None]
 """A function that takes one line of text about an event in the core. The core does not log each
@@ -87,12 +87,6 @@ class Raft:
 
     # --- views
 
-    def hard_state(self) -> HardState:
-        return HardState(self.term, self.vote, self.log.committed)
-
-    def soft_state(self) -> SoftState:
-        return SoftState(self.leader, self.role)
-
     def committed_in_term(self) -> bool:
         """Whether an entry of the present term is committed.
 
@@ -126,7 +120,7 @@ class Raft:
         candidates, and a cluster of such members would never elect a leader.
         """
         assert self.role != Role.LEADER, "a leader does not campaign"
-        self.tracker.reset_votes()
+        self.tracker.votes.clear()
         self.role = Role.PRE_CANDIDATE
         self.leader = NONE
         self.note("is a pre-candidate")
@@ -205,7 +199,7 @@ class Raft:
         # leader was lost. They ask again.
         self.read_states = []
         tracker = self.tracker
-        tracker.reset_votes()
+        tracker.votes.clear()
         following = self.log.last_index() + 1
         tracker.progress = {member: tracker.new_progress(following) for member in tracker.progress}
 

@@ -233,9 +233,9 @@ class RawNode:
         soft_state = hard_state = None
         before = self._hard_state
         if (raft.leader, raft.role) != self._soft_state:
-            soft_state = self._soft_state = raft.soft_state()
+            soft_state = self._soft_state = SoftState(raft.leader, raft.role)
         if (raft.term, raft.vote, raft.log.committed) != before:
-            hard_state = self._hard_state = raft.hard_state()
+            hard_state = self._hard_state = HardState(raft.term, raft.vote, raft.log.committed)
         ready = Ready(
             soft_state=soft_state,
             hard_state=hard_state,
@@ -273,10 +273,10 @@ class RawNode:
         """
         raft = self.raft
         if mark.snapshot_index:
-            raft.log.stable_snapshot(mark.snapshot_index)
+            raft.log.unstable.stable_snapshot(mark.snapshot_index)
         if mark.term != raft.term:
             return
-        raft.log.stable_to(mark.index, mark.log_term)
+        raft.log.unstable.stable_to(mark.index, mark.log_term)
         if raft.role == Role.LEADER:
             leader.own_entries_durable(raft, raft.log.stable_index())
         else:

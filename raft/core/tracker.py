@@ -93,19 +93,10 @@ class Tracker:
         the leader steps down.
         """
         active = {member: True for member, peer in self.progress.items() if peer.recent_active}
-        return self._tally(active) == VoteResult.WON
+        return self.tally(active) == VoteResult.WON
 
-    def reset_votes(self) -> None:
-        self.votes = {}
-
-    def record_vote(self, member: int, granted: bool) -> None:
-        """Record the answer of `member` to a vote request. Only its first answer counts."""
-        self.votes.setdefault(member, granted)
-
-    def vote_result(self) -> VoteResult:
-        return self._tally(self.votes)
-
-    def _tally(self, votes: dict[int, bool]) -> VoteResult:
+    def tally(self, votes: dict[int, bool]) -> VoteResult:
+        """The result of an election with `votes` in the present configuration."""
         return joint_vote(self.conf.voters, self.conf.voters_outgoing, votes)
 
     def check_invariants(self) -> None:

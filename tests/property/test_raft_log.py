@@ -73,7 +73,7 @@ class LogMachine(RuleBasedStateMachine):
     def write(self) -> None:
         """A write makes entries durable only if its last entry is still in the log."""
         index, term = self.writes.pop(0)
-        self.log.stable_to(index, term)
+        self.log.unstable.stable_to(index, term)
         if index <= len(self.entries) and self.entries[index - 1].term == term:
             self.stable = max(self.stable, index)
 
