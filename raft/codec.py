@@ -18,12 +18,17 @@ from esker.raft.core.types import Entry, HardState, Snapshot
 
 _encoder = msgspec.msgpack.Encoder()
 _message_decoder = msgspec.msgpack.Decoder(Message)
-_entries_decoder = msgspec.msgpack.Decoder(list[Entry])
-_snapshot_decoder = msgspec.msgpack.Decoder(Snapshot)
 _hard_state = struct.Struct("<QQQ")
 _types = frozenset(int(type_) for type_ in MessageType)
 
-encode_message = _encoder.encode
+encode_message = encode_entries = encode_snapshot = _encoder.encode
+
+decode_entries = msgspec.msgpack.Decoder(list[Entry]).decode
+"""Decodes the result of `encode_entries`. Raises ValueError for other bytes."""
+decode_snapshot = msgspec.msgpack.Decoder(Snapshot).decode
+"""Decodes the description of a snapshot: index, term, configuration. Raises ValueError for other
+bytes.
+"""
 
 
 def decode_message(data: bytes | memoryview) -> Message:
@@ -66,16 +71,6 @@ def _check_in_a_row(index: int, entries: Sequence[Entry]) -> None:
             raise StepRefused(f"entry {entry.index} of term {entry.term} where {index} is due")
 
 
-def encode_entries(entries: Sequence[Entry]) -> bytes:
-    """Encode entries in their order."""
-    return _encoder.encode(entries)
-
-
-def decode_entries(data: bytes | memoryview) -> list[Entry]:
-    """Decode the result of `encode_entries`. Raises ValueError for other bytes."""
-    return _entries_decoder.decode(data)
-
-
 def encode_hard_state(state: HardState) -> bytes:
     """Encode a hard state as 24 bytes: term, vote, commit, little-endian."""
     return _hard_state.pack(*state)
@@ -86,13 +81,3 @@ def decode_hard_state(data: bytes | memoryview) -> HardState:
     if len(data) != _hard_state.size:
         raise ValueError(f"a hard state of {len(data)} bytes")
     return HardState(*_hard_state.unpack(data))
-
-
-def encode_snapshot(snapshot: Snapshot) -> bytes:
-    """Encode the description of a snapshot: index, term, configuration."""
-    return _encoder.encode(snapshot)
-
-
-def decode_snapshot(data: bytes | memoryview) -> Snapshot:
-    """Decode the result of `encode_snapshot`. Raises ValueError for other bytes."""
-    return _snapshot_decoder.decode(data)
