@@ -249,11 +249,8 @@ class RaftDriver:
             self._checkpoints.reconfigured(index, self._node.apply_conf_change(change))
         return self.conf_state
 
-    def _install(self, snapshot: Snapshot) -> None:
-        """Replace the state by a received snapshot, in the background."""
-        self._runner.spawn(self._replace_state(snapshot))
-
-    async def _replace_state(self, snapshot: Snapshot) -> None:
+    async def _install(self, snapshot: Snapshot) -> None:
+        """Replace the state by a received snapshot."""
         log.info("installing a snapshot of index %d", snapshot.index)
         await self._machine.install_snapshot(snapshot, self._snapshots.path(snapshot))
         await asyncio.to_thread(self._snapshots.purge, snapshot.index)

@@ -14,10 +14,10 @@ Ready, and in which order.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine, Iterator
+from typing import Any
 
 from esker.raft.applying import Applying
-from esker.raft.batches import ProposalBatch
 from esker.raft.core.errors import ProposalDropped
 from esker.raft.core.raw_node import RawNode, Ready
 from esker.raft.core.storage import MemoryStorage
@@ -34,6 +34,7 @@ class ReadyHandler:
 
     leader, role, term   the values from the last Ready
     _proposals           the proposals of this turn, which the core has not received yet
+    _ids                 the request id of each of these proposals
     """
 
     def __init__(
@@ -46,10 +47,10 @@ class ReadyHandler:
         *,
         wal: WalQueue,
         outbox: Outbox,
-        install: Callable[[Snapshot], None],
+        install: Callable[[Snapshot], Coroutine[Any, Any, None]],
     ) -> None:
-        """Connect the parts. `install` must replace the state by a snapshot, and then call
-        `applying.installed`.
+        """Connect the parts. `install` runs in the background. It must replace the state by a
+        snapshot, and then call `applying.installed`.
         """
         self.leader, self.role = NONE, Role.FOLLOWER
         self.term = storage.initial_state()[0].term
@@ -61,13 +62,15 @@ class ReadyHandler:
         self._outbox = outbox
         self._applying = applying
         self._install = install
-        self._proposals = ProposalBatch(node.raft.config.max_message_bytes)
+        self._proposals: list[bytes] = []
+        self._ids: list[int] = []
 
     def propose(self, data: bytes, request_id: int) -> None:
         """Propose `data` at the end of this turn of the loop, together with the other proposals
         of the turn.
         """
-        self._proposals.add(data, request_id)
+        self._proposals.append(data)
+        self._ids.append(request_id)
         self._runner.wake()
 
     def run(self) -> None:
@@ -77,11 +80,13 @@ class ReadyHandler:
         self._collect()
 
     def _propose(self) -> None:
-        for proposals, ids in self._proposals.take():
+        proposals, self._proposals = self._proposals, []
+        ids, self._ids = self._ids, []
+        for start, end in portions(proposals, self._node.raft.config.max_message_bytes):
             try:
-                self._node.propose(proposals)
+                self._node.propose(proposals[start:end])
             except ProposalDropped as error:
-                self._machine.dropped(ids, error)
+                self._machine.dropped(ids[start:end], error)
 
     def _collect(self) -> None:
         node, outbox = self._node, self._outbox
@@ -152,10 +157,24 @@ class ReadyHandler:
         before = applying.applied
         snapshot = applying.run()
         if snapshot is not None:
-            self._install(snapshot)
+            self._runner.spawn(self._install(snapshot))
         if applying.applied != before:
             self._node.applied(applying.applied)
             if self._node.has_ready():
                 # The core can hand out more entries now. Take them in the next turn of the loop, so
                 # that other tasks can run in between.
                 self._runner.wake()
+
+
+def portions(proposals: list[bytes], bytes_max: int) -> Iterator[tuple[int, int]]:
+    """Cut `proposals` into portions that fit into a message of `bytes_max` bytes. Yield the start
+    and the end of each portion. A proposal that is too long for this is a portion of its own.
+    """
+    start = size = 0
+    for at, data in enumerate(proposals):
+        if size + len(data) > bytes_max and at > start:
+            yield start, at
+            start, size = at, 0
+        size += len(data)
+    if proposals:
+        yield start, len(proposals)
