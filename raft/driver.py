@@ -33,7 +33,7 @@ from esker.raft.core.storage import MemoryStorage
 from esker.raft.core.types import NONE, ConfState, Role, Snapshot
 from esker.raft.elections import Elections
 from esker.raft.inbox import Inbox, Serve
-from esker.raft.net.transport import CallFailed, Transport
+from esker.raft.net.transport import Transport
 from esker.raft.outbox import Outbox
 from esker.raft.ready_handler import ReadyHandler
 from esker.raft.runner import Runner
@@ -45,10 +45,6 @@ from esker.raft.wal.wal import WalState
 from esker.raft.wal_queue import WalQueue, WalWriter
 
 log = logging.getLogger("esker.raft")
-
-
-async def _refuse(sender: int, kind: int, body: bytes) -> bytes:
-    raise CallFailed("this member answers no questions")
 
 
 class RaftDriver:
@@ -69,7 +65,7 @@ class RaftDriver:
         snapshots: Snapshotter,
         state_machine: StateMachine,
         on_fatal: Callable[[BaseException], None],
-        serve: Serve = _refuse,
+        serve: Serve,
         clients_watch: Callable[[], bool] = lambda: False,
         hit: Callable[[str], None] = lambda name: None,
         observe_marker: Callable[[float], None] = lambda seconds: None,
@@ -79,7 +75,7 @@ class RaftDriver:
         `state` is the content of the WAL. The state machine has the effects of all entries up to
         `applied` on disk, and `conf_state` is the configuration at that index.
 
-        - `serve` answers the calls of other members. Without it, each call fails.
+        - `serve` answers the calls of other members.
         - `clients_watch` returns whether clients of this member watch for changes. If so, the
           leader tells this member of each commit without delay (`raft/outbox.py`).
         - `hit` is called at each failpoint with its name.

@@ -13,7 +13,7 @@ from esker.raft.core.errors import ConfChangeRefused, ProposalDropped
 from esker.raft.core.message import Message, MessageType
 from esker.raft.core.types import ConfState, HardState, Snapshot, SoftState
 from esker.raft.driver import RaftDriver
-from esker.raft.net.transport import MessageReceiver, SnapshotSource
+from esker.raft.net.transport import CallFailed, MessageReceiver, SnapshotSource
 from esker.raft.state_machine import CommittedEntry
 from esker.raft.wal.disk import OsDisk
 from esker.raft.wal.snapshotter import Snapshotter
@@ -28,6 +28,10 @@ async def eventually(condition: Callable[[], object]) -> None:
     """Let the loop run until `condition` is true, or the time limit of the test ends it."""
     while not condition():  # noqa: ASYNC110
         await asyncio.sleep(0.001)
+
+
+async def refuse(sender: int, kind: int, body: bytes) -> bytes:
+    raise CallFailed("this member answers no questions")
 
 
 class Network:
@@ -317,6 +321,7 @@ class Node:
             snapshots=snapshots,
             state_machine=self.machine,
             on_fatal=self.errors.append,
+            serve=refuse,
             clients_watch=lambda: self.machine.watched,
         )
 

@@ -28,6 +28,7 @@ from tests.unit.raft.driver_fixture import (
     RecordingWal,
     StartNode,
     eventually,
+    refuse,
 )
 
 NEVER = 3600.0
@@ -514,6 +515,7 @@ async def test_machine_without_its_entries_is_refused(applied: int) -> None:
             transport=MemoryTransport(Network(), 1),
             snapshots=None,
             state_machine=Machine(),
+            serve=refuse,
             on_fatal=lambda error: None,
         )
 
