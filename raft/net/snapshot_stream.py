@@ -16,7 +16,6 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import struct
-from concurrent.futures import Executor
 from contextlib import suppress
 
 from esker.raft.codec import decode_message, encode_message
@@ -81,14 +80,13 @@ async def _write_frame(writer: asyncio.StreamWriter, kind: FrameType, body: byte
 
 
 async def stream_snapshot(
-    transport: asyncio.Transport, message: Message, source: SnapshotSource, pool: Executor | None
+    transport: asyncio.Transport, message: Message, source: SnapshotSource
 ) -> None:
     """Send all of `source` over a connection after its handshake, and close the connection.
 
     Returns when the snapshot is durable on the receiver. Otherwise raises OSError (also for a
     timeout), EOFError, FrameError or SnapshotRefused.
     """
-    loop = asyncio.get_running_loop()
     reader, writer = as_streams(transport)
     digest = hashlib.sha256()
 
@@ -100,7 +98,7 @@ async def stream_snapshot(
     try:
         header = _SIZE.pack(source.size) + encode_message(message)
         await _write_frame(writer, FrameType.SNAPSHOT_HEADER, header)
-        while chunk := await loop.run_in_executor(pool, read):
+        while chunk := await asyncio.to_thread(read):
             await _write_frame(writer, FrameType.SNAPSHOT_CHUNK, chunk)
         await _write_frame(writer, FrameType.SNAPSHOT_END, digest.digest())
         kind, body = await _read_frame(reader, _HEADER_BYTES_MAX, RESULT_SECONDS)
@@ -113,10 +111,7 @@ async def stream_snapshot(
 
 
 async def receive_snapshot(
-    reader: asyncio.StreamReader,
-    writer: asyncio.StreamWriter,
-    receiver: MessageReceiver,
-    pool: Executor | None,
+    reader: asyncio.StreamReader, writer: asyncio.StreamWriter, receiver: MessageReceiver
 ) -> Snapshot:
     """Receive a snapshot from a peer, pass its message to `receiver`, and send the result to the
     peer.
@@ -128,7 +123,7 @@ async def receive_snapshot(
     try:
         message, size = await _read_header(reader)
         sink = receiver.begin_snapshot(message, size)
-        await _read_file(reader, sink, size, pool)
+        await _read_file(reader, sink, size)
     except (OSError, EOFError, FrameError, RaftError) as error:
         why = str(error) or type(error).__name__
         with suppress(OSError):
@@ -150,14 +145,10 @@ async def _read_header(reader: asyncio.StreamReader) -> tuple[Message, int]:
     return message, _SIZE.unpack_from(body)[0]
 
 
-async def _read_file(
-    reader: asyncio.StreamReader, sink: SnapshotSink, size: int, pool: Executor | None
-) -> None:
+async def _read_file(reader: asyncio.StreamReader, sink: SnapshotSink, size: int) -> None:
     """Write the chunks into `sink`, and finish it. If anything fails, abort it."""
-    loop = asyncio.get_running_loop()
     digest = hashlib.sha256()
     received = 0
-    finished = False
 
     def write(chunk: bytes) -> None:
         digest.update(chunk)
@@ -169,15 +160,14 @@ async def _read_file(
             if kind != FrameType.SNAPSHOT_CHUNK:
                 break
             received += len(body)
-            await loop.run_in_executor(pool, write, body)
+            await asyncio.to_thread(write, body)
         if kind != FrameType.SNAPSHOT_END:
             raise FrameError(f"an unexpected frame of type {kind}")
         if received != size:
             raise FrameError(f"{received} bytes came, {size} were announced")
         if body != digest.digest():
             raise FrameError("the checksum is not the sender's")
-        await loop.run_in_executor(pool, sink.finish)
-        finished = True
-    finally:
-        if not finished:
-            await loop.run_in_executor(pool, sink.abort)
+        await asyncio.to_thread(sink.finish)
+    except BaseException:
+        await asyncio.to_thread(sink.abort)
+        raise

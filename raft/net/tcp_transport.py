@@ -6,7 +6,6 @@ import asyncio
 import logging
 from collections import defaultdict
 from collections.abc import Callable, Coroutine, Sequence
-from concurrent.futures import Executor
 from functools import partial
 from typing import Any
 
@@ -48,7 +47,6 @@ class TcpTransport:
         listen_urls: Sequence[str],
         sockets: Sockets,
         *,
-        pool: Executor | None = None,
         observe: Callable[[int, float], None] = lambda member, seconds: None,
     ) -> None:
         self.addresses: list[tuple[str, int]] = []
@@ -57,7 +55,6 @@ class TcpTransport:
         self._identity = identity
         self._listen_urls = [PeerUrl.parse(url) for url in listen_urls]
         self._sockets = sockets
-        self._pool = pool
         self._observe = observe
         self._loop = asyncio.get_running_loop()
         self._receiver: MessageReceiver | None = None
@@ -230,13 +227,13 @@ class TcpTransport:
                 raise Refused("it is not a peer")
             url, kind = self._peers[member].url, StreamKind.SNAPSHOT
             transport = await dial(self._sockets, url, self._identity, kind, member)
-            await stream_snapshot(transport, message, source, self._pool)
+            await stream_snapshot(transport, message, source)
             ok = True
         except (OSError, EOFError, Refused, FrameError, SnapshotRefused) as error:
             why = str(error) or type(error).__name__
             log.warning("snapshot to member %x failed: %s", member, why)
         finally:
-            await self._loop.run_in_executor(self._pool, source.close)
+            await asyncio.to_thread(source.close)
         if ok:
             log.info(
                 "snapshot of index %d (%d bytes) sent to member %x in %.1f s",
@@ -252,7 +249,7 @@ class TcpTransport:
     ) -> None:
         member, counters = hello.sender, self.counters[hello.sender]
         try:
-            snapshot = await receive_snapshot(reader, writer, self._started, self._pool)
+            snapshot = await receive_snapshot(reader, writer, self._started)
         except (OSError, EOFError, FrameError, RaftError) as error:
             counters.snapshot_receive_failures += 1
             why = str(error) or type(error).__name__

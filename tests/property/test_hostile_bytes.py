@@ -264,7 +264,7 @@ def test_snapshot_streams(data: bytes) -> None:
         reader = asyncio.StreamReader()
         reader.feed_data(data)
         reader.feed_eof()
-        await receive_snapshot(reader, line, shelf, None)  # type: ignore[arg-type]
+        await receive_snapshot(reader, line, shelf)  # type: ignore[arg-type]
 
     try:
         asyncio.run(receive())

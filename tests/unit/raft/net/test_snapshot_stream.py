@@ -178,7 +178,7 @@ def test_a_receiver_that_dies_in_between_causes_an_os_error(factory) -> None:
         await asyncio.sleep(0.01)
         message = Message(type=MessageType.SNAPSHOT, to=2, sender=1, snapshot=Snapshot(7, 2))
         with pytest.raises(OSError):
-            await stream_snapshot(writer.transport, message, Source(b"ab"), None)
+            await stream_snapshot(writer.transport, message, Source(b"ab"))
         server.close()
         await server.wait_closed()
 
