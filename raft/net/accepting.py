@@ -9,6 +9,7 @@ from typing import Any
 
 from esker.raft.net.dialing import HANDSHAKE_SECONDS, tune_socket
 from esker.raft.net.handshake import (
+    CONFIRMED,
     HELLO_BYTES,
     OLD_RESPONSE,
     Answer,
@@ -49,7 +50,7 @@ class Acceptor:
     ) -> None:
         self.identity = identity
         self._accepted = accepted
-        self._warnings = RareWarnings(log, asyncio.get_running_loop().time)
+        self.warnings = RareWarnings(log, asyncio.get_running_loop().time)
         self._handshakes: dict[IncomingHandshake, None] = {}
         self._open: dict[tuple[int, int], Any] = {}
 
@@ -70,10 +71,6 @@ class Acceptor:
         if hello.kind == StreamKind.SNAPSHOT and (hello.sender, hello.kind) in self._open:
             return judge(self.identity, hello) or Verdict.BUSY
         return judge(self.identity, hello)
-
-    def warn(self, text: str) -> None:
-        """Log why a connection was refused."""
-        self._warnings.warn(text)
 
     def accept(self, transport: Any, hello: Hello, rest: bytes) -> None:
         """Take over a connection whose handshake is complete. It replaces an older connection of
@@ -163,10 +160,7 @@ class IncomingHandshake(asyncio.Protocol):
         self._transport.write(answer.pack())
         if verdict != Verdict.ACCEPTED:
             self._warn(explain(self._acceptor.identity, hello, verdict))
-        if hello.kind == StreamKind.DISCOVER or verdict not in (
-            Verdict.ACCEPTED,
-            Verdict.UNKNOWN_SENDER,
-        ):
+        if hello.kind == StreamKind.DISCOVER or verdict not in CONFIRMED:
             self._transport.close()
         else:
             self._received = self._received[HELLO_BYTES:]
@@ -203,4 +197,4 @@ class IncomingHandshake(asyncio.Protocol):
         # Leave out the port, which differs for each connection. Then the log can leave out repeated
         # lines.
         host = address[0] if address else "at an unknown address"
-        self._acceptor.warn(f"peer {host} {why}")
+        self._acceptor.warnings.warn(f"peer {host} {why}")

@@ -7,6 +7,7 @@ import socket
 from typing import Any
 
 from esker.raft.net.handshake import (
+    CONFIRMED,
     OLD_RESPONSE,
     Answer,
     Confirmation,
@@ -32,10 +33,6 @@ the kernel would wait up to two minutes before it sends them again. A new connec
 
 class Refused(Exception):
     """Raised when the other side cannot be used as the wanted peer. The text gives the reason."""
-
-    def __init__(self, text: str, verdict: int = Verdict.ACCEPTED) -> None:
-        super().__init__(text)
-        self.verdict = verdict
 
 
 class _Greeting(asyncio.Protocol):
@@ -100,7 +97,7 @@ async def dial(
     """
     transport, answer = await greet(sockets, url, Hello.new(identity, kind, member))
     membership = identity.membership
-    if answer.verdict in (Verdict.ACCEPTED, Verdict.UNKNOWN_SENDER):
+    if answer.verdict in CONFIRMED:
         try:
             membership.learn(member, answer.description)
         except ValueError as error:
@@ -111,7 +108,7 @@ async def dial(
         membership.was_removed()
     if answer.verdict != Verdict.ACCEPTED:
         transport.close()  # This still sends the Confirmation.
-        raise Refused(explain(identity, answer, answer.verdict), answer.verdict)
+        raise Refused(explain(identity, answer, answer.verdict))
     if transport.is_closing():
         raise ConnectionResetError("closed after the handshake")
     return transport

@@ -81,6 +81,10 @@ class Verdict(IntEnum):
     BUSY = 7
 
 
+CONFIRMED = (Verdict.ACCEPTED, Verdict.UNKNOWN_SENDER)
+"""The verdicts after which the side that connects sends a Confirmation."""
+
+
 class NotAPeer(ValueError):
     """Raised when the other side does not use this protocol. The text says what it seems to use."""
 

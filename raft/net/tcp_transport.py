@@ -36,9 +36,8 @@ class TcpTransport:
     A `Peer` keeps the stream to each other member open. The `Acceptor` has the connections that the
     other members have opened to this member.
 
-    `addresses` are the addresses on which this member listens. `counters` has the totals for each
-    member. `observe(member, seconds)` gets round-trip times. `_receiver` is None until `start` is
-    called.
+    `counters` has the totals for each member. `observe(member, seconds)` gets round-trip times.
+    `_receiver` is None until `start` is called.
     """
 
     def __init__(
@@ -49,7 +48,6 @@ class TcpTransport:
         *,
         observe: Callable[[int, float], None] = lambda member, seconds: None,
     ) -> None:
-        self.addresses: list[tuple[str, int]] = []
         self.counters: dict[int, PeerCounters] = defaultdict(PeerCounters)
         self.acceptor = Acceptor(identity, self._accepted)
         self._identity = identity
@@ -82,7 +80,6 @@ class TcpTransport:
             addresses = [sock.getsockname()[:2] for sock in listener.sockets]
             places = " ".join(f"{host}:{port}" for host, port in addresses)
             log.info("listening for peers", extra={"url": str(url), "addresses": places})
-            self.addresses += addresses
         self._identity.membership.observe(self._follow)
         self._follow()
 

@@ -200,8 +200,12 @@ class Member:
         )
 
     @property
+    def address(self) -> tuple[str, int]:
+        return self.transport._listeners[0].sockets[0].getsockname()[:2]
+
+    @property
     def url(self) -> str:
-        host, port = self.transport.addresses[0]
+        host, port = self.address
         return f"{self.scheme}://{host}:{port}"
 
     def dial(self, member: int, *urls: str) -> None:
@@ -235,7 +239,7 @@ def message(to: int, sender: int = 1, index: int = 0, data: bytes = b"") -> Mess
 
 
 async def open_raw(member: Member) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-    host, port = member.transport.addresses[0]
+    host, port = member.address
     return await asyncio.open_connection(host, port)
 
 
