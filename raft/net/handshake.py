@@ -268,29 +268,23 @@ def explain(identity: PeerIdentity, theirs: Hello | Answer, verdict: int) -> str
     In the log, the text follows the words "peer <address>".
     """
     own = identity.member
-    match verdict:
-        case Verdict.WRONG_VERSION:
-            return f"uses version {theirs.version} of the protocol, this member version {VERSION}"
-        case Verdict.WRONG_CLUSTER:
-            return f"belongs to cluster {theirs.cluster:x}, ours is {identity.cluster:x}"
+    if verdict == Verdict.WRONG_VERSION:
+        return f"uses version {theirs.version} of the protocol, this member version {VERSION}"
+    if verdict == Verdict.WRONG_CLUSTER:
+        return f"belongs to cluster {theirs.cluster:x}, ours is {identity.cluster:x}"
+    texts: dict[int, str]
     if isinstance(theirs, Answer):
-        match verdict:
-            case Verdict.WRONG_MEMBER:
-                return f"is member {theirs.member:x}, not the expected one"
-            case Verdict.UNKNOWN_SENDER:
-                return f"does not know this member ({own:x})"
-            case Verdict.REMOVED_SENDER:
-                return f"says that this member ({own:x}) was removed"
-            case Verdict.BUSY:
-                return "already receives a snapshot from this member"
-        return f"refuses this member ({own:x}): code {verdict}"
-    match verdict:
-        case Verdict.WRONG_MEMBER:
-            return f"wants to reach member {theirs.receiver:x}, but this is {own:x}"
-        case Verdict.REMOVED_SENDER:
-            return f"is member {theirs.sender:x}, which was removed"
-        case Verdict.UNKNOWN_SENDER:
-            return f"is member {theirs.sender:x}, which this member does not know"
-        case Verdict.BUSY:
-            return f"is member {theirs.sender:x}, whose first snapshot is not complete yet"
-    return f"asks for an unknown kind of connection: {theirs.kind}"
+        texts = {
+            Verdict.WRONG_MEMBER: f"is member {theirs.member:x}, not the expected one",
+            Verdict.UNKNOWN_SENDER: f"does not know this member ({own:x})",
+            Verdict.REMOVED_SENDER: f"says that this member ({own:x}) was removed",
+            Verdict.BUSY: "already receives a snapshot from this member",
+        }
+        return texts.get(verdict, f"refuses this member ({own:x}): code {verdict}")
+    texts = {
+        Verdict.WRONG_MEMBER: f"wants to reach member {theirs.receiver:x}, but this is {own:x}",
+        Verdict.REMOVED_SENDER: f"is member {theirs.sender:x}, which was removed",
+        Verdict.UNKNOWN_SENDER: f"is member {theirs.sender:x}, which this member does not know",
+        Verdict.BUSY: f"is member {theirs.sender:x}, whose first snapshot is not complete yet",
+    }
+    return texts.get(verdict, f"asks for an unknown kind of connection: {theirs.kind}")
