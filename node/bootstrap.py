@@ -32,8 +32,9 @@ from esker.node.sole_survivor import go_on_alone
 from esker.node.waiting import answer_of
 from esker.raft.core.types import ConfState, HardState, Snapshot
 from esker.raft.wal.disk import Disk
+from esker.raft.wal.replay import WalState
 from esker.raft.wal.snapshotter import SnapshotFile, Snapshotter
-from esker.raft.wal.wal import Wal, WalState
+from esker.raft.wal.wal import Wal
 
 log = logging.getLogger("esker.bootstrap")
 

@@ -13,7 +13,7 @@ import logging
 from esker.mvcc.errors import BackendFailed
 from esker.node import logs
 from esker.node.corruption_check import CorruptMember
-from esker.raft.wal.wal import WalError
+from esker.raft.wal.replay import WalError
 
 log = logging.getLogger("esker.member")
 

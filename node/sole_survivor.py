@@ -21,7 +21,8 @@ import logging
 from esker.mvcc.lmdb.backend import LmdbBackend
 from esker.node.apply.members import Members
 from esker.raft.core.types import Entry, EntryType
-from esker.raft.wal.wal import Wal, WalState
+from esker.raft.wal.replay import WalState
+from esker.raft.wal.wal import Wal
 
 log = logging.getLogger("esker.bootstrap")
 

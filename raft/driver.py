@@ -40,8 +40,8 @@ from esker.raft.runner import Runner
 from esker.raft.snapshot_sender import SnapshotSender
 from esker.raft.state_machine import StateMachine
 from esker.raft.ticker import Ticker
+from esker.raft.wal.replay import WalState
 from esker.raft.wal.snapshotter import Snapshotter
-from esker.raft.wal.wal import WalState
 from esker.raft.wal_queue import WalQueue, WalWriter
 
 log = logging.getLogger("esker.raft")

@@ -272,19 +272,3 @@ def replay_directory(disk: Disk, path: str) -> Replay:
     for segment in segments:
         replay.read_segment(disk, path, segment, last=segment is segments[-1])
     return replay
-
-
-def verify(disk: Disk, path: str) -> list[str]:
-    """The faults of the log at `path`, with one line of text for each fault.
-
-    This function only reads, and takes no lock. It also reports a torn tail, although opening the
-    log would cut it off.
-    """
-    try:
-        replay = replay_directory(disk, path)
-        replay.state(path)
-    except (CorruptWal, OSError) as error:
-        return [str(error)]
-    if replay.torn is None:
-        return []
-    return [f"{path}/{replay.segments[-1].name}: torn tail at {replay.torn}"]

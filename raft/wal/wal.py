@@ -45,27 +45,8 @@ from esker.raft import codec
 from esker.raft.core.types import Entry, HardState, Snapshot
 from esker.raft.wal.disk import Disk, DiskLock
 from esker.raft.wal.format import RecordKind
-from esker.raft.wal.replay import (
-    CorruptWal,
-    Replay,
-    Segment,
-    WalError,
-    WalState,
-    replay_directory,
-    verify,
-)
+from esker.raft.wal.replay import Replay, Segment, WalError, WalState, replay_directory
 from esker.raft.wal.segment_file import SegmentFile, size_of
-
-__all__ = [
-    "CorruptWal",
-    "Wal",
-    "WalError",
-    "WalFailed",
-    "WalJob",
-    "WalLocked",
-    "WalState",
-    "verify",
-]
 
 SEGMENT_BYTES = 64 << 20
 """The size of a segment. It is large enough that a new segment is rarely needed, and small

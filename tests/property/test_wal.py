@@ -15,9 +15,11 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, rule
 
 from esker.raft.core.types import ConfState, Entry, HardState, Snapshot
-from esker.raft.wal.wal import CorruptWal, Wal, WalJob, WalState, verify
+from esker.raft.wal.replay import CorruptWal, WalState
+from esker.raft.wal.wal import Wal, WalJob
 from tests.examples import examples
 from tests.faulty_disk import FaultyDisk, PowerCut
+from tests.wal_check import verify
 
 PATH = "/member/wal"
 SEGMENT_BYTES = 4096

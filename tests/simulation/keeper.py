@@ -16,7 +16,7 @@ from esker.node.apply.requests import CLUSTER
 from esker.node.bootstrap import BootstrapError
 from esker.node.parts import Parts
 from esker.node.wire.messages import AlarmAction, AlarmRequest, AlarmType
-from esker.raft.wal.wal import WalError
+from esker.raft.wal.replay import WalError
 from tests.simulation.history import History, Violation
 from tests.simulation.sim_cluster import SimCluster, SimMember, peer_url
 from tests.simulation.sim_network import LinkFaults

@@ -16,9 +16,10 @@ from esker.raft.driver import RaftDriver
 from esker.raft.net.transport import CallFailed, MessageReceiver, SnapshotSource
 from esker.raft.state_machine import CommittedEntry
 from esker.raft.wal.disk import OsDisk
+from esker.raft.wal.replay import WalState
 from esker.raft.wal.snapshotter import Snapshotter
 from esker.raft.wal.thread import WalThread
-from esker.raft.wal.wal import Wal, WalJob, WalState
+from esker.raft.wal.wal import Wal, WalJob
 from tests.raft_status import Status, status_of
 
 TICK_SECONDS = 0.005

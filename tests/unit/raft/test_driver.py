@@ -19,7 +19,8 @@ from esker.raft.core.errors import ProposalDropped
 from esker.raft.core.message import Message, MessageType
 from esker.raft.core.types import ConfState, Entry, EntryType, HardState, Snapshot
 from esker.raft.driver import RaftDriver
-from esker.raft.wal.wal import WalFailed, WalJob, WalState
+from esker.raft.wal.replay import WalState
+from esker.raft.wal.wal import WalFailed, WalJob
 from tests.unit.raft.driver_fixture import (
     Machine,
     MemoryTransport,

@@ -10,8 +10,10 @@ import pytest
 
 from esker.raft.core.types import ConfState, Entry, HardState, Snapshot
 from esker.raft.wal.disk import OsDisk
-from esker.raft.wal.wal import CorruptWal, Wal, WalFailed, WalJob, WalLocked, WalState, verify
+from esker.raft.wal.replay import CorruptWal, WalState
+from esker.raft.wal.wal import Wal, WalFailed, WalJob, WalLocked
 from tests.faulty_disk import FaultyDisk
+from tests.wal_check import verify
 
 PATH = "/member/wal"
 SEGMENT_BYTES = 2048

@@ -1,0 +1,22 @@
+"""Finds the faults of a write-ahead log without changing it."""
+
+from __future__ import annotations
+
+from esker.raft.wal.disk import Disk
+from esker.raft.wal.replay import CorruptWal, replay_directory
+
+
+def verify(disk: Disk, path: str) -> list[str]:
+    """The faults of the log at `path`, with one line of text for each fault.
+
+    This function only reads, and takes no lock. It also reports a torn tail, although opening the
+    log would cut it off.
+    """
+    try:
+        replay = replay_directory(disk, path)
+        replay.state(path)
+    except (CorruptWal, OSError) as error:
+        return [str(error)]
+    if replay.torn is None:
+        return []
+    return [f"{path}/{replay.segments[-1].name}: torn tail at {replay.torn}"]
