@@ -77,8 +77,6 @@ class Disk(Protocol):
 
     def exists(self, path: str) -> bool: ...
 
-    def size(self, path: str) -> int: ...
-
     def rename(self, source: str, target: str) -> None:
         """Rename a file. An existing `target` is replaced atomically."""
 
@@ -196,9 +194,6 @@ class OsDisk:
 
     def exists(self, path: str) -> bool:
         return os.path.exists(path)
-
-    def size(self, path: str) -> int:
-        return os.stat(path).st_size
 
     def rename(self, source: str, target: str) -> None:
         os.rename(source, target)

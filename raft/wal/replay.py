@@ -39,7 +39,6 @@ class CorruptWal(WalError):
         super().__init__(f"{file} at offset {offset}: {why}")
         self.file = file
         self.offset = offset
-        self.why = why
 
 
 class WalState(NamedTuple):

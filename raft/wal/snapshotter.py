@@ -25,6 +25,7 @@ import re
 import time
 import zlib
 from collections.abc import Callable
+from contextlib import closing
 from typing import NamedTuple
 
 from esker.raft.core.errors import RaftError
@@ -128,14 +129,11 @@ class Snapshotter:
         """Whether the file still has the bytes that were written. This reads the whole file,
         piece by piece.
         """
-        opened = self._disk.open(file.path)
-        try:
-            crc = offset = 0
+        crc = offset = 0
+        with closing(self._disk.open(file.path)) as opened:
             while piece := opened.read_at(offset, PIECE_BYTES):
                 crc = zlib.crc32(piece, crc)
                 offset += len(piece)
-        finally:
-            opened.close()
         return crc == file.crc
 
     def files(self) -> list[SnapshotFile]:

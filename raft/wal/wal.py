@@ -36,7 +36,7 @@ from __future__ import annotations
 import errno
 import logging
 from collections.abc import Callable, Sequence
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, closing, suppress
 from typing import TypeVar
 
 import msgspec
@@ -157,7 +157,7 @@ class Wal:
             current = SegmentFile.create(disk, name, segment_bytes)
             undo.callback(current.close)
             current.begin(0, metadata, HardState(), 0)
-            _make_reserve(disk, building, reserve_bytes, _log)
+            _make_reserve(disk, building, reserve_bytes)
             disk.sync_dir(building)
             disk.rename(building, path)
             disk.sync_dir(_parent(path))
@@ -169,7 +169,6 @@ class Wal:
         disk: Disk,
         path: str,
         *,
-        logger: logging.Logger = _log,
         segment_bytes: int = SEGMENT_BYTES,
         reserve_bytes: int = RESERVE_BYTES,
         hit: Callable[[str], None] = lambda name: None,
@@ -185,9 +184,9 @@ class Wal:
             undo.callback(lock.close)
             replay = replay_directory(disk, path)
             state = replay.state(path)
-            current = _reopen_last(disk, path, replay, logger, segment_bytes)
+            current = _reopen_last(disk, path, replay, segment_bytes)
             undo.callback(current.close)
-            _make_reserve(disk, path, reserve_bytes, logger)
+            _make_reserve(disk, path, reserve_bytes)
             undo.pop_all()
         return Wal(disk, path, lock, current, replay, segment_bytes=segment_bytes, hit=hit), state
 
@@ -349,9 +348,7 @@ class Wal:
         return f"{self._path}/{name}"
 
 
-def _reopen_last(
-    disk: Disk, path: str, replay: Replay, logger: logging.Logger, segment_bytes: int
-) -> SegmentFile:
+def _reopen_last(disk: Disk, path: str, replay: Replay, segment_bytes: int) -> SegmentFile:
     """Open the last segment, and cut it off durably after the last good record."""
     for name in disk.list(path):
         if name.endswith(".tmp"):
@@ -360,7 +357,7 @@ def _reopen_last(
     file = disk.open(name)
     try:
         if replay.torn is not None:
-            logger.warning("wal: torn tail cut: file=%s %s", name, replay.torn)
+            _log.warning("wal: torn tail cut: file=%s %s", name, replay.torn)
             _keep_broken(disk, name)
             file.truncate(replay.end)
         file.preallocate(segment_bytes)
@@ -372,7 +369,7 @@ def _reopen_last(
     return SegmentFile(file, position=replay.end, crc=replay.crc)
 
 
-def _make_reserve(disk: Disk, directory: str, size: int, logger: logging.Logger) -> None:
+def _make_reserve(disk: Disk, directory: str, size: int) -> None:
     path = f"{directory}/{_RESERVE}"
     if size == 0 or disk.exists(path):
         return
@@ -383,7 +380,7 @@ def _make_reserve(disk: Disk, directory: str, size: int, logger: logging.Logger)
     except OSError as error:
         if error.errno != errno.ENOSPC:
             raise
-        logger.warning("wal: no room for the reserve of %d bytes", size)
+        _log.warning("wal: no room for the reserve of %d bytes", size)
         disk.remove(path)
     finally:
         file.close()
@@ -403,12 +400,9 @@ def _keep_broken(disk: Disk, path: str) -> None:
     broken = path + ".broken"
     if disk.exists(broken):
         disk.remove(broken)
-    copy = disk.open(broken, create=True)
-    try:
+    with closing(disk.open(broken, create=True)) as copy:
         copy.write_at(0, disk.read(path).rstrip(b"\0"))
         copy.sync()
-    finally:
-        copy.close()
 
 
 def _remove_tree(disk: Disk, path: str) -> None:

@@ -4,7 +4,6 @@ flips bits and loses its power.
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Sequence
 from copy import copy
 from random import Random
@@ -24,8 +23,6 @@ from tests.wal_check import verify
 PATH = "/member/wal"
 SEGMENT_BYTES = 4096
 METADATA = b"member 1 of cluster 2"
-QUIET = logging.getLogger("test.wal.quiet")
-QUIET.setLevel(logging.ERROR)
 
 
 def new_disk() -> FaultyDisk:
@@ -40,7 +37,7 @@ def create(disk: FaultyDisk) -> Wal:
 
 
 def reopen(disk: FaultyDisk) -> tuple[Wal, WalState]:
-    return Wal.open(disk, PATH, segment_bytes=SEGMENT_BYTES, reserve_bytes=512, logger=QUIET)
+    return Wal.open(disk, PATH, segment_bytes=SEGMENT_BYTES, reserve_bytes=512)
 
 
 class Twin:

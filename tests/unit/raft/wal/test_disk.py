@@ -36,7 +36,7 @@ def test_a_file_has_the_written_bytes_at_their_offsets(place: tuple[Disk, str]) 
     assert file.read_at(3, 2) == b"lo"
     assert file.read_at(100, 1) == b""
     file.truncate(3)
-    assert file.size() == disk.size(f"{path}/a") == 3
+    assert file.size() == len(disk.read(f"{path}/a")) == 3
     file.close()
     assert disk.read(f"{path}/a") == b"hEl"
 
