@@ -1,7 +1,7 @@
 """Backend: the interface of the tables in which the store and the node keep their rows.
 
 The store works with any class that has these methods. The members use `mvcc/lmdb`, and the tests
-also use `mvcc/memory_backend.py`.
+also use `tests/memory_backend.py`.
 
 An entry is one request in raft's log. A batch holds all effects of some entries, and the index of
 the last of them. Each write goes to the open batch, and reads see it at once. Later the whole batch

@@ -66,7 +66,7 @@ class Store(StoreState):
         limit applies before the sort: only the first limit + 1 keys, in the order of the keys, are
         read and then sorted.
 
-        >>> from mvcc.memory_backend import MemoryBackend
+        >>> from tests.memory_backend import MemoryBackend
         >>> store = Store(MemoryBackend())
         >>> txn = store.write(); txn.put(b"a", b"1"); txn.put(b"b", b"2"); txn.end()
         2
@@ -132,7 +132,7 @@ class Store(StoreState):
     def write(self) -> WriteTxn:
         """Begin the next write transaction. The one before must have ended.
 
-        >>> from mvcc.memory_backend import MemoryBackend
+        >>> from tests.memory_backend import MemoryBackend
         >>> store = Store(MemoryBackend())
         >>> txn = store.write(); txn.put(b"k", b"v"); txn.end()
         2

@@ -20,9 +20,9 @@ from collections.abc import Iterator
 from time import perf_counter
 
 from esker.mvcc.kv import RangeOptions
-from esker.mvcc.memory_backend import MemoryBackend
 from esker.mvcc.store import Store
 from esker.mvcc.tree_index import TreeIndex
+from tests.memory_backend import MemoryBackend
 
 VALUE = b"v" * 100
 KEYS = 100_000

@@ -16,12 +16,12 @@ from collections.abc import Callable
 from time import perf_counter
 
 from esker.mvcc.kv import WatchOptions
-from esker.mvcc.memory_backend import MemoryBackend
 from esker.mvcc.store import Store
 from esker.mvcc.watch_stream import WatchStream
 from esker.mvcc.watchable_store import WatchableStore
 from esker.mvcc.watcher_group import prefix_end
 from tests.bench.bench_store import VALUE, environment, row
+from tests.memory_backend import MemoryBackend
 
 WATCHERS = 10_000
 PUTS = 10_000

@@ -11,7 +11,6 @@ from typing import NamedTuple, get_args
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from esker.mvcc.memory_backend import MemoryBackend
 from esker.node.apply import errors
 from esker.node.apply.key_ranges import KeyRanges, end_of
 from esker.node.apply.requests import CLUSTER, Asker, AuthRequest, Identity, Request, encode
@@ -39,6 +38,7 @@ from esker.node.wire.messages import (
     TxnRequest,
 )
 from tests.examples import examples
+from tests.memory_backend import MemoryBackend
 from tests.unit.node.apply_fixture import Machine
 from tests.unit.node.auth_fixture import HASH, READ, READWRITE, WRITE
 

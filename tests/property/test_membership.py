@@ -15,7 +15,6 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from esker.mvcc.backend import META
-from esker.mvcc.memory_backend import MemoryBackend
 from esker.node.apply.alarm import Alarms
 from esker.node.apply.applier import Applier
 from esker.node.apply.errors import ApplyError, LearnerNotReady, MemberExists, PeerUrlExists
@@ -37,6 +36,7 @@ from esker.raft.core.conf_change import (
 from esker.raft.core.errors import ConfChangeRefused, ProposalDropped
 from esker.raft.core.types import Entry, EntryType, Role, Snapshot
 from tests.examples import examples
+from tests.memory_backend import MemoryBackend
 from tests.property.raft_cluster import FIRST, Member, World
 from tests.property.test_raft_cluster import converge
 from tests.raft_status import status_of

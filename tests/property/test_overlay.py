@@ -11,9 +11,9 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
 from esker.mvcc.backend import KEY
-from esker.mvcc.memory_backend import MemoryRows
 from esker.mvcc.overlay import Batch, Overlay
 from tests.examples import examples
+from tests.memory_backend import MemoryRows
 
 LEASE = "lease"
 keys = st.integers(0, 9).map(lambda number: b"%d" % number)

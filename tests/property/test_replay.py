@@ -9,7 +9,6 @@ from typing import Any
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from esker.mvcc.memory_backend import MemoryBackend
 from esker.node.apply.requests import CLUSTER, KINDS, Identity, encode
 from esker.node.apply.schema import TABLES
 from esker.node.wire.log_messages import (
@@ -47,6 +46,7 @@ from esker.node.wire.messages import (
     TxnRequest,
 )
 from tests.examples import examples
+from tests.memory_backend import MemoryBackend
 from tests.unit.node.apply_fixture import Machine
 from tests.unit.node.auth_fixture import HASH
 

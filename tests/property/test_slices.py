@@ -14,13 +14,13 @@ from hypothesis import strategies as st
 
 import esker.mvcc.steps
 from esker.mvcc.kv import RangeOptions
-from esker.mvcc.memory_backend import MemoryBackend
 from esker.node.apply.requests import (
     LeaseGrantRequest,
     LeaseRevokeRequest,
     Request,
 )
 from tests.examples import examples
+from tests.memory_backend import MemoryBackend
 from tests.property.test_txn import entries_of, finish, logs, outcome, state_of
 from tests.unit.mvcc.history import events_between
 from tests.unit.node.apply_fixture import Crash, Machine

@@ -11,11 +11,11 @@ from esker.mvcc.backend import KEY
 from esker.mvcc.compaction import Compaction
 from esker.mvcc.errors import Compacted
 from esker.mvcc.kv import KeyValue, RangeOptions, RangeResult
-from esker.mvcc.memory_backend import MemoryBackend
 from esker.mvcc.steps import PAIR_BYTES, SLICE_BYTES, Steps, finish
 from esker.mvcc.store import Store
 from esker.mvcc.txn import WriteTxn
 from tests.examples import examples
+from tests.memory_backend import MemoryBackend
 from tests.unit.mvcc.history import events_between
 
 KEYS = st.sampled_from([b"a", b"a\x00", b"b", b"c"])

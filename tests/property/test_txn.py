@@ -12,7 +12,6 @@ from msgspec.structs import replace
 
 from esker.mvcc.errors import Compacted, FutureRevision
 from esker.mvcc.kv import KeyValue
-from esker.mvcc.memory_backend import MemoryBackend
 from esker.node.admission import PUT_OVERHEAD_BYTES, added_bytes
 from esker.node.apply import errors
 from esker.node.apply.alarm import puts_something
@@ -36,6 +35,7 @@ from esker.node.wire.messages import (
     TxnResponse,
 )
 from tests.examples import examples
+from tests.memory_backend import MemoryBackend
 from tests.unit.node.apply_fixture import Crash, Machine
 
 # -- requests with three keys and two leases; lease 9 is never granted

@@ -15,12 +15,12 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 
 from esker.mvcc.compaction import Compaction
 from esker.mvcc.kv import Event, EventType, KeyValue, WatchMessage, WatchOptions, event_bytes
-from esker.mvcc.memory_backend import MemoryBackend
 from esker.mvcc.store import Store
 from esker.mvcc.watch_stream import WatchStream
 from esker.mvcc.watchable_store import WatchableStore
 from esker.mvcc.watcher import Limits
 from tests.examples import examples
+from tests.memory_backend import MemoryBackend
 
 KEYS = st.sampled_from([b"a", b"a\x00", b"ab", b"b", b"c", b"\xff"])
 RANGES = st.one_of(

@@ -16,11 +16,11 @@ import msgspec
 from esker.mvcc.backend import META
 from esker.mvcc.errors import BackendFailed
 from esker.mvcc.lmdb.writer import CommitStats
-from esker.mvcc.memory_backend import MemoryBackend, MemoryRows
 from esker.mvcc.overlay import Batch, Row
 from esker.node.apply.schema import CONF_STATE
 from esker.raft.core.types import ConfState, Snapshot
 from esker.raft.wal.disk import Disk
+from tests.memory_backend import MemoryBackend, MemoryRows
 
 IDLE_SECONDS = 1.0
 """After this time without a commit the last commit is synced."""

@@ -18,7 +18,7 @@ from typing import Protocol
 
 from esker.mvcc.backend import KEY, META, Backend
 from esker.mvcc.lmdb.backend import LmdbBackend
-from esker.mvcc.memory_backend import MemoryBackend
+from tests.memory_backend import MemoryBackend
 
 END = b"\xff" * 24
 LEASE = "lease"

@@ -7,10 +7,10 @@ import pytest
 from esker.mvcc.backend import KEY, META
 from esker.mvcc.errors import Compacted, FutureRevision
 from esker.mvcc.kv import EventType, RangeOptions
-from esker.mvcc.memory_backend import MemoryBackend
 from esker.mvcc.revision import decode_row_key, is_tombstone
 from esker.mvcc.schema import FINISHED_COMPACTED_REV, SCHEDULED_COMPACTED_REV, decode_int
 from esker.mvcc.store import Store
+from tests.memory_backend import MemoryBackend
 from tests.unit.mvcc.history import events_between
 
 

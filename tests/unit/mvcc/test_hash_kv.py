@@ -9,9 +9,9 @@ import pytest
 from esker.mvcc.backend import KEY
 from esker.mvcc.errors import Compacted, FutureRevision
 from esker.mvcc.hash_kv import HashKV, hash_rows
-from esker.mvcc.memory_backend import MemoryBackend
 from esker.mvcc.revision import row_key, tombstone_key
 from esker.mvcc.store import Store
+from tests.memory_backend import MemoryBackend
 
 
 def filled() -> Store:

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from esker.mvcc.backend import KEY, META, Backend, BackendSize
-from esker.mvcc.memory_backend import MemoryBackend
 from esker.mvcc.revision import row_key
+from tests.memory_backend import MemoryBackend
 
 
 def rows(backend: Backend, table: str = META) -> dict[bytes, bytes]:

@@ -10,10 +10,10 @@ import pytest
 from esker.mvcc.backend import KEY
 from esker.mvcc.errors import CorruptionError
 from esker.mvcc.kv import KeyValue, RangeOptions
-from esker.mvcc.memory_backend import MemoryBackend
 from esker.mvcc.record import encode_put
 from esker.mvcc.revision import first_row_key, row_key, tombstone_key
 from esker.mvcc.store import Store, StoreStatus
+from tests.memory_backend import MemoryBackend
 from tests.unit.mvcc.backends import LmdbRig, MemoryRig, Rig, quick_folder
 from tests.unit.mvcc.history import events_between
 

@@ -7,12 +7,12 @@ from msgspec.structs import replace
 
 from esker.mvcc.errors import Compacted, CorruptionError, FutureRevision
 from esker.mvcc.kv import EventType, KeyValue, RangeOptions, RangeResult, SortOrder, SortTarget
-from esker.mvcc.memory_backend import MemoryBackend
 from esker.mvcc.revision import row_key
 from esker.mvcc.state import FIRST_ROWS
 from esker.mvcc.steps import PAIR_BYTES, SLICE_BYTES, Steps, Work, finish
 from esker.mvcc.store import Store
 from esker.mvcc.txn import Deleted, LeaseChange
+from tests.memory_backend import MemoryBackend
 from tests.unit.mvcc.history import events_between
 
 ALL = (b"\0", b"\0")

@@ -7,9 +7,9 @@ from __future__ import annotations
 import pytest
 
 from esker.mvcc.kv import WatchMessage, WatchOptions
-from esker.mvcc.memory_backend import MemoryBackend
 from esker.mvcc.store import Store
 from esker.mvcc.watcher import Limits
+from tests.memory_backend import MemoryBackend
 from tests.unit.mvcc.watch_rig import TIGHT, A, Rig, brief, revisions
 
 

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from esker.mvcc.kv import Event, WatchMessage, WatchOptions
-from esker.mvcc.memory_backend import MemoryBackend
 from esker.mvcc.store import Store
 from esker.mvcc.watch_stream import WatchStream
 from esker.mvcc.watchable_store import WatchableStore
 from esker.mvcc.watcher import Limits
+from tests.memory_backend import MemoryBackend
 
 A = WatchOptions(b"a")
 EVERYTHING = WatchOptions(b"", b"\x00")

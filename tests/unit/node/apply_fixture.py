@@ -6,7 +6,6 @@ from collections.abc import Callable
 
 from esker.mvcc.compaction import Compaction
 from esker.mvcc.errors import MvccError
-from esker.mvcc.memory_backend import MemoryBackend
 from esker.mvcc.store import Store
 from esker.node.apply.alarm import Alarms
 from esker.node.apply.applier import UNFINISHED, Applier
@@ -16,6 +15,7 @@ from esker.node.apply.lessor import Lessor
 from esker.node.apply.members import Members
 from esker.node.apply.requests import Asker, Request, encode
 from esker.node.wire.messages import PutRequest, RequestOp, TxnRequest
+from tests.memory_backend import MemoryBackend
 
 
 class Crash(Exception):

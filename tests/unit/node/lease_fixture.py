@@ -9,13 +9,13 @@ from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any
 
-from esker.mvcc.memory_backend import MemoryBackend
 from esker.node.apply.lessor import Lessor
 from esker.node.apply.requests import CLUSTER
 from esker.node.leases import Leases
 from esker.node.peer_calls import PeerCall
 from esker.node.waiting import answer_of
 from esker.node.wire.log_messages import LeaseCheckpointRequest, LeaseExpireRequest
+from tests.memory_backend import MemoryBackend
 
 OWN, OTHER = 1, 2
 

@@ -5,12 +5,12 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from esker.mvcc.memory_backend import MemoryBackend
 from esker.node.apply.members import ChangeKind, MemberChange, Members
 from esker.node.bootstrap import MemberIdentity
 from esker.node.peers import Description, Peers, read_description
 from esker.node.wire.log_messages import MemberAttributesRequest
 from esker.node.wire.messages import Member, MemberUpdateRequest
+from tests.memory_backend import MemoryBackend
 
 ORIGIN = 77
 

@@ -12,11 +12,11 @@ import pytest
 
 from esker.mvcc.errors import Compacted
 from esker.mvcc.kv import WatchOptions
-from esker.mvcc.memory_backend import MemoryBackend
 from esker.mvcc.store import Store
 from esker.node import watches as watches_module
 from esker.node.apply.errors import StoppedWaiting
 from esker.node.watches import PROGRESS_MS, Watches
+from tests.memory_backend import MemoryBackend
 from tests.unit.node.watch_fixture import WatchBench
 
 

@@ -7,7 +7,6 @@ from types import SimpleNamespace
 from typing import Any
 
 from esker.mvcc.kv import Notice, WatchMessage
-from esker.mvcc.memory_backend import MemoryBackend
 from esker.mvcc.store import Store
 from esker.mvcc.watcher import Limits
 from esker.node.apply.errors import PermissionDenied, UserEmpty
@@ -16,6 +15,7 @@ from esker.node.services.methods import Credentials
 from esker.node.services.watch import WatchSession
 from esker.node.watches import Watches
 from esker.node.wire.json_codec import JsonCodec
+from tests.memory_backend import MemoryBackend
 from tests.unit.node.fake_server import FakeServer
 from tests.unit.node.serve.connection_fixture import FakeLoop
 

@@ -6,7 +6,6 @@ from typing import Any
 
 import pytest
 
-from esker.mvcc.memory_backend import MemoryBackend
 from esker.node.apply.alarm import Alarms, grows
 from esker.node.apply.errors import ApplyError, Corrupt, NoSpace
 from esker.node.apply.requests import KINDS
@@ -23,6 +22,7 @@ from esker.node.wire.messages import (
     RequestOp,
     TxnRequest,
 )
+from tests.memory_backend import MemoryBackend
 from tests.unit.node.apply_fixture import put_op, txn_op
 
 NONE, NOSPACE, CORRUPT = AlarmType

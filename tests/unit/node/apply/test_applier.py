@@ -6,7 +6,6 @@ import pytest
 
 from esker.mvcc.errors import Compacted, CorruptionError, FutureRevision
 from esker.mvcc.kv import KeyValue
-from esker.mvcc.memory_backend import MemoryBackend
 from esker.node.apply import errors
 from esker.node.apply.members import ChangeKind, MemberChange, first_members
 from esker.node.apply.requests import Request, encode
@@ -37,6 +36,7 @@ from esker.node.wire.messages import (
 )
 from esker.raft.core.errors import ConfChangeRefused
 from esker.raft.core.types import ConfState
+from tests.memory_backend import MemoryBackend
 from tests.unit.mvcc.history import events_between
 from tests.unit.node.apply_fixture import Machine, put_op, refused, txn_op
 

@@ -6,7 +6,6 @@ from unittest.mock import Mock
 
 import pytest
 
-from esker.mvcc.memory_backend import MemoryBackend
 from esker.mvcc.steps import keys_in_slice
 from esker.node.apply import auth_store, errors
 from esker.node.apply.auth_store import EVERYTHING
@@ -27,6 +26,7 @@ from esker.node.wire.messages import (
     PutResponse,
     RevisionResponse,
 )
+from tests.memory_backend import MemoryBackend
 from tests.unit.node.apply_fixture import Machine, refused
 from tests.unit.node.auth_fixture import HASH, READ, READWRITE, WRITE, as_user, done, switch_on
 

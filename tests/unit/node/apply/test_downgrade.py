@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from esker.mvcc.memory_backend import MemoryBackend
 from esker.node.apply.checks import check
 from esker.node.apply.downgrade import Downgrade
 from esker.node.apply.errors import (
@@ -17,6 +16,7 @@ from esker.node.apply.errors import (
 from esker.node.apply.requests import decode, encode
 from esker.node.services.maintenance import downgrade_target
 from esker.node.wire.messages import DowngradeAction, DowngradeRequest
+from tests.memory_backend import MemoryBackend
 
 VALIDATE, ENABLE, CANCEL = DowngradeAction
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from esker.mvcc.memory_backend import MemoryBackend
 from esker.mvcc.steps import finish
 from esker.mvcc.txn import LeaseChange
 from esker.node.apply import errors
@@ -19,6 +18,7 @@ from esker.node.wire.messages import (
     LeaseRevokeResponse,
     RevisionResponse,
 )
+from tests.memory_backend import MemoryBackend
 from tests.unit.mvcc.history import events_between
 from tests.unit.node.apply_fixture import Machine, refused
 

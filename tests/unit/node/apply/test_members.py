@@ -6,7 +6,6 @@ import itertools
 
 import pytest
 
-from esker.mvcc.memory_backend import MemoryBackend
 from esker.node.apply import errors
 from esker.node.apply.members import (
     ChangeKind,
@@ -22,6 +21,7 @@ from esker.node.apply.responses import MembersResponse
 from esker.node.wire.log_messages import MemberAttributesRequest
 from esker.node.wire.messages import Member, MemberUpdateRequest
 from esker.raft.core.types import ConfState
+from tests.memory_backend import MemoryBackend
 
 ADD, REMOVE, PROMOTE = ChangeKind
 CLUSTER = {"a": ["http://a:1", "http://a:2"], "b": ["http://b:1"], "c": ["http://c:1"]}

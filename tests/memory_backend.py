@@ -1,7 +1,7 @@
 """MemoryBackend: a Backend without a disk, for tests. It can simulate a crash, which loses all
 writes that were not committed.
 
-A batch is a group of writes that are committed together (see overlay.py).
+A batch is a group of writes that are committed together (see mvcc/overlay.py).
 """
 
 from __future__ import annotations
@@ -12,14 +12,14 @@ from itertools import islice
 
 from sortedcontainers import SortedDict
 
-from .backend import KEY, BackendSize
-from .overlay import Batch, Overlay, Row
+from esker.mvcc.backend import KEY, BackendSize
+from esker.mvcc.overlay import Batch, Overlay, Row
 
 
 class MemoryRows:
     """The committed rows of all tables. The overlay reads them through the interface StoredRows,
-    and other code through the interface ReadSnapshot (`backend.py`). `bytes` is the size of all
-    keys and values.
+    and other code through the interface ReadSnapshot (`mvcc/backend.py`). `bytes` is the size of
+    all keys and values.
     """
 
     def __init__(self) -> None:
