@@ -167,8 +167,6 @@ class TreeIndex:
 
     def count(self, span: Span) -> int:
         """Return the number of keys in the range that exist now, in O(log n)."""
-        if span.single:
-            return int(self.get(span.start) is not None)
         return _within(self.live, span)
 
     @property
@@ -189,8 +187,6 @@ class TreeIndex:
         if span.single:
             entry = self.get(span.start)
             return [] if entry is None else [entry]
-        if span.empty:
-            return []
         keys = self.live.irange(span.start, span.end, (True, False), reverse)
         entries = self.entries
         return [entries[key] for key in islice(keys, limit)]
@@ -201,22 +197,12 @@ class TreeIndex:
         """Look at the first `limit` keys of the range. Return the revisions of the keys that
         existed at `revision`, and the rest of the range. The rest is None if no key is left.
         """
-        states = []
-        seen = 0
-        key = b""
-        for key in islice(self._keys(span), limit):
-            seen += 1
-            found = self.entries[key].at(revision)
-            if found is not None:
-                states.append(found)
-        return states, span.after(key) if seen == limit else None
-
-    def _keys(self, span: Span) -> Iterator[bytes]:
-        if span.empty:
-            return iter([])
         live = self.live.irange(span.start, span.end, (True, False))
         gone = self.gone.irange(span.start, span.end, (True, False))
-        return merge(live, gone)
+        keys = list(islice(merge(live, gone), limit))
+        states = [self.entries[key].at(revision) for key in keys]
+        rest = span.after(keys[-1]) if len(keys) == limit else None
+        return [state for state in states if state is not None], rest
 
     def compact(self, revision: int, visits: int) -> list[bytes] | None:
         """Process the next `visits` visits of a compaction at `revision` (see Journal). Return the

@@ -48,7 +48,6 @@ ALL_KEYS = 1 << 63
 DEFAULT_OPTIONS = RangeOptions()
 
 _SORT_KEYS: dict[int, Callable[[KeyValue], Any]] = {
-    SortTarget.KEY: lambda kv: kv.key,
     SortTarget.VERSION: lambda kv: kv.version,
     SortTarget.CREATE: lambda kv: kv.create_revision,
     SortTarget.MOD: lambda kv: kv.mod_revision,
@@ -142,7 +141,9 @@ class ReadTxn:
             kvs += shown
             yield Work(size, size if shown is part else bytes_of(shown))
         if options.sort_target != SortTarget.KEY:
-            kvs = yield from _sort_steps(kvs, options)
+            # Equal pairs stay in the order of their keys.
+            reverse = options.sort_order == SortOrder.DESCEND
+            kvs = yield from sorted_steps(kvs, _SORT_KEYS[options.sort_target], reverse=reverse)
         elif options.sort_order == SortOrder.DESCEND:
             kvs.reverse()
         if options.limit > 0:
@@ -391,14 +392,6 @@ def _filter(kvs: list[KeyValue], options: RangeOptions) -> list[KeyValue]:
         and (not min_create or kv.create_revision >= min_create)
         and (not max_create or kv.create_revision <= max_create)
     ]
-
-
-def _sort_steps(kvs: list[KeyValue], options: RangeOptions) -> Steps[list[KeyValue]]:
-    """Sort the pairs by something else than the key. Equal pairs stay in the order of their
-    keys. `kvs` is empty afterwards.
-    """
-    reverse = options.sort_order == SortOrder.DESCEND
-    return sorted_steps(kvs, _SORT_KEYS[options.sort_target], reverse=reverse)
 
 
 def sorted_steps(
