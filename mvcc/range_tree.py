@@ -89,12 +89,6 @@ class RangeTree(Generic[Item]):
         _find(self._root, key, found)
         return found
 
-    def depth(self) -> int:
-        """Return the depth of the tree. It is about twice the logarithm of the number of ranges,
-        in whatever order they were added.
-        """
-        return _depth(self._root)
-
     def check_invariants(self) -> int:
         """Assert the rules in the docstring of the node, and the order of the ranges. Return the
         number of ranges.
@@ -168,10 +162,6 @@ def _find(node: _Node[Item] | None, key: bytes, found: list[Item]) -> None:
         if node.end is None or key < node.end:
             found.append(node.item)
         node = node.right
-
-
-def _depth(node: _Node[Item] | None) -> int:
-    return 0 if node is None else 1 + max(_depth(node.left), _depth(node.right))
 
 
 def _check(node: _Node[Item] | None, nodes: list[_Node[Item]]) -> None:

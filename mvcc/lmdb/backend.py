@@ -81,7 +81,6 @@ class BackendInfo(NamedTuple):
     """
 
     generation: int
-    map_size: int
     waiting_batches: int
     rebuilding: str
     readers: int
@@ -246,10 +245,8 @@ class LmdbBackend(Overlay):
         return self._size
 
     def info(self) -> BackendInfo:
-        generation = self._rows.generation
         return BackendInfo(
-            generation=generation.number,
-            map_size=generation.map_size,
+            generation=self._rows.generation.number,
             waiting_batches=len(self._batches) - 1,
             rebuilding=self._rebuilds[0].name if self._rebuilds else "",
             readers=len(self._readers),

@@ -127,7 +127,6 @@ class Generation:
         if a part of the file is missing.
         """
         self.directory = directory
-        self.map_size = map_size
         self.readers = 0
         self.retired = False
         self._lock = threading.Lock()

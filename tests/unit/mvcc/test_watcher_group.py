@@ -112,9 +112,13 @@ def test_tree_finds_ranges_in_their_order(
         assert tree.find(key) == sorted(hit, key=lambda span: (span[0], span[1] is None, span[1]))
 
 
+def depth_of(node) -> int:
+    return 0 if node is None else 1 + max(depth_of(node.left), depth_of(node.right))
+
+
 def test_ten_thousand_ranges_are_no_chain() -> None:
     tree: RangeTree[int] = RangeTree()
     for i in range(10_000):
         tree.add(b"%05d" % i, b"%05d" % (i + 2), i)
     assert tree.find(b"05000") == [4999, 5000]
-    assert tree.depth() < 50
+    assert depth_of(tree._root) < 50

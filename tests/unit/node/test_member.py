@@ -55,9 +55,10 @@ async def test_writes_of_other_members_find_room(quota: str, tmp_path: Path) -> 
     config = load(settings(tmp_path, quota_backend_bytes=quota), {})
     ending = Ending()
     member = await open_member(config, Seams(hit=lambda name: None), ending)
+    map_size = member.parts.replica.backend._rows.generation.env.info()["map_size"]
     ending.stop()
     await member.run()
-    assert member.parts.replica.backend.info().map_size >= 128 << 30
+    assert map_size >= 128 << 30
 
 
 async def test_a_wrong_peer_address_leaves_no_data(tmp_path: Path) -> None:
