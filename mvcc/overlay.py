@@ -59,19 +59,6 @@ class Batch:
       that.
     """
 
-    __slots__ = (
-        "changed",
-        "done",
-        "index",
-        "opened_at",
-        "ops",
-        "revisions",
-        "size",
-        "sync",
-        "tables",
-        "term",
-    )
-
     def __init__(self) -> None:
         self.tables: dict[str, dict[bytes, bytes | None]] = {}
         self.revisions: list[bytes] = []
