@@ -55,7 +55,7 @@ from .errors import (
     ValueProvided,
 )
 from .lessor import NO_LEASE, TTL_MAX
-from .requests import NAME_BYTES_MAX, Request
+from .requests import NAME_BYTES_MAX, AuthRequest, Request
 
 TXN_DEPTH_MAX = 128
 """The maximum depth of nested transactions. The apply module executes them by recursion, so this
@@ -155,37 +155,20 @@ def _check_quota(request: QuotaRequest) -> None:
         raise InvalidArgument("a quota needs the action SET")
 
 
-def _check_user_role(request: AuthUserGrantRoleRequest | AuthUserRevokeRoleRequest) -> None:
-    _name(request.user if isinstance(request, AuthUserGrantRoleRequest) else request.name)
-    _name(request.role)
-
-
-def _check_named(
-    request: UserAddRequest
-    | UserChangePasswordRequest
-    | AuthUserDeleteRequest
-    | AuthRoleAddRequest,
-) -> None:
-    _name(request.name)
-
-
-def _check_role(request: AuthRoleDeleteRequest | AuthRoleRevokePermissionRequest) -> None:
-    _name(request.role)
+def _check_names(request: AuthRequest) -> None:
+    """Check the length of each name of a user or a role that the request has. Some requests allow
+    an empty name and others do not, so that is checked where the request is executed.
+    """
+    for field in ("name", "user", "role"):
+        if len(getattr(request, field, "").encode()) > NAME_BYTES_MAX:
+            raise InvalidArgument(f"a name of more than {NAME_BYTES_MAX} bytes")
 
 
 def _check_permission(request: AuthRoleGrantPermissionRequest) -> None:
-    _name(request.name)
+    _check_names(request)
     granted = request.perm
     if granted and not PermissionType.READ <= granted.permType <= PermissionType.READWRITE:
         raise InvalidArgument(f"unknown permission type {granted.permType}")
-
-
-def _name(name: str) -> None:
-    """Check the length of a name. Some requests allow an empty name and others do not, so that
-    is checked where the request is executed.
-    """
-    if len(name.encode()) > NAME_BYTES_MAX:
-        raise InvalidArgument(f"a name of more than {NAME_BYTES_MAX} bytes")
 
 
 _CHECKS: dict[type[Any], Callable[[Any], None]] = {
@@ -196,14 +179,14 @@ _CHECKS: dict[type[Any], Callable[[Any], None]] = {
     AlarmRequest: _check_alarm,
     DowngradeRequest: _check_downgrade,
     QuotaRequest: _check_quota,
-    UserAddRequest: _check_named,
-    AuthUserDeleteRequest: _check_named,
-    UserChangePasswordRequest: _check_named,
-    AuthUserGrantRoleRequest: _check_user_role,
-    AuthUserRevokeRoleRequest: _check_user_role,
-    AuthRoleAddRequest: _check_named,
-    AuthRoleDeleteRequest: _check_role,
+    UserAddRequest: _check_names,
+    AuthUserDeleteRequest: _check_names,
+    UserChangePasswordRequest: _check_names,
+    AuthUserGrantRoleRequest: _check_names,
+    AuthUserRevokeRoleRequest: _check_names,
+    AuthRoleAddRequest: _check_names,
+    AuthRoleDeleteRequest: _check_names,
     AuthRoleGrantPermissionRequest: _check_permission,
-    AuthRoleRevokePermissionRequest: _check_role,
+    AuthRoleRevokePermissionRequest: _check_names,
 }
 """The check for each type of request that has fields with a limited range of values."""
