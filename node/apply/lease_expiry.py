@@ -31,7 +31,7 @@ from esker.mvcc.steps import PAIR_BYTES, Steps, Work, keys_in_slice
 from esker.mvcc.txn import sorted_steps
 from esker.node.wire.log_messages import LeaseCheckpoint
 
-from .lessor import Lease
+from .lessor import Lease, logged_order
 
 SECOND = 1000
 
@@ -66,10 +66,6 @@ class _Clock(msgspec.Struct, gc=False):
     checkpoint_at: int = 0
     written: int = 0
     cleared: int = 0
-
-
-def _seconds_left(lease: Lease) -> int:
-    return lease.remaining_ttl or lease.TTL
 
 
 def _free(
@@ -124,13 +120,11 @@ class LeaseExpiry:
         """
         assert not self.leading, "promoted twice"
         revoked = self._revoked = set[int]()
-        ordered = yield from sorted_steps(
-            list(leases), key=lambda each: (_seconds_left(each), each.ID)
-        )
+        ordered = yield from sorted_steps(list(leases), key=logged_order)
         begun, burst = now + extend, self._burst_max
         expiries: list[int] = []
         for place, lease in enumerate(ordered):
-            expiry = begun + _seconds_left(lease) * SECOND
+            expiry = begun + (lease.remaining_ttl or lease.TTL) * SECOND
             if place >= burst:
                 expiry = max(expiry, expiries[place - burst] + SECOND)
             expiries.append(expiry)

@@ -54,6 +54,11 @@ class Lease(msgspec.Struct):
     keys: set[bytes] = msgspec.field(default_factory=set)
 
 
+def logged_order(lease: Lease) -> tuple[int, int]:
+    """Return the remaining seconds that the log last named, and the id, as a key for sorting."""
+    return lease.remaining_ttl or lease.TTL, lease.ID
+
+
 class Lessor:
     """All leases. Each of them exists until it is revoked.
 
@@ -147,7 +152,7 @@ class Lessor:
         """Return the ids of all leases in steps, ascending by the remaining time that the log last
         named. Renewals since then are not counted, because only the leader knows them.
         """
-        leases = yield from sorted_steps(list(self._leases.values()), key=_time_left)
+        leases = yield from sorted_steps(list(self._leases.values()), key=logged_order)
         return [lease.ID for lease in leases]
 
     def check_invariants(self, lease_of: Mapping[bytes, int]) -> None:
@@ -161,7 +166,3 @@ class Lessor:
         if lease is None:
             raise LeaseNotFound
         return lease
-
-
-def _time_left(lease: Lease) -> tuple[int, int]:
-    return lease.remaining_ttl or lease.TTL, lease.ID

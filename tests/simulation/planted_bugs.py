@@ -593,7 +593,7 @@ LEASES = (
         "a new leader does not give leases their full time again",
         (
             "node.apply.lease_expiry:LeaseExpiry.promote",
-            "expiry = begun + _seconds_left(lease) * SECOND",
+            "expiry = begun + (lease.remaining_ttl or lease.TTL) * SECOND",
             "expiry = now",
         ),
         seed=1,
