@@ -35,12 +35,7 @@ class HashKV(NamedTuple):
 
 
 def hash_rows(
-    snapshot: ReadSnapshot,
-    revision: int,
-    compact_revision: int,
-    slice_rows: int = SLICE_ROWS,
-    *,
-    compacting: bool = False,
+    snapshot: ReadSnapshot, revision: int, compact_revision: int, *, compacting: bool = False
 ) -> Iterator[int | None]:
     """Compute a CRC-32 over key and value of every row with main <= `revision`, in revision order.
 
@@ -55,11 +50,11 @@ def hash_rows(
     compacted = first_row_key(compact_revision + 1)
     newest = _Newest()
     if compacting:
-        for rows in _slices(snapshot, compacted, slice_rows):
+        for rows in _slices(snapshot, compacted):
             for key, row in rows:
                 newest.note(key, row)
             yield None
-    for rows in _slices(snapshot, first_row_key(revision + 1), slice_rows):
+    for rows in _slices(snapshot, first_row_key(revision + 1)):
         for key, row in rows:
             if key < compacted and (
                 (compacting and newest.outlived(key, row)) or is_tombstone(key)
@@ -100,12 +95,12 @@ class _Newest:
         return False
 
 
-def _slices(snapshot: ReadSnapshot, end: bytes, limit: int) -> Iterator[list[tuple[bytes, bytes]]]:
-    """Yield the rows below `end`, at most `limit` at a time."""
+def _slices(snapshot: ReadSnapshot, end: bytes) -> Iterator[list[tuple[bytes, bytes]]]:
+    """Yield the rows below `end`, at most SLICE_ROWS at a time."""
     start = b"\x00"
-    while rows := snapshot.range(KEY, start, end, limit):
+    while rows := snapshot.range(KEY, start, end, SLICE_ROWS):
         yield rows
-        if len(rows) < limit:
+        if len(rows) < SLICE_ROWS:
             break
         start = rows[-1][0] + b"\x00"
 

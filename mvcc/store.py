@@ -12,7 +12,7 @@ from typing import NamedTuple
 from .backend import KEY, META, Backend, ReadSnapshot
 from .compaction import Compaction
 from .errors import Compacted, FutureRevision
-from .hash_kv import SLICE_ROWS, HashKV, hash_rows
+from .hash_kv import HashKV, hash_rows
 from .kv import Event, KeyValue, RangeOptions, RangeResult
 from .record import decode_event
 from .restore import IndexRestore
@@ -186,9 +186,7 @@ class Store(StoreState):
 
     # Comparing replicas
 
-    def hash_kv(
-        self, snapshot: ReadSnapshot, revision: int = 0, *, slice_rows: int = SLICE_ROWS
-    ) -> Iterator[HashKV | None]:
+    def hash_kv(self, snapshot: ReadSnapshot, revision: int = 0) -> Iterator[HashKV | None]:
         """Compute the hash of the history up to `revision` (0: the current one). Take the snapshot
         when it has the effects of all entries that are applied then. Later writes do no harm, but
         apply no compaction between the snapshot and this call.
@@ -202,7 +200,7 @@ class Store(StoreState):
         compacting = _meta(snapshot, FINISHED_COMPACTED_REV) < compacted
         return (
             None if crc is None else HashKV(crc, at, compacted, current)
-            for crc in hash_rows(snapshot, at, compacted, slice_rows, compacting=compacting)
+            for crc in hash_rows(snapshot, at, compacted, compacting=compacting)
         )
 
     # Restoring

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from unittest.mock import patch
+
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
@@ -223,7 +225,8 @@ class StoreMachine(RuleBasedStateMachine):
         self.backend.commit()
         self.twin_backend.end_entries(1, 1)
         self.twin_backend.commit()
-        mine = list(self.store.hash_kv(self.backend.snapshot(), revision, slice_rows=2))[-1]
+        with patch("esker.mvcc.hash_kv.SLICE_ROWS", 2):
+            mine = list(self.store.hash_kv(self.backend.snapshot(), revision))[-1]
         twins = list(self.twin.hash_kv(self.twin_backend.snapshot(), revision))[-1]
         assert mine == twins
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import zlib
+from unittest.mock import patch
 
 import pytest
 
@@ -33,7 +34,8 @@ def filled() -> Store:
 def hash_of(store: Store, revision: int = 0, slice_rows: int = 1000) -> HashKV:
     store.backend.end_entries(1, 1)
     store.backend.commit()
-    *pauses, result = store.hash_kv(store.backend.snapshot(), revision, slice_rows=slice_rows)
+    with patch("esker.mvcc.hash_kv.SLICE_ROWS", slice_rows):
+        *pauses, result = store.hash_kv(store.backend.snapshot(), revision)
     assert pauses == [None] * len(pauses)
     return result
 
@@ -139,10 +141,11 @@ def test_revisions_refused_at_once():
         store.hash_kv(snapshot, 6)
 
 
+@patch("esker.mvcc.hash_kv.SLICE_ROWS", 2)
 def test_a_running_hash_is_not_disturbed_by_later_work():
     store = filled()
     expected = hash_of(store)
-    steps = store.hash_kv(store.backend.snapshot(), slice_rows=2)
+    steps = store.hash_kv(store.backend.snapshot())
     next(steps)
     txn = store.write()
     txn.put(b"b", b"later")
@@ -152,7 +155,8 @@ def test_a_running_hash_is_not_disturbed_by_later_work():
     assert result == expected
 
 
+@patch("esker.mvcc.hash_kv.SLICE_ROWS", 3)
 def test_the_rows_alone():
     store = filled()
     expected = hash_of(store, 3).hash
-    assert list(hash_rows(store.backend.snapshot(), 3, -1, 3)) == [None, None, expected]
+    assert list(hash_rows(store.backend.snapshot(), 3, -1)) == [None, None, expected]
