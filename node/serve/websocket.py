@@ -10,7 +10,6 @@ each streaming call (`node.services.methods`).
 from __future__ import annotations
 
 import asyncio
-import binascii
 from base64 import b64decode
 from collections.abc import Iterable
 from math import inf
@@ -47,7 +46,7 @@ def handshake(head: Head) -> str:
     try:
         if len(b64decode(key, validate=True)) != 16:
             return ""
-    except binascii.Error:
+    except ValueError:
         return ""
     accepted = generate_accept_token(key.encode()).decode()
     answer = f"Upgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Accept: {accepted}\r\n"

@@ -249,6 +249,20 @@ class Stage:
             writer.transport.abort()
         return said
 
+    def status_of(self, raw: bytes) -> int:
+        """Return the status of the answer to a complete request."""
+        return self.runner.run(self._status_of(raw))
+
+    async def _status_of(self, raw: bytes) -> int:
+        reader, writer = await asyncio.open_connection(*self.member.address)
+        try:
+            writer.write(raw)
+            line = await asyncio.wait_for(reader.readline(), SECONDS)
+        finally:
+            writer.transport.abort()
+        assert line, f"no answer to {raw!r}"
+        return int(line.split()[1])
+
     def converse(self, path: str, frames: list[bytes]) -> bytes:
         """Return the answers over a WebSocket."""
         return self.runner.run(self._converse(path, frames))
@@ -296,7 +310,7 @@ def request(path: str, body: bytes, way: str) -> bytes:
     if way == "chunked":
         framed = b"%x\r\n%b\r\n" % (len(body), body) if body else b""
         return f"{head}Transfer-Encoding: chunked\r\n\r\n".encode() + framed + b"0\r\n\r\n"
-    more = "Origin: x\r\n" if way == "aiohttp" else ""
+    more = "Origin: x\r\n" if way == "browser" else ""
     return f"{head}{more}Content-Length: {len(body)}\r\n\r\n".encode() + body
 
 
@@ -323,7 +337,7 @@ def frame(kind: int, body: bytes) -> bytes:
 @contextmanager
 def staged() -> Iterator[Stage]:
     stage = Stage()
-    watched = [logging.getLogger(name) for name in ("esker.api", "esker.aiohttp", "asyncio")]
+    watched = [logging.getLogger(name) for name in ("esker", "asyncio")]
     handler = logging.Handler(logging.ERROR)
     handler.emit = lambda record: stage.faults.append(repr(record.exc_info))  # type: ignore[method-assign]
     for logger in watched:
@@ -367,7 +381,7 @@ def test_the_table_has_every_path(stage: Stage) -> None:
 def test_any_body(service: str, stage: Stage, data: st.DataObject) -> None:
     name, message = data.draw(st.sampled_from(sorted(MESSAGES[service].items())), label="call")
     body = data.draw(bodies(message), label="body")
-    way = data.draw(st.sampled_from(["fast", "fast", "aiohttp", "chunked"]), label="way")
+    way = data.draw(st.sampled_from(["plain", "plain", "browser", "chunked"]), label="way")
     path = path_of(service, name)
     before = stage.state()
     answer = stage.ask(path, request(path, body, way))
@@ -419,7 +433,7 @@ TOKENS = st.one_of(
 
 
 @settings(max_examples=EXAMPLES)
-@given(TOKENS, st.sampled_from(["fast", "aiohttp"]))
+@given(TOKENS, st.sampled_from(["plain", "browser"]))
 def test_any_token(locked: Stage, token: bytes, way: str) -> None:
     path = "/v3/kv/put"
     shown = b"\r\nAuthorization: %b\r\n\r\n" % re.sub(rb"[\x00-\x1f\x7f]", b"x", token)
@@ -458,4 +472,29 @@ def test_any_header(stage: Stage, head: bytes) -> None:
         assert line[:1] in b"1234" or line == b"501", said
     if b" 200 " not in said:
         assert stage.state() == before
+    stage.settle()
+
+
+READ_HEADERS = [
+    *(b"Accept", b"Accept-Encoding", b"Authorization", b"Connection", b"Content-Length", b"Expect"),
+    *(b"Grpc-Metadata-Hasleader", b"Grpc-Metadata-Token", b"Host", b"If-None-Match", b"Origin"),
+    *(b"Sec-WebSocket-Key", b"Sec-WebSocket-Protocol", b"Sec-WebSocket-Version"),
+    *(b"Transfer-Encoding", b"Upgrade"),
+]
+ODD_VALUES = [b"", b"\xe9", b"\xb2", b"\x85\xa0", b"[", b"x:y:z", b"=", b",;q=", b"9" * 5000]
+
+
+@pytest.mark.parametrize("name", READ_HEADERS)
+def test_odd_values_in_each_header_that_a_member_reads(stage: Stage, name: bytes) -> None:
+    """The odd value replaces the good one in a call, a WebSocket handshake, or a page."""
+    for start, others in (
+        (b"POST /v3/kv/range", b""),
+        (b"GET /v3/watch", UPGRADE),
+        (b"GET /ui/", b""),
+    ):
+        kept = re.sub(rb"(?m)^%b: .*\n" % name, b"", b"Host: x\r\n" + others)
+        for value in ODD_VALUES:
+            head = b"%b HTTP/1.1\r\n%b%b: %b\r\n\r\n" % (start, kept, name, value)
+            status = stage.status_of(head)
+            assert status < 500 or status == 501, head  # 501 refuses a GET of a method.
     stage.settle()
