@@ -271,9 +271,7 @@ class Consensus:
     def sweep(self) -> None:
         """Answer the requests whose deadline has passed with an error. Call this every 50 ms."""
         now = self._loop.time()
-        for done in self._proposals.expire(now):
-            self._proposals.failed_total += 1
-            done(errors.RequestTimedOut())
+        self._proposals.expire(now)
         self.reads.sweep(now, errors.RequestTimedOut)
         if self.leader != NONE:
             self._led_at = now

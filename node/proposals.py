@@ -4,9 +4,11 @@ applied. When the entry is applied, the member finds the client's callback here.
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from itertools import count
+from collections.abc import Callable, Iterable
+from itertools import count, takewhile
 from typing import Any
+
+from esker.node.apply import errors
 
 Done = Callable[[object], None]
 """A callback that receives the result of a call, exactly once. The result is a response or an
@@ -65,18 +67,20 @@ class Proposals:
         """
         return self._waiting.pop(request_id, None)
 
-    def expire(self, now: float) -> list[Done]:
-        """Remove the proposals whose deadline has passed, and return their callbacks. These
-        proposals may still be applied.
+    def fail(self, ids: Iterable[int], error: type[errors.ApplyError]) -> None:
+        """Remove the proposals with these ids that still wait, and answer them with `error`."""
+        for request_id in ids:
+            waiting = self.take(request_id)
+            if waiting is not None:
+                self.failed_total += 1
+                waiting[1](error())
+
+    def expire(self, now: float) -> None:
+        """Answer the proposals whose deadline has passed with an error. These proposals may still
+        be applied.
         """
-        due = []
-        for request_id, (_, done, deadline) in self._waiting.items():
-            if deadline > now:
-                break
-            due.append((request_id, done))
-        for request_id, _ in due:
-            del self._waiting[request_id]
-        return [done for _, done in due]
+        due = takewhile(lambda request_id: self._waiting[request_id][2] <= now, self._waiting)
+        self.fail(list(due), errors.RequestTimedOut)
 
     def leader_gone(self) -> None:
         """Record that the process of the leader has ended. This member had sent all waiting
@@ -84,13 +88,15 @@ class Proposals:
         """
         self._forwarded = list(self._waiting)
 
-    def lost(self) -> list[Done]:
-        """Remove the proposals that waited when `leader_gone` was called, and that still wait.
-        Return their callbacks.
+    def give_up_lost(self) -> None:
+        """Answer the proposals that waited when `leader_gone` was called, and that still wait. So
+        their clients need not wait for their timeout.
+
+        The error says that the outcome is unknown. The old leader may only have lost its
+        connections, and may still send such a proposal to the others.
         """
         forwarded, self._forwarded = self._forwarded, []
-        waiting = (self._waiting.pop(request_id, None) for request_id in forwarded)
-        return [found[1] for found in waiting if found is not None]
+        self.fail(forwarded, errors.LeaderFailed)
 
     def take_all(self) -> list[Done]:
         """Remove all proposals, and return their callbacks."""

@@ -162,7 +162,7 @@ class Replica:
         if last.term != self._applied_term:
             self._applied_term = last.term
             if last.term > self._lost_term:
-                self._give_up_lost()
+                self.proposals.give_up_lost()
             for term_applied in self.term_observers:
                 term_applied(last.term)
         for applied in self.index_observers:
@@ -175,16 +175,6 @@ class Replica:
         """
         self._lost_term = term
         self.proposals.leader_gone()
-
-    def _give_up_lost(self) -> None:
-        """Answer the clients of lost proposals now, so that they need not wait for their timeout.
-
-        The error says that the outcome is unknown. The old leader may only have lost its
-        connections, and may still send such a proposal to the others.
-        """
-        for done in self.proposals.lost():
-            self.proposals.failed_total += 1
-            done(errors.LeaderFailed())
 
     def blocked(self, resume: Callable[[], None]) -> bool:
         return self.backend.blocked(resume)
@@ -217,11 +207,7 @@ class Replica:
         """Answer the clients of these proposals with an error. Raft has refused the proposals,
         so they change nothing.
         """
-        for request_id in ids:
-            waiting = self.proposals.take(request_id)
-            if waiting is not None:
-                self.proposals.failed_total += 1
-                waiting[1](errors.NoLeader())
+        self.proposals.fail(ids, errors.NoLeader)
 
     async def open_snapshot(self) -> SnapshotSource:
         """Return a copy of the database as of its newest commit. Raft sends it to a peer that

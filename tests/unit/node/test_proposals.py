@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from esker.node.apply.errors import LeaderFailed, RequestTimedOut
 from esker.node.proposals import Proposals
 
 
@@ -36,9 +37,9 @@ def test_expire_forgets_only_what_is_due() -> None:
     early, late = [], []
     proposals.register(1, None, early.append, 1.0)
     proposals.register(2, None, late.append, 2.0)
-    for done in proposals.expire(1.5):
-        done("late")
-    assert (early, late) == (["late"], [])
+    proposals.expire(1.5)
+    assert ([type(error) for error in early], late) == ([RequestTimedOut], [])
+    assert proposals.failed_total == 1
     assert proposals.take(1) is None
     assert proposals.take(2) is not None
 
@@ -55,13 +56,13 @@ def test_proposals_forwarded_to_a_dead_leader_are_lost() -> None:
     answers: list[object] = []
     for number in (1, 2):
         proposals.register(number, None, answers.append, 1.0)
-    assert proposals.lost() == []
+    proposals.give_up_lost()
+    assert answers == []
     proposals.leader_gone()
     proposals.register(3, None, answers.append, 1.0)
     assert proposals.take(1) is not None, "it was committed after all"
-    for done in proposals.lost():
-        done("lost")
-    assert answers == ["lost"]
-    assert proposals.lost() == []
+    for _ in range(2):
+        proposals.give_up_lost()
+        assert [type(error) for error in answers] == [LeaderFailed]
     assert proposals.take(2) is None
     assert proposals.take(3) is not None, "it went to the next leader"
