@@ -240,7 +240,7 @@ class CorruptionCheck:
             log.info("not hashed", extra={"rev": revision, "why": str(error)})
             return None
 
-    async def _answer(self, _sender: int, question: HashQuestion) -> HashAnswer:
+    async def _answer(self, question: HashQuestion) -> HashAnswer:
         if question.revision < 1:
             raise CallFailed(f"revision {question.revision} has no hash")
         kept = (value for value in self._kept() if value.revision == question.revision)

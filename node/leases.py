@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from typing import TypeVar
+from functools import partial
 
 import msgspec
 
@@ -20,7 +20,7 @@ from esker.node.apply.lease_expiry import Standing
 from esker.node.config import NodeConfig
 from esker.node.consensus import Consensus
 from esker.node.lease_clock import LeaseClock
-from esker.node.peer_calls import PeerCall, PeerCalls
+from esker.node.peer_calls import Answer, PeerCall, PeerCalls, Question
 from esker.node.replica import Replica
 from esker.raft.core.types import NONE
 from esker.raft.net.transport import CallFailed, PeerUnavailable
@@ -33,9 +33,6 @@ _ASK_AGAIN = (errors.NotLeader, errors.NoLeader, PeerUnavailable, CallFailed)
 """After these errors nothing has changed, and the cluster may soon have a new leader. So ask
 again.
 """
-
-Question = TypeVar("Question", bound=msgspec.Struct)
-Answer = TypeVar("Answer", bound=msgspec.Struct)
 
 
 class Renewal(msgspec.Struct):
@@ -87,8 +84,10 @@ class Leases:
         self._lessor = replica.applier.lessor
         self._peer_calls = peer_calls
         self._election_seconds = config.election_timeout / 1e3
-        peer_calls.answer(PeerCall.LEASE_RENEW, Renewal, self._serve_renewal)
-        peer_calls.answer(PeerCall.LEASE_TIME_TO_LIVE, TimeLeftOf, self._serve_time_left)
+        peer_calls.answer(PeerCall.LEASE_RENEW, Renewal, partial(self._serve, self._renewed))
+        peer_calls.answer(
+            PeerCall.LEASE_TIME_TO_LIVE, TimeLeftOf, partial(self._serve, self._time_left)
+        )
 
     async def renew(self, numbers: Sequence[int]) -> list[int]:
         """Renew at most BATCH_MAX leases. Return their TTLs, with 0 for a lease that does not
@@ -161,16 +160,14 @@ class Leases:
                 raise errors.NoLeader from None
             raise errors.RequestTimedOut from None
 
-    async def _serve_renewal(self, _sender: int, question: Renewal) -> Renewed:
-        return await self._serve(self._renewed(question))
-
-    async def _serve_time_left(self, _sender: int, question: TimeLeftOf) -> TimeLeft:
-        return await self._serve(self._time_left(question))
-
-    async def _serve(self, answer: Awaitable[Answer]) -> Answer:
-        """Return the answer, or raise CallFailed before the member that has asked stops waiting."""
+    async def _serve(
+        self, here: Callable[[Question], Awaitable[Answer]], question: Question
+    ) -> Answer:
+        """Return the answer of `here`, or raise CallFailed before the member that has asked stops
+        waiting.
+        """
         try:
             async with asyncio.timeout(self._election_seconds):
-                return await answer
+                return await here(question)
         except (errors.ApplyError, TimeoutError) as error:
             raise CallFailed(repr(error)) from error

@@ -194,7 +194,7 @@ class MemberChanges:
                 raise errors.RequestTimedOut
             await asyncio.sleep(_POLL_SECONDS)
 
-    async def _answer(self, _sender: int, question: ChangeQuestion) -> ChangeAnswer:
+    async def _answer(self, question: ChangeQuestion) -> ChangeAnswer:
         """Make a change for a client of another member, if this member is the leader."""
         try:
             if not self._consensus.is_leader:

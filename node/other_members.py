@@ -37,7 +37,7 @@ class OtherMembers:
     def answer(self, kind: PeerCall, handler: Callable[[], Awaitable[Any]]) -> None:
         """Use `handler()` to answer all questions of this kind."""
 
-        async def answer(_sender: int, _question: EmptyMessage) -> Any:
+        async def answer(_question: EmptyMessage) -> Any:
             try:
                 return await handler()
             except errors.ApplyError as error:

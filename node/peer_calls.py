@@ -40,22 +40,22 @@ class PeerCalls:
 
     def __init__(self, transport: Transport) -> None:
         self._transport = transport
-        self._answers: dict[int, tuple[Any, Callable[[int, Any], Awaitable[Any]]]] = {}
+        self._answers: dict[int, tuple[Any, Callable[[Any], Awaitable[Any]]]] = {}
 
     def answer(
         self,
         kind: PeerCall,
         question: type[Question],
-        handler: Callable[[int, Question], Awaitable[Any]],
+        handler: Callable[[Question], Awaitable[Any]],
     ) -> None:
-        """Use `handler(sender, question)` to answer all questions of this kind. The handler
-        raises CallFailed, with the reason, to refuse a question.
+        """Use `handler(question)` to answer all questions of this kind. The handler raises
+        CallFailed, with the reason, to refuse a question.
         """
         assert kind not in self._answers, f"{kind.name} is answered already"
         self._answers[kind] = (msgspec.msgpack.Decoder(question), handler)
 
-    async def serve(self, sender: int, kind: int, body: bytes) -> bytes:
-        """Return the encoded answer to a question of the member `sender`.
+    async def serve(self, _sender: int, kind: int, body: bytes) -> bytes:
+        """Return the encoded answer to a question of another member.
 
         Raises CallFailed if the handler refuses the question, if the question cannot be decoded, or
         if there is no handler for this kind.
@@ -68,15 +68,10 @@ class PeerCalls:
             question = decoder.decode(body)
         except (ValueError, RecursionError) as error:  # msgspec's errors are ValueErrors.
             raise CallFailed(f"malformed call {kind}: {error}") from error
-        return _ENCODE(await handler(sender, question))
+        return _ENCODE(await handler(question))
 
     async def ask(
-        self,
-        member: int,
-        kind: PeerCall,
-        question: Any,
-        answer: type[Answer],
-        seconds: float = 5.0,
+        self, member: int, kind: PeerCall, question: Any, answer: type[Answer], seconds: float
     ) -> Answer:
         """Ask `member` and return its answer.
 

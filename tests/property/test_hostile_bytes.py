@@ -293,7 +293,7 @@ def test_calls(case: tuple[PeerCall, bytes]) -> None:
     kind, body = case
     asked: list[Any] = []
 
-    async def answer(sender: int, question: Any) -> Any:
+    async def answer(question: Any) -> Any:
         asked.append(question)
         return question
 

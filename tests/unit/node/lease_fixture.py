@@ -24,11 +24,11 @@ class FakePeers:
     """The other members. They give `answers` in this order."""
 
     def __init__(self) -> None:
-        self.handlers: dict[PeerCall, Callable[[int, Any], Any]] = {}
+        self.handlers: dict[PeerCall, Callable[[Any], Any]] = {}
         self.asked: list[tuple[int, PeerCall, Any]] = []
         self.answers: list[Any] = []
 
-    def answer(self, kind: PeerCall, question: type, handler: Callable[[int, Any], Any]) -> None:
+    def answer(self, kind: PeerCall, question: type, handler: Callable[[Any], Any]) -> None:
         self.handlers[kind] = handler
 
     async def ask(

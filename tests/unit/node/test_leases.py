@@ -283,13 +283,13 @@ async def test_a_leader_answers_other_members_and_a_follower_refuses(server: Fak
     renew = server.peer_calls.handlers[PeerCall.LEASE_RENEW]
     left = server.peer_calls.handlers[PeerCall.LEASE_TIME_TO_LIVE]
     with pytest.raises(CallFailed, match="NotLeader"):
-        await renew(OTHER, Renewal([7]))
+        await renew(Renewal([7]))
     with pytest.raises(CallFailed):
-        await left(OTHER, TimeLeftOf(7))
+        await left(TimeLeftOf(7))
     server.lead()
     server.lessor.grant(7, 10)
-    assert await renew(OTHER, Renewal([7, 7])) == Renewed([10, 10])
-    asked = asyncio.create_task(left(OTHER, TimeLeftOf(7)))
+    assert await renew(Renewal([7, 7])) == Renewed([10, 10])
+    asked = asyncio.create_task(left(TimeLeftOf(7)))
     await turns()
     server.confirm()
     assert await asked == TimeLeft(10, 10)

@@ -16,8 +16,8 @@ class Question(msgspec.Struct):
     numbers: list[int] = []
 
 
-async def _answer(sender: int, question: Question) -> Question:
-    return Question(f"{question.name} of {sender}", question.numbers)
+async def _answer(question: Question) -> Question:
+    return Question(f"answer to {question.name}", question.numbers)
 
 
 @pytest.fixture
@@ -30,7 +30,7 @@ def calls() -> PeerCalls:
 async def test_a_question_is_answered(calls: PeerCalls) -> None:
     body = msgspec.msgpack.encode({"name": "n", "numbers": [1], "later": "field"})
     answer = await calls.serve(7, PeerCall.HASH_KV, body)
-    assert msgspec.msgpack.decode(answer, type=Question) == Question("n of 7", [1])
+    assert msgspec.msgpack.decode(answer, type=Question) == Question("answer to n", [1])
 
 
 @pytest.mark.parametrize(
@@ -61,4 +61,4 @@ async def test_an_answer_that_cannot_be_decoded(answer: bytes) -> None:
 
     calls = PeerCalls(Transport())  # type: ignore[arg-type]
     with pytest.raises(CallFailed, match="malformed answer"):
-        await calls.ask(2, PeerCall.HASH_KV, Question(), Question)
+        await calls.ask(2, PeerCall.HASH_KV, Question(), Question, 5.0)
