@@ -28,7 +28,7 @@ from esker.node.config import NodeConfig
 from esker.node.proposals import Done
 from esker.node.reads import LinearizableReads
 from esker.node.replica import Replica
-from esker.node.waiting import answer_of
+from esker.node.waiting import answer_of, becomes_true
 from esker.raft.core.conf_change import ConfChange
 from esker.raft.core.errors import ProposalDropped
 from esker.raft.core.types import NONE
@@ -38,7 +38,6 @@ _UNAPPLIED_MAX = 5000
 """The largest number of entries that may be committed but not applied by this member. Above it,
 this member refuses new proposals.
 """
-_POLL_SECONDS = 0.01
 _SILENT_ELECTIONS = 3
 """`leaderless` becomes true after this many election timeouts without a leader."""
 
@@ -225,11 +224,8 @@ class Consensus:
         if target == self.member_id:
             return
         self._driver.transfer_leader(target)
-        deadline = self._loop.time() + self.request_timeout
-        while self.leader != target:
-            if self._loop.time() > deadline:
-                raise errors.TransferTimedOut
-            await asyncio.sleep(_POLL_SECONDS)
+        if not await becomes_true(lambda: self.leader == target, self.request_timeout):
+            raise errors.TransferTimedOut
 
     def _refusal(self) -> errors.ApplyError | None:
         if self._stopping:

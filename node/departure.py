@@ -13,6 +13,7 @@ from esker.node.apply.members import Members
 from esker.node.config import NodeConfig
 from esker.node.consensus import Consensus
 from esker.node.ending import Ending
+from esker.node.waiting import becomes_true
 from esker.raft.core.types import NONE
 from esker.raft.driver import RaftDriver
 
@@ -24,7 +25,6 @@ _WAIT_ELECTIONS = 5
 whichever is longer.
 """
 _TRANSFER_SECONDS = 2.0
-_POLL_SECONDS = 0.01
 
 
 class Departure:
@@ -74,13 +74,13 @@ class Departure:
         this member, which may have stopped by then. So a removed leader waits until it is no longer
         the leader. By then the other members know of its removal.
         """
-        loop = asyncio.get_running_loop()
-        deadline = loop.time() + _TRANSFER_SECONDS
-        while consensus.is_leader and (self._told or members.is_removed(consensus.member_id)):
-            if loop.time() > deadline:
-                log.warning("stopping as leader: the others do not answer")
-                return
-            await asyncio.sleep(_POLL_SECONDS)
+
+        def is_removed_leader() -> bool:
+            return consensus.is_leader and (self._told or members.is_removed(consensus.member_id))
+
+        if not await becomes_true(lambda: not is_removed_leader(), _TRANSFER_SECONDS):
+            log.warning("stopping as leader: the others do not answer")
+            return
         target = driver.successor() if consensus.is_leader else NONE
         if target == NONE:
             return

@@ -27,7 +27,7 @@ from esker.node.config import NodeConfig
 from esker.node.consensus import Consensus
 from esker.node.peer_calls import PeerCall, PeerCalls
 from esker.node.peer_urls import check_peer_urls
-from esker.node.waiting import answer_of
+from esker.node.waiting import answer_of, becomes_true
 from esker.node.wire.messages import Member, MemberUpdateRequest
 from esker.raft.core.conf_change import ConfChange, ConfChangeSingle, ConfChangeType
 from esker.raft.core.types import NONE
@@ -39,7 +39,6 @@ _CONNECTED_SECONDS = 5.0
 _CAUGHT_UP_SHARE = 0.9
 """A learner has caught up when it has this share of the leader's log."""
 _RETRY_SECONDS = 0.05
-_POLL_SECONDS = 0.01
 
 _REFUSALS: dict[str, type[errors.ApplyError]] = {
     cls.__name__: cls
@@ -188,11 +187,8 @@ class MemberChanges:
         return MembersResponse(answer.members, answer.member)
 
     async def _until(self, applied: Callable[[], bool]) -> None:
-        deadline = self._loop.time() + self._consensus.request_timeout
-        while not applied():
-            if self._loop.time() > deadline:
-                raise errors.RequestTimedOut
-            await asyncio.sleep(_POLL_SECONDS)
+        if not await becomes_true(applied, self._consensus.request_timeout):
+            raise errors.RequestTimedOut
 
     async def _answer(self, question: ChangeQuestion) -> ChangeAnswer:
         """Make a change for a client of another member, if this member is the leader."""

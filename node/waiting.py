@@ -12,6 +12,8 @@ from typing import Any
 
 from esker.node.proposals import Done
 
+_POLL_SECONDS = 0.01
+
 
 async def answer_of(start: Callable[[Done], object]) -> Any:
     """Call `start(done)`, and return the value with which `done` is called. If the value is an
@@ -34,6 +36,17 @@ async def answer_of(start: Callable[[Done], object]) -> Any:
 async def end_of(start: Callable[[Callable[[], None]], object]) -> None:
     """Call `start(done)`, and return when `done()` is called."""
     await answer_of(lambda done: start(lambda: done(None)))
+
+
+async def becomes_true(condition: Callable[[], bool], seconds: float) -> bool:
+    """Wait until `condition()` is true, for at most `seconds`. Return whether it is true."""
+    now = asyncio.get_running_loop().time
+    deadline = now() + seconds
+    while not condition():
+        if now() > deadline:
+            return False
+        await asyncio.sleep(_POLL_SECONDS)
+    return True
 
 
 def run_in_turns(steps: Iterator[None]) -> None:
