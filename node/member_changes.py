@@ -15,6 +15,7 @@ configurations, which change several members at once, are not used.
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
@@ -114,7 +115,7 @@ class MemberChanges:
         self._loop = asyncio.get_running_loop()
         self._changing = asyncio.Lock()
         self.promoted_total = 0
-        self.promotions_refused: dict[type[errors.ApplyError], int] = {}
+        self.promotions_refused: Counter[type[errors.ApplyError]] = Counter()
         peer_calls.answer(PeerCall.CHANGE_MEMBERS, ChangeQuestion, self._answer)
 
     async def add(self, peer_urls: Sequence[str], *, is_learner: bool) -> MembersResponse:
@@ -237,7 +238,9 @@ class MemberChanges:
     async def _lead_remove(self, number: int) -> MembersResponse:
         member = self._present(number)
         if self._config.strict_reconfig_check and not member.isLearner:
-            check_removing(self._voters(without=number))
+            # The removed voter is not counted, even if it is connected. It could help to commit the
+            # change, and then stop, while too few of the remaining voters are connected.
+            check_quorum(self._voters(without=number))
         return await self._change(ChangeKind.REMOVE, member)
 
     async def _lead_promote(self, number: int) -> MembersResponse:
@@ -252,8 +255,7 @@ class MemberChanges:
                 check_promoting(self._voters(), reachable=reachable)
             response = await self._change(ChangeKind.PROMOTE, member)
         except errors.ApplyError as error:
-            refused = self.promotions_refused
-            refused[type(error)] = refused.get(type(error), 0) + 1
+            self.promotions_refused[type(error)] += 1
             raise
         self.promoted_total += 1
         return response
@@ -322,7 +324,7 @@ def check_adding(voters: Sequence[Voter]) -> None:
     """
     if len(voters) == 1 and voters[0].started:
         return
-    _require_quorum(voters, 0, len(voters) + 1)
+    check_quorum([*voters, Voter(started=False, connected=False)])
 
 
 def check_promoting(voters: Sequence[Voter], *, reachable: bool) -> None:
@@ -333,29 +335,15 @@ def check_promoting(voters: Sequence[Voter], *, reachable: bool) -> None:
     """
     if not reachable:
         raise errors.Unhealthy
-    _require_quorum(voters, 1, len(voters) + 1)
+    check_quorum([*voters, Voter(started=True, connected=True)])
 
 
-def check_removing(rest: Sequence[Voter]) -> None:
-    """Check whether `rest`, the voters without the removed voter, have a quorum among themselves.
-
-    Raises NotEnoughStarted or Unhealthy. The removed voter is not counted, even if it is connected.
-    It could help to commit the change, and then stop, while too few of the remaining voters are
-    connected.
+def check_quorum(voters: Sequence[Voter]) -> None:
+    """Raise NotEnoughStarted unless a quorum of `voters` has started, and Unhealthy unless a quorum
+    is connected. An empty list has no quorum.
     """
-    if not rest:
+    quorum = len(voters) // 2 + 1
+    if sum(voter.started for voter in voters) < quorum:
         raise errors.NotEnoughStarted
-    _require_quorum(rest, 0, len(rest))
-
-
-def _require_quorum(voters: Sequence[Voter], more: int, count: int) -> None:
-    """Raise an error unless a quorum of `count` voters has started and is connected.
-
-    `voters` does not contain all of them. `more` is the number of other voters that have started
-    and are connected.
-    """
-    quorum = count // 2 + 1
-    if sum(voter.started for voter in voters) + more < quorum:
-        raise errors.NotEnoughStarted
-    if sum(voter.connected for voter in voters) + more < quorum:
+    if sum(voter.connected for voter in voters) < quorum:
         raise errors.Unhealthy

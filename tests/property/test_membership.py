@@ -22,7 +22,7 @@ from esker.node.apply.members import ChangeKind, MemberChange, Members, decode_c
 from esker.node.apply.requests import decode, encode
 from esker.node.apply.schema import CLUSTER, END, MEMBERS, MEMBERS_REMOVED
 from esker.node.apply.schema import FIRST as LOWEST
-from esker.node.member_changes import Voter, check_adding, check_promoting, check_removing
+from esker.node.member_changes import Voter, check_adding, check_promoting, check_quorum
 from esker.node.wire.log_messages import MemberAttributesRequest
 from esker.node.wire.messages import Member as Row
 from esker.node.wire.messages import MemberUpdateRequest
@@ -242,7 +242,7 @@ class Town(World):
             check_promoting(list(standings.values()), reachable=number in reachable)
         else:
             rest = [each for voter, each in standings.items() if voter != number]
-            check_removing(rest)
+            check_quorum(rest)
 
     def changed(self, change: MemberChange, result: object) -> None:
         """A member has applied `change`. Check its result, and that a quorum remains."""

@@ -34,7 +34,7 @@ from esker.node.member_changes import (
     Voter,
     check_adding,
     check_promoting,
-    check_removing,
+    check_quorum,
 )
 from esker.node.peer_calls import PeerCalls
 from esker.node.peer_urls import check_peer_urls
@@ -109,7 +109,7 @@ def test_promoting_a_learner(
     ],
 )
 def test_removing_a_voter(rest: list[Voter], error: type[Exception] | None) -> None:
-    _expect(error, lambda: check_removing(rest))
+    _expect(error, lambda: check_quorum(rest))
 
 
 def _expect(error: type[Exception] | None, check: Callable[[], None]) -> None:
