@@ -16,15 +16,17 @@ The policy of every member records how the revisions grow, but only the leader p
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from collections import deque
-from collections.abc import Awaitable, Callable
 from typing import NamedTuple, Protocol
 
 from esker.mvcc.compaction import Compaction
 from esker.mvcc.errors import Compacted, FutureRevision
 from esker.node.apply.errors import ApplyError
+from esker.node.consensus import Consensus
 from esker.node.replica import Replica
+from esker.node.wire.messages import CompactionRequest
 
 log = logging.getLogger("esker.compaction")
 
@@ -153,25 +155,12 @@ def new_policy(mode: str, retention: int, now_ms: float, revision: int) -> Polic
 class AutoCompactor:
     """Asks a policy when to compact, and proposes the compactions. Without a policy it does
     nothing.
-
-    `propose(target)` returns when `target` is compacted, or raises the error that refused it.
-    `now()` and `sleep()` use the seconds of one clock that never goes back.
     """
 
-    def __init__(
-        self,
-        policy: Policy | None,
-        replica: Replica,
-        *,
-        propose: Callable[[int], Awaitable[object]],
-        now: Callable[[], float],
-        sleep: Callable[[float], Awaitable[object]],
-    ) -> None:
+    def __init__(self, policy: Policy | None, consensus: Consensus, replica: Replica) -> None:
         self._policy = policy
+        self._consensus = consensus
         self._replica = replica
-        self._propose = propose
-        self._now = now
-        self._sleep = sleep
         if policy is not None:
             replica.role_observers.append(self._role_changed)
             replica.applier.compaction_observers.append(self._compaction_applied)
@@ -180,10 +169,10 @@ class AutoCompactor:
         """Compact whenever the policy asks for it, until the task is cancelled."""
         policy = self._policy
         while policy is not None:
-            await self._sleep(policy.wait_ms / 1e3)
-            target = policy.tick(self._now_ms(), self._replica.store.current_rev)
+            await asyncio.sleep(policy.wait_ms / 1e3)
+            target = policy.tick(_now_ms(), self._replica.store.current_rev)
             if target is not None and await self._compact(target):
-                policy.succeeded(target, self._now_ms())
+                policy.succeeded(target, _now_ms())
 
     def _role_changed(self, leads: bool, _term: int) -> None:
         assert self._policy is not None
@@ -191,13 +180,13 @@ class AutoCompactor:
 
     def _compaction_applied(self, _job: Compaction) -> None:
         assert self._policy is not None
-        self._policy.compaction_applied(self._now_ms())
+        self._policy.compaction_applied(_now_ms())
 
     async def _compact(self, target: int) -> bool:
         """Propose to compact `target`. Return whether `target` is compacted now."""
         log.info("starting auto compaction", extra={"rev": target})
         try:
-            await self._propose(target)
+            await self._consensus.ask(CompactionRequest(target))
         except Compacted:
             log.info("auto compaction was not needed any more", extra={"rev": target})
         except (ApplyError, FutureRevision) as error:
@@ -205,5 +194,6 @@ class AutoCompactor:
             return False
         return True
 
-    def _now_ms(self) -> float:
-        return self._now() * 1e3
+
+def _now_ms() -> float:
+    return asyncio.get_running_loop().time() * 1e3

@@ -36,7 +36,6 @@ from esker.node.space_keeper import SpaceKeeper
 from esker.node.space_policy import BySpace
 from esker.node.space_reports import SpaceReports
 from esker.node.watches import Watches
-from esker.node.wire.messages import CompactionRequest
 from esker.raft.driver import RaftDriver
 from esker.raft.net.tcp_transport import TcpTransport
 
@@ -149,7 +148,7 @@ def compose(
         ),
         database=database,
         corruption_check=CorruptionCheck(config, consensus, replica, database, peer_calls),
-        auto_compactor=_auto_compactor(config, consensus, replica, quota),
+        auto_compactor=AutoCompactor(_policy(config, replica, quota), consensus, replica),
         space_keeper=SpaceKeeper(config, consensus, alarm, database),
         other_members=OtherMembers(applier.members, peer_calls),
         space_reports=reports,
@@ -157,13 +156,11 @@ def compose(
     )
 
 
-def _auto_compactor(
-    config: NodeConfig, consensus: Consensus, replica: Replica, quota: Quota
-) -> AutoCompactor:
-    now = asyncio.get_running_loop().time
+def _policy(config: NodeConfig, replica: Replica, quota: Quota) -> Policy | None:
+    """Return the policy of the automatic compaction, or None if it is off."""
     mode, retention = config.compaction
     if mode == "space" and retention:
-        policy: Policy | None = BySpace(
+        return BySpace(
             quota=lambda: quota.bytes,
             share=config.auto_compaction_quota_percent / 100,
             floor_ms=retention if config.auto_compaction_retention else None,
@@ -171,12 +168,5 @@ def _auto_compactor(
             compacted=lambda: replica.store.compact_rev,
             idle=lambda: replica.compactor.idle,
         )
-    else:
-        policy = new_policy(mode, retention, now() * 1e3, replica.store.current_rev)
-    return AutoCompactor(
-        policy,
-        replica,
-        propose=lambda target: consensus.ask(CompactionRequest(target)),
-        now=now,
-        sleep=asyncio.sleep,
-    )
+    now_ms = asyncio.get_running_loop().time() * 1e3
+    return new_policy(mode, retention, now_ms, replica.store.current_rev)

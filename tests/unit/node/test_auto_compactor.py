@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -18,6 +19,7 @@ from esker.node.auto_compactor import (
     Policy,
     new_policy,
 )
+from esker.node.wire.messages import CompactionRequest
 
 SECOND = 1_000
 MINUTE = 60 * SECOND
@@ -204,7 +206,7 @@ class Log:
     many calls.
     """
 
-    def __init__(self, policy: Policy, sleeps: int) -> None:
+    def __init__(self, policy: Policy, monkeypatch: pytest.MonkeyPatch, sleeps: int) -> None:
         self.seconds = 0.0
         self.sleeps = sleeps
         self.proposed: list[int] = []
@@ -212,14 +214,11 @@ class Log:
         self.role_observers: list[Any] = []
         self.compaction_observers: list[Any] = []
         self.applier = self.store = self
-        replica: Any = self
-        self.compactor = AutoCompactor(
-            policy,
-            replica,
-            propose=self.propose,
-            now=lambda: self.seconds,
-            sleep=self.sleep,
-        )
+        fake: Any = self
+        self.compactor = AutoCompactor(policy, fake, fake)
+        loop = SimpleNamespace(time=lambda: self.seconds)
+        clock = SimpleNamespace(sleep=self.sleep, get_running_loop=lambda: loop)
+        monkeypatch.setattr("esker.node.auto_compactor.asyncio", clock)
 
     @property
     def current_rev(self) -> int:
@@ -229,8 +228,8 @@ class Log:
         for role_changed in self.role_observers:
             role_changed(True, 1)
 
-    async def propose(self, target: int) -> None:
-        self.proposed.append(target)
+    async def ask(self, request: CompactionRequest) -> None:
+        self.proposed.append(request.revision)
         if self.error is not None:
             raise self.error
 
@@ -245,8 +244,8 @@ class Log:
             await self.compactor.run()
 
 
-async def test_the_task_proposes_as_leader_only() -> None:
-    log = Log(Periodic(10 * SECOND, 0, 1), sleeps=30)
+async def test_the_task_proposes_as_leader_only(monkeypatch: pytest.MonkeyPatch) -> None:
+    log = Log(Periodic(10 * SECOND, 0, 1), monkeypatch, sleeps=30)
     await log.run()
     assert log.proposed == []
     log.lead()
@@ -255,8 +254,10 @@ async def test_the_task_proposes_as_leader_only() -> None:
     assert log.proposed == [21, 31], "at 31 s and 41 s, each 11 s old"
 
 
-async def test_already_compacted_is_success_and_other_refusals_are_not() -> None:
-    log = Log(ByRevision(100), sleeps=3)
+async def test_already_compacted_is_success_and_other_refusals_are_not(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    log = Log(ByRevision(100), monkeypatch, sleeps=3)
     log.lead()
     log.error = NoLeader()
     await log.run()
@@ -267,8 +268,10 @@ async def test_already_compacted_is_success_and_other_refusals_are_not() -> None
     assert log.proposed[3:] == [1101]
 
 
-async def test_an_applied_compaction_is_noted_with_the_present_time() -> None:
-    log = Log(Periodic(10 * SECOND, 0, 1), sleeps=15)
+async def test_an_applied_compaction_is_noted_with_the_present_time(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    log = Log(Periodic(10 * SECOND, 0, 1), monkeypatch, sleeps=15)
     await log.run()
     for compaction_applied in log.compaction_observers:
         compaction_applied(None)
@@ -278,8 +281,8 @@ async def test_an_applied_compaction_is_noted_with_the_present_time() -> None:
     assert log.proposed == []
 
 
-async def test_an_error_of_ours_ends_the_task() -> None:
-    log = Log(ByRevision(100), sleeps=3)
+async def test_an_error_of_ours_ends_the_task(monkeypatch: pytest.MonkeyPatch) -> None:
+    log = Log(ByRevision(100), monkeypatch, sleeps=3)
     log.lead()
     log.error = KeyError("ours")
     with pytest.raises(KeyError):
