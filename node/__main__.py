@@ -19,7 +19,7 @@ from esker.node import logs
 from esker.node.bootstrap import BootstrapError
 from esker.node.config import NodeConfig
 from esker.node.ending import Ending
-from esker.node.failpoint import Failpoints, UnknownFailpoint
+from esker.node.failpoint import Hit, UnknownFailpoint, read_failpoints
 from esker.node.loading import ConfigError, load
 from esker.node.opening import open_member
 from esker.node.seams import Seams
@@ -54,14 +54,14 @@ def main() -> None:
         return
     try:
         config = load(arguments, os.environ)
-        failpoints = Failpoints.from_environment(os.environ)
+        hit = read_failpoints(os.environ)
     except ConfigError as error:
         print("\n".join(f"esker: {fault}" for fault in error.faults), file=sys.stderr)
         sys.exit(2)
     except UnknownFailpoint as error:
         print(f"esker: {error}", file=sys.stderr)
         sys.exit(2)
-    sys.exit(run(config, failpoints))
+    sys.exit(run(config, hit))
 
 
 def _print(text: str) -> None:
@@ -72,7 +72,7 @@ def _print(text: str) -> None:
     print(text, flush=True)
 
 
-def run(config: NodeConfig, failpoints: Failpoints) -> int:
+def run(config: NodeConfig, hit: Hit) -> int:
     """Run one member until a signal comes or the member fails. Return the exit code."""
     try:
         logs.configure(
@@ -89,7 +89,7 @@ def run(config: NodeConfig, failpoints: Failpoints) -> int:
         log.warning(note)
     try:
         with asyncio.Runner(loop_factory=_loop_factory()) as runner:
-            runner.run(_serve(config, failpoints))
+            runner.run(_serve(config, hit))
     except _EXPECTED as error:
         kind = "" if isinstance(error, OSError) else f"{type(error).__name__}: "
         log.critical("cannot go on", extra={"why": f"{kind}{logs.reason(error)}"})
@@ -97,10 +97,10 @@ def run(config: NodeConfig, failpoints: Failpoints) -> int:
     return 0
 
 
-async def _serve(config: NodeConfig, failpoints: Failpoints) -> None:
+async def _serve(config: NodeConfig, hit: Hit) -> None:
     ending = Ending()
     _on_stop(_leave)
-    member = await open_member(config, Seams(hit=failpoints.function), ending)
+    member = await open_member(config, Seams(hit=hit), ending)
     _on_stop(ending.stop)
     await member.run(serving=notify_ready)
 

@@ -12,9 +12,9 @@ disk does.
 
 from __future__ import annotations
 
+import itertools
 import os
 import re
-import threading
 import time
 from collections.abc import Callable, Mapping
 
@@ -70,51 +70,32 @@ def ignore(name: str) -> None:
     """Do nothing. This is the `hit` of a process in which no failpoint has an action."""
 
 
-class Failpoints:
-    """The failpoints that have an action. `hits` is how often the process has reached each of
-    them.
+def read_failpoints(environment: Mapping[str, str]) -> Hit:
+    """Return the function that the parts of the member call at a failpoint. It executes the action
+    that `ESKER_FAILPOINTS` gives this failpoint, if there is one. Raises UnknownFailpoint.
     """
+    texts = {}
+    for word in environment.get(ENVIRONMENT, "").split(";"):
+        if word.strip():
+            name, _, action = word.partition("=")
+            texts[name.strip()] = action.strip()
+    actions = {name: _parse(name, action) for name, action in texts.items()}
+    # Several threads may call `next` on the same counter, and each gets another number.
+    counters = {name: itertools.count(1) for name in actions}
 
-    def __init__(self, actions: Mapping[str, str]) -> None:
-        self.hits = dict.fromkeys(actions, 0)
-        self._actions: dict[str, tuple[int | None, int]] = {}
-        self._lock = threading.Lock()
-        for name, action in actions.items():
-            self._actions[name] = _parse(name, action)
-
-    @classmethod
-    def from_environment(cls, environment: Mapping[str, str]) -> Failpoints:
-        """Return the failpoints with the actions that `ESKER_FAILPOINTS` gives them. Raises
-        UnknownFailpoint.
-        """
-        actions = {}
-        for word in environment.get(ENVIRONMENT, "").split(";"):
-            if word.strip():
-                name, _, action = word.partition("=")
-                actions[name.strip()] = action.strip()
-        return cls(actions)
-
-    @property
-    def function(self) -> Hit:
-        """The function that the parts of the member call at a failpoint: `hit`, or `ignore` if
-        no failpoint has an action.
-        """
-        return self.hit if self._actions else ignore
-
-    def hit(self, name: str) -> None:
-        """Execute the action of the failpoint `name`, if it has an action."""
+    def hit(name: str) -> None:
         assert name in FAILPOINTS, f"failpoint {name} is hit but not registered"
-        if name not in self._actions:
+        if name not in actions:
             return
-        with self._lock:
-            self.hits[name] += 1
-            count = self.hits[name]
-        sleep_ms, at = self._actions[name]
+        count = next(counters[name])
+        sleep_ms, at = actions[name]
         if sleep_ms is None:
             if count >= at:
                 os._exit(EXIT_CODE)
         elif at in (0, count):
             time.sleep(sleep_ms / 1e3)
+
+    return hit if actions else ignore
 
 
 def _parse(name: str, action: str) -> tuple[int | None, int]:
