@@ -29,13 +29,7 @@ LEVELS = {
     "panic": logging.CRITICAL,
     "fatal": logging.CRITICAL,
 }
-_NAMES = {
-    logging.DEBUG: "debug",
-    logging.INFO: "info",
-    logging.WARNING: "warn",
-    logging.ERROR: "error",
-    logging.CRITICAL: "fatal",
-}
+_NAMES = {number: name for name, number in LEVELS.items() if name != "panic"}
 STREAMS = ("default", "stderr", "stdout", "systemd/journal")
 """The values of --log-outputs that name no file. systemd reads the journal's lines from stderr."""
 
@@ -131,14 +125,9 @@ def configure(
     handlers = [_handler(output, rotation) for output in dict.fromkeys(outputs)]
     # If a line cannot be written, for instance to a closed pipe, the member goes on without it.
     logging.raiseExceptions = False
-    root = logging.getLogger()
-    for old in root.handlers[:]:
-        root.removeHandler(old)
-        old.close()
     for handler in handlers:
         handler.setFormatter(JsonFormatter(node) if json_lines else KeyValueFormatter(node))
-        root.addHandler(handler)
-    root.setLevel(LEVELS[level])
+    logging.basicConfig(level=LEVELS[level], handlers=handlers, force=True)
 
 
 def _handler(output: str, rotation: Rotation | None) -> logging.Handler:
