@@ -16,18 +16,10 @@ from typing import TYPE_CHECKING, Any
 
 import jwt
 import msgspec
-from cryptography.hazmat.primitives.asymmetric.ec import (
-    EllipticCurvePrivateKey,
-    EllipticCurvePublicKey,
-)
-from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
-from cryptography.hazmat.primitives.asymmetric.rsa import RSAPrivateKey, RSAPublicKey
-from cryptography.hazmat.primitives.serialization import (
-    Encoding,
-    PublicFormat,
-    load_pem_private_key,
-    load_pem_public_key,
-)
+from cryptography.hazmat.primitives.asymmetric.ec import EllipticCurvePublicKey
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
+from cryptography.hazmat.primitives.asymmetric.rsa import RSAPublicKey
+from cryptography.hazmat.primitives.serialization import load_pem_private_key, load_pem_public_key
 from cryptography.x509 import load_pem_x509_certificate
 from jwt.algorithms import HMACAlgorithm
 
@@ -128,14 +120,10 @@ def _pair(method: str, private: bytes, public: bytes) -> tuple[Any, Any]:
     if secret is None and known is None:
         raise ValueError(f"{method} needs priv-key, or pub-key to recognise tokens only")
     if secret is not None:
-        if known is not None and _written(known) != _written(secret.public_key()):
+        if known is not None and known != secret.public_key():
             raise ValueError("pub-key and priv-key do not belong together")
         known = secret.public_key()
     return known, secret
-
-
-def _written(key: Any) -> bytes:
-    return bytes(key.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo))
 
 
 def _private_key(method: str, text: bytes) -> Any:
@@ -143,7 +131,7 @@ def _private_key(method: str, text: bytes) -> Any:
         key = load_pem_private_key(text, None)
     except (ValueError, TypeError, jwt.PyJWTError):
         raise ValueError("priv-key holds no private key in PEM (without a password)") from None
-    _require(method, key, RSAPrivateKey, EllipticCurvePrivateKey, Ed25519PrivateKey)
+    _require(method, key.public_key())
     return key
 
 
@@ -155,18 +143,18 @@ def _public_key(method: str, text: bytes) -> Any:
             key = load_pem_public_key(text)
     except ValueError:
         raise ValueError("pub-key holds no public key in PEM") from None
-    _require(method, key, RSAPublicKey, EllipticCurvePublicKey, Ed25519PublicKey)
+    _require(method, key)
     return key
 
 
-def _require(method: str, key: Any, rsa: type[Any], curve: type[Any], edwards: type[Any]) -> None:
-    """Raise ValueError unless the method can use a key of this kind."""
+def _require(method: str, key: Any) -> None:
+    """Raise ValueError unless the method can use a public key of this kind."""
     if method in _RSA:
-        fits = isinstance(key, rsa)
+        fits = isinstance(key, RSAPublicKey)
     elif method in _CURVES:
-        fits = isinstance(key, curve) and key.curve.name == _CURVES[method]
+        fits = isinstance(key, EllipticCurvePublicKey) and key.curve.name == _CURVES[method]
     else:
-        fits = isinstance(key, edwards)
+        fits = isinstance(key, Ed25519PublicKey)
     if not fits:
         raise ValueError(f"{method} does not go with a key of this kind")
 
