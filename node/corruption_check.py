@@ -102,7 +102,8 @@ class CorruptionCheck:
     """Runs the checks that this member has to make, and computes the hashes that other members ask
     for.
 
-    - `_hashes`: the hashes after the newest compactions of `_store`.
+    - `_hashes`: the hashes after the newest compactions. They are dropped when a snapshot replaces
+      the store.
     - `_compacted_to`: the revision of the newest finished compaction. `_compacted` is set when it
       changes.
     - `_checked_to`: the revision of the newest compaction whose hashes were compared.
@@ -124,13 +125,13 @@ class CorruptionCheck:
         self._database = database
         self._peer_calls = peer_calls
         self._loop = asyncio.get_running_loop()
-        self._store = replica.store
         self._hashes: deque[HashKV] = deque(maxlen=HASHES_MAX)
         self._compacted_to = 0
         self._compacted = asyncio.Event()
         self._checked_to = 0
         peer_calls.answer(PeerCall.HASH_KV, HashQuestion, self._answer)
         replica.compactor.observers.append(self._compaction_finished)
+        replica.store_observers.append(lambda store: self._hashes.clear())
 
     def _compaction_finished(self, revision: int) -> None:
         self._compacted_to = revision
@@ -188,7 +189,7 @@ class CorruptionCheck:
         compaction is compared once.
         """
         # Copy the list: another compaction may finish while the other members are asked.
-        for own in reversed(list(self._kept())):
+        for own in reversed(list(self._hashes)):
             if not self._consensus.is_leader or own.revision <= self._checked_to:
                 return
             compared = await self._compare(own)
@@ -219,16 +220,7 @@ class CorruptionCheck:
             revision = self._compacted_to
             value = await self._hash(revision)
             if value is not None and value.compact_revision == revision:
-                self._kept().append(value)
-
-    def _kept(self) -> deque[HashKV]:
-        """Return the hashes of the present store. When a snapshot has replaced the store, drop
-        the hashes of the old store.
-        """
-        if self._store is not self._replica.store:
-            self._store = self._replica.store
-            self._hashes.clear()
-        return self._hashes
+                self._hashes.append(value)
 
     async def _hash(self, revision: int) -> HashKV | None:
         """Return the hash of this member's data up to `revision` (0: the newest). Return None if
@@ -243,7 +235,7 @@ class CorruptionCheck:
     async def _answer(self, question: HashQuestion) -> HashAnswer:
         if question.revision < 1:
             raise CallFailed(f"revision {question.revision} has no hash")
-        kept = (value for value in self._kept() if value.revision == question.revision)
+        kept = (value for value in self._hashes if value.revision == question.revision)
         value = next(kept, None) or await self._hash(question.revision)
         store = self._replica.store
         if value is None:
@@ -258,13 +250,8 @@ class CorruptionCheck:
         """
         own_id = self._consensus.member_id
         others = [each.ID for each in self._members.list() if own_id != each.ID]
-        answers = dict(
-            zip(
-                others,
-                await asyncio.gather(*(self._ask(each, own, patience) for each in others)),
-                strict=True,
-            )
-        )
+        answered = await asyncio.gather(*(self._ask(each, own, patience) for each in others))
+        answers = dict(zip(others, answered, strict=True))
         hashes = {own_id: own.hash}
         for member, answer in answers.items():
             if answer is not None and answer.hash is not None:
@@ -316,8 +303,7 @@ def differing(hashes: Mapping[int, int], members: int) -> list[int]:
         >>> differing({1: 5, 2: 5, 3: 6}, 3), differing({1: 5, 2: 6}, 3), differing({1: 5, 2: 5}, 3)
         ([3], [0], [])
     """
-    counts = Counter(hashes.values()).most_common(1)
-    (value, count) = counts[0]
+    value, count = Counter(hashes.values()).most_common(1)[0]
     if count == len(hashes):
         return []
     if count <= members // 2:

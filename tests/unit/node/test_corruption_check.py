@@ -61,6 +61,7 @@ class FakeCluster:
         self.store = SimpleNamespace(current_rev=20, compact_rev=10)
         self.applier = SimpleNamespace(members=self.members, alarms=self.alarms)
         self.compactor = SimpleNamespace(observers=[])
+        self.store_observers: list[Any] = []
         self.config = SimpleNamespace()
         self.own: Any = [HashKV(5, 20, 10, 20)]
         self.transport = SimpleNamespace(call=self._call)
@@ -207,6 +208,8 @@ async def test_hashes_of_compactions_are_kept_and_given_and_forgotten() -> None:
     assert cluster.suspects == [C]
     assert cluster.asked == [12, 12], "each compaction is compared once"
     cluster.store = SimpleNamespace(current_rev=20, compact_rev=10)
+    for replaced_by in cluster.store_observers:
+        replaced_by(cluster.store)
     assert await answer(12) is None, "a snapshot brought another store"
     running.cancel()
 
@@ -215,12 +218,12 @@ async def test_a_compaction_may_end_while_others_are_compared() -> None:
     """The others are asked about compactions 3 and 2, and number 4 comes between."""
     cluster = FakeCluster()
     check = check_of(cluster)
-    check._kept().extend(HashKV(100 + number, number, number, 20) for number in (2, 3))
+    check._hashes.extend(HashKV(100 + number, number, number, 20) for number in (2, 3))
     cluster.answers = {B: HashAnswer(None, 0, 20, 10), C: PeerUnavailable("down")}
     calling = cluster.transport.call
 
     async def call(*asked: object) -> bytes:
-        check._kept().append(HashKV(104, 4, 4, 20))
+        check._hashes.append(HashKV(104, 4, 4, 20))
         return await calling(*asked)
 
     cluster.transport.call = call
