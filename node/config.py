@@ -33,9 +33,9 @@ LOCAL_PEER = ("http://localhost:2380",)
 LOCAL_CLIENT = ("http://localhost:2379",)
 
 
-def _default_for_zero(read: Callable[[str], int], default: int) -> Callable[[str], int]:
-    """Return a reader for which 0 means the default, as in etcd."""
-    return lambda value: read(value) or default
+def _default_for_zero(default: int) -> Callable[[str], int]:
+    """Return a reader of whole numbers for which 0 means the default, as in etcd."""
+    return lambda value: flags.integer(0)(value) or default
 
 
 def _words_or_all(value: str) -> tuple[str, ...]:
@@ -134,7 +134,7 @@ class NodeConfig:
     )
 
     snapshot_count: int = _store(
-        _default_for_zero(flags.integer(0), 10_000), 10_000, "entries between two cuts of the log"
+        _default_for_zero(10_000), 10_000, "entries between two cuts of the log"
     )
     snapshot_catchup_entries: int = _store(
         flags.integer(0), 5_000, "entries kept behind a cut for slow followers"
@@ -151,9 +151,7 @@ class NodeConfig:
         "duration after which changes are written to the database",
     )
     backend_batch_limit: int = _store(
-        _default_for_zero(flags.integer(0), 10_000),
-        10_000,
-        "number of changes that are written sooner",
+        _default_for_zero(10_000), 10_000, "number of changes that are written sooner"
     )
     auto_compaction_mode: str = _store(
         _compaction_mode,
@@ -247,9 +245,7 @@ class NodeConfig:
     auth_token: str = _access(
         flags.text, "simple", "kind of token: simple, or jwt,sign-method=,pub-key=,priv-key=,ttl="
     )
-    auth_token_ttl: int = _access(
-        _default_for_zero(flags.integer(0), 300), 300, "seconds that a token lives unused"
-    )
+    auth_token_ttl: int = _access(_default_for_zero(300), 300, "seconds that a token lives unused")
     bcrypt_cost: int = _access(flags.integer(4, 31), 10, "cost of a password's hash")
     cors: tuple[str, ...] = _access(
         _words_or_all, ("*",), "origins of web pages that may call this member; *: all"
@@ -338,8 +334,6 @@ def read_retention(mode: str, value: str) -> int:
     """Read a retention as etcd does. A plain number means hours in the mode periodic, and revisions
     in the mode revision.
     """
-    if not value:
-        return 0
     if value.isdecimal() and value.isascii():
         return flags.integer(0)(value) if mode == "revision" else flags.duration_ms(f"{value}h")
     if mode == "revision":

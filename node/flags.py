@@ -109,12 +109,7 @@ def client_urls(value: str) -> tuple[str, ...]:
     """Read URLs as `urls` does. In addition, a URL such as unix:///run/esker.sock may name a Unix
     socket.
     """
-    return tuple(
-        sorted(
-            word if word.partition("://")[0] in UNIX_SCHEMES and unix_path(word) else _url(word)
-            for word in words(value)
-        )
-    )
+    return tuple(sorted(word if unix_path(word) else _url(word) for word in words(value)))
 
 
 def unix_path(url: str) -> str:
