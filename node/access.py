@@ -107,14 +107,9 @@ class AccessControl:
             return
         if identity is None:
             raise errors.UserEmpty
-        if not self.is_root(identity):
+        # The members themselves, whose user name is empty, have all rights of root.
+        if identity.user and not self.store.is_root(identity.user):
             raise errors.PermissionDenied
-
-    def is_root(self, identity: Identity) -> bool:
-        """Return whether the user has the role root. The members themselves, whose user name is
-        empty, have all its rights.
-        """
-        return not identity.user or self.store.is_root(identity.user)
 
     def check_read(self, asker: Asker, request: RangeRequest | TxnRequest) -> None:
         """Raise PermissionDenied unless `asker` may read these keys now. Raises UserEmpty if

@@ -26,20 +26,17 @@ would not help the operator.
 class Ending:
     """Whether the member has to stop, and why.
 
-    `error` is the first reported error. It is None while the member runs, and after a signal.
+    `begun` is set when the member has to stop. `error` is the first reported error. It is None
+    while the member runs, and after a signal.
     """
 
     def __init__(self) -> None:
         self.error: BaseException | None = None
-        self._begun = asyncio.Event()
-
-    @property
-    def begun(self) -> bool:
-        return self._begun.is_set()
+        self.begun = asyncio.Event()
 
     def stop(self) -> None:
         """Ask the member to stop in order, without an error."""
-        self._begun.set()
+        self.begun.set()
 
     def fail(self, error: BaseException) -> None:
         """Stop the member because of an error that it cannot survive."""
@@ -47,8 +44,4 @@ class Ending:
             self.error = error
             trace = None if isinstance(error, _OUTSIDE) else error
             log.critical("the member stops", exc_info=trace, extra={"why": logs.reason(error)})
-        self._begun.set()
-
-    async def wait(self) -> None:
-        """Wait until the member has to stop."""
-        await self._begun.wait()
+        self.begun.set()

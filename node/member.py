@@ -65,7 +65,7 @@ class RunningMember:
         try:
             async with asyncio.TaskGroup() as tasks:
                 running = [tasks.create_task(work) for work in self._work(serving)]
-                await ending.wait()
+                await ending.begun.wait()
                 if ending.error is None:
                     members = parts.replica.applier.members
                     await self._departure.hand_over(parts.consensus, members, parts.driver)

@@ -165,7 +165,6 @@ class _Opening:
         proposals = Proposals(opened.identity.member_id, first_id=self._first_id)
         return Replica(
             backend=backend,
-            store=store,
             applier=applier,
             proposals=proposals,
             compactor=Compactor(

@@ -63,7 +63,6 @@ class Replica:
         self,
         *,
         backend: LmdbBackend,
-        store: Store,
         applier: Applier,
         proposals: Proposals,
         compactor: Compactor,
@@ -71,7 +70,7 @@ class Replica:
         hit: Callable[[str], None],
     ) -> None:
         self.backend = backend
-        self.store = store
+        self.store = applier.store
         self.applier = applier
         self.proposals = proposals
         self.compactor = compactor

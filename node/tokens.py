@@ -57,9 +57,6 @@ class SimpleTokens:
         self._applied = applied
         self._known: OrderedDict[tuple[bytes, int], tuple[Identity, float]] = OrderedDict()
 
-    def __len__(self) -> int:
-        return len(self._known)
-
     def admit(self, user: str, digest: bytes, index: int) -> None:
         """Add the token of a login: the entry at `index` has logged `user` in, and `digest` is
         the digest of the letters.

@@ -166,7 +166,7 @@ async def removal_survives_power_cut(cluster: SimCluster, *, leads: bool) -> Non
     (other,) = (each for each in cluster.members.values() if each is not leader)
     gone, left = (leader, other) if leads else (other, leader)
     leader.spawn(lambda: leader.parts.member_changes.remove(gone.number), lambda _: None)
-    await until(lambda: gone.ending.begun, 0.0001)
+    await until(gone.ending.begun.is_set, 0.0001)
     left.crash(power=True)
     await until(lambda: left.down and gone.down)
     left.start()

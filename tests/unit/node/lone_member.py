@@ -91,7 +91,6 @@ class LoneMember:
         proposals = Proposals(MEMBER, first_id=1)
         replica = Replica(
             backend=backend,
-            store=machine.store,
             applier=machine.applier,
             proposals=proposals,
             compactor=Compactor(

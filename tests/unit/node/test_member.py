@@ -39,7 +39,7 @@ async def test_a_broken_invariant_in_a_callback_ends_the_member(
     running = asyncio.create_task(member.run())
     loop.call_soon(fail, ConnectionResetError("the client has left"))
     await asyncio.sleep(0.01)
-    assert not ending.begun
+    assert not ending.begun.is_set()
     with caplog.at_level(logging.CRITICAL, "esker"):
         loop.call_soon(fail, AssertionError("two and two are five"))
         with pytest.raises(AssertionError, match="five"):

@@ -97,7 +97,7 @@ def test_a_token_lives_from_its_last_use() -> None:
     assert member.knows(used)
     member.now += TTL
     assert not member.knows(used)
-    assert len(member.tokens) == 0
+    assert len(member.tokens._known) == 0
 
 
 def test_expired_tokens_are_forgotten_though_nobody_asks() -> None:
@@ -107,12 +107,12 @@ def test_expired_tokens_are_forgotten_though_nobody_asks() -> None:
     member.now += TTL / 2
     fresh = member.let_in("root")
     member.tokens.sweep()
-    assert len(member.tokens) == 1501
+    assert len(member.tokens._known) == 1501
     member.now += TTL / 2
     member.tokens.sweep()
-    assert len(member.tokens) == 501, "a bounded number at a time"
+    assert len(member.tokens._known) == 501, "a bounded number at a time"
     member.tokens.sweep()
-    assert len(member.tokens) == 1
+    assert len(member.tokens._known) == 1
     assert member.knows(fresh)
     member.tokens.check_invariants()
 
