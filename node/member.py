@@ -20,7 +20,7 @@ from esker.node.corruption_check import CorruptMember
 from esker.node.departure import Departure
 from esker.node.ending import Ending
 from esker.node.parts import Parts
-from esker.node.publication import Publication
+from esker.node.publication import publish
 from esker.node.tls import Tls
 from esker.raft.wal.thread import WalThread
 
@@ -44,16 +44,19 @@ class RunningMember:
         tls: Tls | None,
         ending: Ending,
         departure: Departure,
-        publication: Publication,
+        jitter: Callable[[int], int],
     ) -> None:
-        """`port` accepts clients, with the certificates of `tls`."""
+        """`port` accepts clients, with the certificates of `tls`. `jitter(n)` returns a random
+        number below `n`.
+        """
         self.parts = parts
         self._wal = wal
         self._port = port
         self._tls = tls
         self._ending = ending
         self._departure = departure
-        self._publication = publication
+        self._jitter = jitter
+        self._published = asyncio.Event()
 
     async def run(self, serving: Callable[[], None] = lambda: None) -> None:
         """Take part in the cluster and serve clients until the member has to stop. Call `serving`
@@ -92,10 +95,14 @@ class RunningMember:
             parts.watches.run(),
             parts.leases.clock.run(),
             parts.corruption_check.run(),
-            self._publication.run(),
+            self._publish(),
             self._serve_clients(serving),
             self._sweep(),
         )
+
+    async def _publish(self) -> None:
+        await publish(self.parts.config, self.parts.consensus, self.parts.replica, self._jitter)
+        self._published.set()
 
     async def _sweep(self) -> None:
         while True:
@@ -115,7 +122,7 @@ class RunningMember:
                 await parts.corruption_check.check_at_start()
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(_PUBLISH_WAIT_SECONDS):
-                    await self._publication.done.wait()
+                    await self._published.wait()
             if self._departure.begun:
                 return
             await self._port.start(config.client_urls, self._tls)

@@ -32,7 +32,6 @@ from esker.node.peer_calls import PeerCalls
 from esker.node.peer_sockets import peer_sockets
 from esker.node.peers import Peers
 from esker.node.proposals import COUNTER_BITS, Proposals
-from esker.node.publication import Publication
 from esker.node.replica import Replica
 from esker.node.seams import Seams
 from esker.node.tls import client_listener
@@ -128,7 +127,7 @@ class _Opening:
             tls=tls,
             ending=self._ending,
             departure=departure,
-            publication=Publication(config, parts.consensus, replica, seams.jitter),
+            jitter=seams.jitter,
         )
 
     def _open_backend(self, path: str) -> LmdbBackend:
