@@ -22,7 +22,9 @@ _RETRY_SECONDS = 0.5
 
 
 class _Round:
-    """The reads that share one question. `deadline` is the earliest of their deadlines."""
+    """The reads that share one question. `deadline` is the earliest of their deadlines.
+    `index` is the answer of the leader, once it has come.
+    """
 
     __slots__ = ("deadline", "index", "readers", "retry_at", "tokens")
 
@@ -31,7 +33,11 @@ class _Round:
         self.deadline = deadline
         self.retry_at = 0.0
         self.tokens: set[int] = set()
-        self.index: int | None = None
+        self.index = 0
+
+    def answer(self, result: Exception | None) -> None:
+        for done in self.readers:
+            done(result)
 
 
 class LinearizableReads:
@@ -102,7 +108,7 @@ class LinearizableReads:
         self._asking = None
         asking.index = index
         if index <= self._applied():
-            self._answer(asking, None)
+            asking.answer(None)
         else:
             self._applying.append(asking)
         if self._gathering and not self._scheduled:
@@ -113,11 +119,11 @@ class LinearizableReads:
         up to it.
         """
         if self._applying:
-            due = [r for r in self._applying if r.index is not None and r.index <= index]
+            due = [r for r in self._applying if r.index <= index]
             if due:
                 self._applying = [r for r in self._applying if r not in due]
                 for waiting in due:
-                    self._answer(waiting, None)
+                    waiting.answer(None)
 
     def leader_changed(self) -> None:
         """Ask the new leader, with a new token. An answer of the earlier leader is ignored from
@@ -135,17 +141,16 @@ class LinearizableReads:
             if self._asking.deadline <= now:
                 late, self._asking = self._asking, None
                 self.failed_total += 1
-                self._answer(late, error())
+                late.answer(error())
                 self._begin()
             elif self._asking.retry_at <= now:
                 self.slow_total += 1
                 self._try(self._asking)
         late_rounds = [r for r in self._applying if r.deadline <= now]
-        if late_rounds:
-            self._applying = [r for r in self._applying if r.deadline > now]
-            for late in late_rounds:
-                self.failed_total += 1
-                self._answer(late, error())
+        self._applying = [r for r in self._applying if r.deadline > now]
+        for late in late_rounds:
+            self.failed_total += 1
+            late.answer(error())
 
     def fail_all(self, error: Exception) -> None:
         """Answer all reads with `error`, because the member stops."""
@@ -158,8 +163,3 @@ class LinearizableReads:
         self._applying = []
         for done in readers:
             done(error)
-
-    @staticmethod
-    def _answer(asking: _Round, result: Exception | None) -> None:
-        for done in asking.readers:
-            done(result)
