@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Collection, Iterable, Iterator, Sequence
-from itertools import pairwise, repeat
+from itertools import pairwise
 
 from esker.node.wire.messages import Permission
 
@@ -113,12 +113,11 @@ class KeyRanges:
 
     def contains_all(self, keys: Collection[bytes]) -> bool:
         """Return whether the union contains all of these keys. Usually one range contains all of
-        them, so the smallest and the largest key are checked first. A lease may have 100,000 keys,
-        so the other searches run in `map`, which takes a third of the time of a loop.
+        them, so the smallest and the largest key are checked first.
         """
         if not keys or self.covers(min(keys), max(keys) + b"\0"):
             return True
-        return all(at % 2 for at in set(map(bisect_right, repeat(self._bounds), keys)))
+        return all(key in self for key in keys)
 
     def check_invariants(self) -> None:
         assert len(self._bounds) % 2 == 0, self._bounds
