@@ -33,7 +33,7 @@ from esker.node.ctl import (
 )
 from esker.node.ctl.client import AuthenticationFailed, CallError
 from esker.node.ctl.discovery import LookupFailed
-from esker.node.ctl.options import BAD_ARGUMENTS, BAD_CONNECTION, ERROR, Command, Group
+from esker.node.ctl.options import BAD_ARGUMENTS, BAD_CONNECTION, ERROR, WORDS, Command, Group
 from esker.node.ctl.tls import BadFile
 
 API_VERSION = "3.6"
@@ -56,7 +56,7 @@ def show_version() -> None:
 
 
 @cli.command("help", cls=Command)
-@click.argument("words", nargs=-1)
+@WORDS
 def show_help(words: Sequence[str]) -> None:
     """Show the help of a command: help <command>."""
     cli.main([*words, "--help"], prog_name="eskerctl", standalone_mode=False)

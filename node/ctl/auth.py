@@ -9,10 +9,9 @@ from collections.abc import Sequence
 import click
 
 from esker.node.ctl.client import CallError, Client
-from esker.node.ctl.options import BAD_ARGUMENTS, Group, client, fail
+from esker.node.ctl.options import WORDS, Group, client, no_words
 from esker.node.ctl.output import emit_answer, header_fields
 
-WORDS = click.argument("words", nargs=-1)
 ROOT_WITHOUT_ROLE = "etcdserver: root user does not have root role"
 
 
@@ -21,16 +20,11 @@ def auth() -> None:
     """Enable or disable authentication."""
 
 
-def _no_words(words: Sequence[str], command: str) -> None:
-    if words:
-        fail(f"auth {command} command does not accept any arguments", BAD_ARGUMENTS)
-
-
 @auth.command("enable")
 @WORDS
 def enable(words: Sequence[str]) -> None:
     """Require a login for all requests. The user root must exist and have a password."""
-    _no_words(words, "enable")
+    no_words(words, "auth enable command does not accept any arguments")
     _enable(client())
     click.echo("Authentication Enabled")
 
@@ -58,7 +52,7 @@ def _enable(caller: Client) -> None:
 @WORDS
 def disable(words: Sequence[str]) -> None:
     """Allow all requests without a login."""
-    _no_words(words, "disable")
+    no_words(words, "auth disable command does not accept any arguments")
     client().call("auth/disable", {})
     click.echo("Authentication Disabled")
 
@@ -67,7 +61,7 @@ def disable(words: Sequence[str]) -> None:
 @WORDS
 def status(words: Sequence[str]) -> None:
     """Show whether authentication is enabled, and the revision of users and roles."""
-    _no_words(words, "status")
+    no_words(words, "auth status command does not accept any arguments")
     answer = client(table=False).call("auth/status", {})
     enabled, revision = answer.get("enabled", False), int(answer.get("authRevision", 0))
     lines = [f"Authentication Status: {str(enabled).lower()}", f"AuthRevision: {revision}"]

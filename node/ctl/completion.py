@@ -7,13 +7,13 @@ from collections.abc import Sequence
 import click
 from click.shell_completion import get_completion_class
 
-from esker.node.ctl.options import BAD_ARGUMENTS, Command, fail
+from esker.node.ctl.options import BAD_ARGUMENTS, WORDS, Command, fail
 
 SHELLS = ("bash", "zsh", "fish")
 
 
 @click.command("completion", cls=Command)
-@click.argument("words", nargs=-1)
+@WORDS
 @click.pass_context
 def completion(ctx: click.Context, words: Sequence[str]) -> None:
     """Print a completion script for bash, zsh or fish: source <(eskerctl completion bash)."""

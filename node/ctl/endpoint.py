@@ -31,7 +31,7 @@ CLUSTER = click.option("--cluster", is_flag=True, help="ask all members of the c
 
 
 @click.group("endpoint", cls=Group)
-@click.option("--cluster", is_flag=True, help="ask all members of the cluster")
+@CLUSTER
 @click.pass_context
 def endpoint(ctx: click.Context, cluster: bool) -> None:
     """Ask each endpoint about itself."""

@@ -18,22 +18,18 @@ from esker.node.ctl.options import (
     BAD_ARGUMENTS,
     BAD_FEATURE,
     ERROR,
+    WORDS,
     Command,
     client,
     fail,
     is_set,
+    only_word,
     parse_hex,
     parse_int,
     show_progress,
     write_format,
 )
-from esker.node.ctl.output import (
-    Field,
-    emit_answer,
-    header_fields,
-    pair_fields,
-    shown,
-)
+from esker.node.ctl.output import Field, emit_answer, header_fields, pair_fields, shown
 from esker.node.ctl.progress import counting
 
 PAGE = 10_000
@@ -41,7 +37,6 @@ PAGE = 10_000
 memory of the client and of the member.
 """
 
-WORDS = click.argument("words", nargs=-1, type=str)
 PREFIX = click.option("--prefix", is_flag=True, help="keys with this prefix")
 FROM_KEY = click.option("--from-key", is_flag=True, help="keys greater than or equal to this one")
 PREV_KV = click.option("--prev-kv", is_flag=True, help="also show the pairs before the change")
@@ -314,9 +309,8 @@ def delete_fields(answer: Mapping[str, Any]) -> Iterator[Field]:
 @click.option("--physical", is_flag=True, help="return only when the old revisions are gone")
 def compaction(words: Sequence[str], physical: bool) -> None:
     """Delete the history before a revision: compaction <revision>."""
-    if len(words) != 1:
-        fail("compaction command needs 1 argument", BAD_ARGUMENTS)
-    revision = parse_int(words[0], exit_code=ERROR)
+    word = only_word(words, "compaction command needs 1 argument")
+    revision = parse_int(word, exit_code=ERROR)
     body = {"revision": revision, "physical": physical}
     client(patient=physical and not is_set("command_timeout")).call("kv/compaction", body)
     click.echo(f"compacted revision {revision}")

@@ -14,19 +14,18 @@ import click
 
 from esker.node.ctl.client import CallError, Client, Unreachable, b64, unb64
 from esker.node.ctl.options import (
-    BAD_ARGUMENTS,
     BAD_CONNECTION,
+    WORDS,
     Group,
     client,
     endless,
     fail,
+    only_word,
     parse_hex,
     parse_int,
     write_format,
 )
 from esker.node.ctl.output import Field, Printable, emit, emit_answer, header_fields, numbered
-
-WORDS = click.argument("words", nargs=-1)
 
 
 @click.group("lease", cls=Group)
@@ -52,9 +51,8 @@ def _only_header(answer: Mapping[str, Any]) -> tuple[str, Mapping[str, Any]]:
 
 
 def _lease_id(words: Sequence[str], complaint: str) -> int:
-    if len(words) != 1:
-        fail(complaint, BAD_ARGUMENTS)
-    return parse_hex(words[0], "bad lease ID arg ({}), expecting ID in Hex", signed=True)
+    word = only_word(words, complaint)
+    return parse_hex(word, "bad lease ID arg ({}), expecting ID in Hex", signed=True)
 
 
 # grant
@@ -64,9 +62,8 @@ def _lease_id(words: Sequence[str], complaint: str) -> int:
 @WORDS
 def grant(words: Sequence[str]) -> None:
     """Grant a lease: lease grant <seconds>."""
-    if len(words) != 1:
-        fail("lease grant command needs TTL argument", BAD_ARGUMENTS)
-    ttl = parse_int(words[0], "bad TTL ({})")
+    word = only_word(words, "lease grant command needs TTL argument")
+    ttl = parse_int(word, "bad TTL ({})")
     try:
         answer = client(table=False).call("lease/grant", {"TTL": ttl})
     except CallError as error:

@@ -22,15 +22,9 @@ import click
 from esker.node.ctl import kv
 from esker.node.ctl.client import CallError, Client, b64, lasting, passes, unb64
 from esker.node.ctl.lease import renewals
-from esker.node.ctl.options import (
-    BAD_ARGUMENTS,
-    Command,
-    client,
-    fail,
-)
+from esker.node.ctl.options import BAD_ARGUMENTS, WORDS, Command, client, fail
 from esker.node.ctl.output import emit_answer
 
-WORDS = click.argument("words", nargs=-1)
 SESSION_SECONDS = 60
 SIGNALED_COMMAND = 255
 """The exit code of `lock` if a signal has ended its command."""

@@ -11,11 +11,14 @@ from esker.node.ctl.client import CallError
 from esker.node.ctl.options import (
     BAD_ARGUMENTS,
     ERROR,
+    WORDS,
     Command,
     Group,
     client,
     endpoints,
     fail,
+    no_words,
+    only_word,
     parse_hex,
     show_progress,
 )
@@ -54,19 +57,11 @@ def alarm() -> None:
     """Show and disarm alarms. An alarm reports a full database or corrupt data."""
 
 
-WORDS = click.argument("words", nargs=-1)
-
-
-def _no_words(words: Sequence[str], command: str) -> None:
-    if words:
-        fail(f"alarm {command} command accepts no arguments", BAD_ARGUMENTS)
-
-
 @alarm.command("list")
 @WORDS
 def alarm_list(words: Sequence[str]) -> None:
     """Show the active alarms."""
-    _no_words(words, "list")
+    no_words(words, "alarm list command accepts no arguments")
     _show(client(table=False).call("maintenance/alarm", {"action": "GET"}))
 
 
@@ -74,7 +69,7 @@ def alarm_list(words: Sequence[str]) -> None:
 @WORDS
 def alarm_disarm(words: Sequence[str]) -> None:
     """Disarm all alarms, and show them."""
-    _no_words(words, "disarm")
+    no_words(words, "alarm disarm command accepts no arguments")
     caller = client(table=False)
     answer = caller.call("maintenance/alarm", {"action": "GET"})
     for raised in answer.get("alarms", []):
@@ -103,9 +98,8 @@ def _alarm_fields(answer: Mapping[str, Any]) -> Iterator[Field]:
 @WORDS
 def move_leader(words: Sequence[str]) -> None:
     """Transfer the leadership to a member: move-leader <id in hexadecimal>."""
-    if len(words) != 1:
-        fail("move-leader command needs 1 argument", BAD_ARGUMENTS)
-    target = parse_hex(words[0], "{}")
+    word = only_word(words, "move-leader command needs 1 argument")
+    target = parse_hex(word, "{}")
     caller = client(table=False)
     for endpoint in endpoints(caller, cluster=False):
         status = caller.call("maintenance/status", {}, endpoint)

@@ -9,7 +9,16 @@ from typing import Any
 import click
 
 from esker.node.ctl.client import CallError
-from esker.node.ctl.options import BAD_ARGUMENTS, Group, client, fail, parse_hex, setting
+from esker.node.ctl.options import (
+    BAD_ARGUMENTS,
+    WORDS,
+    Group,
+    client,
+    fail,
+    only_word,
+    parse_hex,
+    setting,
+)
 from esker.node.ctl.output import (
     BLANK,
     Field,
@@ -92,14 +101,12 @@ def _fields(answer: Mapping[str, Any]) -> Iterator[Field]:
 
 # Changes
 
-WORDS = click.argument("words", nargs=-1)
 PEER_URLS = click.option("--peer-urls", default="", help="comma-separated peer URLs")
 
 
 def _member_id(words: Sequence[str]) -> int:
-    if len(words) != 1:
-        fail("member ID is not provided", BAD_ARGUMENTS)
-    return parse_hex(words[0], "bad member ID arg ({}), expecting ID in Hex")
+    word = only_word(words, "member ID is not provided")
+    return parse_hex(word, "bad member ID arg ({}), expecting ID in Hex")
 
 
 def _urls(peer_urls: str) -> list[str]:
@@ -170,19 +177,18 @@ def replace(words: Sequence[str]) -> None:
     alarms about it. After that, start the member on an empty data directory with the printed
     settings. The other members send it their data.
     """
-    if len(words) != 1:
-        fail("member name not provided", BAD_ARGUMENTS)
+    name = only_word(words, "member name not provided")
     listed = client(table=False).call("cluster/member/list", {}).get("members", [])
-    named = [one for one in listed if one.get("name") == words[0]]
+    named = [one for one in listed if one.get("name") == name]
     if len(named) != 1:
-        fail(f"{len(named)} members have the name {words[0]}", BAD_ARGUMENTS)
+        fail(f"{len(named)} members have the name {name}", BAD_ARGUMENTS)
     (old,) = named
     _when_healthy("cluster/member/remove", {"ID": old["ID"]})
     for alarm in _when_healthy("maintenance/alarm", {"action": "GET"}).get("alarms", []):
         if alarm.get("memberID") == old["ID"]:
             _when_healthy("maintenance/alarm", {**alarm, "action": "DEACTIVATE"})
     answer = _when_healthy("cluster/member/add", {"peerURLs": old["peerURLs"]})
-    _show_added(words[0], answer)
+    _show_added(name, answer)
 
 
 def _when_healthy(path: str, body: Mapping[str, Any]) -> Any:

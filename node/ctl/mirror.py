@@ -18,12 +18,14 @@ from esker.node.ctl.kv import PAGE, prefix_end
 from esker.node.ctl.options import (
     BAD_ARGUMENTS,
     INTERRUPTED,
+    WORDS,
     Command,
     ask_password,
     client,
     endless,
     endpoints_of,
     fail,
+    only_word,
     setting,
 )
 from esker.node.ctl.tls import Files
@@ -34,7 +36,7 @@ RETRY_SECONDS = 0.2
 
 
 @click.command("make-mirror", cls=Command)
-@click.argument("words", nargs=-1)
+@WORDS
 @click.option("--prefix", default="", help="mirror only keys with this prefix")
 @click.option("--dest-prefix", default="", help="replace --prefix by this one at the destination")
 @click.option("--no-dest-prefix", is_flag=True, help="remove --prefix at the destination")
@@ -65,8 +67,7 @@ def make_mirror(
 
     The command prints the number of copied keys and changes every 30 seconds.
     """
-    if len(words) != 1:
-        fail("make-mirror takes one destination argument", BAD_ARGUMENTS)
+    destination = only_word(words, "make-mirror takes one destination argument")
     if dest_prefix and no_dest_prefix:
         message = "`--dest-prefix` and `--no-dest-prefix` cannot be set at the same time"
         fail(f"{message}, choose one", BAD_ARGUMENTS)
@@ -74,7 +75,7 @@ def make_mirror(
         fail("--max-txn-ops must be at least 1", BAD_ARGUMENTS)
     put_in_place = "" if no_dest_prefix else dest_prefix or prefix
     names = Renaming(prefix.encode("utf-8", "surrogateescape"), put_in_place.encode())
-    source, target = client(), Client(_destination(words[0], **there))
+    source, target = client(), Client(_destination(destination, **there))
     mirror = Mirror(source, target, names, max_txn_ops)
     _report(mirror)
     try:

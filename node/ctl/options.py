@@ -38,6 +38,11 @@ _UNITS = {"ns": 1e-9, "us": 1e-6, "µs": 1e-6, "ms": 1e-3, "s": 1.0, "m": 60.0, 
 _AMOUNT = r"(\d+\.?\d*|\.\d+)(ns|us|µs|ms|s|m|h)"
 _KEY = "eskerctl"
 
+WORDS = click.argument("words", nargs=-1)
+"""The arguments of a command. Each command checks their number itself, so that its error has the
+text of etcdctl.
+"""
+
 
 class Failure(click.ClickException):
     """Raised to end the command with a message on stderr and an exit code."""
@@ -49,6 +54,19 @@ class Failure(click.ClickException):
 
 def fail(message: str, exit_code: int = ERROR) -> NoReturn:
     raise Failure(message, exit_code)
+
+
+def no_words(words: Sequence[str], complaint: str) -> None:
+    """End the command with the error `complaint` if it has arguments."""
+    if words:
+        fail(complaint, BAD_ARGUMENTS)
+
+
+def only_word(words: Sequence[str], complaint: str) -> str:
+    """Return the single argument of a command, or end the command with the error `complaint`."""
+    if len(words) != 1:
+        fail(complaint, BAD_ARGUMENTS)
+    return words[0]
 
 
 class Duration(click.ParamType):  # type: ignore[type-arg, unused-ignore]

@@ -11,8 +11,8 @@ from typing import Any
 import click
 
 from esker.node.ctl.client import b64, unb64
-from esker.node.ctl.kv import prefix_end
-from esker.node.ctl.options import BAD_ARGUMENTS, Group, client, fail
+from esker.node.ctl.kv import FROM_KEY, PREFIX, prefix_end
+from esker.node.ctl.options import BAD_ARGUMENTS, WORDS, Group, client, fail, no_words, only_word
 from esker.node.ctl.output import (
     Bare,
     Field,
@@ -23,10 +23,6 @@ from esker.node.ctl.output import (
     numbered,
     quoted,
 )
-
-WORDS = click.argument("words", nargs=-1)
-PREFIX = click.option("--prefix", is_flag=True, help="keys with this prefix")
-FROM_KEY = click.option("--from-key", is_flag=True, help="keys greater than or equal to this one")
 
 PERMISSIONS = ("READ", "WRITE", "READWRITE")
 
@@ -41,18 +37,11 @@ def show_done(answer: Mapping[str, Any], line: str | bytes) -> None:
     emit_answer("RevisionResponse", answer, lambda _: [line])
 
 
-def only_name(words: Sequence[str], command: str, what: str) -> str:
-    """Return the single argument of a command, which is a name."""
-    if len(words) != 1:
-        fail(f"{command} command requires {what} name as its argument", BAD_ARGUMENTS)
-    return words[0]
-
-
 @role.command("add")
 @WORDS
 def add(words: Sequence[str]) -> None:
     """Create a role without permissions: role add <name>."""
-    name = only_name(words, "role add", "role")
+    name = only_word(words, "role add command requires role name as its argument")
     show_done(client(table=False).call("auth/role/add", {"name": name}), f"Role {name} created")
 
 
@@ -60,7 +49,7 @@ def add(words: Sequence[str]) -> None:
 @WORDS
 def delete(words: Sequence[str]) -> None:
     """Delete a role, and take it from its users: role delete <name>."""
-    name = only_name(words, "role delete", "role")
+    name = only_word(words, "role delete command requires role name as its argument")
     show_done(client(table=False).call("auth/role/delete", {"role": name}), f"Role {name} deleted")
 
 
@@ -68,8 +57,7 @@ def delete(words: Sequence[str]) -> None:
 @WORDS
 def role_list(words: Sequence[str]) -> None:
     """Show the names of all roles."""
-    if words:
-        fail("role list command requires no arguments", BAD_ARGUMENTS)
+    no_words(words, "role list command requires no arguments")
     show_names(client(table=False).call("auth/role/list", {}), "AuthRoleListResponse", "roles")
 
 
@@ -93,7 +81,7 @@ def show_names(answer: Mapping[str, Any], message: str, member: str) -> None:
 @WORDS
 def get(words: Sequence[str]) -> None:
     """Show the permissions of a role: role get <name>."""
-    name = only_name(words, "role get", "role")
+    name = only_word(words, "role get command requires role name as its argument")
     show_role(name, client(table=False).call("auth/role/get", {"role": name}))
 
 

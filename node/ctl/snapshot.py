@@ -21,7 +21,16 @@ import lmdb
 from esker.mvcc.bbolt.crc32c import crc32c_of
 from esker.mvcc.bbolt.reader import BboltFile, DamagedFile, FileBytes, is_bbolt
 from esker.node.ctl.client import Client, unb64
-from esker.node.ctl.options import BAD_ARGUMENTS, IO_ERROR, Group, client, fail, show_progress
+from esker.node.ctl.options import (
+    BAD_ARGUMENTS,
+    IO_ERROR,
+    WORDS,
+    Group,
+    client,
+    fail,
+    only_word,
+    show_progress,
+)
 from esker.node.ctl.output import Printable, emit, human_bytes
 from esker.node.ctl.progress import counting
 
@@ -43,10 +52,10 @@ def snapshot() -> None:
 
 
 @snapshot.command("save")
-@click.argument("words", nargs=-1)
+@WORDS
 def save(words: Sequence[str]) -> None:
     """Save a member's data to a file: snapshot save <filename>. Use exactly one endpoint."""
-    path = _only(words, "save")
+    path = only_word(words, "snapshot save expects one argument")
     caller = client(patient=True)
     if len(caller.settings.endpoints) != 1:
         fail("snapshot must be requested to one selected node, not multiple", BAD_ARGUMENTS)
@@ -116,10 +125,10 @@ class Contents(NamedTuple):
 
 
 @snapshot.command("status")
-@click.argument("words", nargs=-1)
+@WORDS
 def status(words: Sequence[str]) -> None:
     """Show hash, revision, number of rows and size of a file: snapshot status <filename>."""
-    path = _only(words, "status")
+    path = only_word(words, "snapshot status expects one argument")
     check_digest(path, required=False)
     found = read_etcd_contents(path) if is_of_etcd(path) else read_contents(path)
     emit(
@@ -242,7 +251,7 @@ def _contents(environment: lmdb.Environment, size: int) -> Contents:
 
 
 @snapshot.command("restore")
-@click.argument("words", nargs=-1)
+@WORDS
 @click.option("--name", default="default", help="name of the member")
 @click.option("--data-dir", default="", help="directory to make (<name>.esker)")
 @click.option("--wal-dir", default="", help="directory of its log")
@@ -275,7 +284,7 @@ def restore(
     --initial-cluster-token. The file may be a snapshot of etcd, or the file member/snap/db of an
     etcd that was stopped. The latter has no checksum, so it needs --skip-hash-check.
     """
-    path = _only(words, "restore")
+    path = only_word(words, "snapshot restore expects one argument")
     if mark_compacted != (bump_revision > 0):
         fail("--mark-compacted required if --revision-bump > 0", BAD_ARGUMENTS)
     # This command writes the files that a server reads. So it needs the server's code for these
@@ -309,7 +318,7 @@ def restore(
 
 
 @snapshot.command("convert")
-@click.argument("words", nargs=-1)
+@WORDS
 def convert(words: Sequence[str]) -> None:
     """Convert a snapshot of etcd to a snapshot of esker, or the other way round: snapshot convert
     <filename> <new filename>.
@@ -337,9 +346,3 @@ def convert(words: Sequence[str]) -> None:
         if os.path.exists(part):
             os.unlink(part)
     click.echo(f"Converted {path} to {target}, a snapshot of {product}")
-
-
-def _only(words: Sequence[str], command: str) -> str:
-    if len(words) != 1:
-        fail(f"snapshot {command} expects one argument", BAD_ARGUMENTS)
-    return words[0]

@@ -22,7 +22,7 @@ import click
 
 from esker.node.ctl import kv
 from esker.node.ctl.client import b64
-from esker.node.ctl.options import BAD_ARGUMENTS, BAD_INPUT, Command, client, fail
+from esker.node.ctl.options import BAD_INPUT, WORDS, Command, client, fail, no_words
 from esker.node.ctl.output import Field, Printable, emit, header_fields, numbered
 
 TARGETS = {
@@ -144,7 +144,7 @@ def _section(title: str) -> Iterator[str]:
 
 
 @click.command("txn", cls=Command)
-@click.argument("words", nargs=-1)
+@WORDS
 @click.option("-i", "--interactive", is_flag=True, help="print a prompt for each list")
 def txn(words: Sequence[str], interactive: bool) -> None:
     """Compare keys, and read or change keys in the same step.
@@ -152,8 +152,7 @@ def txn(words: Sequence[str], interactive: bool) -> None:
     The command reads three lists from standard input: the comparisons, the requests for success,
     and the requests for failure. An empty line ends each list.
     """
-    if words:
-        fail("txn command does not accept argument", BAD_ARGUMENTS)
+    no_words(words, "txn command does not accept argument")
     caller = client(table=False)
     titles = ("compares:", "success requests (get, put, del):", "failure requests (get, put, del):")
     compares, success, failure = titles if interactive else ("", "", "")

@@ -7,11 +7,19 @@ from collections.abc import Sequence
 
 import click
 
-from esker.node.ctl.options import BAD_ARGUMENTS, Group, ask_password, client, fail
+from esker.node.ctl.options import (
+    BAD_ARGUMENTS,
+    WORDS,
+    Group,
+    ask_password,
+    client,
+    fail,
+    no_words,
+    only_word,
+)
 from esker.node.ctl.output import emit_answer, header_fields
-from esker.node.ctl.role import only_name, show_done, show_names, show_role
+from esker.node.ctl.role import show_done, show_names, show_role
 
-WORDS = click.argument("words", nargs=-1)
 INTERACTIVE = click.option(
     "--interactive/--no-interactive",
     default=True,
@@ -31,7 +39,7 @@ def user() -> None:
 @click.option("--no-password", is_flag=True, help="the user can only log in with a certificate")
 def add(words: Sequence[str], interactive: bool, new_user_password: str, no_password: bool) -> None:
     """Create a user: user add <name> or <name>:<password>."""
-    name = only_name(words, "user add", "user")
+    name = only_word(words, "user add command requires user name as its argument")
     password = ""
     if no_password:
         body = {"name": name, "options": {"no_password": True}}
@@ -64,7 +72,7 @@ def _new_password(name: str, interactive: bool) -> str:
 @INTERACTIVE
 def passwd(words: Sequence[str], interactive: bool) -> None:
     """Change the password of a user: user passwd <name>."""
-    name = only_name(words, "user passwd", "user")
+    name = only_word(words, "user passwd command requires user name as its argument")
     body = {"name": name, "password": _new_password(name, interactive)}
     show_done(client(table=False).call("auth/user/changepw", body), "Password updated")
 
@@ -73,7 +81,7 @@ def passwd(words: Sequence[str], interactive: bool) -> None:
 @WORDS
 def delete(words: Sequence[str]) -> None:
     """Remove a user: user delete <name>."""
-    name = only_name(words, "user delete", "user")
+    name = only_word(words, "user delete command requires user name as its argument")
     show_done(client(table=False).call("auth/user/delete", {"name": name}), f"User {name} deleted")
 
 
@@ -82,7 +90,7 @@ def delete(words: Sequence[str]) -> None:
 @click.option("--detail", is_flag=True, help="also show what each role permits")
 def get(words: Sequence[str], detail: bool) -> None:
     """Show the roles of a user: user get <name>."""
-    name = only_name(words, "user get", "user")
+    name = only_word(words, "user get command requires user name as its argument")
     caller = client(table=False)
     answer = caller.call("auth/user/get", {"name": name})
     roles = answer.get("roles", [])
@@ -104,8 +112,7 @@ def get(words: Sequence[str], detail: bool) -> None:
 @WORDS
 def user_list(words: Sequence[str]) -> None:
     """Show the names of all users."""
-    if words:
-        fail("user list command requires no arguments", BAD_ARGUMENTS)
+    no_words(words, "user list command requires no arguments")
     show_names(client(table=False).call("auth/user/list", {}), "AuthUserListResponse", "users")
 
 

@@ -18,12 +18,13 @@ from typing import Any, NamedTuple
 import click
 
 from esker.node.ctl.client import CallError, Client, b64, unb64
-from esker.node.ctl.kv import PREV_KV, prefix_end
+from esker.node.ctl.kv import PREFIX, PREV_KV, prefix_end
 from esker.node.ctl.options import (
     BAD_ARGUMENTS,
     BAD_INPUT,
     ERROR,
     INTERRUPTED,
+    WORDS,
     Command,
     client,
     endless,
@@ -73,9 +74,9 @@ class Wanted(NamedTuple):
 
 
 @click.command("watch", cls=WatchCommand)
-@click.argument("words", nargs=-1)
+@WORDS
 @click.option("-i", "--interactive", is_flag=True, help="read `watch ...` and `progress` lines")
-@click.option("--prefix", is_flag=True, help="keys with this prefix")
+@PREFIX
 @click.option("--rev", default=0, help="start at this revision")
 @PREV_KV
 @click.option("--progress-notify", is_flag=True, help="show the revision reached while idle")
