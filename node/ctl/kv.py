@@ -24,7 +24,6 @@ from esker.node.ctl.options import (
     fail,
     is_set,
     only_word,
-    parse_hex,
     parse_int,
     show_progress,
     write_format,
@@ -124,7 +123,7 @@ def put_request(
         if not value:
             fail("put command needs 1 argument and input from stdin or 2 arguments", BAD_ARGUMENTS)
         body["value"] = b64(value)
-    body["lease"] = parse_hex(lease, "bad lease ID ({}), expecting ID in Hex", signed=True)
+    body["lease"] = parse_int(lease, "bad lease ID ({}), expecting ID in Hex", base=16)
     return body
 
 
@@ -310,7 +309,7 @@ def delete_fields(answer: Mapping[str, Any]) -> Iterator[Field]:
 def compaction(words: Sequence[str], physical: bool) -> None:
     """Delete the history before a revision: compaction <revision>."""
     word = only_word(words, "compaction command needs 1 argument")
-    revision = parse_int(word, exit_code=ERROR)
+    revision = parse_int(word, "{}", exit_code=ERROR)
     body = {"revision": revision, "physical": physical}
     client(patient=physical and not is_set("command_timeout")).call("kv/compaction", body)
     click.echo(f"compacted revision {revision}")

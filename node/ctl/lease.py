@@ -21,7 +21,6 @@ from esker.node.ctl.options import (
     endless,
     fail,
     only_word,
-    parse_hex,
     parse_int,
     write_format,
 )
@@ -52,7 +51,7 @@ def _only_header(answer: Mapping[str, Any]) -> tuple[str, Mapping[str, Any]]:
 
 def _lease_id(words: Sequence[str], complaint: str) -> int:
     word = only_word(words, complaint)
-    return parse_hex(word, "bad lease ID arg ({}), expecting ID in Hex", signed=True)
+    return parse_int(word, "bad lease ID arg ({}), expecting ID in Hex", base=16)
 
 
 # grant

@@ -19,7 +19,7 @@ from esker.node.ctl.options import (
     fail,
     no_words,
     only_word,
-    parse_hex,
+    parse_int,
     show_progress,
 )
 from esker.node.ctl.output import BLANK, Field, emit_answer, header_fields
@@ -99,7 +99,7 @@ def _alarm_fields(answer: Mapping[str, Any]) -> Iterator[Field]:
 def move_leader(words: Sequence[str]) -> None:
     """Transfer the leadership to a member: move-leader <id in hexadecimal>."""
     word = only_word(words, "move-leader command needs 1 argument")
-    target = parse_hex(word, "{}")
+    target = parse_int(word, "{}", base=16, signed=False)
     caller = client(table=False)
     for endpoint in endpoints(caller, cluster=False):
         status = caller.call("maintenance/status", {}, endpoint)

@@ -16,7 +16,7 @@ from esker.node.ctl.options import (
     client,
     fail,
     only_word,
-    parse_hex,
+    parse_int,
     setting,
 )
 from esker.node.ctl.output import (
@@ -106,7 +106,7 @@ PEER_URLS = click.option("--peer-urls", default="", help="comma-separated peer U
 
 def _member_id(words: Sequence[str]) -> int:
     word = only_word(words, "member ID is not provided")
-    return parse_hex(word, "bad member ID arg ({}), expecting ID in Hex")
+    return parse_int(word, "bad member ID arg ({}), expecting ID in Hex", base=16, signed=False)
 
 
 def _urls(peer_urls: str) -> list[str]:

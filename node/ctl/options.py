@@ -359,33 +359,24 @@ def show_progress() -> bool:
     return sys.stderr.isatty()
 
 
-def parse_int(text: str, complaint: str = "{}", exit_code: int = BAD_ARGUMENTS) -> int:
-    """Parse a decimal number. `complaint` is the error text, in which `{}` stands for the
+def parse_int(
+    text: str,
+    complaint: str,
+    *,
+    base: int = 10,
+    signed: bool = True,
+    exit_code: int = BAD_ARGUMENTS,
+) -> int:
+    """Parse a number of 64 bits. `complaint` is the error text, in which `{}` stands for the
     reason.
     """
+    function, lowest = ("ParseInt", -(1 << 63)) if signed else ("ParseUint", 0)
     try:
-        number = int(text)
-        problem = "" if -(1 << 63) <= number < 1 << 63 else "value out of range"
+        number = int(text, base)
     except ValueError:
-        number, problem = 0, "invalid syntax"
-    if problem:
-        fail(complaint.format(f'strconv.ParseInt: parsing "{text}": {problem}'), exit_code)
-    return number
-
-
-def parse_hex(text: str, complaint: str, *, signed: bool = False) -> int:
-    """Parse an id in hexadecimal. `complaint` is the error text, in which `{}` stands for the
-    reason.
-    """
-    bits = 63 if signed else 64
-    try:
-        number = int(text, 16)
-        problem = "" if number < 1 << bits else "value out of range"
-    except ValueError:
-        number, problem = 0, "invalid syntax"
-    if number < (-(1 << bits) if signed else 0):
-        problem = "value out of range" if signed else "invalid syntax"
-    if problem:
-        function = "ParseInt" if signed else "ParseUint"
-        fail(complaint.format(f'strconv.{function}: parsing "{text}": {problem}'), BAD_ARGUMENTS)
-    return number
+        problem = "invalid syntax"
+    else:
+        if lowest <= number < lowest + (1 << 64):
+            return number
+        problem = "invalid syntax" if number < 0 and not signed else "value out of range"
+    fail(complaint.format(f'strconv.{function}: parsing "{text}": {problem}'), exit_code)
