@@ -65,9 +65,5 @@ def status(words: Sequence[str]) -> None:
     answer = client(table=False).call("auth/status", {})
     enabled, revision = answer.get("enabled", False), int(answer.get("authRevision", 0))
     lines = [f"Authentication Status: {str(enabled).lower()}", f"AuthRevision: {revision}"]
-    emit_answer(
-        "AuthStatusResponse",
-        answer,
-        lambda _: lines,
-        lambda _: [*header_fields(answer), ("Enabled", enabled), ("AuthRevision", revision)],
-    )
+    fields = [*header_fields(answer), ("Enabled", enabled), ("AuthRevision", revision)]
+    emit_answer("AuthStatusResponse", answer, lines, fields)

@@ -18,7 +18,7 @@ import click
 from esker.node.ctl.client import CallError, Client
 from esker.node.ctl.findings import Headroom, MemberFacts, Problem, examine, headrooms
 from esker.node.ctl.options import ERROR, Command, client, show_progress
-from esker.node.ctl.output import Printable, emit, human_bytes
+from esker.node.ctl.output import emit, human_bytes
 from esker.node.ctl.progress import waiting
 from esker.node.ctl.quota import NO_QUOTA
 
@@ -54,25 +54,23 @@ def doctor(seconds: float) -> None:
         second = list(pool.map(lambda member: _completed(caller, member, revision), second))
     rooms, problems = headrooms(first, second, elapsed), examine(first, second, elapsed)
     emit(
-        Printable(
-            simple=lambda: _lines(rooms, problems, len(members)),
-            json=lambda: {
-                "healthy": not problems,
-                "headroom": [room._asdict() for room in rooms],
-                "problems": [
-                    {
-                        "severity": each.severity.name.lower(),
-                        "what": each.what,
-                        "solution": each.solution,
-                    }
-                    for each in problems
-                ],
-            },
-            fields=lambda: [
-                *(("Headroom", _headroom_line(room)) for room in rooms),
-                *((each.severity.name, each.what) for each in problems),
+        simple=_lines(rooms, problems, len(members)),
+        json=lambda: {
+            "healthy": not problems,
+            "headroom": [room._asdict() for room in rooms],
+            "problems": [
+                {
+                    "severity": each.severity.name.lower(),
+                    "what": each.what,
+                    "solution": each.solution,
+                }
+                for each in problems
             ],
-        )
+        },
+        fields=[
+            *(("Headroom", _headroom_line(room)) for room in rooms),
+            *((each.severity.name, each.what) for each in problems),
+        ],
     )
     if any(each.severity.needs_operator for each in problems):
         raise click.exceptions.Exit(ERROR)

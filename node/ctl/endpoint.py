@@ -19,7 +19,6 @@ from esker.node.ctl.output import (
     BLANK,
     Bare,
     Field,
-    Printable,
     emit,
     header_fields,
     human_bytes,
@@ -93,14 +92,12 @@ def status(cluster: bool) -> None:
     """Show the version, database size, role, log position and errors of each endpoint."""
     answers = _ask(cluster, "status", lambda caller, at: caller.call("maintenance/status", {}, at))
     emit(
-        Printable(
-            simple=lambda: (", ".join(row) for row in _status_rows(answers.rows)),
-            json=lambda: [
-                {"Endpoint": target, "Status": numbered(answer)} for target, answer in answers.rows
-            ],
-            fields=lambda: _status_fields(answers.rows),
-            table=lambda: (STATUS_TITLES, list(_status_rows(answers.rows))),
-        )
+        simple=(", ".join(row) for row in _status_rows(answers.rows)),
+        json=lambda: [
+            {"Endpoint": target, "Status": numbered(answer)} for target, answer in answers.rows
+        ],
+        fields=_status_fields(answers.rows),
+        table=(STATUS_TITLES, _status_rows(answers.rows)),
     )
     if answers.problem:
         raise click.exceptions.Exit(ERROR)
@@ -155,16 +152,14 @@ def health(cluster: bool) -> None:
     """
     answers = _ask(cluster, "health", _probe)
     emit(
-        Printable(
-            simple=lambda: [],
-            json=lambda: [
-                {"endpoint": target, "health": not one.error, "took": human_seconds(one.took)}
-                | ({"error": one.error} if one.error else {})
-                for target, one in answers.rows
-            ],
-            fields=lambda: _health_fields(answers.rows),
-            table=lambda: (("ENDPOINT", "HEALTH", "TOOK", "ERROR"), _health_rows(answers.rows)),
-        )
+        simple=[],
+        json=lambda: [
+            {"endpoint": target, "health": not one.error, "took": human_seconds(one.took)}
+            | ({"error": one.error} if one.error else {})
+            for target, one in answers.rows
+        ],
+        fields=_health_fields(answers.rows),
+        table=(("ENDPOINT", "HEALTH", "TOOK", "ERROR"), _health_rows(answers.rows)),
     )
     if write_format() == "simple":
         for target, one in answers.rows:
@@ -221,19 +216,15 @@ def hashkv(cluster: bool, rev: int) -> None:
     body = {"revision": rev}
     answers = _ask(cluster, "hash", lambda caller, at: caller.call("maintenance/hashkv", body, at))
     emit(
-        Printable(
-            simple=lambda: (
-                f"{target}, {answer.get('hash', 0)}" for target, answer in answers.rows
-            ),
-            json=lambda: [
-                {"Endpoint": target, "HashKV": numbered(answer)} for target, answer in answers.rows
-            ],
-            fields=lambda: _hash_fields(answers.rows),
-            table=lambda: (
-                ("ENDPOINT", "HASH"),
-                [(target, answer.get("hash", 0)) for target, answer in answers.rows],
-            ),
-        )
+        simple=(f"{target}, {answer.get('hash', 0)}" for target, answer in answers.rows),
+        json=lambda: [
+            {"Endpoint": target, "HashKV": numbered(answer)} for target, answer in answers.rows
+        ],
+        fields=_hash_fields(answers.rows),
+        table=(
+            ("ENDPOINT", "HASH"),
+            [(target, answer.get("hash", 0)) for target, answer in answers.rows],
+        ),
     )
     if answers.problem:
         raise answers.problem

@@ -94,7 +94,7 @@ def put(**options: Any) -> None:
     """Write a key: put <key> <value>. Without <value>, the value is read from standard input."""
     body = put_request(**options)
     answer = client(table=False).call("kv/put", body)
-    emit_answer("PutResponse", answer, put_lines, put_fields)
+    emit_answer("PutResponse", answer, put_lines(answer), put_fields(answer))
 
 
 def put_request(
@@ -178,7 +178,7 @@ def get(*, print_value_only: bool, **options: Any) -> None:
         simple = iter([answer.get("count", "0")])
     else:
         simple = get_lines(answer, print_value_only)
-    emit_answer("RangeResponse", answer, lambda _: simple, get_fields)
+    emit_answer("RangeResponse", answer, simple, get_fields(answer))
 
 
 def get_request(
@@ -277,7 +277,7 @@ def get_fields(answer: Mapping[str, Any]) -> Iterator[Field]:
 def delete(**options: Any) -> None:
     """Delete a key or a range: del <key> [range_end]."""
     answer = client(table=False).call("kv/deleterange", delete_request(**options))
-    emit_answer("DeleteRangeResponse", answer, delete_lines, delete_fields)
+    emit_answer("DeleteRangeResponse", answer, delete_lines(answer), delete_fields(answer))
 
 
 def delete_request(

@@ -24,7 +24,7 @@ from esker.node.ctl.options import (
     parse_int,
     write_format,
 )
-from esker.node.ctl.output import Field, Printable, emit, emit_answer, header_fields, numbered
+from esker.node.ctl.output import Field, emit, emit_answer, header_fields, numbered
 
 
 @click.group("lease", cls=Group)
@@ -69,12 +69,10 @@ def grant(words: Sequence[str]) -> None:
         fail(f"failed to grant lease ({error})")
     lease_id, granted = int(answer["ID"]), int(answer["TTL"])
     emit(
-        Printable(
-            simple=lambda: [f"lease {named(lease_id)} granted with TTL({granted}s)"],
-            json=lambda: _flat(answer, ID=lease_id, TTL=granted, Error=answer.get("error", "")),
-            fields=lambda: [*header_fields(answer), ("ID", lease_id), ("TTL", granted)],
-            protobuf=_only_header(answer),
-        )
+        simple=[f"lease {named(lease_id)} granted with TTL({granted}s)"],
+        json=lambda: _flat(answer, ID=lease_id, TTL=granted, Error=answer.get("error", "")),
+        fields=[*header_fields(answer), ("ID", lease_id), ("TTL", granted)],
+        protobuf=_only_header(answer),
     )
 
 
@@ -90,7 +88,8 @@ def revoke(words: Sequence[str]) -> None:
         answer = client(table=False).call("lease/revoke", {"ID": str(lease_id)})
     except CallError as error:
         fail(f"failed to revoke lease ({error})")
-    emit_answer("LeaseRevokeResponse", answer, lambda _: [f"lease {named(lease_id)} revoked"])
+    line = f"lease {named(lease_id)} revoked"
+    emit_answer("LeaseRevokeResponse", answer, [line], header_fields(answer))
 
 
 # timetolive
@@ -106,22 +105,20 @@ def timetolive(words: Sequence[str], keys: bool) -> None:
     left, granted = int(answer.get("TTL", 0)), int(answer.get("grantedTTL", 0))
     attached = [unb64(key) for key in answer.get("keys", [])]
     emit(
-        Printable(
-            simple=lambda: [_time_line(lease_id, left, granted, attached if keys else None)],
-            json=lambda: _flat(
-                answer,
-                **{"id": lease_id, "ttl": left, "granted-ttl": granted},
-                keys=[b64(key) for key in attached] or None,
-            ),
-            fields=lambda: [
-                *header_fields(answer),
-                ("ID", lease_id),
-                ("TTL", left),
-                ("GrantedTTL", granted),
-                *(("Key", key) for key in attached),
-            ],
-            protobuf=_only_header(answer),
-        )
+        simple=[_time_line(lease_id, left, granted, attached if keys else None)],
+        json=lambda: _flat(
+            answer,
+            **{"id": lease_id, "ttl": left, "granted-ttl": granted},
+            keys=[b64(key) for key in attached] or None,
+        ),
+        fields=[
+            *header_fields(answer),
+            ("ID", lease_id),
+            ("TTL", left),
+            ("GrantedTTL", granted),
+            *(("Key", key) for key in attached),
+        ],
+        protobuf=_only_header(answer),
     )
 
 
@@ -143,12 +140,10 @@ def lease_list() -> None:
     answer = client(table=False).call("lease/leases", {})
     found = [int(one["ID"]) for one in answer.get("leases", [])]
     emit(
-        Printable(
-            simple=lambda: [f"found {len(found)} leases", *map(named, found)],
-            json=lambda: _flat(answer, leases=[{"id": one} for one in found]),
-            fields=lambda: [*header_fields(answer), *(("ID", one) for one in found)],
-            protobuf=_only_header(answer),
-        )
+        simple=[f"found {len(found)} leases", *map(named, found)],
+        json=lambda: _flat(answer, leases=[{"id": one} for one in found]),
+        fields=[*header_fields(answer), *(("ID", one) for one in found)],
+        protobuf=_only_header(answer),
     )
 
 
@@ -214,10 +209,8 @@ def _show_renewed(answer: Mapping[str, Any]) -> None:
     lease_id, ttl = int(answer["ID"]), int(answer["TTL"])
     fields: list[Field] = [*header_fields(answer), ("ID", lease_id), ("TTL", ttl)]
     emit(
-        Printable(
-            simple=lambda: [f"lease {named(lease_id)} keepalived with TTL({ttl})"],
-            json=lambda: _flat(answer, ID=lease_id, TTL=ttl),
-            fields=lambda: fields,
-            protobuf=_only_header(answer),
-        )
+        simple=[f"lease {named(lease_id)} keepalived with TTL({ttl})"],
+        json=lambda: _flat(answer, ID=lease_id, TTL=ttl),
+        fields=fields,
+        protobuf=_only_header(answer),
     )

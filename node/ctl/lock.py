@@ -163,7 +163,7 @@ def _show_key(caller: Client, key: str) -> None:
 
 
 def _show(answer: Mapping[str, Any]) -> None:
-    emit_answer("RangeResponse", answer, kv.get_lines, kv.get_fields)
+    emit_answer("RangeResponse", answer, kv.get_lines(answer), kv.get_fields(answer))
 
 
 # elect

@@ -78,7 +78,7 @@ def alarm_disarm(words: Sequence[str]) -> None:
 
 
 def _show(answer: Mapping[str, Any]) -> None:
-    emit_answer("AlarmResponse", answer, _alarm_lines, _alarm_fields)
+    emit_answer("AlarmResponse", answer, _alarm_lines(answer), _alarm_fields(answer))
 
 
 def _alarm_lines(answer: Mapping[str, Any]) -> Iterator[str]:

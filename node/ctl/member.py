@@ -19,15 +19,7 @@ from esker.node.ctl.options import (
     parse_int,
     setting,
 )
-from esker.node.ctl.output import (
-    BLANK,
-    Field,
-    Printable,
-    emit,
-    emit_answer,
-    header_fields,
-    numbered,
-)
+from esker.node.ctl.output import BLANK, Field, emit, emit_answer, header_fields, numbered
 
 HEALTHY_SECONDS = 30.0
 """The longest time to wait until the cluster accepts a change. It accepts a change only if its
@@ -49,13 +41,11 @@ def member_list() -> None:
     """Show all members with their addresses."""
     answer = client().call("cluster/member/list", {})
     emit(
-        Printable(
-            simple=lambda: (", ".join(row) for row in _rows(answer)),
-            json=lambda: _with_hex(answer) if setting("hex", False) else numbered(answer),
-            fields=lambda: _fields(answer),
-            table=lambda: (TITLES, list(_rows(answer))),
-            protobuf=("MemberListResponse", answer),
-        )
+        simple=(", ".join(row) for row in _rows(answer)),
+        json=lambda: _with_hex(answer) if setting("hex", False) else numbered(answer),
+        fields=_fields(answer),
+        table=(TITLES, _rows(answer)),
+        protobuf=("MemberListResponse", answer),
     )
 
 
@@ -126,7 +116,7 @@ def _show(
     """
     cluster_id = int(answer["header"]["cluster_id"])
     shown = lines(f"{member_id:16x}", f"{cluster_id:16x}")
-    emit_answer(message, answer, lambda _: shown, _fields)
+    emit_answer(message, answer, shown, _fields(answer))
 
 
 @member.command("add")

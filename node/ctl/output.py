@@ -1,7 +1,6 @@
 """Prints results in the output formats.
 
-A command returns its result as a Printable, and `emit` prints it in the format that the user
-has chosen:
+A command passes its result to `emit`, which prints it in the format that the user has chosen:
 
 - `simple`: the lines that each command defines, with raw bytes.
 - `json`: the answer of the server, with 64-bit numbers as numbers, as etcdctl prints it.
@@ -12,10 +11,9 @@ has chosen:
 
 from __future__ import annotations
 
-import json
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from json import dumps
 from typing import Any
 
 import click
@@ -36,42 +34,40 @@ empty.
 BLANK: Field = ("", None)
 
 
-@dataclass(frozen=True, kw_only=True)
-class Printable:
-    """One result in all its formats. Each format is computed only when it is printed. Without
-    `table` or `protobuf`, the result cannot be shown in this format.
+def emit(
+    *,
+    simple: Iterable[bytes | str],
+    json: Callable[[], object],
+    fields: Iterable[Field],
+    table: tuple[Sequence[str], Iterable[Sequence[object]]] | None = None,
+    protobuf: tuple[str, Mapping[str, Any]] | None = None,
+) -> None:
+    """Print a result to stdout in the selected format. Without `table` or `protobuf`, the result
+    cannot be shown in this format.
 
-    `protobuf` is the name of a message and its fields, as the server answers them in JSON.
+    Pass the lines of a large result as generators, so that only the selected format is computed.
+    `json` is a function for the same reason. `table` has the titles and the rows. `protobuf` is the
+    name of a message and its fields, as the server answers them in JSON.
     """
-
-    simple: Callable[[], Iterable[bytes | str]]
-    json: Callable[[], object]
-    fields: Callable[[], Iterable[Field]]
-    table: Callable[[], tuple[Sequence[str], Sequence[Sequence[object]]]] | None = None
-    protobuf: tuple[str, Mapping[str, Any]] | None = None
-
-
-def emit(view: Printable) -> None:
-    """Print a result to stdout in the selected format."""
     match write_format():
         case "json":
-            click.echo(json.dumps(view.json(), separators=(",", ":"), ensure_ascii=False))
+            click.echo(dumps(json(), separators=(",", ":"), ensure_ascii=False))
         case "fields":
-            for line in field_lines(view.fields()):
+            for line in field_lines(fields):
                 click.echo(line)
         case "table":
-            if view.table is None:
+            if table is None:
                 fail("table not supported as output format", BAD_FEATURE)
-            click.echo(drawn(*view.table()))
+            click.echo(drawn(*table))
         case "protobuf":
-            if view.protobuf is None:
+            if protobuf is None:
                 fail("protobuf not supported as output format", BAD_FEATURE)
             # Importing the definitions of all messages takes longer than most commands.
             from esker.node.ctl.protobuf import encoded
 
-            click.echo(encoded(*view.protobuf), nl=False)
+            click.echo(encoded(*protobuf), nl=False)
         case _:
-            for row in view.simple():
+            for row in simple:
                 click.echo(row)
 
 
@@ -198,22 +194,12 @@ def header_fields(answer: Mapping[str, Any]) -> Iterator[Field]:
 
 
 def emit_answer(
-    message: str,
-    answer: Mapping[str, Any],
-    simple: Callable[[Mapping[str, Any]], Iterable[bytes | str]],
-    fields: Callable[[Mapping[str, Any]], Iterable[Field]] = header_fields,
+    message: str, answer: Mapping[str, Any], simple: Iterable[bytes | str], fields: Iterable[Field]
 ) -> None:
     """Print an answer of the server in the selected format. `message` is the name of its message.
-    `simple` and `fields` compute the output in the formats of these names.
+    `simple` and `fields` are the output in the formats of these names.
     """
-    emit(
-        Printable(
-            simple=lambda: simple(answer),
-            json=lambda: numbered(answer),
-            fields=lambda: fields(answer),
-            protobuf=(message, answer),
-        )
-    )
+    emit(simple=simple, json=lambda: numbered(answer), fields=fields, protobuf=(message, answer))
 
 
 def pair_fields(pair: Mapping[str, Any], prefix: str = "") -> Iterator[Field]:
@@ -228,7 +214,7 @@ def pair_fields(pair: Mapping[str, Any], prefix: str = "") -> Iterator[Field]:
 # Tables
 
 
-def drawn(header: Sequence[str], rows: Sequence[Sequence[object]]) -> str:
+def drawn(header: Sequence[str], rows: Iterable[Sequence[object]]) -> str:
     """Return a table with ASCII lines. Titles are centred, and cells are aligned on the right."""
     cells = [[_cell(cell) for cell in row] for row in rows]
     widths = [max(map(len, column)) for column in zip(header, *cells, strict=True)]

@@ -11,7 +11,7 @@ import click
 
 from esker.node.ctl.client import CallError
 from esker.node.ctl.options import BAD_ARGUMENTS, Command, client, fail
-from esker.node.ctl.output import Field, Printable, emit, header_fields, human_bytes, numbered
+from esker.node.ctl.output import Field, emit, header_fields, human_bytes, numbered
 
 _SIZE = re.compile(r"(?P<number>\d{1,18}(\.\d{1,9})?) ?(?P<unit>([kmgt]i?)?b?)", re.ASCII | re.I)
 _POWERS = {"": 0, "k": 1, "m": 2, "g": 3, "t": 4}
@@ -42,13 +42,7 @@ def quota(size: str, reset: bool) -> None:
         if error.status != _NOT_FOUND:
             raise
         fail("only esker can do this. For etcd, restart each member with --quota-backend-bytes")
-    emit(
-        Printable(
-            simple=lambda: [_line(answer)],
-            json=lambda: numbered(answer),
-            fields=lambda: _fields(answer),
-        )
-    )
+    emit(simple=[_line(answer)], json=lambda: numbered(answer), fields=_fields(answer))
 
 
 def bytes_of(size: str) -> int:

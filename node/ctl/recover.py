@@ -21,7 +21,7 @@ import click
 from esker.node.ctl.client import CallError, Client, b64
 from esker.node.ctl.findings import FULL_SHARE
 from esker.node.ctl.options import Command, client, endpoints, fail, show_progress
-from esker.node.ctl.output import Printable, emit, human_bytes
+from esker.node.ctl.output import emit, human_bytes
 from esker.node.ctl.progress import waiting
 
 BEHIND_MAX = 1000
@@ -90,7 +90,7 @@ def recover(*, keep: int, dry_run: bool, yes: bool) -> None:
             _healthy_states(asker, targets)
     _disarm(caller)
     _prove(caller)
-    emit(_view(Recovered(revision, before, _states(asker, targets))))
+    _show(Recovered(revision, before, _states(asker, targets)))
 
 
 def _confirm() -> None:
@@ -210,11 +210,11 @@ def _still_full(states: Sequence[MemberState]) -> Iterator[str]:
         )
 
 
-def _view(done: Recovered) -> Printable:
+def _show(done: Recovered) -> None:
     rows = list(zip(done.before, done.after, strict=True))
     freed = sum(before.size - after.size for before, after in rows)
-    return Printable(
-        simple=lambda: [
+    emit(
+        simple=[
             *(
                 f"{before.endpoint}: {human_bytes(before.size)}, now {human_bytes(after.size)}"
                 for before, after in rows
@@ -230,5 +230,5 @@ def _view(done: Recovered) -> Printable:
                 for before, after in rows
             ],
         },
-        fields=lambda: [("Revision", done.revision), ("Freed", freed)],
+        fields=[("Revision", done.revision), ("Freed", freed)],
     )

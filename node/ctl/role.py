@@ -13,16 +13,7 @@ import click
 from esker.node.ctl.client import b64, unb64
 from esker.node.ctl.kv import FROM_KEY, PREFIX, prefix_end
 from esker.node.ctl.options import BAD_ARGUMENTS, WORDS, Group, client, fail, no_words, only_word
-from esker.node.ctl.output import (
-    Bare,
-    Field,
-    Printable,
-    emit,
-    emit_answer,
-    header_fields,
-    numbered,
-    quoted,
-)
+from esker.node.ctl.output import Bare, Field, emit, emit_answer, header_fields, numbered, quoted
 
 PERMISSIONS = ("READ", "WRITE", "READWRITE")
 
@@ -34,7 +25,7 @@ def role() -> None:
 
 def show_done(answer: Mapping[str, Any], line: str | bytes) -> None:
     """Show the answer to a change, which contains only a header. `line` is the simple output."""
-    emit_answer("RevisionResponse", answer, lambda _: [line])
+    emit_answer("RevisionResponse", answer, [line], header_fields(answer))
 
 
 @role.command("add")
@@ -66,12 +57,8 @@ def show_names(answer: Mapping[str, Any], message: str, member: str) -> None:
     the field with the names.
     """
     names = answer.get(member, [])
-
-    def fields(_: Mapping[str, Any]) -> Iterator[Field]:
-        yield from header_fields(answer)
-        yield member.title(), Bare(" ".join(map(quoted, names)))
-
-    emit_answer(message, answer, lambda _: names, fields)
+    listed = (member.title(), Bare(" ".join(map(quoted, names))))
+    emit_answer(message, answer, names, [*header_fields(answer), listed])
 
 
 # get
@@ -88,12 +75,10 @@ def get(words: Sequence[str]) -> None:
 def show_role(name: str, answer: Mapping[str, Any]) -> None:
     """Show the permissions of a role in the selected format."""
     emit(
-        Printable(
-            simple=lambda: role_lines(name, answer),
-            json=lambda: _as_etcdctl(answer),
-            fields=lambda: _fields(answer),
-            protobuf=("AuthRoleGetResponse", answer),
-        )
+        simple=role_lines(name, answer),
+        json=lambda: _as_etcdctl(answer),
+        fields=_fields(answer),
+        protobuf=("AuthRoleGetResponse", answer),
     )
 
 

@@ -31,7 +31,7 @@ from esker.node.ctl.options import (
     only_word,
     show_progress,
 )
-from esker.node.ctl.output import Printable, emit, human_bytes
+from esker.node.ctl.output import emit, human_bytes
 from esker.node.ctl.progress import counting
 
 DIGEST_BYTES = 32
@@ -132,27 +132,23 @@ def status(words: Sequence[str]) -> None:
     check_digest(path, required=False)
     found = read_etcd_contents(path) if is_of_etcd(path) else read_contents(path)
     emit(
-        Printable(
-            simple=lambda: [
-                f"{found.hash:x}, {found.revision}, {found.keys}, {human_bytes(found.size)}"
-            ],
-            json=lambda: {
-                "hash": found.hash,
-                "revision": found.revision,
-                "totalKey": found.keys,
-                "totalSize": found.size,
-            },
-            fields=lambda: [
-                ("Hash", found.hash),
-                ("Revision", found.revision),
-                ("Keys", found.keys),
-                ("Size", found.size),
-            ],
-            table=lambda: (
-                ("HASH", "REVISION", "TOTAL KEYS", "TOTAL SIZE"),
-                [(f"{found.hash:x}", found.revision, found.keys, human_bytes(found.size))],
-            ),
-        )
+        simple=[f"{found.hash:x}, {found.revision}, {found.keys}, {human_bytes(found.size)}"],
+        json=lambda: {
+            "hash": found.hash,
+            "revision": found.revision,
+            "totalKey": found.keys,
+            "totalSize": found.size,
+        },
+        fields=[
+            ("Hash", found.hash),
+            ("Revision", found.revision),
+            ("Keys", found.keys),
+            ("Size", found.size),
+        ],
+        table=(
+            ("HASH", "REVISION", "TOTAL KEYS", "TOTAL SIZE"),
+            [(f"{found.hash:x}", found.revision, found.keys, human_bytes(found.size))],
+        ),
     )
 
 

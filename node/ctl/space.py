@@ -19,11 +19,10 @@ import click
 
 from esker.node.ctl.client import CallError, b64
 from esker.node.ctl.options import Group, client, fail, show_progress, write_format
-from esker.node.ctl.output import emit
 from esker.node.ctl.progress import counting
 from esker.node.ctl.recover import recover
 from esker.node.ctl.snapshot import download
-from esker.node.ctl.space_view import report_view, steps_view
+from esker.node.ctl.space_view import show_report, show_steps
 from esker.node.space.analysis import analyse
 from esker.node.space.explain import explain
 from esker.node.space.report_json import json_of
@@ -46,7 +45,7 @@ def space(ctx: click.Context, path: str, prefix: str) -> None:
         return
     wanted = os.fsencode(prefix)
     report = None if path else _report_of_member(wanted)
-    emit(report_view(report or _report_of_file(path, wanted)))
+    show_report(report or _report_of_file(path, wanted))
 
 
 def _report_of_file(path: str, prefix: bytes) -> dict[str, Any]:
@@ -95,7 +94,7 @@ def explain_key(ctx: click.Context, key: str) -> None:
         found = explain(wanted, file, progress.reach)
     if not found.steps:
         fail(f"the database has no revision of the key {key}")
-    emit(steps_view(found))
+    show_steps(found)
 
 
 @contextmanager

@@ -7,7 +7,7 @@ from typing import Any
 
 import msgspec
 
-from esker.node.ctl.output import Printable, human_bytes
+from esker.node.ctl.output import emit, human_bytes
 from esker.node.space.explain import KeyReport
 
 BAR_WIDTH = 24
@@ -20,11 +20,9 @@ _PARTS = {
 }
 
 
-def report_view(report: Mapping[str, Any]) -> Printable:
-    """Return the formats of a report, which comes from `json_of` or from a member."""
-    return Printable(
-        simple=lambda: _report(report), json=lambda: report, fields=lambda: _fields(report)
-    )
+def show_report(report: Mapping[str, Any]) -> None:
+    """Print a report, which comes from `json_of` or from a member."""
+    emit(simple=_report(report), json=lambda: report, fields=_fields(report))
 
 
 def _counted(number: int, noun: str) -> str:
@@ -83,10 +81,8 @@ def _fields(report: Mapping[str, Any]) -> Iterator[tuple[str, object]]:
         yield "Prefix", finding["prefix"].encode()
 
 
-def steps_view(report: KeyReport) -> Printable:
-    return Printable(
-        simple=lambda: _steps(report), json=lambda: msgspec.to_builtins(report), fields=lambda: ()
-    )
+def show_steps(report: KeyReport) -> None:
+    emit(simple=_steps(report), json=lambda: msgspec.to_builtins(report), fields=())
 
 
 def _steps(report: KeyReport) -> Iterator[str]:

@@ -23,7 +23,7 @@ import click
 from esker.node.ctl import kv
 from esker.node.ctl.client import b64
 from esker.node.ctl.options import BAD_INPUT, WORDS, Command, client, fail, no_words
-from esker.node.ctl.output import Field, Printable, emit, header_fields, numbered
+from esker.node.ctl.output import Field, emit, header_fields, numbered
 
 TARGETS = {
     "ver": ("VERSION", "version"),
@@ -163,12 +163,10 @@ def txn(words: Sequence[str], interactive: bool) -> None:
     }
     answer = caller.call("kv/txn", body)
     emit(
-        Printable(
-            simple=lambda: txn_lines(answer),
-            json=lambda: _as_etcdctl(numbered(answer)),
-            fields=lambda: txn_fields(answer),
-            protobuf=("TxnResponse", answer),
-        )
+        simple=txn_lines(answer),
+        json=lambda: _as_etcdctl(numbered(answer)),
+        fields=txn_fields(answer),
+        protobuf=("TxnResponse", answer),
     )
 
 

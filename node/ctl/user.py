@@ -100,12 +100,9 @@ def get(words: Sequence[str], detail: bool) -> None:
             click.echo()
             show_role(role, caller.call("auth/role/get", {"role": role}))
         return
-    emit_answer(
-        "AuthUserGetResponse",
-        answer,
-        lambda _: [f"User: {name}", " ".join(["Roles:", *roles])],
-        lambda _: [*header_fields(answer), *(("Roles", role) for role in roles)],
-    )
+    lines = [f"User: {name}", " ".join(["Roles:", *roles])]
+    fields = [*header_fields(answer), *(("Roles", role) for role in roles)]
+    emit_answer("AuthUserGetResponse", answer, lines, fields)
 
 
 @user.command("list")

@@ -35,7 +35,6 @@ from esker.node.ctl.options import (
 from esker.node.ctl.output import (
     Bare,
     Field,
-    Printable,
     emit,
     header_fields,
     numbered,
@@ -167,12 +166,10 @@ def show(response: Mapping[str, Any]) -> None:
     if not response.get("events") and not response.get("canceled"):
         click.echo(f"progress notify: {response['header']['revision']}")
     emit(
-        Printable(
-            simple=lambda: _lines(response),
-            json=lambda: as_json(response),
-            fields=lambda: _fields(response),
-            protobuf=("WatchResponse", {**response, "watch_id": 0, "cancel_reason": ""}),
-        )
+        simple=_lines(response),
+        json=lambda: as_json(response),
+        fields=_fields(response),
+        protobuf=("WatchResponse", {**response, "watch_id": 0, "cancel_reason": ""}),
     )
 
 
