@@ -37,16 +37,21 @@ def named(lease_id: int) -> str:
     return f"{lease_id:016x}"
 
 
-def _flat(answer: Mapping[str, Any], **members: Any) -> dict[str, Any]:
-    """Merge the fields of the header into the answer, as etcdctl does for most lease answers."""
-    return {**numbered(answer["header"]), **members}
-
-
-def _only_header(answer: Mapping[str, Any]) -> tuple[str, Mapping[str, Any]]:
-    """Return the protobuf output of most lease commands. Like etcdctl, they write only the header
-    of the answer.
+def _show(
+    answer: Mapping[str, Any],
+    lines: Sequence[bytes | str],
+    members: Mapping[str, Any],
+    fields: Sequence[Field],
+) -> None:
+    """Show an answer as etcdctl does for most lease commands. In JSON, the fields of the header are
+    merged with `members`. In protobuf, only the header is written.
     """
-    return "ResponseHeader", answer["header"]
+    emit(
+        simple=lines,
+        json=lambda: {**numbered(answer["header"]), **members},
+        fields=[*header_fields(answer), *fields],
+        protobuf=("ResponseHeader", answer["header"]),
+    )
 
 
 def _lease_id(words: Sequence[str], complaint: str) -> int:
@@ -68,12 +73,9 @@ def grant(words: Sequence[str]) -> None:
     except CallError as error:
         fail(f"failed to grant lease ({error})")
     lease_id, granted = int(answer["ID"]), int(answer["TTL"])
-    emit(
-        simple=[f"lease {named(lease_id)} granted with TTL({granted}s)"],
-        json=lambda: _flat(answer, ID=lease_id, TTL=granted, Error=answer.get("error", "")),
-        fields=[*header_fields(answer), ("ID", lease_id), ("TTL", granted)],
-        protobuf=_only_header(answer),
-    )
+    line = f"lease {named(lease_id)} granted with TTL({granted}s)"
+    members = {"ID": lease_id, "TTL": granted, "Error": answer.get("error", "")}
+    _show(answer, [line], members, [("ID", lease_id), ("TTL", granted)])
 
 
 # revoke
@@ -104,22 +106,11 @@ def timetolive(words: Sequence[str], keys: bool) -> None:
     answer = client(table=False).call("lease/timetolive", {"ID": str(lease_id), "keys": keys})
     left, granted = int(answer.get("TTL", 0)), int(answer.get("grantedTTL", 0))
     attached = [unb64(key) for key in answer.get("keys", [])]
-    emit(
-        simple=[_time_line(lease_id, left, granted, attached if keys else None)],
-        json=lambda: _flat(
-            answer,
-            **{"id": lease_id, "ttl": left, "granted-ttl": granted},
-            keys=[b64(key) for key in attached] or None,
-        ),
-        fields=[
-            *header_fields(answer),
-            ("ID", lease_id),
-            ("TTL", left),
-            ("GrantedTTL", granted),
-            *(("Key", key) for key in attached),
-        ],
-        protobuf=_only_header(answer),
-    )
+    line = _time_line(lease_id, left, granted, attached if keys else None)
+    encoded = [b64(key) for key in attached] or None
+    members = {"id": lease_id, "ttl": left, "granted-ttl": granted, "keys": encoded}
+    fields = [("ID", lease_id), ("TTL", left), ("GrantedTTL", granted)]
+    _show(answer, [line], members, [*fields, *(("Key", key) for key in attached)])
 
 
 def _time_line(lease_id: int, left: int, granted: int, keys: Sequence[bytes] | None) -> bytes:
@@ -139,12 +130,9 @@ def lease_list() -> None:
     """Show all leases."""
     answer = client(table=False).call("lease/leases", {})
     found = [int(one["ID"]) for one in answer.get("leases", [])]
-    emit(
-        simple=[f"found {len(found)} leases", *map(named, found)],
-        json=lambda: _flat(answer, leases=[{"id": one} for one in found]),
-        fields=[*header_fields(answer), *(("ID", one) for one in found)],
-        protobuf=_only_header(answer),
-    )
+    lines = [f"found {len(found)} leases", *map(named, found)]
+    members = {"leases": [{"id": one} for one in found]}
+    _show(answer, lines, members, [("ID", one) for one in found])
 
 
 # keep-alive
@@ -207,10 +195,5 @@ def renewals(caller: Client, lease_id: int) -> Iterator[dict[str, Any]]:
 
 def _show_renewed(answer: Mapping[str, Any]) -> None:
     lease_id, ttl = int(answer["ID"]), int(answer["TTL"])
-    fields: list[Field] = [*header_fields(answer), ("ID", lease_id), ("TTL", ttl)]
-    emit(
-        simple=[f"lease {named(lease_id)} keepalived with TTL({ttl})"],
-        json=lambda: _flat(answer, ID=lease_id, TTL=ttl),
-        fields=fields,
-        protobuf=_only_header(answer),
-    )
+    line = f"lease {named(lease_id)} keepalived with TTL({ttl})"
+    _show(answer, [line], {"ID": lease_id, "TTL": ttl}, [("ID", lease_id), ("TTL", ttl)])
