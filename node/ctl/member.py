@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 import click
@@ -105,18 +105,17 @@ def _urls(peer_urls: str) -> list[str]:
     return peer_urls.split(",")
 
 
-def _show(
-    answer: Mapping[str, Any],
-    member_id: int,
-    lines: Callable[[str, str], list[str]],
-    message: str = "MemberListResponse",
-) -> None:
-    """Show the answer to a change. `lines` returns the simple output for the member's id and the
-    cluster's id. `message` is the type of the answer.
-    """
+def _change_line(answer: Mapping[str, Any], member_id: int, verb: str) -> str:
+    """Return the line that reports a change. `verb` is, for example, `added to`."""
     cluster_id = int(answer["header"]["cluster_id"])
-    shown = lines(f"{member_id:16x}", f"{cluster_id:16x}")
-    emit_answer(message, answer, shown, _fields(answer))
+    return f"Member {member_id:16x} {verb} cluster {cluster_id:16x}"
+
+
+def _change(path: str, member_id: int, verb: str, **body: Any) -> None:
+    """Change a member that exists, and show the answer."""
+    answer = client(table=False).call(path, {"ID": str(member_id), **body})
+    line = _change_line(answer, member_id, verb)
+    emit_answer("MemberListResponse", answer, [line], _fields(answer))
 
 
 @member.command("add")
@@ -143,19 +142,15 @@ def _show_added(name: str, answer: Mapping[str, Any]) -> None:
         for one in answer.get("members", [])
         for url in one.get("peerURLs", [])
     )
-    _show(
-        answer,
-        int(added["ID"]),
-        lambda member_id, cluster_id: [
-            f"Member {member_id} added to cluster {cluster_id}",
-            "",
-            f'ETCD_NAME="{name}"',
-            f'ETCD_INITIAL_CLUSTER="{initial}"',
-            f'ETCD_INITIAL_ADVERTISE_PEER_URLS="{",".join(added["peerURLs"])}"',
-            'ETCD_INITIAL_CLUSTER_STATE="existing"',
-        ],
-        "MemberAddResponse",
-    )
+    lines = [
+        _change_line(answer, int(added["ID"]), "added to"),
+        "",
+        f'ETCD_NAME="{name}"',
+        f'ETCD_INITIAL_CLUSTER="{initial}"',
+        f'ETCD_INITIAL_ADVERTISE_PEER_URLS="{",".join(added["peerURLs"])}"',
+        'ETCD_INITIAL_CLUSTER_STATE="existing"',
+    ]
+    emit_answer("MemberAddResponse", answer, lines, _fields(answer))
 
 
 @member.command("replace")
@@ -200,9 +195,7 @@ def _when_healthy(path: str, body: Mapping[str, Any]) -> Any:
 @WORDS
 def remove(words: Sequence[str]) -> None:
     """Remove a member from the cluster: member remove <member ID>."""
-    found = _member_id(words)
-    answer = client(table=False).call("cluster/member/remove", {"ID": str(found)})
-    _show(answer, found, lambda one, cluster: [f"Member {one} removed from cluster {cluster}"])
+    _change("cluster/member/remove", _member_id(words), "removed from")
 
 
 @member.command("update")
@@ -210,16 +203,11 @@ def remove(words: Sequence[str]) -> None:
 @PEER_URLS
 def update(words: Sequence[str], peer_urls: str) -> None:
     """Change the peer URLs of a member: member update <member ID>."""
-    found = _member_id(words)
-    body = {"ID": str(found), "peerURLs": _urls(peer_urls)}
-    answer = client(table=False).call("cluster/member/update", body)
-    _show(answer, found, lambda one, cluster: [f"Member {one} updated in cluster {cluster}"])
+    _change("cluster/member/update", _member_id(words), "updated in", peerURLs=_urls(peer_urls))
 
 
 @member.command("promote")
 @WORDS
 def promote(words: Sequence[str]) -> None:
     """Make a learner a voting member: member promote <member ID>."""
-    found = _member_id(words)
-    answer = client(table=False).call("cluster/member/promote", {"ID": str(found)})
-    _show(answer, found, lambda one, cluster: [f"Member {one} promoted in cluster {cluster}"])
+    _change("cluster/member/promote", _member_id(words), "promoted in")

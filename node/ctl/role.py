@@ -28,12 +28,17 @@ def show_done(answer: Mapping[str, Any], line: str | bytes) -> None:
     emit_answer("RevisionResponse", answer, [line], header_fields(answer))
 
 
+def change(path: str, body: Mapping[str, Any], line: str | bytes) -> None:
+    """Change a role or a user, and show the answer. `line` is the simple output."""
+    show_done(client(table=False).call(path, body), line)
+
+
 @role.command("add")
 @WORDS
 def add(words: Sequence[str]) -> None:
     """Create a role without permissions: role add <name>."""
     name = only_word(words, "role add command requires role name as its argument")
-    show_done(client(table=False).call("auth/role/add", {"name": name}), f"Role {name} created")
+    change("auth/role/add", {"name": name}, f"Role {name} created")
 
 
 @role.command("delete")
@@ -41,7 +46,7 @@ def add(words: Sequence[str]) -> None:
 def delete(words: Sequence[str]) -> None:
     """Delete a role, and take it from its users: role delete <name>."""
     name = only_word(words, "role delete command requires role name as its argument")
-    show_done(client(table=False).call("auth/role/delete", {"role": name}), f"Role {name} deleted")
+    change("auth/role/delete", {"role": name}, f"Role {name} deleted")
 
 
 @role.command("list")
@@ -144,8 +149,7 @@ def grant_permission(words: Sequence[str], prefix: bool, from_key: bool) -> None
         fail(f"invalid permission type: {kind}", BAD_ARGUMENTS)
     key, end = _span_of(keys, prefix, from_key)
     permission = {"permType": kind.upper(), "key": b64(key), "range_end": b64(end)}
-    answer = client(table=False).call("auth/role/grant", {"name": name, "perm": permission})
-    show_done(answer, f"Role {name} updated")
+    change("auth/role/grant", {"name": name, "perm": permission}, f"Role {name} updated")
 
 
 @role.command("revoke-permission")

@@ -18,7 +18,7 @@ from esker.node.ctl.options import (
     only_word,
 )
 from esker.node.ctl.output import emit_answer, header_fields
-from esker.node.ctl.role import show_done, show_names, show_role
+from esker.node.ctl.role import change, show_names, show_role
 
 INTERACTIVE = click.option(
     "--interactive/--no-interactive",
@@ -40,20 +40,18 @@ def user() -> None:
 def add(words: Sequence[str], interactive: bool, new_user_password: str, no_password: bool) -> None:
     """Create a user: user add <name> or <name>:<password>."""
     name = only_word(words, "user add command requires user name as its argument")
-    password = ""
     if no_password:
         body = {"name": name, "options": {"no_password": True}}
-    else:
-        if new_user_password:
-            password = new_user_password
-        elif ":" in name:
-            name, _, password = name.partition(":")
-            if not name:
-                fail("empty user name is not allowed", BAD_ARGUMENTS)
-        else:
-            password = _new_password(name, interactive)
+    elif new_user_password:
+        body = {"name": name, "password": new_user_password}
+    elif ":" in name:
+        name, _, password = name.partition(":")
+        if not name:
+            fail("empty user name is not allowed", BAD_ARGUMENTS)
         body = {"name": name, "password": password}
-    show_done(client(table=False).call("auth/user/add", body), f"User {name} created")
+    else:
+        body = {"name": name, "password": _new_password(name, interactive)}
+    change("auth/user/add", body, f"User {name} created")
 
 
 def _new_password(name: str, interactive: bool) -> str:
@@ -74,7 +72,7 @@ def passwd(words: Sequence[str], interactive: bool) -> None:
     """Change the password of a user: user passwd <name>."""
     name = only_word(words, "user passwd command requires user name as its argument")
     body = {"name": name, "password": _new_password(name, interactive)}
-    show_done(client(table=False).call("auth/user/changepw", body), "Password updated")
+    change("auth/user/changepw", body, "Password updated")
 
 
 @user.command("delete")
@@ -82,7 +80,7 @@ def passwd(words: Sequence[str], interactive: bool) -> None:
 def delete(words: Sequence[str]) -> None:
     """Remove a user: user delete <name>."""
     name = only_word(words, "user delete command requires user name as its argument")
-    show_done(client(table=False).call("auth/user/delete", {"name": name}), f"User {name} deleted")
+    change("auth/user/delete", {"name": name}, f"User {name} deleted")
 
 
 @user.command("get")
@@ -121,8 +119,8 @@ def grant_role(words: Sequence[str]) -> None:
         message = "user grant command requires user name and role name as its argument"
         fail(message, BAD_ARGUMENTS)
     name, role = words
-    answer = client(table=False).call("auth/user/grant", {"user": name, "role": role})
-    show_done(answer, f"Role {role} is granted to user {name}")
+    body = {"user": name, "role": role}
+    change("auth/user/grant", body, f"Role {role} is granted to user {name}")
 
 
 @user.command("revoke-role")
@@ -133,5 +131,5 @@ def revoke_role(words: Sequence[str]) -> None:
         message = "user revoke-role requires user name and role name as its argument"
         fail(message, BAD_ARGUMENTS)
     name, role = words
-    answer = client(table=False).call("auth/user/revoke", {"name": name, "role": role})
-    show_done(answer, f"Role {role} is revoked from user {name}")
+    body = {"name": name, "role": role}
+    change("auth/user/revoke", body, f"Role {role} is revoked from user {name}")
