@@ -17,7 +17,7 @@ import click
 from esker.node.ctl.client import CallError, Client, b64
 from esker.node.ctl.kv import prefix_end
 from esker.node.ctl.load import Measured, Plan, put_all
-from esker.node.ctl.options import BAD_FEATURE, BAD_INPUT, ERROR, Group, client, fail, show_progress
+from esker.node.ctl.options import BAD_FEATURE, BAD_INPUT, ERROR, Group, client, fail
 from esker.node.ctl.progress import counting
 
 AUTO_COMPACT = click.option("--auto-compact", is_flag=True, help="compact afterwards")
@@ -107,7 +107,7 @@ def perf(load: str, prefix: str, auto_compact: bool, auto_defrag: bool) -> None:
 
 
 def _written(caller: Client, plan: Plan, total: int) -> Measured:
-    with counting("writes", show_progress()) as progress:
+    with counting("writes") as progress:
         progress.advance(0, remaining=total)
         return put_all(caller, plan, lambda: progress.advance(1))
 

@@ -17,7 +17,7 @@ import click
 
 from esker.node.ctl.client import CallError, Client
 from esker.node.ctl.findings import Headroom, MemberFacts, Problem, examine, headrooms
-from esker.node.ctl.options import ERROR, Command, client, show_progress
+from esker.node.ctl.options import ERROR, Command, client
 from esker.node.ctl.output import emit, human_bytes
 from esker.node.ctl.progress import waiting
 from esker.node.ctl.quota import NO_QUOTA
@@ -40,7 +40,7 @@ def doctor(seconds: float) -> None:
     listed = caller.call("cluster/member/list", {}).get("members", [])
     members = sorted(member["clientURLs"] for member in listed if member.get("clientURLs"))
     with (
-        waiting(f"examining {len(members)} members", show_progress()),
+        waiting(f"examining {len(members)} members"),
         ThreadPoolExecutor(max_workers=max(1, len(members))) as pool,
     ):
         begun = time.monotonic()

@@ -25,7 +25,6 @@ from esker.node.ctl.options import (
     is_set,
     only_word,
     parse_int,
-    show_progress,
     write_format,
 )
 from esker.node.ctl.output import Field, emit_answer, header_fields, pair_fields, shown
@@ -240,7 +239,7 @@ def _paged_lines(
     """Yield the lines of a whole range, in one part for each request. All requests read at the
     revision of the first request, so the parts fit together.
     """
-    with counting("keys", show_progress() and not sys.stdout.isatty()) as progress:
+    with counting("keys", hidden=sys.stdout.isatty()) as progress:
         while True:
             answer = client.call("kv/range", body | {"limit": PAGE})
             pairs = answer.get("kvs", [])

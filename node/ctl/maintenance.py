@@ -20,7 +20,6 @@ from esker.node.ctl.options import (
     no_words,
     only_word,
     parse_int,
-    show_progress,
 )
 from esker.node.ctl.output import BLANK, Field, emit_answer, header_fields
 from esker.node.ctl.progress import waiting
@@ -41,7 +40,7 @@ def defrag(cluster: bool, data_dir: str) -> None:
     failed = False
     for target in endpoints(caller, cluster):
         try:
-            with waiting(f"defragmenting {target}", show_progress()):
+            with waiting(f"defragmenting {target}"):
                 caller.call("maintenance/defragment", {}, target)
         except CallError as error:
             failed = True

@@ -354,11 +354,6 @@ def endpoints(client: Client, cluster: bool) -> list[str]:
     return sorted(found)
 
 
-def show_progress() -> bool:
-    """Return whether to show progress. This needs a terminal on stderr."""
-    return sys.stderr.isatty()
-
-
 def parse_int(
     text: str,
     complaint: str,

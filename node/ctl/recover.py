@@ -20,7 +20,7 @@ import click
 
 from esker.node.ctl.client import CallError, Client, b64
 from esker.node.ctl.findings import FULL_SHARE
-from esker.node.ctl.options import Command, client, endpoints, fail, show_progress
+from esker.node.ctl.options import Command, client, endpoints, fail
 from esker.node.ctl.output import emit, human_bytes
 from esker.node.ctl.progress import waiting
 
@@ -81,11 +81,11 @@ def recover(*, keep: int, dry_run: bool, yes: bool) -> None:
         return
     if not yes:
         _confirm()
-    with waiting("compacting", show_progress()):
+    with waiting("compacting"):
         _compact(caller, revision)
         _wait_until_deleted(asker, targets)
     for state in _in_order(before):
-        with waiting(f"defragmenting {state.endpoint}", show_progress()):
+        with waiting(f"defragmenting {state.endpoint}"):
             caller.call("maintenance/defragment", {}, state.endpoint)
             _healthy_states(asker, targets)
     _disarm(caller)

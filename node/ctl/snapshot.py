@@ -21,16 +21,7 @@ import lmdb
 from esker.mvcc.bbolt.crc32c import crc32c_of
 from esker.mvcc.bbolt.reader import BboltFile, DamagedFile, FileBytes, is_bbolt
 from esker.node.ctl.client import Client, unb64
-from esker.node.ctl.options import (
-    BAD_ARGUMENTS,
-    IO_ERROR,
-    WORDS,
-    Group,
-    client,
-    fail,
-    only_word,
-    show_progress,
-)
+from esker.node.ctl.options import BAD_ARGUMENTS, IO_ERROR, WORDS, Group, client, fail, only_word
 from esker.node.ctl.output import emit, human_bytes
 from esker.node.ctl.progress import counting
 
@@ -77,10 +68,7 @@ def download(caller: Client, endpoint: str | None, part: str) -> None:
     `endpoint`, the snapshot comes from the first endpoint that can be reached.
     """
     digest, tail, size = hashlib.sha256(), b"", 0
-    with (
-        open(part, "wb") as file,
-        counting("snapshot", show_progress(), in_bytes=True) as progress,
-    ):
+    with open(part, "wb") as file, counting("snapshot", in_bytes=True) as progress:
         # The snapshot has the hashes of all passwords.
         os.fchmod(file.fileno(), 0o600)
         for message in caller.stream("maintenance/snapshot", {}, endpoint):
@@ -293,7 +281,7 @@ def restore(
     if not skip_hash_check:
         check_digest(path, required=True)
     try:
-        with counting("restore", show_progress(), in_bytes=True) as progress:
+        with counting("restore", in_bytes=True) as progress:
             restore_snapshot(
                 path,
                 name=name,
@@ -303,7 +291,7 @@ def restore(
                 initial_cluster_token=initial_cluster_token,
                 initial_advertise_peer_urls=initial_advertise_peer_urls,
                 bump_revision=bump_revision,
-                advance=lambda done, left: progress.advance(done, remaining=left),
+                advance=progress.advance,
             )
     except (RestoreError, OSError) as error:
         fail(str(error))
@@ -331,8 +319,8 @@ def convert(words: Sequence[str]) -> None:
     translate, product = (to_esker, "esker") if is_of_etcd(path) else (to_etcd, "etcd")
     part = f"{target}.part"
     try:
-        with counting("convert", show_progress(), in_bytes=True) as progress:
-            translate(path, part, lambda done, left: progress.advance(done, remaining=left))
+        with counting("convert", in_bytes=True) as progress:
+            translate(path, part, progress.advance)
         append_digest(part)
         os.replace(part, target)
         _sync_directory(os.path.dirname(target) or ".")

@@ -18,8 +18,8 @@ from typing import Any
 import click
 
 from esker.node.ctl.client import CallError, b64
-from esker.node.ctl.options import Group, client, fail, show_progress, write_format
-from esker.node.ctl.progress import counting
+from esker.node.ctl.options import Group, client, fail, write_format
+from esker.node.ctl.progress import counting, show_progress
 from esker.node.ctl.recover import recover
 from esker.node.ctl.snapshot import download
 from esker.node.ctl.space_view import show_report, show_steps
@@ -49,17 +49,14 @@ def space(ctx: click.Context, path: str, prefix: str) -> None:
 
 
 def _report_of_file(path: str, prefix: bytes) -> dict[str, Any]:
-    with (
-        _file(path) as file,
-        counting("space", show_progress(), in_bytes=True) as progress,
-    ):
+    with _file(path) as file, counting("space", in_bytes=True) as progress:
         return json_of(analyse(file, prefix, progress.reach))
 
 
 def _report_of_member(prefix: bytes) -> dict[str, Any] | None:
     """Let a member analyse its database now. Return None for etcd, which does not have the call."""
     caller, body = client(patient=True, table=False), {"prefix": b64(prefix)}
-    ended, visible = threading.Event(), show_progress()
+    ended = threading.Event()
 
     def follow() -> None:
         # These answers only move the bar. A report in them may be older than this command.
@@ -68,8 +65,8 @@ def _report_of_member(prefix: bytes) -> dict[str, Any] | None:
                 answer = caller.call("maintenance/space", {**body, "progress": True})
                 progress.reach(int(answer.get("percent", 0)), 100)
 
-    with counting("space", visible) as progress:
-        if visible:
+    with counting("space") as progress:
+        if show_progress():
             threading.Thread(target=follow, daemon=True).start()
         try:
             return dict(caller.call("maintenance/space", {**body, "fresh": True})["report"])
@@ -87,10 +84,7 @@ def _report_of_member(prefix: bytes) -> dict[str, Any] | None:
 def explain_key(ctx: click.Context, key: str) -> None:
     """Show the revisions of a key, and what changed from one revision to the next."""
     wanted = os.fsencode(key)
-    with (
-        _file(ctx.meta[_SOURCE]) as file,
-        counting("space", show_progress(), in_bytes=True) as progress,
-    ):
+    with _file(ctx.meta[_SOURCE]) as file, counting("space", in_bytes=True) as progress:
         found = explain(wanted, file, progress.reach)
     if not found.steps:
         fail(f"the database has no revision of the key {key}")
