@@ -147,7 +147,7 @@ def _tidied(caller: Client, prefix: bytes, compact: bool, defrag: bool) -> None:
     """Delete the written keys. With `compact` and `defrag`, also compact the history and
     defragment the endpoints.
     """
-    patient = caller.patient()
+    patient = caller.changed(command_seconds=None)
     body = {"key": b64(prefix), "range_end": b64(prefix_end(prefix))}
     revision = int(patient.call("kv/deleterange", body)["header"]["revision"])
     if compact:
@@ -174,7 +174,8 @@ def datascale(load: str, prefix: str, auto_compact: bool, auto_defrag: bool) -> 
     """Write many keys, and show how much the memory of the first endpoint has grown."""
     wanted = _load(load, SCALE)
     under = os.fsencode(prefix)
-    caller = client().only_first()
+    caller = client()
+    caller = caller.changed(endpoints=caller.settings.endpoints[:1])
     _refuse_keys(caller, under)
     before = _resident(caller)
     click.echo(

@@ -120,14 +120,6 @@ class Address(NamedTuple):
     headers: dict[str, str]
 
 
-class SentRequest(NamedTuple):
-    """A request that was sent, and the beginning of its answer."""
-
-    connection: http.client.HTTPConnection
-    sock: socket.socket
-    response: http.client.HTTPResponse
-
-
 class Client:
     """Sends each call to the first endpoint that can be reached, in the given order. Raises
     CallError if the call fails.
@@ -140,15 +132,9 @@ class Client:
         self._context = self._new_context() if any(settings.files) else None
         self._tokens: dict[str, str] = {}
 
-    def patient(self) -> Client:
-        """Return a copy of this client whose calls have no deadline."""
-        other = Client(replace(self.settings, command_seconds=None))
-        other._tokens = self._tokens
-        return other
-
-    def only_first(self) -> Client:
-        """Return a copy of this client that uses only the first endpoint."""
-        other = Client(replace(self.settings, endpoints=self.settings.endpoints[:1]))
+    def changed(self, **changes: Any) -> Client:
+        """Return a copy of this client with other settings. Both clients share their tokens."""
+        other = Client(replace(self.settings, **changes))
         other._tokens = self._tokens
         return other
 
@@ -156,12 +142,8 @@ class Client:
         """Send a call and return the answer. Without `endpoint`, the call goes to the first
         endpoint that can be reached.
         """
-        try:
-            return self._call(path, body, endpoint)
-        except CallError as error:
-            if not self.forgets(error.message):
-                raise
-        return self._call(path, body, endpoint)
+        with self.open(path, [body], endpoint, self.settings.command_seconds) as call:
+            return call.answer()
 
     def forgets(self, message: str) -> bool:
         """Return whether an error is about the token. If so, delete the token, so that a second
@@ -171,15 +153,6 @@ class Client:
             return False
         self._tokens.clear()
         return True
-
-    def _call(self, path: str, body: Mapping[str, Any], endpoint: str | None) -> Any:
-        sent = self._request(path, [body], endpoint, self.settings.command_seconds)
-        try:
-            return _checked(sent.response.status, sent.response.read())
-        except (OSError, http.client.HTTPException) as error:
-            raise Unreachable([_reason(sent.connection.host, error)]) from error
-        finally:
-            sent.connection.close()
 
     def stream(
         self, path: str, body: Mapping[str, Any], endpoint: str | None = None
@@ -194,34 +167,18 @@ class Client:
         bodies: Sequence[Mapping[str, Any]],
         endpoint: str | None,
         first_seconds: float | None,
-    ) -> StreamingCall:
-        """Start a streaming call. `bodies` has all its requests, because a member reads no further
-        request after it has begun to answer.
+    ) -> OpenCall:
+        """Start a call. `bodies` has all its requests, because a member reads no further request
+        after it has begun to answer. If the token is no longer valid, log in again.
 
         The first message must arrive within `first_seconds`. Later messages have no time limit.
         """
         try:
-            return self._open(path, bodies, endpoint, first_seconds)
+            return self._request(path, bodies, endpoint, first_seconds)
         except CallError as error:
             if not self.forgets(error.message):
                 raise
-        return self._open(path, bodies, endpoint, first_seconds)
-
-    def _open(
-        self,
-        path: str,
-        bodies: Sequence[Mapping[str, Any]],
-        endpoint: str | None,
-        first_seconds: float | None,
-    ) -> StreamingCall:
-        sent = self._request(path, bodies, endpoint, first_seconds)
-        if sent.response.status != http.client.OK:
-            with closing(sent.connection):
-                try:
-                    _checked(sent.response.status, sent.response.read())
-                except (OSError, http.client.HTTPException) as error:
-                    raise Unreachable([_reason(sent.connection.host, error)]) from error
-        return StreamingCall(sent)
+        return self._request(path, bodies, endpoint, first_seconds)
 
     def page(self, path: str, endpoint: str) -> bytes:
         """Return the body of the answer to a plain GET request, for example for /metrics."""
@@ -259,7 +216,7 @@ class Client:
         bodies: Sequence[Mapping[str, Any]],
         endpoint: str | None,
         limit: float | None,
-    ) -> SentRequest:
+    ) -> OpenCall:
         """Send one request. If an endpoint cannot be reached, try the next endpoint. If an
         endpoint may have received the request, try no other, because the request might be
         executed twice.
@@ -275,15 +232,12 @@ class Client:
             try:
                 text = "\n".join(map(json.dumps, bodies))
                 connection.request("POST", f"/v3/{path}", text, self._headers(path, candidate))
-                # A stream needs the socket for its time-outs. Keep a reference: `connection`
-                # forgets its socket when the server closes the connection after the answer.
-                sock = connection.sock
-                return SentRequest(connection, sock, connection.getresponse())
+                return OpenCall(connection)
             except (OSError, http.client.HTTPException) as error:
                 connection.close()
                 secure = isinstance(connection, http.client.HTTPSConnection)
                 raise Unreachable([_reason(candidate, error, secure=secure)]) from error
-            except CallError:  # The login has failed, so there is no token.
+            except CallError:  # The login has failed, or the answer is an error.
                 connection.close()
                 raise
         raise Unreachable(reasons)
@@ -338,14 +292,12 @@ class Client:
                 headers["Authorization"] = self._tokens[endpoint]
         return headers
 
-    def token(self, endpoint: str) -> str:
-        """Return a token for one endpoint, or an empty text if no token is needed."""
-        return self._headers("", endpoint).get("Authorization", "")
-
     def _authenticated(self, endpoint: str) -> str:
         body = {"name": self.settings.user, "password": self.settings.password}
+        limit = self.settings.command_seconds
         try:
-            token: str = self._call("auth/authenticate", body, endpoint)["token"]
+            with self._request("auth/authenticate", [body], endpoint, limit) as call:
+                token: str = call.answer()["token"]
         except Unreachable:
             raise
         except CallError as error:
@@ -355,40 +307,60 @@ class Client:
         return token
 
 
-class StreamingCall:
-    """The messages of a streaming call. Another thread may call `cut` to end the iteration.
+class OpenCall:
+    """A call whose answer has begun. The constructor waits for this, and raises CallError if the
+    server refuses the call.
 
-    Raises CallError for a message with an error, and Unreachable if the connection breaks. When a
-    member stops, the iteration ends without an error. So the caller must check whether it has got
+    Iterating yields the messages of a stream. Another thread may call `cut` to end the iteration.
+    It raises CallError for a message with an error, and Unreachable if the connection breaks. When
+    a member stops, the iteration ends without an error. So the caller must check whether it has got
     all messages.
     """
 
-    def __init__(self, sent: SentRequest) -> None:
-        self._sent = sent
+    def __init__(self, connection: http.client.HTTPConnection) -> None:
+        self._connection = connection
+        # A stream needs the socket for its time-outs. Keep a reference: `connection` forgets its
+        # socket when the server closes the connection after the answer.
+        self._sock = connection.sock
+        self._response = connection.getresponse()
+        if self._response.status != http.client.OK:
+            raise _error(self.answer(), self._response.status)
 
-    def __enter__(self) -> StreamingCall:
+    def __enter__(self) -> OpenCall:
         return self
 
     def __exit__(self, *_: object) -> None:
-        self._sent.response.close()
-        self._sent.connection.close()
+        self._response.close()
+        self._connection.close()
+
+    def answer(self) -> Any:
+        """Read the whole answer, which is a single message."""
+        try:
+            body = self._response.read()
+        except (OSError, http.client.HTTPException) as error:
+            raise Unreachable([_reason(self._connection.host, error)]) from error
+        try:
+            return json.loads(body)
+        except ValueError as error:
+            status = self._response.status
+            text = body[:200].decode(errors="replace").strip() or f"HTTP status {status}"
+            raise CallError(text, status) from error
 
     def __iter__(self) -> Iterator[Any]:
-        connection, sock, response = self._sent
         try:
-            for line in response:
+            for line in self._response:
                 message = json.loads(line)
                 if "error" in message:
-                    raise _error(message, response.status)
-                sock.settimeout(None)
+                    raise _error(message, self._response.status)
+                self._sock.settimeout(None)
                 yield message["result"]
         except (OSError, ValueError, http.client.HTTPException) as error:
-            raise Unreachable([_reason(connection.host, error)]) from error
+            raise Unreachable([_reason(self._connection.host, error)]) from error
 
     def cut(self) -> None:
         """End the stream from another thread."""
         with suppress(OSError):  # The stream has already ended by itself.
-            self._sent.sock.shutdown(socket.SHUT_RDWR)
+            self._sock.shutdown(socket.SHUT_RDWR)
 
 
 def lasting(
@@ -397,7 +369,7 @@ def lasting(
     requests: Callable[[], Sequence[Mapping[str, Any]]],
     *,
     first_seconds: float | None = None,
-    opened: Callable[[StreamingCall], None] = lambda stream: None,
+    opened: Callable[[OpenCall], None] = lambda stream: None,
 ) -> Iterator[Any]:
     """Yield the messages of a streaming call. If the stream breaks, open it again at the next
     endpoint.
@@ -428,17 +400,6 @@ def lasting(
         turn = (turn + 1) % len(endpoints)
         time.sleep(min(RETRY_SECONDS[0] * 2**failures, RETRY_SECONDS[1]))
         failures = min(failures + 1, 10)
-
-
-def _checked(status: int, answer: bytes) -> Any:
-    try:
-        body = json.loads(answer)
-    except ValueError as error:
-        text = answer[:200].decode(errors="replace").strip() or f"HTTP status {status}"
-        raise CallError(text, status) from error
-    if status != http.client.OK:
-        raise _error(body, status)
-    return body
 
 
 def _error(body: Mapping[str, Any], status: int) -> CallError:

@@ -88,7 +88,7 @@ def _acquired(caller: Client, path: str, body: Mapping[str, Any], session: Renew
     If the member dies before it answers, repeat the call. The lease is still the same, so the
     client keeps its position in the queue.
     """
-    patient = caller.patient()
+    patient = caller.changed(command_seconds=None)
     while True:
         if session.lost.is_set():
             fail("session expired")

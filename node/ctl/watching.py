@@ -15,7 +15,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from esker.node.ctl.client import Client, StreamingCall, lasting
+from esker.node.ctl.client import Client, OpenCall, lasting
 
 COMPACTED = "etcdserver: mvcc: required revision has been compacted"
 NO_LEADER = "etcdserver: no leader"
@@ -44,7 +44,7 @@ class Watching:
         self._client = client
         self._request = request
         self._first_seconds = first_seconds
-        self._stream: StreamingCall | None = None
+        self._stream: OpenCall | None = None
         self._asked = False
 
     def __iter__(self) -> Iterator[dict[str, Any]]:
@@ -71,7 +71,7 @@ class Watching:
         if self._stream is not None:
             self._stream.cut()
 
-    def _opened(self, stream: StreamingCall) -> None:
+    def _opened(self, stream: OpenCall) -> None:
         self._stream = stream
 
     def _requests(self) -> list[Mapping[str, Any]]:
