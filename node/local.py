@@ -344,19 +344,14 @@ def demonstrate(children: Sequence[Child]) -> None:
 @click.option("--fresh", is_flag=True, help="forget what earlier runs left")
 @click.option("--demo", is_flag=True, help="start, write, read, stop; data is not kept")
 @click.argument("flags", nargs=-1, type=click.UNPROCESSED, metavar="")
-def command(**options: Any) -> int:
+def command(
+    path: Path | None, data_dir: Path | None, fresh: bool, demo: bool, flags: Sequence[str]
+) -> int:
     """Run a cluster of three members on this machine.
 
     Flags of a member, such as --log-level=debug, are given to each member. `esker --help` lists
     them.
     """
-    return run(**options)
-
-
-def run(
-    path: Path | None, data_dir: Path | None, fresh: bool, demo: bool, flags: Sequence[str]
-) -> int:
-    """Run the cluster until a signal comes. Return the exit code."""
     with _directory(data_dir, demo) as root:
         try:
             children = read_members(path, root, read_flags(flags))

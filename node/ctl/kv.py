@@ -22,7 +22,6 @@ from esker.node.ctl.options import (
     Command,
     client,
     fail,
-    is_set,
     only_word,
     parse_int,
     write_format,
@@ -99,10 +98,10 @@ def put(**options: Any) -> None:
 def put_request(
     *,
     words: Sequence[str],
-    lease: str = "0",
-    prev_kv: bool = False,
-    ignore_value: bool = False,
-    ignore_lease: bool = False,
+    lease: str,
+    prev_kv: bool,
+    ignore_value: bool,
+    ignore_lease: bool,
     stdin: bool = True,
 ) -> dict[str, Any]:
     """Return the body of a put request. If the value is missing and `stdin` is true, read the
@@ -181,27 +180,13 @@ def get(*, print_value_only: bool, **options: Any) -> None:
 
 
 def get_request(
-    *,
-    words: Sequence[str],
-    prefix: bool = False,
-    from_key: bool = False,
-    consistency: str = "l",
-    order: str = "",
-    sort_by: str = "",
-    limit: int = 0,
-    rev: int = 0,
-    min_create_rev: int = 0,
-    max_create_rev: int = 0,
-    min_mod_rev: int = 0,
-    max_mod_rev: int = 0,
-    keys_only: bool = False,
-    count_only: bool = False,
+    *, words: Sequence[str], consistency: str, order: str, sort_by: str, **flags: Any
 ) -> dict[str, Any]:
-    """Return the body of a range request."""
-    if keys_only and count_only:
+    """Return the body of a range request. The arguments are the flags of the command `get`."""
+    if flags["keys_only"] and flags["count_only"]:
         message = "`--keys-only` and `--count-only` cannot be set at the same time, choose one"
         fail(message, BAD_ARGUMENTS)
-    body: dict[str, Any] = _range("get", words, prefix, from_key)
+    body: dict[str, Any] = _range("get", words, flags["prefix"], flags["from_key"])
     if consistency not in ("l", "s"):
         fail(f'unknown consistency flag "{consistency}"', BAD_FEATURE)
     if order and order.upper() not in ORDERS:
@@ -214,14 +199,14 @@ def get_request(
         body["sort_target"] = TARGETS[sort_by.upper()]
     return body | {
         "serializable": consistency == "s",
-        "limit": limit,
-        "revision": rev,
-        "min_create_revision": min_create_rev,
-        "max_create_revision": max_create_rev,
-        "min_mod_revision": min_mod_rev,
-        "max_mod_revision": max_mod_rev,
-        "keys_only": keys_only,
-        "count_only": count_only,
+        "limit": flags["limit"],
+        "revision": flags["rev"],
+        "min_create_revision": flags["min_create_rev"],
+        "max_create_revision": flags["max_create_rev"],
+        "min_mod_revision": flags["min_mod_rev"],
+        "max_mod_revision": flags["max_mod_rev"],
+        "keys_only": flags["keys_only"],
+        "count_only": flags["count_only"],
     }
 
 
@@ -280,7 +265,7 @@ def delete(**options: Any) -> None:
 
 
 def delete_request(
-    *, words: Sequence[str], prefix: bool = False, from_key: bool = False, prev_kv: bool = False
+    *, words: Sequence[str], prefix: bool, from_key: bool, prev_kv: bool
 ) -> dict[str, Any]:
     """Return the body of a delete request."""
     return {**_range("del", words, prefix, from_key), "prev_kv": prev_kv}
@@ -310,5 +295,5 @@ def compaction(words: Sequence[str], physical: bool) -> None:
     word = only_word(words, "compaction command needs 1 argument")
     revision = parse_int(word, "{}", exit_code=ERROR)
     body = {"revision": revision, "physical": physical}
-    client(patient=physical and not is_set("command_timeout")).call("kv/compaction", body)
+    client(patient=physical).call("kv/compaction", body)
     click.echo(f"compacted revision {revision}")

@@ -13,7 +13,7 @@ import os
 import struct
 import zlib
 from collections.abc import Iterator, Sequence
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import click
 import lmdb
@@ -252,15 +252,10 @@ def _contents(environment: lmdb.Environment, size: int) -> Contents:
 def restore(
     *,
     words: Sequence[str],
-    name: str,
     data_dir: str,
-    wal_dir: str,
-    initial_cluster: str,
-    initial_cluster_token: str,
-    initial_advertise_peer_urls: str,
     skip_hash_check: bool,
-    bump_revision: int,
     mark_compacted: bool,
+    **flags: Any,
 ) -> None:
     """Create the data directory of one member of a new cluster: snapshot restore <filename>.
 
@@ -269,30 +264,20 @@ def restore(
     etcd that was stopped. The latter has no checksum, so it needs --skip-hash-check.
     """
     path = only_word(words, "snapshot restore expects one argument")
-    if mark_compacted != (bump_revision > 0):
+    if mark_compacted != (flags["bump_revision"] > 0):
         fail("--mark-compacted required if --revision-bump > 0", BAD_ARGUMENTS)
     # This command writes the files that a server reads. So it needs the server's code for these
     # files, but no running server.
     from esker.node.restore import BUILDING, RestoreError, restore_snapshot
 
-    data_dir = data_dir or f"{name}.esker"
+    data_dir = data_dir or f"{flags['name']}.esker"
     if os.path.exists(data_dir) and not {BUILDING}.issuperset(os.listdir(data_dir)):
         fail(f'data-dir "{data_dir}" not empty or could not be read')
     if not skip_hash_check:
         check_digest(path, required=True)
     try:
         with counting("restore", in_bytes=True) as progress:
-            restore_snapshot(
-                path,
-                name=name,
-                data_dir=data_dir,
-                wal_dir=wal_dir,
-                initial_cluster=initial_cluster,
-                initial_cluster_token=initial_cluster_token,
-                initial_advertise_peer_urls=initial_advertise_peer_urls,
-                bump_revision=bump_revision,
-                advance=progress.advance,
-            )
+            restore_snapshot(path, data_dir=data_dir, advance=progress.advance, **flags)
     except (RestoreError, OSError) as error:
         fail(str(error))
     click.echo(f"Restored {path} to {data_dir}")

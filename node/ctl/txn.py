@@ -91,16 +91,9 @@ def parse_compare(line: str) -> dict[str, Any]:
     return {"key": b64(key), "target": target, "result": RESULTS[match[3]], member: value}
 
 
-def _get_request(*, print_value_only: bool, **options: Any) -> dict[str, Any]:
-    """Return the body of a get request. `print_value_only` changes only the output of `get`, so
-    it is ignored here.
-    """
-    return kv.get_request(**options)
-
-
 _REQUESTS: dict[str, tuple[click.Command, Callable[..., dict[str, Any]], str]] = {
     "put": (kv.put, partial(kv.put_request, stdin=False), "request_put"),
-    "get": (kv.get, _get_request, "request_range"),
+    "get": (kv.get, kv.get_request, "request_range"),
     "del": (kv.delete, kv.delete_request, "request_delete_range"),
 }
 
