@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any
 
 import click
@@ -166,10 +166,8 @@ def get(*, print_value_only: bool, **options: Any) -> None:
     body = get_request(**options)
     if print_value_only and write_format() != "simple":
         fail("print-value-only is only for `--write-out=simple`", BAD_ARGUMENTS)
-    if write_format() == "simple" and _pages(body):
-        for lines in _paged_lines(client(), body, print_value_only):
-            for line in lines:
-                click.echo(line)
+    if write_format() == "simple" and _has_pages(body):
+        _show_pages(client(), body, print_value_only)
         return
     answer = client(table=False).call("kv/range", body)
     if body["count_only"]:
@@ -210,7 +208,7 @@ def get_request(
     }
 
 
-def _pages(body: Mapping[str, Any]) -> bool:
+def _has_pages(body: Mapping[str, Any]) -> bool:
     """Return whether a range may be read in several requests. It must have no limit, be sorted
     by key, and be able to hold more than one key.
     """
@@ -218,22 +216,27 @@ def _pages(body: Mapping[str, Any]) -> bool:
     return plain and "range_end" in body and not {"sort_order", "sort_target"} & body.keys()
 
 
-def _paged_lines(
-    client: Client, body: dict[str, Any], values_only: bool
-) -> Iterator[Iterator[bytes]]:
-    """Yield the lines of a whole range, in one part for each request. All requests read at the
-    revision of the first request, so the parts fit together.
+def pages(call: Callable[[str, Mapping[str, Any]], Any], body: Mapping[str, Any]) -> Iterator[Any]:
+    """Read a whole range with several requests, and yield their answers. All requests read at the
+    revision of the first request, so the answers fit together.
     """
+    request = {**body, "limit": PAGE}
+    while True:
+        answer = call("kv/range", request)
+        yield answer
+        if not answer.get("more"):
+            return
+        request["revision"] = request.get("revision") or int(answer["header"]["revision"])
+        request["key"] = b64(unb64(answer["kvs"][-1]["key"]) + b"\0")
+
+
+def _show_pages(client: Client, body: Mapping[str, Any], values_only: bool) -> None:
     with counting("keys", hidden=sys.stdout.isatty()) as progress:
-        while True:
-            answer = client.call("kv/range", body | {"limit": PAGE})
-            pairs = answer.get("kvs", [])
-            progress.advance(len(pairs), remaining=int(answer.get("count", 0)) - len(pairs))
-            yield get_lines(answer, values_only)
-            if not answer.get("more"):
-                return
-            body["revision"] = body["revision"] or int(answer["header"]["revision"])
-            body["key"] = b64(unb64(pairs[-1]["key"]) + b"\0")
+        for answer in pages(client.call, body):
+            found = len(answer.get("kvs", []))
+            progress.advance(found, remaining=int(answer.get("count", 0)) - found)
+            for line in get_lines(answer, values_only):
+                click.echo(line)
 
 
 def get_lines(answer: Mapping[str, Any], values_only: bool = False) -> Iterator[bytes]:

@@ -8,13 +8,14 @@ import threading
 import time
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 from itertools import groupby
 from typing import Any, NamedTuple
 
 import click
 
 from esker.node.ctl.client import CallError, Client, Settings, b64, passes, unb64
-from esker.node.ctl.kv import PAGE, prefix_end
+from esker.node.ctl.kv import pages, prefix_end
 from esker.node.ctl.options import (
     BAD_ARGUMENTS,
     INTERRUPTED,
@@ -140,15 +141,11 @@ class Mirror:
 
     def copy(self) -> int:
         """Copy all keys at one revision, and return that revision."""
-        body: dict[str, Any] = {**self._range, "limit": PAGE}
-        while True:
-            answer = _insisted(self._source, "kv/range", body)
-            pairs = answer.get("kvs", [])
-            self._write([self._put(pair) for pair in pairs])
-            revision = body.setdefault("revision", int(answer["header"]["revision"]))
-            if not answer.get("more"):
-                return int(revision)
-            body["key"] = b64(unb64(pairs[-1]["key"]) + b"\0")
+        revision = 0
+        for answer in pages(partial(_insisted, self._source), self._range):
+            self._write([self._put(pair) for pair in answer.get("kvs", [])])
+            revision = revision or int(answer["header"]["revision"])
+        return revision
 
     def follow(self, revision: int) -> None:
         """Copy every change from `revision` on."""
