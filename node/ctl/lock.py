@@ -100,6 +100,24 @@ def _acquired(caller: Client, path: str, body: Mapping[str, Any], session: Renew
             time.sleep(0.2)
 
 
+@contextmanager
+def _holding(
+    caller: Client, ttl: int, path: str, claim: Mapping[str, Any]
+) -> Iterator[tuple[Any, RenewedLease]]:
+    """Hold a lock or the leadership during the `with` block, which gets the answer and the session.
+
+    A signal is an error while the client still waits. Later, it only ends the block.
+    """
+    answer = None
+    try:
+        with _session(caller, ttl) as session:
+            answer = _acquired(caller, path, {**claim, "lease": str(session.lease_id)}, session)
+            yield answer, session
+    except Signaled:
+        if answer is None:
+            fail("context canceled")
+
+
 # lock
 
 
@@ -118,21 +136,13 @@ def lock(words: Sequence[str], ttl: int) -> None:
         fail("lock takes a lock name argument and an optional command to execute", BAD_ARGUMENTS)
     name, *command = words
     caller = client(table=bool(command))
-    held = False
-    try:
-        with _session(caller, ttl) as session:
-            body = {"name": b64(os.fsencode(name)), "lease": str(session.lease_id)}
-            answer = _acquired(caller, "lock/lock", body, session)
-            held = True
-            if command:
-                _run(command, answer)
-            else:
-                _show_key(caller, answer["key"])
-                session.lost.wait()
-                fail("session expired")
-    except Signaled:
-        if not held:
-            fail("context canceled")
+    with _holding(caller, ttl, "lock/lock", {"name": b64(os.fsencode(name))}) as (answer, session):
+        if command:
+            _run(command, answer)
+        else:
+            _show_key(caller, answer["key"])
+            session.lost.wait()
+            fail("session expired")
 
 
 def _run(command: Sequence[str], answer: Mapping[str, Any]) -> None:
@@ -190,18 +200,11 @@ def elect(words: Sequence[str], listen: bool) -> None:
 
 def _campaign(name: bytes, proposal: bytes) -> None:
     caller = client(table=False)
-    leads = False
-    try:
-        with _session(caller, SESSION_SECONDS) as session:
-            claim = {"name": b64(name), "lease": str(session.lease_id), "value": b64(proposal)}
-            answer = _acquired(caller, "election/campaign", claim, session)
-            leads = True
-            _show_key(caller, answer["leader"]["key"])
-            session.lost.wait()
-            fail("elect: session expired")
-    except Signaled:
-        if not leads:
-            fail("context canceled")
+    claim = {"name": b64(name), "value": b64(proposal)}
+    with _holding(caller, SESSION_SECONDS, "election/campaign", claim) as (answer, session):
+        _show_key(caller, answer["leader"]["key"])
+        session.lost.wait()
+        fail("elect: session expired")
 
 
 def _observe(name: bytes) -> None:
