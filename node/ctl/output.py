@@ -81,7 +81,7 @@ def shown(data: bytes) -> bytes:
     return "".join(f"\\x{byte:02x}" for byte in data).encode()
 
 
-_ESCAPES = {
+ESCAPES = {
     "\a": "\\a",
     "\b": "\\b",
     "\f": "\\f",
@@ -97,7 +97,7 @@ _ESCAPES = {
 def quoted(data: bytes | str) -> str:
     """Quote text as Go does: printable characters stay, others become escapes."""
     text = data if isinstance(data, str) else data.decode("utf-8", "surrogateescape")
-    return '"' + "".join(_ESCAPES.get(mark) or _visible(mark) for mark in text) + '"'
+    return '"' + "".join(ESCAPES.get(mark) or _visible(mark) for mark in text) + '"'
 
 
 def _visible(mark: str) -> str:

@@ -23,7 +23,7 @@ import click
 from esker.node.ctl import kv
 from esker.node.ctl.client import b64
 from esker.node.ctl.options import BAD_INPUT, WORDS, Command, client, fail, no_words
-from esker.node.ctl.output import Field, emit, header_fields, numbered
+from esker.node.ctl.output import ESCAPES, Field, emit, header_fields, numbered
 
 TARGETS = {
     "ver": ("VERSION", "version"),
@@ -42,15 +42,7 @@ _QUOTED = r'"((?:[^"\\]|\\.)*)"'
 _COMPARE = re.compile(rf"\s*(\w+)\s*\(\s*{_QUOTED}\s*\)\s*(=|!=|<|>)\s*{_QUOTED}\s*")
 _WORD = re.compile(rf"{_QUOTED}|'([^']*)'|(\S+)")
 _ESCAPE = re.compile(rb"\\(x[0-9a-fA-F]{2}|u[0-9a-fA-F]{4}|[0-7]{3}|.)", re.DOTALL)
-_LETTERS = {
-    b"a": b"\a",
-    b"b": b"\b",
-    b"f": b"\f",
-    b"n": b"\n",
-    b"r": b"\r",
-    b"t": b"\t",
-    b"v": b"\v",
-}
+_LETTERS = {escape[1:].encode(): mark.encode() for mark, escape in ESCAPES.items()}
 
 
 def unquoted(text: str) -> bytes:
