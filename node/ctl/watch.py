@@ -13,12 +13,12 @@ import subprocess
 import sys
 import threading
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Any, NamedTuple
+from typing import Any
 
 import click
 
 from esker.node.ctl.client import CallError, Client, b64, unb64
-from esker.node.ctl.kv import PREFIX, PREV_KV, prefix_end
+from esker.node.ctl.kv import PREFIX, PREV_KV, pair_lines, prefix_end
 from esker.node.ctl.options import (
     BAD_ARGUMENTS,
     BAD_INPUT,
@@ -32,16 +32,7 @@ from esker.node.ctl.options import (
     from_environment,
     setting,
 )
-from esker.node.ctl.output import (
-    Bare,
-    Field,
-    emit,
-    header_fields,
-    numbered,
-    pair_fields,
-    quoted,
-    shown,
-)
+from esker.node.ctl.output import Bare, Field, emit, header_fields, numbered, pair_fields, quoted
 from esker.node.ctl.watching import Canceled, Watching
 
 _EXEC = "eskerctl.exec"
@@ -65,13 +56,6 @@ class CommandFailed(Exception):
     """Raised when the command for an event has failed. This ends the watch."""
 
 
-class Wanted(NamedTuple):
-    """The request that creates a watch, and the command to run for each event."""
-
-    request: dict[str, Any]
-    command: list[str]
-
-
 @click.command("watch", cls=WatchCommand)
 @WORDS
 @click.option("-i", "--interactive", is_flag=True, help="read `watch ...` and `progress` lines")
@@ -91,29 +75,24 @@ def watch(ctx: click.Context, interactive: bool, **options: Any) -> None:
     caller = client(patient=True, table=False)
     if interactive:
         _interactive(ctx, caller)
+    command = ctx.meta.get(_EXEC)
     try:
-        wanted = wanted_watch(command=ctx.meta.get(_EXEC), **options)
+        request = watch_request(command=command, **options)
     except BadWatch as error:
         fail(str(error), BAD_ARGUMENTS)
     try:
-        _follow(Watching(caller, wanted.request, setting("command_timeout", 5.0)), wanted.command)
+        _follow(Watching(caller, request, setting("command_timeout", 5.0)), command or ())
     except Canceled:
         fail("watch is canceled by the server", INTERRUPTED)
     except CommandFailed:
         raise click.exceptions.Exit(ERROR) from None
 
 
-def wanted_watch(
-    *,
-    words: Sequence[str],
-    prefix: bool = False,
-    rev: int = 0,
-    prev_kv: bool = False,
-    progress_notify: bool = False,
-    command: Sequence[str] | None = None,
-) -> Wanted:
+def watch_request(
+    *, words: Sequence[str], prefix: bool, rev: int, command: Sequence[str] | None, **flags: bool
+) -> dict[str, Any]:
     """Make the request for a watch from flags, arguments and environment. Raise BadWatch if they
-    are invalid.
+    are invalid. `flags` are `prev_kv` and `progress_notify`, which the request has, too.
     """
     if command is not None and not command:
         raise BadWatch("bad number of arguments (found separator --, but no commands)")
@@ -132,9 +111,7 @@ def wanted_watch(
     key, end_key = key_range[0], key_range[1] if len(key_range) == 2 else b""
     if prefix:
         key, end_key = key or b"\0", prefix_end(key)
-    request = {"key": b64(key), "range_end": b64(end_key), "start_revision": rev}
-    request |= {"prev_kv": prev_kv, "progress_notify": progress_notify}
-    return Wanted(request, list(command or ()))
+    return {"key": b64(key), "range_end": b64(end_key), "start_revision": rev, **flags}
 
 
 def _follow(watching: Watching, command: Sequence[str]) -> None:
@@ -192,8 +169,7 @@ def _lines(response: Mapping[str, Any]) -> Iterator[bytes]:
     for event in response.get("events", []):
         yield event.get("type", "PUT").encode()
         for pair in filter(None, (event.get("prev_kv"), event["kv"])):
-            yield shown(unb64(pair["key"]))
-            yield shown(unb64(pair.get("value", "")))
+            yield from pair_lines(pair)
 
 
 def _fields(response: Mapping[str, Any]) -> Iterator[Field]:
@@ -276,13 +252,13 @@ class _Session:
             command = given.meta.pop(_EXEC, None)
             options = {name: value for name, value in given.params.items() if name != "interactive"}
         try:
-            wanted = wanted_watch(command=command, **options)
+            request = watch_request(command=command, **options)
         except BadWatch as error:
             _invalid(f" {line} ({error})")
             return
-        watching = Watching(self._client, wanted.request, None)
+        watching = Watching(self._client, request, None)
         self._running.append(watching)
-        thread = threading.Thread(target=self._run, args=(watching, wanted.command), daemon=True)
+        thread = threading.Thread(target=self._run, args=(watching, command or ()), daemon=True)
         thread.start()
 
     def _run(self, watching: Watching, command: Sequence[str]) -> None:
