@@ -13,6 +13,7 @@ import os
 import struct
 import zlib
 from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from typing import Any, NamedTuple
 
 import click
@@ -50,16 +51,11 @@ def save(words: Sequence[str]) -> None:
     caller = client(patient=True)
     if len(caller.settings.endpoints) != 1:
         fail("snapshot must be requested to one selected node, not multiple", BAD_ARGUMENTS)
-    part = f"{path}.part"
     try:
-        download(caller, caller.settings.endpoints[0], part)
-        os.replace(part, path)
-        _sync_directory(os.path.dirname(path) or ".")
+        with _new_file(path) as part:
+            download(caller, caller.settings.endpoints[0], part)
     except OSError as error:
-        fail(f"could not write {part} ({error.strerror})", IO_ERROR)
-    finally:
-        if os.path.exists(part):
-            os.unlink(part)
+        fail(f"could not write {path}.part ({error.strerror})", IO_ERROR)
     click.echo(f"Snapshot saved at {path}")
 
 
@@ -85,6 +81,21 @@ def download(caller: Client, endpoint: str | None, part: str) -> None:
         fail(f"sha256 checksum not found [bytes: {size}]: the stream was cut off")
     if digest.digest() != tail:
         fail("the snapshot does not match its checksum: it was damaged on the way")
+
+
+@contextmanager
+def _new_file(path: str) -> Iterator[str]:
+    """Return the name of a temporary file, which the `with` block writes. After the block, the file
+    is renamed to `path`. After an error, it is deleted.
+    """
+    part = f"{path}.part"
+    try:
+        yield part
+        os.replace(part, path)
+        _sync_directory(os.path.dirname(path) or ".")
+    finally:
+        if os.path.exists(part):
+            os.unlink(part)
 
 
 def _sync_directory(path: str) -> None:
@@ -119,8 +130,9 @@ def status(words: Sequence[str]) -> None:
     path = only_word(words, "snapshot status expects one argument")
     check_digest(path, required=False)
     found = read_etcd_contents(path) if is_of_etcd(path) else read_contents(path)
+    row = (f"{found.hash:x}", str(found.revision), str(found.keys), human_bytes(found.size))
     emit(
-        simple=[f"{found.hash:x}, {found.revision}, {found.keys}, {human_bytes(found.size)}"],
+        simple=[", ".join(row)],
         json=lambda: {
             "hash": found.hash,
             "revision": found.revision,
@@ -133,10 +145,7 @@ def status(words: Sequence[str]) -> None:
             ("Keys", found.keys),
             ("Size", found.size),
         ],
-        table=(
-            ("HASH", "REVISION", "TOTAL KEYS", "TOTAL SIZE"),
-            [(f"{found.hash:x}", found.revision, found.keys, human_bytes(found.size))],
-        ),
+        table=(("HASH", "REVISION", "TOTAL KEYS", "TOTAL SIZE"), [row]),
     )
 
 
@@ -302,16 +311,11 @@ def convert(words: Sequence[str]) -> None:
     path, target = words
     check_digest(path, required=False)
     translate, product = (to_esker, "esker") if is_of_etcd(path) else (to_etcd, "etcd")
-    part = f"{target}.part"
     try:
-        with counting("convert", in_bytes=True) as progress:
-            translate(path, part, progress.advance)
-        append_digest(part)
-        os.replace(part, target)
-        _sync_directory(os.path.dirname(target) or ".")
+        with _new_file(target) as part:
+            with counting("convert", in_bytes=True) as progress:
+                translate(path, part, progress.advance)
+            append_digest(part)
     except (ConversionError, OSError) as error:
         fail(str(error))
-    finally:
-        if os.path.exists(part):
-            os.unlink(part)
     click.echo(f"Converted {path} to {target}, a snapshot of {product}")
