@@ -37,37 +37,27 @@ def endpoint(ctx: click.Context, cluster: bool) -> None:
     ctx.meta["eskerctl.cluster"] = cluster
 
 
-class EndpointAnswers(NamedTuple):
-    """The answers by endpoint, and the error of the last endpoint that failed, if any."""
-
-    rows: list[tuple[str, Any]]
-    problem: CallError | None
-
-
-def _ask(cluster: bool, what: str, ask: Callable[[Client, str], Any]) -> EndpointAnswers:
+def _ask(
+    cluster: bool, what: str, ask: Callable[[Client, str], Any]
+) -> tuple[list[tuple[str, Any]], CallError | None]:
     """Call `ask` for each endpoint, and return the answers in the order of the endpoints. An
-    endpoint that fails is named on stderr and has no row in the result.
+    endpoint that fails is named on stderr and has no row in the result. The second result is the
+    error of the last endpoint that failed, if any.
     """
     if write_format() == "protobuf":
         fail("protobuf not supported as output format", BAD_FEATURE)
     caller = client()
     targets = endpoints(caller, cluster or click.get_current_context().meta["eskerctl.cluster"])
-
-    def attempt(target: str) -> Any:
-        try:
-            return ask(caller, target)
-        except CallError as error:
-            return error
-
     with ThreadPoolExecutor(max_workers=max(1, len(targets))) as pool:
-        found = list(zip(targets, pool.map(attempt, targets), strict=True))
-    for target, answer in found:
-        if isinstance(answer, CallError):
-            message = f"Failed to get the {what} of endpoint {target} ({answer})"
-            click.echo(message, err=True)
-    rows = [(target, answer) for target, answer in found if not isinstance(answer, CallError)]
-    problems = [answer for _, answer in found if isinstance(answer, CallError)]
-    return EndpointAnswers(rows, problems[-1] if problems else None)
+        asked = [(target, pool.submit(ask, caller, target)) for target in targets]
+    rows, problem = [], None
+    for target, answer in asked:
+        try:
+            rows.append((target, answer.result()))
+        except CallError as error:
+            click.echo(f"Failed to get the {what} of endpoint {target} ({error})", err=True)
+            problem = error
+    return rows, problem
 
 
 # status
@@ -90,16 +80,16 @@ STATUS_TITLES = (
 @CLUSTER
 def status(cluster: bool) -> None:
     """Show the version, database size, role, log position and errors of each endpoint."""
-    answers = _ask(cluster, "status", lambda caller, at: caller.call("maintenance/status", {}, at))
-    emit(
-        simple=(", ".join(row) for row in _status_rows(answers.rows)),
-        json=lambda: [
-            {"Endpoint": target, "Status": numbered(answer)} for target, answer in answers.rows
-        ],
-        fields=_status_fields(answers.rows),
-        table=(STATUS_TITLES, _status_rows(answers.rows)),
+    rows, problem = _ask(
+        cluster, "status", lambda caller, at: caller.call("maintenance/status", {}, at)
     )
-    if answers.problem:
+    emit(
+        simple=(", ".join(row) for row in _status_rows(rows)),
+        json=lambda: [{"Endpoint": target, "Status": numbered(answer)} for target, answer in rows],
+        fields=_status_fields(rows),
+        table=(STATUS_TITLES, _status_rows(rows)),
+    )
+    if problem:
         raise click.exceptions.Exit(ERROR)
 
 
@@ -150,21 +140,21 @@ def health(cluster: bool) -> None:
     """Read a key through each endpoint, and show whether it is healthy and how long the read
     took.
     """
-    answers = _ask(cluster, "health", _probe)
+    rows, _ = _ask(cluster, "health", _probe)
     emit(
         simple=[],
         json=lambda: [
             {"endpoint": target, "health": not one.error, "took": human_seconds(one.took)}
             | ({"error": one.error} if one.error else {})
-            for target, one in answers.rows
+            for target, one in rows
         ],
-        fields=_health_fields(answers.rows),
-        table=(("ENDPOINT", "HEALTH", "TOOK", "ERROR"), _health_rows(answers.rows)),
+        fields=_health_fields(rows),
+        table=(("ENDPOINT", "HEALTH", "TOOK", "ERROR"), _health_rows(rows)),
     )
     if write_format() == "simple":
-        for target, one in answers.rows:
+        for target, one in rows:
             click.echo(_health_line(target, one), err=bool(one.error))
-    if any(one.error for _, one in answers.rows):
+    if any(one.error for _, one in rows):
         fail("unhealthy cluster")
 
 
@@ -214,20 +204,17 @@ def _health_fields(rows: Sequence[tuple[str, ProbeResult]]) -> Iterator[Field]:
 def hashkv(cluster: bool, rev: int) -> None:
     """Show the hash of each endpoint's history. Members with equal data have equal hashes."""
     body = {"revision": rev}
-    answers = _ask(cluster, "hash", lambda caller, at: caller.call("maintenance/hashkv", body, at))
-    emit(
-        simple=(f"{target}, {answer.get('hash', 0)}" for target, answer in answers.rows),
-        json=lambda: [
-            {"Endpoint": target, "HashKV": numbered(answer)} for target, answer in answers.rows
-        ],
-        fields=_hash_fields(answers.rows),
-        table=(
-            ("ENDPOINT", "HASH"),
-            [(target, answer.get("hash", 0)) for target, answer in answers.rows],
-        ),
+    rows, problem = _ask(
+        cluster, "hash", lambda caller, at: caller.call("maintenance/hashkv", body, at)
     )
-    if answers.problem:
-        raise answers.problem
+    emit(
+        simple=(f"{target}, {answer.get('hash', 0)}" for target, answer in rows),
+        json=lambda: [{"Endpoint": target, "HashKV": numbered(answer)} for target, answer in rows],
+        fields=_hash_fields(rows),
+        table=(("ENDPOINT", "HASH"), [(target, answer.get("hash", 0)) for target, answer in rows]),
+    )
+    if problem:
+        raise problem
 
 
 def _hash_fields(rows: Sequence[tuple[str, Mapping[str, Any]]]) -> Iterator[Field]:
