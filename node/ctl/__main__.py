@@ -103,8 +103,6 @@ def run(arguments: Sequence[str] | None = None) -> int:
     """
     try:
         code = cli.main(arguments, prog_name="eskerctl", standalone_mode=False)
-    except click.exceptions.Exit as leaving:
-        return leaving.exit_code
     except click.exceptions.Abort:
         return _complain("interrupted", ERROR)
     except click.exceptions.NoArgsIsHelpError as error:
