@@ -6,6 +6,7 @@ import asyncio
 import sys
 import time
 from collections.abc import Mapping, Sequence
+from math import inf
 
 from esker.node.metrics import render
 from esker.node.parts import Parts
@@ -73,10 +74,12 @@ class ClientPort:
         config, consensus = self._parts.config, self._parts.consensus
         codec = ProtobufCodec(self._parts.cluster_id, consensus.member_id, lambda: consensus.term)
         streams_max = config.max_concurrent_streams
+        # As in etcd, 0 in either setting switches the pings off.
+        pings = config.grpc_keepalive_interval and config.grpc_keepalive_timeout
         return GrpcRules(
             [Route(method, codec) for method in (*self.counters.methods, *health_methods())],
             streams_max=0 if streams_max >= 2**32 - 1 else streams_max,
-            ping_seconds=config.grpc_keepalive_interval / 1000,
+            ping_seconds=config.grpc_keepalive_interval / 1000 if pings else inf,
             pong_seconds=config.grpc_keepalive_timeout / 1000,
         )
 
