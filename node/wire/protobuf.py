@@ -184,7 +184,8 @@ def _read(field: Field) -> Iterator[tuple[int, list[str]]]:
     size = ["size = data[at]; at += 1", "if size > 127: size, at = read_varint(data, at - 1)"]
     value = "v = data[at:at + size]"
     if field.kind is FieldKind.STRING:
-        value += ".decode('utf-8', 'replace')"
+        # etcd allows any bytes in a text. With escapes, different names and passwords stay so.
+        value += ".decode('utf-8', 'backslashreplace')"
     elif field.kind is FieldKind.MESSAGE:
         reader(field.of)
         value = f"v = read_{field.of.__name__}(data, at, at + size, fields)"
