@@ -17,6 +17,7 @@ from esker.node.serve.connections import (
 )
 from esker.node.serve.grpc_messages import GrpcClient, MessageReader
 from esker.node.serve.grpc_request import OK_TRAILERS, GrpcHead, trailers
+from esker.node.serve.http2.frames import ErrorCode
 from esker.node.wire.errors import (
     INTERNAL,
     OK,
@@ -34,7 +35,8 @@ class GrpcCall:
     - `deadline`: the time at which the client gives up the call, or infinity.
     - `_reader`: collects the request until the client has ended its side of the stream; None after
       that.
-    - `_pieces`: the rest of a large answer. It is sent as fast as the client reads it.
+    - `_pieces`: the rest of an answer that could not be sent at once. It is sent as fast as the
+      client reads it.
     - `_since`: the time of the last progress: the begin of the request, or the latest piece of the
       answer. It shows whether the client is too slow.
     """
@@ -106,14 +108,16 @@ class GrpcCall:
         except Exception as error:
             self._refuse(error)
             return
-        if len(body) > SLICE_BYTES:
-            pieces = self._connection.site.calls.memory.pieces(body)
-            self._begin_sending(len(body), pieces)
+        connection, size = self._connection, len(body)
+        if size > SLICE_BYTES:
+            connection.site.unread.add(self, size)
+            self._begin_sending(size, connection.site.calls.memory.pieces(body))
+        elif connection.send(self._number, self._head.answer, prefix(size) + body, OK_TRAILERS):
+            self._end(OK, size)
         else:
-            self._connection.send(
-                self._number, self._head.answer, prefix(len(body)) + body, OK_TRAILERS
-            )
-            self._end(OK, len(body))
+            # A part of the answer waits in the stream. `resume` ends the call when it is sent.
+            connection.site.unread.add(self, size)
+            self._wait_for_client(size, iter(()))
 
     def _refuse(self, error: Exception) -> None:
         route = self._head.route
@@ -148,11 +152,18 @@ class GrpcCall:
                 self._connection.site.calls.loop.call_soon(self._encode, work)
 
     def _begin_sending(self, size: int, pieces: Iterator[bytes]) -> None:
-        self._pieces = pieces
-        self.deadline = inf
-        self._connection.site.calls.counters.sent_bytes += size
+        self._wait_for_client(size, pieces)
         self._connection.send(self._number, self._head.answer, prefix(size))
         self.resume()
+
+    def _wait_for_client(self, size: int, pieces: Iterator[bytes]) -> None:
+        """Note that an answer of `size` bytes has begun, and that `pieces` are its rest. The
+        deadline no longer counts, because no error can be sent amid an answer.
+        """
+        self._pieces = pieces
+        self._since = self._connection.connections.now
+        self.deadline = inf
+        self._connection.site.calls.counters.sent_bytes += size
 
     def resume(self) -> None:
         """Send more pieces of a large answer, as long as the client reads them."""
@@ -164,6 +175,7 @@ class GrpcCall:
             piece = next(self._pieces, None)
             if piece is None:
                 self._pieces = None
+                connection.site.unread.discard(self)
                 connection.send(self._number, b"", b"", OK_TRAILERS)
                 self._end(OK, 0)
             else:
@@ -191,6 +203,11 @@ class GrpcCall:
         self._call.abandon()
         self._refuse(TimeoutError())
 
+    def drop_answer(self) -> None:
+        """Reset the stream, because newer answers need the memory (`UnreadAnswers`)."""
+        self._connection.reset(self._number, ErrorCode.ENHANCE_YOUR_CALM)
+
     def abandon(self) -> None:
         self._pieces = None
+        self._connection.site.unread.discard(self)
         self._call.abandon()

@@ -180,11 +180,17 @@ class GrpcConnection(ClientConnection):
 
     # -- answers
 
-    def send(self, number: int, head: bytes, data: bytes, end: bytes = b"") -> None:
+    def send(self, number: int, head: bytes, data: bytes, end: bytes = b"") -> bool:
         """Send on an HTTP/2 stream, as `Connection.send` describes."""
-        self._http2.send(number, head, data, end)
         if not self._flushing:
             self._plan_flush()
+        return self._http2.send(number, head, data, end)
+
+    def reset(self, number: int, code: ErrorCode) -> None:
+        """Give up an open call or stream, and tell the client by an error of HTTP/2."""
+        self._exchanges.pop(number).abandon()
+        self._http2.reset(number, code)
+        self._plan_flush()
 
     def waiting_bytes(self, number: int) -> int:
         return self._http2.waiting_bytes(number)
@@ -252,9 +258,7 @@ class GrpcConnection(ClientConnection):
             if now > exchange.deadline:
                 exchange.expire()
             elif exchange.is_late(now, crowded=crowded):
-                self._exchanges.pop(number)
-                exchange.abandon()
-                self._http2.reset(number, ErrorCode.CANCEL)
+                self.reset(number, ErrorCode.CANCEL)
         if self.full:
             # A client that only has endless streams may stop reading for as long as it wants. Such
             # streams then use little memory.

@@ -12,6 +12,7 @@ from typing import Protocol
 
 from esker.node.serve.connections import Connections
 from esker.node.serve.grpc_request import GrpcHead
+from esker.node.serve.http2.frames import ErrorCode
 from esker.node.serve.site import Site
 from esker.node.services.methods import Credentials
 from esker.node.wire.errors import INTERNAL, MessageTooLarge, RequestFailed
@@ -37,8 +38,11 @@ class GrpcClient(Protocol):
         names.
         """
 
-    def send(self, number: int, head: bytes, data: bytes, end: bytes = b"") -> None:
+    def send(self, number: int, head: bytes, data: bytes, end: bytes = b"") -> bool:
         """Send on an HTTP/2 stream, as `http2.connection.Connection.send` describes."""
+
+    def reset(self, number: int, code: ErrorCode) -> None:
+        """Give up an open call or stream, and tell the client by an error of HTTP/2."""
 
     def waiting_bytes(self, number: int) -> int:
         """Return how many bytes wait in a stream because the client does not allow more data

@@ -13,6 +13,7 @@ from esker.node.serve.http1 import Heads
 from esker.node.serve.http2.heads import HeadCache
 from esker.node.serve.pages import Pages
 from esker.node.serve.request import RequestRules
+from esker.node.serve.unread_answers import UnreadAnswers
 
 log = logging.getLogger("esker.http")
 
@@ -26,6 +27,7 @@ class Site:
     methods.
 
     - `grpc`: the methods for gRPC clients, if there are any.
+    - `unread`: the answers that wait for gRPC clients.
     """
 
     def __init__(
@@ -41,6 +43,7 @@ class Site:
         self.answers = Answers(rules.origins)
         self.grpc = grpc
         self.grpc_heads = HeadCache()
+        self.unread = UnreadAnswers()
         self.pages = pages
         # The limit on a message is measured in protobuf. Its JSON is a third longer because of
         # base64, and blanks and escapes make it even longer.

@@ -302,7 +302,12 @@ class Connection:
             self._end_request(stream, block, ended, out)
             return
         if number % 2 == 0 or number <= self._last:
-            raise _error(f"stream {number} after {self._last}")
+            fields = self._decoder.decode(block)
+            if number % 2 == 0 or not ended or any(each.name[:1] == b":" for each in fields):
+                raise _error(f"stream {number} after {self._last}")
+            # These are trailers. The client has sent them before it read the end of its stream.
+            self._guard.count_frame()
+            return
         self._last = number
         head, timeout = self._parse_head(block)
         if self._refusing or len(self._streams) >= self._streams_max:
@@ -418,34 +423,33 @@ class Connection:
             for stream in sender.send_waiting():
                 if stream.finished:
                     self._end(stream)
-                else:
-                    self._emptied.append(stream.number)
+                self._emptied.append(stream.number)
             if waiting - sender.waiting_bytes >= _SOME_BYTES:
                 self._guard.data_sent()
         return sender.take()
 
     def emptied(self) -> list[int]:
-        """Return the streams that can take more data, because all data that waited in them were
-        sent since the last call.
-        """
+        """Return the streams whose waiting data were all sent since the last call."""
         emptied, self._emptied = self._emptied, []
         return emptied
 
-    def send(self, number: int, head: bytes, data: bytes, trailers: bytes = b"") -> None:
+    def send(self, number: int, head: bytes, data: bytes, trailers: bytes = b"") -> bool:
         """Send header fields, data and trailers, each of which may be empty. Trailers are header
         fields that end the stream.
 
         `head` and `trailers` are header blocks without references to a table. If the stream is no
-        longer open, nothing is sent.
+        longer open, nothing is sent. Return whether the stream has ended.
         """
         stream = self._streams.get(number)
         if stream is None:
-            return
+            return True
         self._guard.data_sent()
         if self._sender.send(stream, head, data, trailers):
             self._end(stream)
-        elif self._sender.waiting_bytes > UNREAD_BYTES_MAX and not self.failure:
+            return True
+        if self._sender.waiting_bytes > UNREAD_BYTES_MAX and not self.failure:
             self._fail(ErrorCode.ENHANCE_YOUR_CALM, "too many bytes of unread answers")
+        return False
 
     def waiting_bytes(self, number: int) -> int:
         """Return how many bytes wait in a stream because the client does not allow more data

@@ -130,6 +130,30 @@ async def test_too_many_unread_answers_end_the_connection(
     assert last.value == (19, "ENHANCE_YOUR_CALM", "too many bytes of unread answers")
 
 
+@pytest.mark.parametrize("size", [100_000, MIB])
+async def test_unread_answers_of_all_connections_share_one_budget(
+    member: LoneMember, monkeypatch: pytest.MonkeyPatch, size: int
+) -> None:
+    """The oldest answers are dropped, so a client that reads still gets its whole answer."""
+    monkeypatch.setattr("esker.node.serve.unread_answers.BUDGET_BYTES", int(3.5 * size))
+    await member.change(m.PutRequest(b"a", bytes(size)))
+    first, second, reader = (
+        Wire(member, PREFACE + settings(INITIAL_WINDOW_SIZE=0)) for _ in range(3)
+    )
+    for wire, stream in ((first, 1), (second, 1), (first, 3), (second, 3), (reader, 1)):
+        wire.send(call(stream, RANGE_PATH, m.RangeRequest(b"a", serializable=True)))
+    for wire in (first, second):
+        resets = [each for each in await wire.read() if each.kind == "RST_STREAM"]
+        assert resets == [Frame("RST_STREAM", 1, "ENHANCE_YOUR_CALM")]
+    reader.send(window(0, 2 * MIB), window(1, 2 * MIB))
+    assert await reader.answer() == (0, "")
+    assert (await reader.responses(m.RangeResponse))[0]["count"] == "1"
+    assert 2 * size < reader.site.unread.size < 3 * size
+    first.send(frame(Kind.RST_STREAM, 0, 3, CANCEL))
+    second.protocol.connection_lost(None)
+    assert reader.site.unread.size == 0
+
+
 # -- requests
 
 

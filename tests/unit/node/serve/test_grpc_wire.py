@@ -303,6 +303,31 @@ async def test_a_silent_client_gets_one_ping(member: LoneMember) -> None:
     assert wire.transport.closed == "abort"
 
 
+@pytest.mark.parametrize("setting", ["grpc_keepalive_interval", "grpc_keepalive_timeout"])
+async def test_zero_switches_the_pings_off(setting: str) -> None:
+    wire = Wire(LoneMember(**{setting: 0}))
+    wire.sweep(100_000)
+    assert (wire.frames(), wire.transport.closed) == ([], "")
+
+
+async def test_trailers_of_a_call_that_has_ended_are_ignored(member: LoneMember) -> None:
+    """The client has sent them before it read the refusal. Its other calls must go on."""
+    wire = Wire(member)
+    wire.send(begin(1, "no.Such/Method"))
+    assert (await wire.answer())[0] == 12
+    wire.send(frame(Kind.HEADERS, END_HEADERS | END_STREAM, 1, block({"a": "b"})))
+    wire.send(call(3, PUT_PATH, PUT))
+    assert await wire.answer() == (0, "")
+
+
+async def test_names_that_are_not_utf8_stay_different(member: LoneMember) -> None:
+    wire = Wire(member)
+    for stream, name in ((1, b"r\xff"), (3, b"r\xfe")):
+        wire.send(call(stream, "etcdserverpb.Auth/RoleAdd", b"\n\x02" + name))
+        assert await wire.answer() == (0, "")
+    assert member.auth.store.roles() == ["r\\xfe", "r\\xff"]
+
+
 # -- the end of the member
 
 
