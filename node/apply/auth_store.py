@@ -80,9 +80,9 @@ granted to that role.
 FIRST_REVISION = 1
 
 PERMISSIONS_MAX = 25_000
-"""The number of permissions that one user may have through all roles. After each change of users or
-roles, the next request of a user joins that user's permissions (`Rights`), and holds the event loop
-meanwhile. For so many permissions this takes up to 20 ms.
+"""A grant is refused if a user would then have more permissions than this through all roles. After
+each change of users or roles, the next request of a user joins that user's permissions (`Rights`),
+and holds the event loop meanwhile. For so many permissions this takes up to 20 ms.
 """
 
 
@@ -154,7 +154,7 @@ class AuthStore:
             AuthRoleDeleteRequest: self._role_delete,
             AuthRoleGrantPermissionRequest: self._role_grant,
         }
-        """The same for the requests that look at every user of a role, and so work in steps."""
+        """The methods for the requests that look at every user, and so work in steps."""
         self._take(AuthState(), {}, {})
 
     def restore(self) -> None:
@@ -317,7 +317,7 @@ class AuthStore:
             self._role(request.role)
         if request.role not in user.roles:
             roles = tuple(sorted((*user.roles, request.role)))
-            self._check_count(request.user, roles)
+            self._check_count(request.user, roles, more=0)
             self._changed()
             self._put_user(request.user, replace(user, roles=roles))
 
@@ -346,9 +346,11 @@ class AuthStore:
             raise InvalidAuthManagement
         self._role(request.role)
         changed = {}
-        for name in self._users_of(request.role):
-            changed[name] = user = _without(self._users[name], request.role)
-            self._backend.put(AUTH_USERS, name.encode(), _ENCODE(user))
+        for name in self.users():  # Sorted, so that all members write the rows in the same order.
+            user = self._users[name]
+            if request.role in user.roles:
+                changed[name] = _without(user, request.role)
+                self._backend.put(AUTH_USERS, name.encode(), _ENCODE(changed[name]))
             yield Work(PAIR_BYTES * (1 + len(user.roles)))
         self._changed()
         self._users.update(changed)
@@ -370,10 +372,7 @@ class AuthStore:
         permissions = list(self._role(request.name).permissions)
         at = _place(permissions, granted.key, granted.range_end)
         if at is None:
-            for name in self._users_of(request.name):
-                roles = self._users[name].roles
-                self._check_count(name, roles, more=1)
-                yield Work(PAIR_BYTES * len(roles))
+            yield from self._check_users(request.name)
             at = bisect_right(permissions, granted.key, key=lambda each: each.key)
             permissions.insert(at, granted)
         else:
@@ -427,17 +426,23 @@ class AuthStore:
             raise RoleNotFound
         return role
 
-    def _users_of(self, role: str) -> list[str]:
-        """Return the names of the users who have `role`. They are ascending, so that all members
-        handle them in the same order.
-        """
-        return sorted([name for name, user in self._users.items() if role in user.roles])
+    def _check_users(self, role: str) -> Steps[None]:
+        """Raise InvalidArgument if one more permission of `role` is too many for a user."""
+        if sum([len(each.permissions) for each in self._roles.values()]) < PERMISSIONS_MAX:
+            return
+        for name in self.users():  # Sorted, so that all members name the same user in the error.
+            roles = self._users[name].roles
+            if role in roles:
+                self._check_count(name, roles, more=1)
+            yield Work(PAIR_BYTES * (1 + len(roles)))
 
-    def _check_count(self, user: str, roles: tuple[str, ...], *, more: int = 0) -> None:
+    def _check_count(self, user: str, roles: tuple[str, ...], *, more: int) -> None:
         """Raise InvalidArgument if the permissions of `roles`, and `more`, are too many for one
-        user. The role root does not count, because its permissions are never joined.
+        user. A user with the role root has no limit, because `_sum_up` joins nothing for that user.
         """
-        count = more + sum([len(self._roles[role].permissions) for role in roles if role != ROOT])
+        if ROOT in roles:
+            return
+        count = more + sum([len(self._roles[role].permissions) for role in roles])
         if count > PERMISSIONS_MAX:
             raise InvalidArgument(
                 f"user {user} would have {count} permissions, but the limit is {PERMISSIONS_MAX};"

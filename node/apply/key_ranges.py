@@ -53,8 +53,8 @@ class KeyRanges:
     """
 
     def __init__(self, permissions: Iterable[Permission] = ()) -> None:
-        """Join the ranges of permissions, which are ascending by key. A user may have 25,000 of
-        them. To join so many takes 6 ms, and to add them one by one takes ten times as long.
+        """Join the ranges of `permissions`, which the caller must sort by key. This takes about
+        8 ms for 25,000 permissions. A call of `add` for each of them would take much longer.
         """
         self._bounds = bounds = list[bytes]()
         for each in permissions:
@@ -112,12 +112,17 @@ class KeyRanges:
         return at % 2 == 1 and end <= self._bounds[at]
 
     def contains_all(self, keys: Collection[bytes]) -> bool:
-        """Return whether the union contains all of these keys. Usually one range contains all of
-        them, so the smallest and the largest key are checked first.
+        """Return whether the union contains all of these keys. A lease may have 100,000 keys, so
+        the searches look only at the bounds between the smallest and the largest key. Usually one
+        range contains all keys, and there is no such bound.
         """
-        if not keys or self.covers(min(keys), max(keys) + b"\0"):
+        if not keys:
             return True
-        return all(key in self for key in keys)
+        bounds = self._bounds
+        low, high = bisect_right(bounds, min(keys)), bisect_right(bounds, max(keys))
+        if low == high:
+            return low % 2 == 1
+        return all(bisect_right(bounds, key, low, high) % 2 for key in keys)
 
     def check_invariants(self) -> None:
         assert len(self._bounds) % 2 == 0, self._bounds

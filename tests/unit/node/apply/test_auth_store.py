@@ -28,7 +28,16 @@ from esker.node.wire.messages import (
 )
 from tests.memory_backend import MemoryBackend
 from tests.unit.node.apply_fixture import Machine, refused
-from tests.unit.node.auth_fixture import HASH, READ, READWRITE, WRITE, as_user, done, switch_on
+from tests.unit.node.auth_fixture import (
+    HASH,
+    READ,
+    READWRITE,
+    WRITE,
+    add_user,
+    as_user,
+    done,
+    switch_on,
+)
 
 OTHER_HASH = b"$2a$04$" + b"b" * 53
 DIGEST = b"d" * 32
@@ -309,11 +318,17 @@ def test_no_grant_gives_a_user_too_many_permissions(
         machine,
         AuthRoleGrantPermissionRequest("reader", Permission(READWRITE, b"d")),  # It replaces one.
         AuthRoleGrantPermissionRequest("other", Permission(READ, b"y")),  # Alice lacks this role.
-        AuthUserGrantRoleRequest("alice", "root"),
+        AuthUserGrantRoleRequest("alice", "root"),  # A user with this role has no limit.
+        AuthUserGrantRoleRequest("alice", "other"),
+        AuthRoleGrantPermissionRequest("other", Permission(READ, b"z")),
     )
 
 
-def test_a_grant_checks_very_many_users_in_slices(machine: Machine) -> None:
+def test_a_grant_checks_very_many_users_in_slices(
+    machine: Machine, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(auth_store, "PERMISSIONS_MAX", 2)
+    add_user(machine, "bob", Permission(READ, b"b"))
     for number in range(3 * keys_in_slice()):
         name = f"user{number}"
         done(machine, UserAddRequest(name), AuthUserGrantRoleRequest(name, "editor"))
