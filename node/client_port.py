@@ -104,6 +104,10 @@ class ClientPort:
     ) -> list[tuple[str, int]]:
         return await self.http.start(urls, tls, metrics_only=metrics_only)
 
+    def sweep(self) -> None:
+        """End the streams that have lacked a leader for too long. Call this every 50 ms."""
+        self.http.clients.calls.sweep()
+
     async def stop(self, grace: float = 5.0) -> None:
         await self.http.stop(grace)
         await self._tasks.stop()

@@ -108,6 +108,7 @@ class RunningMember:
         while True:
             await asyncio.sleep(_SWEEP_SECONDS)
             self.parts.sweep()
+            self._port.sweep()
 
     async def _serve_clients(self, serving: Callable[[], None]) -> None:
         """Accept clients as soon as the cluster knows this member's name and client URLs.

@@ -59,7 +59,7 @@ class Calls:
 
     def sweep(self) -> None:
         """End the streams that need a leader, if this member has had none for a long time. Their
-        clients can then try another member. Call this once a second.
+        clients can then try another member. Call this every 50 ms.
         """
         if self.needing_leader and self.gate.leaderless:
             for _ in range(min(ENDS_PER_TURN, len(self.needing_leader))):

@@ -98,11 +98,10 @@ class HttpServer:
         return listener
 
     def _sweep(self) -> None:
-        """End the streams and connections that have timed out, and update the header `Date` of
-        later answers. This runs once a second.
+        """End the connections that have timed out, and update the header `Date` of later answers.
+        This runs once a second.
         """
         self._sweeper = self._loop.call_later(SWEEP_SECONDS, self._sweep)
-        self.clients.calls.sweep()
         now, crowded = self._loop.time(), self.clients.calls.memory.crowded
         for site in (self.clients, self.metrics):
             site.answers.set_date(time.time())

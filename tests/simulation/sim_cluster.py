@@ -77,6 +77,10 @@ class _Port:
     async def start(self, *_: Any, **__: Any) -> None:
         self._member.listening = True
 
+    def sweep(self) -> None:
+        if self._member.server is not None:
+            self._member.server.sweep()
+
     async def stop(self, grace: float = 5.0) -> None:
         self._member.listening = False
         tasks = list(self._member.calls)

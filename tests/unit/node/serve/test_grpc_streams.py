@@ -219,10 +219,10 @@ async def test_a_stream_that_needs_a_leader_ends_after_a_long_time_without_one(
     await needy.read()
     await patient.read()
     member.driver.leader = 0
-    needy.site.calls.sweep()
+    member.client_port.sweep()
     assert await needy.read() == []
     member.parts.consensus.leaderless = True
-    needy.site.calls.sweep()
+    member.client_port.sweep()
     assert await needy.answer() == (14, "etcdserver: no leader")
     assert await patient.read() == []
 
@@ -234,7 +234,7 @@ async def test_many_streams_without_a_leader_end_in_several_turns(member: LoneMe
     wire.send(frame(Kind.RST_STREAM, 0, 1, bytes(4)))
     assert len(wire.site.calls.needing_leader) == ENDS_PER_TURN + 10
     member.parts.consensus.leaderless = True
-    wire.site.calls.sweep()
+    member.client_port.sweep()
     assert len(wire.site.calls.needing_leader) == 10
     assert [each["grpc-status"] for each in await wire.headers()] == ["14"] * (ENDS_PER_TURN + 10)
 
