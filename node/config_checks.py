@@ -30,8 +30,8 @@ def find_faults(config: NodeConfig) -> Iterator[str]:
 
 
 def find_remarks(config: NodeConfig) -> Iterator[str]:
-    """Yield a sentence for each setting that is possible, but is probably a mistake: it protects no
-    connection, or leaves no room for data.
+    """Yield a sentence for each setting that is possible, but is probably a mistake: a tiny
+    quota, or a demand for certificates on a member that does not listen with TLS.
     """
     if config.quota_backend_bytes < SMALL_QUOTA_BYTES:
         yield (

@@ -4,8 +4,9 @@ A value is looked for in this order: a flag (`--name n1`, `-name=n1`), the envir
 (`ETCD_NAME`), the TOML file that `--config-file` names (`name = "n1"`), the default. So several
 members can share a TOML file.
 
-Any other file is etcd's own YAML file. It replaces all flags and variables, as in etcd. Otherwise a
-forgotten variable, which etcd has ignored for years, could move a member to another directory.
+A file whose name does not end with `.toml` is etcd's own YAML file. It replaces all flags and
+variables, as in etcd. An operator who moves from etcd may have a forgotten variable, which etcd has
+always ignored. If esker used that variable, the member could start in another directory.
 """
 
 from __future__ import annotations
@@ -72,7 +73,7 @@ class Given:
         return name in self.readers or name in UNUSED or name in ("debug", "feature-gates")
 
     def offer(self, name: str, text: str, where: str) -> None:
-        """Keep a value unless there is one with priority. An unknown name is a fault."""
+        """Keep a value unless an earlier call has set this flag. An unknown name is a fault."""
         if not self.knows(name):
             self.faults.append(f"{where}: there is no flag --{name}")
             return
@@ -86,8 +87,8 @@ class Given:
     def parse(self) -> dict[str, object]:
         """Return the values by flag name, and note a fault for each that cannot be read.
 
-        An empty text stands for the default if the flag has no empty value. `etcd --help` shows
-        such defaults.
+        If an empty text is not a valid value of a flag, it means the default. Operators copy such
+        empty values from `etcd --help`.
         """
         parsed = {}
         for name, (text, where) in self.values.items():

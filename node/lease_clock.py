@@ -103,12 +103,12 @@ class LeaseClock:
     - `term`: the term that this member was elected for; 0 while another member leads.
     - `expiry`: the times of all leases. It is empty until the first entry of `term` is applied,
       because only then does this member know everything that earlier leaders decided.
-    - `turn`: an event for callers that wait for a change. When the leader changes or the clock
+    - `changed`: an event for callers that wait for a change. When the leader changes or the clock
       starts, this event is set, and a new event takes its place.
     - `_ended`: by lease, the event that renewals of an expired lease wait for. It is set when the
       lease is revoked, or when it is no longer certain that the lease has expired.
-    - `_proved_pauses`: how many pauses of the process were before the newest proof that this member
-      is the leader.
+    - `_proved_pauses`: how many pauses of the process had happened when a majority last confirmed
+      that this member is the leader.
     - `_revoking`: how many leases are being revoked.
     """
 
@@ -121,7 +121,7 @@ class LeaseClock:
     ) -> None:
         self.term = 0
         self.expiry = LeaseExpiry(checkpoint_ms=config.lease_checkpoint_ms)
-        self.turn = asyncio.Event()
+        self.changed = asyncio.Event()
         self.renewed_total = self.expired_total = 0
         self._config = config
         self._consensus = consensus
@@ -146,7 +146,7 @@ class LeaseClock:
             run_in_turns(self.expiry.demote())
             self._release_ended()
         self.term = term if leads else 0
-        self._next_turn()
+        self._announce_change()
 
     def term_applied(self, term: int) -> None:
         """Start the clock, if this member was elected for `term`: the first entry of `term` is
@@ -160,8 +160,8 @@ class LeaseClock:
         self._promote(LongWork(self.expiry.promote(leases, begun, extend)), term, begun)
 
     def _promote(self, work: LongWork[None], term: int, begun: int) -> None:
-        """Enter the leases into `expiry`, a slice in each turn of the event loop. The time that
-        this takes does not count, because clients cannot renew their leases meanwhile.
+        """Enter the leases into `expiry`, some of them in each turn of the event loop. The leases
+        do not age meanwhile, because clients cannot renew them yet.
         """
         if term != self.term:
             return
@@ -170,11 +170,11 @@ class LeaseClock:
             return
         self._time.turn_back(self.now() - begun)
         log.info("counting the time of leases", extra={"leases": len(self.expiry), "term": term})
-        self._next_turn()
+        self._announce_change()
 
-    def _next_turn(self) -> None:
-        self.turn.set()
-        self.turn = asyncio.Event()
+    def _announce_change(self) -> None:
+        self.changed.set()
+        self.changed = asyncio.Event()
 
     def _release_ended(self) -> None:
         """Wake the renewals that wait for the revoke of an expired lease. They check again
@@ -313,7 +313,7 @@ class LeaseClock:
         while not self.expiry.leading:
             if not self.term:
                 raise errors.NotLeader
-            await self.turn.wait()
+            await self.changed.wait()
 
     async def _prove(self) -> None:
         """Prove with a linearizable read that this member is the leader. If `term` is still the

@@ -144,7 +144,7 @@ class Leases:
         try:
             async with asyncio.timeout(consensus.request_timeout):
                 while True:
-                    turn, leader = self.clock.turn, consensus.leader
+                    changed, leader = self.clock.changed, consensus.leader
                     with suppress(*_ASK_AGAIN):
                         if self.clock.term:
                             return await here(question)
@@ -154,7 +154,7 @@ class Leases:
                             )
                     with suppress(TimeoutError):
                         async with asyncio.timeout(_RETRY_SECONDS):
-                            await turn.wait()
+                            await changed.wait()
         except TimeoutError:
             if consensus.leader == NONE:
                 raise errors.NoLeader from None

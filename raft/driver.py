@@ -78,7 +78,7 @@ class RaftDriver:
         - `serve` answers the calls of other members.
         - `clients_watch` returns whether clients of this member watch for changes. If so, the
           leader tells this member of each commit without delay (`raft/outbox.py`).
-        - `hit` is called at each failpoint with its name.
+        - `hit` is called with the name of each failpoint, a place where a test can end the process.
         - `observe_marker` gets the seconds that it took to write a marker to the WAL.
 
         Raises ValueError if the state machine is behind the WAL's marker or ahead of its last

@@ -92,9 +92,10 @@ class Rights:
     def may_end_lease(self, lease: int, lessor: Lessor) -> bool:
         """Return whether the user may write every key of `lease`.
 
-        A user who revokes a lease deletes its keys. A user who attaches a key to a lease may later
-        revoke the lease because of that key. So both requests need this permission. A lease that
-        does not exist has no keys.
+        A user needs this permission to revoke the lease, because that deletes its keys. A user also
+        needs it to attach a key to the lease, as in etcd. Otherwise this user could add a key that
+        the lease's owner may not write, and the owner could no longer revoke the lease. A lease
+        that does not exist has no keys.
         """
         if self.root or lease == NO_LEASE or not lessor.exists(lease):
             return True
@@ -140,8 +141,8 @@ def _txn(rights: Rights, request: TxnRequest, lessor: Lessor) -> bool:
 
 
 def _op(rights: Rights, op: RequestOp, lessor: Lessor) -> bool:
-    """Check every request that `op` contains. Only one of them is executed, but this module does
-    not decide which one.
+    """Check every request that `op` contains. A client can set several of its fields in JSON. Only
+    one of these requests is executed, but this module does not decide which one.
     """
     put, range_, delete = op.request_put, op.request_range, op.request_delete_range
     return (
@@ -189,8 +190,8 @@ RULES: dict[type[Any], Callable[[Rights, Any, Lessor], bool]] = {
     MemberUpdateRequest: _root,
     AuthEnableRequest: _root,
     AuthDisableRequest: _root,
-    # The member that received the request has checked the password. So clients must not be able to
-    # make this request themselves.
+    # A member proposes an AuthTokenRequest after it has checked a password. A client that could
+    # make this request itself would get a token without a password.
     AuthTokenRequest: _members_only,
     UserAddRequest: _root,
     AuthUserDeleteRequest: _root,

@@ -312,9 +312,9 @@ class OpenCall:
     server refuses the call.
 
     Iterating yields the messages of a stream. Another thread may call `cut` to end the iteration.
-    It raises CallError for a message with an error, and Unreachable if the connection breaks. When
-    a member stops, the iteration ends without an error. So the caller must check whether it has got
-    all messages.
+    The iteration raises CallError for a message with an error, and Unreachable if the connection
+    breaks. When a member stops, the iteration ends without an error. So the caller must check
+    whether it has got all messages.
     """
 
     def __init__(self, connection: http.client.HTTPConnection) -> None:

@@ -106,7 +106,7 @@ def _holding(
 ) -> Iterator[tuple[Any, RenewedLease]]:
     """Hold a lock or the leadership during the `with` block, which gets the answer and the session.
 
-    A signal is an error while the client still waits. Later, it only ends the block.
+    A signal is an error while the client still waits. A later signal only ends the block.
     """
     answer = None
     try:

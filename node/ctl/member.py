@@ -158,7 +158,7 @@ def _show_added(name: str, answer: Mapping[str, Any]) -> None:
 def replace(words: Sequence[str]) -> None:
     """Replace a member whose data are damaged or lost: member replace <name>.
 
-    The command removes the member, adds it under a new id with the same peer URLs, and disarms the
+    The command removes the member, adds it under a new id with the same peer URLs, and clears the
     alarms about it. After that, start the member on an empty data directory with the printed
     settings. The other members send it their data.
     """

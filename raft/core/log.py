@@ -2,9 +2,9 @@
 
 The unstable tail holds the entries that are not on this member's disk yet.
 
-first          applied   applying   committed   last
-  ├───────────────┼──────────┼──────────┼────────┤
-    applied, kept   handed out  next out   may still be replaced
+first          applied       applying    committed                last
+  ├───────────────┼──────────────┼───────────┼──────────────────────┤
+    applied, kept  being applied    waiting    may still be replaced
 """
 
 from __future__ import annotations
@@ -188,8 +188,8 @@ class RaftLog:
     def commit_to(self, index: int) -> None:
         """Raise the commit index to `index`. A lower index changes nothing.
 
-        The leader names only entries that this member has acknowledged. If `index` is after the end
-        of the log, this member has lost entries, so it must stop.
+        The leader never sends a commit index beyond the entries that this member has acknowledged.
+        If `index` is after the end of the log, this member has lost entries, so it must stop.
         """
         if index <= self.committed:
             return

@@ -1,7 +1,8 @@
 """Tracker: the present configuration, the Progress of each member, and the votes of this term.
 
 A Progress (`progress.py`) is the leader's record of how much of the log a member has. A learner is
-a member that receives the log and does not vote.
+a member that receives the log and does not vote. A joint configuration has two halves, the old and
+the new voters, and each decision needs a majority of both halves.
 """
 
 from __future__ import annotations
@@ -112,7 +113,8 @@ def check_conf_state(conf: ConfState) -> None:
 
     The ids are in ascending order. No member is both a voter and a learner. In a joint
     configuration, a change needs a majority of the old voters (`voters_outgoing`) and of the new
-    voters (`voters`). `learners_next` has the old voters that become learners at its end.
+    voters (`voters`). `learners_next` has the old voters that become learners when the joint
+    configuration ends.
     """
     for ids in (conf.voters, conf.learners, conf.voters_outgoing, conf.learners_next):
         assert ids == ascending(ids) and 0 not in ids, f"ids {ids}"
