@@ -413,9 +413,9 @@ def test_reads_outside_the_log_get_the_same_decision(
 
 
 @settings(max_examples=examples(200), deadline=None)
-@given(st.lists(st.tuples(KEYS, ENDS), max_size=6), KEYS, ENDS)
+@given(st.lists(st.tuples(KEYS, ENDS), max_size=6), KEYS, ENDS, st.sets(st.sampled_from(UNIVERSE)))
 def test_a_merged_permission_covers_the_same_keys_as_its_parts(
-    spans: list[tuple[bytes, bytes]], key: bytes, end: bytes
+    spans: list[tuple[bytes, bytes]], key: bytes, end: bytes, some: set[bytes]
 ) -> None:
     union = KeyRanges()
     covered: set[bytes] = set()
@@ -426,6 +426,9 @@ def test_a_merged_permission_covers_the_same_keys_as_its_parts(
             covered.update(spanned(start, stop))
     assert union.covers(key, end_of(key, end)) == covered.issuperset(spanned(key, end))
     assert [each for each in UNIVERSE if each in union] == sorted(covered)
+    assert union.meets(sorted(some)) == bool(some & covered)
+    assert union.contains_all(some) == (some <= covered)
+    assert union.contains_all(some & covered)
 
 
 # -- equal logs on different members
