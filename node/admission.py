@@ -22,10 +22,10 @@ from esker.mvcc.kv import SortOrder
 from esker.mvcc.store import Store
 from esker.mvcc.tree_index import Span
 from esker.mvcc.txn import has_filters
-from esker.node.apply.checks import check
 from esker.node.apply.errors import NoSpace, RequestError, TooManyOps
 from esker.node.apply.requests import Request
 from esker.node.apply.txn import options_of
+from esker.node.checks import check
 from esker.node.quota import Quota
 from esker.node.replica import Replica
 from esker.node.txn_checks import check_txn

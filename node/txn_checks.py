@@ -10,9 +10,10 @@ from __future__ import annotations
 from bisect import bisect_left
 from itertools import pairwise
 
-from esker.node.apply.checks import TXN_DEPTH_MAX, check, check_compare, the_request
 from esker.node.apply.errors import DuplicateKey, KeyNotFound, TooManyOps
 from esker.node.apply.key_ranges import KeyRanges
+from esker.node.apply.txn import the_request
+from esker.node.checks import TXN_DEPTH_MAX, check, check_compare
 from esker.node.wire.messages import RequestOp, TxnRequest
 
 

@@ -45,11 +45,11 @@ from esker.node.wire.messages import (
     PutResponse,
     RangeRequest,
     RangeResponse,
+    RequestOp,
     TxnRequest,
     TxnResponse,
 )
 
-from .checks import the_request
 from .errors import ApplyError, KeyNotFound, LeaseNotFound
 from .lessor import NO_LEASE, Lessor
 
@@ -160,6 +160,13 @@ def plan_steps(view: ReadTxn, request: TxnRequest) -> Steps[list[Planned]]:
     plan: list[Planned] = []
     yield from _plan(view, request, plan, [])
     return plan
+
+
+def the_request(
+    op: RequestOp,
+) -> RangeRequest | PutRequest | DeleteRangeRequest | TxnRequest | None:
+    """Return the request that `op` contains, or None if it contains none."""
+    return op.request_put or op.request_range or op.request_delete_range or op.request_txn
 
 
 def _plan(

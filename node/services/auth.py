@@ -16,7 +16,6 @@ from base64 import b64decode
 from typing import Any
 
 from esker.node.access import AccessControl
-from esker.node.apply.checks import check
 from esker.node.apply.errors import (
     AuthFailed,
     AuthNotEnabled,
@@ -25,6 +24,7 @@ from esker.node.apply.errors import (
     NoPasswordUser,
 )
 from esker.node.apply.requests import Asker, AuthRequest
+from esker.node.checks import check
 from esker.node.consensus import Consensus
 from esker.node.passwords import Passwords
 from esker.node.proposals import Done

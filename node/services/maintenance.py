@@ -13,13 +13,13 @@ import time
 from collections.abc import AsyncIterator, Awaitable
 from typing import TypeVar
 
-from esker.node.apply.checks import check
 from esker.node.apply.errors import (
     DowngradeVersionFormat,
     DowngradeVersionInvalid,
     InvalidArgument,
 )
 from esker.node.apply.requests import Asker
+from esker.node.checks import check
 from esker.node.consensus import Consensus
 from esker.node.database_work import DatabaseWork
 from esker.node.histograms import Histogram, Histograms

@@ -11,9 +11,9 @@ from inspect import iscoroutinefunction
 from typing import Any
 
 from esker.mvcc.kv import WatchMessage
-from esker.node.apply.checks import check
 from esker.node.apply.errors import LearnerRefused, NoSpace
 from esker.node.apply.requests import Asker
+from esker.node.checks import check
 from esker.node.consensus import Consensus
 from esker.node.histograms import Histogram, call_seconds
 from esker.node.parts import Parts

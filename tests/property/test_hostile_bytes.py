@@ -19,9 +19,9 @@ from hypothesis import strategies as st
 
 from esker.mvcc.bbolt.writer import BboltWriter
 from esker.mvcc.revision import row_key
-from esker.node.apply.checks import check
 from esker.node.apply.errors import AuthOldRevision, InvalidAuthToken, RequestError
 from esker.node.apply.requests import KINDS, decode, encode, identity_of
+from esker.node.checks import check
 from esker.node.corruption_check import HashQuestion
 from esker.node.etcd_files.convert import ConversionError, check_etcd_file
 from esker.node.etcd_files.rows import BUCKETS

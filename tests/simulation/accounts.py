@@ -9,8 +9,8 @@ from copy import deepcopy
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
-from esker.node.apply.checks import the_request
 from esker.node.apply.requests import CLUSTER, Asker
+from esker.node.apply.txn import the_request
 from esker.node.wire.log_messages import AuthTokenRequest, UserAddRequest, UserChangePasswordRequest
 from esker.node.wire.messages import (
     AuthDisableRequest,

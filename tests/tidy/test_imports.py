@@ -40,7 +40,7 @@ KNOWS = {
     ),
     "node.services": (
         *("node.services", "node.wire", "node.apply", "node.version", *PARTS),
-        *("node.txn_checks", "mvcc.steps", "mvcc.txn"),
+        *("node.checks", "node.txn_checks", "mvcc.steps", "mvcc.txn"),
         *KV_TYPES,
     ),
     "node.serve": (

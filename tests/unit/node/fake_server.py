@@ -17,7 +17,6 @@ from esker.mvcc.kv import KeyValue
 from esker.mvcc.state import Counts
 from esker.mvcc.steps import Steps, Work
 from esker.mvcc.watchable_store import WatchStatus
-from esker.node.apply.checks import check
 from esker.node.apply.errors import (
     LeaseExists,
     LeaseNotFound,
@@ -27,6 +26,7 @@ from esker.node.apply.errors import (
     RequestError,
 )
 from esker.node.apply.responses import MembersResponse
+from esker.node.checks import check
 from esker.node.histograms import Histograms
 from esker.node.large_answers import LargeAnswers
 from esker.node.leases import TimeLeft

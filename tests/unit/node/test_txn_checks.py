@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from esker.node.apply import errors
-from esker.node.apply.checks import TXN_DEPTH_MAX
+from esker.node.checks import TXN_DEPTH_MAX
 from esker.node.txn_checks import check_txn
 from esker.node.wire.messages import (
     Compare,

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from esker.node.apply.checks import check
 from esker.node.apply.errors import InvalidArgument
 from esker.node.apply.requests import decode, encode
+from esker.node.checks import check
 from esker.node.wire.messages import (
     AlarmAction,
     AlarmRequest,

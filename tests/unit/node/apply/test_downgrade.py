@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from esker.node.apply.checks import check
 from esker.node.apply.downgrade import Downgrade
 from esker.node.apply.errors import (
     DowngradeUnderWay,
@@ -14,6 +13,7 @@ from esker.node.apply.errors import (
     NoDowngrade,
 )
 from esker.node.apply.requests import decode, encode
+from esker.node.checks import check
 from esker.node.services.maintenance import downgrade_target
 from esker.node.wire.messages import DowngradeAction, DowngradeRequest
 from tests.memory_backend import MemoryBackend

@@ -14,6 +14,17 @@ from collections.abc import Callable
 from typing import Any
 
 from esker.mvcc.kv import SortOrder, SortTarget
+from esker.node.apply.errors import (
+    DowngradeVersionFormat,
+    InvalidArgument,
+    InvalidSortOption,
+    KeyNotProvided,
+    LeaseProvided,
+    LeaseTtlTooLarge,
+    ValueProvided,
+)
+from esker.node.apply.lessor import NO_LEASE, TTL_MAX
+from esker.node.apply.requests import NAME_BYTES_MAX, AuthRequest, Request
 from esker.node.wire.log_messages import (
     UserAddRequest,
     UserChangePasswordRequest,
@@ -41,21 +52,7 @@ from esker.node.wire.messages import (
     QuotaAction,
     QuotaRequest,
     RangeRequest,
-    RequestOp,
-    TxnRequest,
 )
-
-from .errors import (
-    DowngradeVersionFormat,
-    InvalidArgument,
-    InvalidSortOption,
-    KeyNotProvided,
-    LeaseProvided,
-    LeaseTtlTooLarge,
-    ValueProvided,
-)
-from .lessor import NO_LEASE, TTL_MAX
-from .requests import NAME_BYTES_MAX, AuthRequest, Request
 
 TXN_DEPTH_MAX = 128
 """The maximum depth of nested transactions. The apply module executes them by recursion, so this
@@ -106,13 +103,6 @@ def _check_range(request: RangeRequest) -> None:
 def _check_delete_range(request: DeleteRangeRequest) -> None:
     if not request.key:
         raise KeyNotProvided
-
-
-def the_request(
-    op: RequestOp,
-) -> RangeRequest | PutRequest | DeleteRangeRequest | TxnRequest | None:
-    """Return the request that `op` contains, or None if it contains none."""
-    return op.request_put or op.request_range or op.request_delete_range or op.request_txn
 
 
 def check_compare(compare: Compare) -> None:

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from esker.node.apply import errors
-from esker.node.apply.checks import check
 from esker.node.apply.requests import Request
+from esker.node.checks import check
 from esker.node.wire.log_messages import (
     AuthTokenRequest,
     LeaseCheckpoint,
