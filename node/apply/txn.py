@@ -364,14 +364,14 @@ def range_response(found: RangeResult) -> RangeResponse:
 
 def options_of(request: RangeRequest) -> RangeOptions:
     return RangeOptions(
-        request.revision,
-        request.limit,
-        request.sort_order,
-        request.sort_target,
-        request.keys_only,
-        request.count_only,
-        request.min_mod_revision,
-        request.max_mod_revision,
-        request.min_create_revision,
-        request.max_create_revision,
+        revision=request.revision,
+        limit=request.limit,
+        sort_order=request.sort_order,
+        sort_target=request.sort_target,
+        keys_only=request.keys_only,
+        count_only=request.count_only,
+        min_mod_revision=request.min_mod_revision,
+        max_mod_revision=request.max_mod_revision,
+        min_create_revision=request.min_create_revision,
+        max_create_revision=request.max_create_revision,
     )
