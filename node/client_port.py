@@ -1,4 +1,6 @@
-"""The client port of a member: the methods of its API, and the HTTP server in front of them."""
+"""The client port of a member: creates the services of its API, and the HTTP server in front of
+them.
+"""
 
 from __future__ import annotations
 
@@ -6,6 +8,7 @@ import asyncio
 import sys
 import time
 from collections.abc import Mapping, Sequence
+from functools import partial
 from math import inf
 
 from esker.node.metrics import render
@@ -21,16 +24,62 @@ from esker.node.serve.request import RequestRules
 from esker.node.serve.routes import Route, routes_of
 from esker.node.serve.server import HttpServer, connections_max
 from esker.node.serve.site import Site
+from esker.node.services import table
+from esker.node.services.auth import AuthService
+from esker.node.services.claims import Claims
+from esker.node.services.cluster import ClusterService
+from esker.node.services.election import ElectionService
 from esker.node.services.gate import Gate
 from esker.node.services.health import health_methods
+from esker.node.services.kv import Kv
+from esker.node.services.lease import LeaseService
+from esker.node.services.lock import LockService
+from esker.node.services.maintenance import MaintenanceService
+from esker.node.services.member_maintenance import MemberMaintenance
+from esker.node.services.methods import Method
 from esker.node.services.request_tasks import RequestTasks
-from esker.node.services.table import all_methods
+from esker.node.services.watch import WatchSession
 from esker.node.tls import Tls
 from esker.node.wire.json_codec import JsonCodec
 from esker.node.wire.protobuf_codec import ProtobufCodec
 
 GRPC_OVERHEAD_BYTES = 512 << 10
 """How much larger than `--max-request-bytes` a message may be before it is refused unread."""
+
+
+def all_methods(parts: Parts, tasks: RequestTasks) -> list[Method]:
+    """Create the services of one member, and return the list of all their methods."""
+    consensus, access, replica = parts.consensus, parts.access, parts.replica
+    applier, watches = replica.applier, parts.watches
+
+    def revision() -> int:
+        return replica.store.current_rev  # A snapshot replaces the store.
+
+    kv = Kv(consensus, parts.reader, replica.compactor)
+    lease = LeaseService(consensus, revision, access, applier.lessor, parts.leases)
+    claims = Claims(consensus, kv, watches)
+    maintenance = MaintenanceService(
+        consensus,
+        replica,
+        parts.database,
+        parts.histograms,
+        parts.space_reports,
+        quota=parts.quota,
+    )
+    others = MemberMaintenance(consensus, maintenance, parts.other_members)
+    methods = [
+        *table.kv_methods(kv, parts.config.max_txn_ops),
+        *table.lease_methods(lease, tasks),
+        *table.cluster_methods(ClusterService(consensus, applier.members, parts.member_changes)),
+        *table.maintenance_methods(maintenance),
+        *table.member_maintenance_methods(others),
+        *table.auth_methods(AuthService(consensus, revision, access, parts.passwords)),
+        *table.lock_methods(LockService(kv, claims)),
+        *table.election_methods(ElectionService(access, claims, watches)),
+        *table.watch_methods(partial(WatchSession, access, watches)),
+    ]
+    facts, timed = parts.space_explanation.facts, parts.config.metrics == "extensive"
+    return [table.completed(each, consensus, tasks, facts=facts, timed=timed) for each in methods]
 
 
 class ClientPort:

@@ -1,8 +1,8 @@
 """Parts: the objects of one member that serve requests, and the function that creates them.
 
 Each object gets only the few other objects that it uses, in its constructor. `compose` is the only
-function that knows all of them. `node.opening` opens the disk and the network for them, and
-`node.member` runs them.
+function that knows all of them. `node.opening` opens the disk and the network for them,
+`node.client_port` creates the services that use them, and `node.member` runs them.
 """
 
 from __future__ import annotations

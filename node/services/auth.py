@@ -13,6 +13,7 @@ grows with each change of users, roles or permissions.
 from __future__ import annotations
 
 from base64 import b64decode
+from collections.abc import Callable
 from typing import Any
 
 from esker.node.access import AccessControl
@@ -28,7 +29,6 @@ from esker.node.checks import check
 from esker.node.consensus import Consensus
 from esker.node.passwords import Passwords
 from esker.node.proposals import Done
-from esker.node.replica import Replica
 from esker.node.tokens import digest_of, new_letters
 from esker.node.waiting import answer_of
 from esker.node.wire.log_messages import AuthTokenRequest, UserAddRequest, UserChangePasswordRequest
@@ -50,14 +50,19 @@ from esker.node.wire.messages import (
 
 class AuthService:
     """Each method returns the response, or raises the error that the client gets. Only `change`
-    passes the response or the error to a function `done`.
+    passes the response or the error to a function `done`. `revision()` returns the current revision
+    of the store.
     """
 
     def __init__(
-        self, consensus: Consensus, replica: Replica, access: AccessControl, passwords: Passwords
+        self,
+        consensus: Consensus,
+        revision: Callable[[], int],
+        access: AccessControl,
+        passwords: Passwords,
     ) -> None:
         self._consensus = consensus
-        self._replica = replica
+        self._revision = revision
         self._access = access
         self._users = access.store
         self._passwords = passwords
@@ -74,7 +79,7 @@ class AuthService:
         self, request: AuthenticateRequest, _asker: Asker
     ) -> AuthenticateResponse:
         token = await self.log_in(request.name, request.password)
-        return AuthenticateResponse(self._replica.store.current_rev, token)
+        return AuthenticateResponse(self._revision(), token)
 
     async def log_in(self, name: str, password: str) -> str:
         """Compare the password with the user's password, and return a new token.
@@ -187,4 +192,4 @@ class AuthService:
         the event loop. Otherwise the rights might change in between.
         """
         await answer_of(self._consensus.linearizable)
-        return self._replica.store.current_rev
+        return self._revision()

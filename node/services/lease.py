@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
+from collections.abc import Callable
 from itertools import islice
 
 from esker.mvcc.steps import PAIR_BYTES, LongWork, Steps, T, Work
@@ -24,7 +25,6 @@ from esker.node.apply.schema import INT64_MAX
 from esker.node.consensus import Consensus
 from esker.node.leases import BATCH_MAX, Leases
 from esker.node.proposals import Done, GiveUp
-from esker.node.replica import Replica
 from esker.node.services.gate import Gate
 from esker.node.services.methods import Access, Credentials, Sink
 from esker.node.services.request_tasks import RequestTasks
@@ -47,19 +47,19 @@ OUTSTANDING_MAX = 10_000
 
 class LeaseService:
     """The methods with one request and one response, and the functions that `KeepAliveStream`
-    calls.
+    calls. `revision()` returns the current revision of the store.
     """
 
     def __init__(
         self,
         consensus: Consensus,
-        replica: Replica,
+        revision: Callable[[], int],
         access: AccessControl,
         lessor: Lessor,
         leases: Leases,
     ) -> None:
         self._consensus = consensus
-        self._replica = replica
+        self._revision = revision
         self._access = access
         self._gate = Gate(consensus, access)
         self._lessor = lessor
@@ -87,13 +87,13 @@ class LeaseService:
             await answer_of(self._consensus.linearizable)
             keys = await _in_slices(sorted_steps(self._keys_of(request.ID), key=bytes))
         self._access.check_keys(asker, keys)
-        revision = self._replica.store.current_rev
+        revision = self._revision()
         return LeaseTimeToLiveResponse(revision, request.ID, left.TTL, left.granted_ttl, keys)
 
     async def leases(self, _request: EmptyMessage, asker: Asker) -> LeaseLeasesResponse:
         """List the leases that this member knows. This works without a leader."""
         found = await _in_slices(self._list(asker))
-        return LeaseLeasesResponse(self._replica.store.current_rev, found)
+        return LeaseLeasesResponse(self._revision(), found)
 
     def _list(self, asker: Asker) -> Steps[list[LeaseStatus]]:
         found = []
@@ -131,7 +131,7 @@ class LeaseService:
         return await self._leases.renew(numbers)
 
     def answer(self, number: int, ttl: int) -> LeaseKeepAliveResponse:
-        return LeaseKeepAliveResponse(self._replica.store.current_rev, number, ttl)
+        return LeaseKeepAliveResponse(self._revision(), number, ttl)
 
     def _check(self, number: int, credentials: Credentials) -> None:
         if self._consensus.is_learner:

@@ -1,11 +1,12 @@
 """The table of all methods of the API. For each method, it holds the name, the clients that may
-call it, the types of its messages, and the handler.
+call it, the types of its messages, and the handler. `node.client_port` creates the services.
 """
 
 from __future__ import annotations
 
 import time
 from collections.abc import Callable
+from dataclasses import replace
 from functools import partial
 from inspect import iscoroutinefunction
 from typing import Any
@@ -16,10 +17,8 @@ from esker.node.apply.requests import Asker
 from esker.node.checks import check
 from esker.node.consensus import Consensus
 from esker.node.histograms import Histogram, call_seconds
-from esker.node.parts import Parts
 from esker.node.proposals import Done, GiveUp
 from esker.node.services.auth import AuthService
-from esker.node.services.claims import Claims
 from esker.node.services.cluster import ClusterService
 from esker.node.services.election import ElectionService
 from esker.node.services.kv import Kv
@@ -37,46 +36,28 @@ from esker.node.wire.errors import ErrorInfo, Refusal, opaque_refusal
 PUBLIC, USER, ROOT = Access.PUBLIC, Access.USER, Access.ROOT
 
 
-def all_methods(parts: Parts, tasks: RequestTasks) -> list[Method]:
-    """Create the services of one member, and return the list of all their methods."""
-    consensus, access, replica = parts.consensus, parts.access, parts.replica
-    applier, watches = replica.applier, parts.watches
-    kv = Kv(consensus, parts.reader, replica.compactor)
-    lease = LeaseService(consensus, replica, access, applier.lessor, parts.leases)
-    claims = Claims(consensus, kv, watches)
-    maintenance = MaintenanceService(
-        consensus,
-        replica,
-        parts.database,
-        parts.histograms,
-        parts.space_reports,
-        quota=parts.quota,
-    )
-    open_keep_alive = partial(KeepAliveStream, lease, tasks)
-    open_watch = partial(WatchSession, access, watches)
-    kept = m.LeaseKeepAliveRequest, m.LeaseKeepAliveResponse
-    methods = [
-        *_kv(kv, parts.config.max_txn_ops),
-        *_lease(lease),
-        Duplex("Lease/LeaseKeepAlive", USER, *kept, open_keep_alive),
-        *_cluster(ClusterService(consensus, applier.members, parts.member_changes)),
-        *_maintenance(maintenance),
-        *_member_maintenance(MemberMaintenance(consensus, maintenance, parts.other_members)),
-        *_auth(AuthService(consensus, replica, access, parts.passwords)),
-        *_lock(LockService(kv, claims)),
-        *_election(ElectionService(access, claims, watches)),
-        Duplex("Watch/Watch", USER, m.WatchRequest, WatchMessage, open_watch),
-    ]
-    for method in methods:
-        method.refusal = _explained(method.refusal, parts.space_explanation.facts)
-        if iscoroutinefunction(method.handler):
-            method.handler = tasks.handler(method.handler)
-        if not method.on_learner:
-            method.handler = _with_vote(consensus, method.handler)
-        if parts.config.metrics == "extensive" and isinstance(method, Unary):
-            method.seconds = call_seconds()
-            method.handler = _timed(method.seconds, method.handler)
-    return methods
+def completed(
+    method: Method,
+    consensus: Consensus,
+    tasks: RequestTasks,
+    *,
+    facts: Callable[[], dict[str, str]],
+    timed: bool,
+) -> Method:
+    """Return a copy of a method of this table, in the form that the connections call.
+
+    `facts()` says what fills the database. With `timed`, a unary method measures its calls.
+    """
+    handler, seconds = method.handler, None
+    if iscoroutinefunction(handler):
+        handler = tasks.handler(handler)
+    if not method.on_learner:
+        handler = _with_vote(consensus, handler)
+    if timed and isinstance(method, Unary):
+        seconds = call_seconds()
+        handler = _timed(seconds, handler)
+    refusal = _explained(method.refusal, facts)
+    return replace(method, handler=handler, refusal=refusal, seconds=seconds)
 
 
 def _explained(
@@ -122,7 +103,7 @@ def _with_vote(consensus: Consensus, handler: Callable[..., Any]) -> Callable[..
     return handle
 
 
-def _kv(kv: Kv, txn_ops_max: int) -> list[Method]:
+def kv_methods(kv: Kv, txn_ops_max: int) -> list[Method]:
     found = m.RangeRequest, m.RangeResponse
     deleted = m.DeleteRangeRequest, m.DeleteRangeResponse
     done = m.TxnRequest, m.TxnResponse
@@ -135,17 +116,19 @@ def _kv(kv: Kv, txn_ops_max: int) -> list[Method]:
     ]
 
 
-def _lease(lease: LeaseService) -> list[Method]:
+def lease_methods(lease: LeaseService, tasks: RequestTasks) -> list[Method]:
+    kept = m.LeaseKeepAliveRequest, m.LeaseKeepAliveResponse
     left = m.LeaseTimeToLiveRequest, m.LeaseTimeToLiveResponse
     return [
         Unary("Lease/LeaseGrant", USER, m.LeaseGrantRequest, m.LeaseGrantResponse, lease.grant),
         Unary("Lease/LeaseRevoke", USER, m.LeaseRevokeRequest, m.LeaseRevokeResponse, lease.revoke),
         Unary("Lease/LeaseTimeToLive", USER, *left, lease.time_to_live),
         Unary("Lease/LeaseLeases", USER, m.EmptyMessage, m.LeaseLeasesResponse, lease.leases),
+        Duplex("Lease/LeaseKeepAlive", USER, *kept, partial(KeepAliveStream, lease, tasks)),
     ]
 
 
-def _cluster(cluster: ClusterService) -> list[Method]:
+def cluster_methods(cluster: ClusterService) -> list[Method]:
     members = m.MemberListResponse
     return [
         Unary("Cluster/MemberAdd", ROOT, m.MemberAddRequest, m.MemberAddResponse, cluster.add),
@@ -156,7 +139,7 @@ def _cluster(cluster: ClusterService) -> list[Method]:
     ]
 
 
-def _maintenance(maintenance: MaintenanceService) -> list[Method]:
+def maintenance_methods(maintenance: MaintenanceService) -> list[Method]:
     empty, name = m.EmptyMessage, "Maintenance/"
     moved = m.MoveLeaderRequest, empty
     copied = empty, m.SnapshotResponse
@@ -176,7 +159,7 @@ def _maintenance(maintenance: MaintenanceService) -> list[Method]:
     ]
 
 
-def _member_maintenance(members: MemberMaintenance) -> list[Method]:
+def member_maintenance_methods(members: MemberMaintenance) -> list[Method]:
     request, name = m.MemberRequest, "Maintenance/Member"
     return [
         Unary(name + "Status", USER, request, m.StatusResponse, members.status, on_learner=True),
@@ -184,7 +167,7 @@ def _member_maintenance(members: MemberMaintenance) -> list[Method]:
     ]
 
 
-def _auth(auth: AuthService) -> list[Method]:
+def auth_methods(auth: AuthService) -> list[Method]:
     """Return the methods of the auth service. All requests that are written to the log unchanged
     have the handler `change`.
     """
@@ -214,14 +197,14 @@ def _auth(auth: AuthService) -> list[Method]:
     ]
 
 
-def _lock(lock: LockService) -> list[Method]:
+def lock_methods(lock: LockService) -> list[Method]:
     return [
         _opaque(Unary, "Lock/Lock", m.LockRequest, m.LockResponse, lock.lock),
         _opaque(Unary, "Lock/Unlock", m.UnlockRequest, m.RevisionResponse, lock.unlock),
     ]
 
 
-def _election(election: ElectionService) -> list[Method]:
+def election_methods(election: ElectionService) -> list[Method]:
     won, done, leader = m.CampaignResponse, m.RevisionResponse, m.LeaderResponse
     return [
         _opaque(Unary, "Election/Campaign", m.CampaignRequest, won, election.campaign),
@@ -230,6 +213,10 @@ def _election(election: ElectionService) -> list[Method]:
         _opaque(Unary, "Election/Resign", m.ResignRequest, done, election.resign),
         _opaque(ServerStream, "Election/Observe", m.LeaderRequest, leader, election.observe),
     ]
+
+
+def watch_methods(open_session: Callable[..., WatchSession]) -> list[Method]:
+    return [Duplex("Watch/Watch", USER, m.WatchRequest, WatchMessage, open_session)]
 
 
 def _opaque(

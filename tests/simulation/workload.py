@@ -544,9 +544,13 @@ def _kv(parts: Parts) -> Kv:
     return Kv(parts.consensus, parts.reader, parts.replica.compactor)
 
 
+def _revision(parts: Parts) -> Callable[[], int]:
+    return lambda: parts.replica.store.current_rev
+
+
 def _lease(parts: Parts) -> LeaseService:
     return LeaseService(
-        parts.consensus, parts.replica, parts.access, parts.replica.applier.lessor, parts.leases
+        parts.consensus, _revision(parts), parts.access, parts.replica.applier.lessor, parts.leases
     )
 
 
@@ -557,4 +561,4 @@ def _lock(parts: Parts) -> LockService:
 
 def auth_of(parts: Parts) -> AuthService:
     """The auth service of a member."""
-    return AuthService(parts.consensus, parts.replica, parts.access, parts.passwords)
+    return AuthService(parts.consensus, _revision(parts), parts.access, parts.passwords)

@@ -19,7 +19,7 @@ MESSAGES = ("node.wire.fields", "node.wire.messages", "node.wire.log_messages")
 
 PARTS = (
     *("node.access", "node.compactor", "node.consensus", "node.database_work", "node.histograms"),
-    *("node.leases", "node.member_changes", "node.other_members", "node.parts", "node.passwords"),
+    *("node.leases", "node.member_changes", "node.other_members", "node.passwords"),
     *("node.peer_calls", "node.proposals", "node.quota", "node.reader", "node.replica"),
     *("node.space_reports", "node.tokens", "node.waiting", "node.watches"),
 )

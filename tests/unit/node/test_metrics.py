@@ -8,11 +8,11 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from esker.node.apply.errors import LearnerNotReady
+from esker.node.client_port import all_methods
 from esker.node.histograms import Histogram, Histograms, doubling
 from esker.node.metrics import render
 from esker.node.serve.counters import VERSIONS_MAX, ApiCounters
 from esker.node.services.request_tasks import RequestTasks
-from esker.node.services.table import all_methods
 from esker.node.wire.messages import PutRequest
 from tests.unit.node.fake_server import FakeConfig, FakeServer
 

@@ -6,6 +6,7 @@ import json
 from collections.abc import Callable
 from typing import Any
 
+from esker.node.client_port import all_methods
 from esker.node.serve.calls import Calls
 from esker.node.serve.connection import HttpConnection
 from esker.node.serve.connections import Connections
@@ -17,7 +18,6 @@ from esker.node.serve.routes import routes_of
 from esker.node.serve.site import Site
 from esker.node.services.gate import Gate
 from esker.node.services.request_tasks import RequestTasks
-from esker.node.services.table import all_methods
 from esker.node.wire.json_codec import JsonCodec
 from tests.unit.node.fake_server import FakeServer
 

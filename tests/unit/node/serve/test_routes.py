@@ -10,10 +10,10 @@ from typing import Any
 import pytest
 
 from esker.node.apply.errors import LearnerRefused, NoLeader, TooManyOps
+from esker.node.client_port import all_methods
 from esker.node.serve.routes import PATHS, Route, routes_of
 from esker.node.services.methods import ANONYMOUS, Duplex, Method
 from esker.node.services.request_tasks import RequestTasks
-from esker.node.services.table import all_methods
 from esker.node.wire.json_codec import JsonCodec
 from esker.node.wire.messages import (
     CompactionRequest,

@@ -70,7 +70,9 @@ class FakeSink:
 
 
 def service(server: FakeServer) -> LeaseService:
-    return LeaseService(server, server, server.auth, server.lessor, server.leases)
+    return LeaseService(
+        server, lambda: server.store.current_rev, server.auth, server.lessor, server.leases
+    )
 
 
 def ask(serve: Any, request: Any, asker: Identity | None = None) -> Any:
