@@ -30,6 +30,9 @@ NAMELESS_TEST = re.compile(rf"test_(?:{'|'.join(PRONOUNS)}|those)_")
 
 SENTENCE = re.compile(r"(?<=[.:!?])[\"')\]]*\s+|\s+·\s+|\n\s*\n")
 
+SLASH_COMMENT = re.compile(r"(?<!\S)(?://.*(?:\n[ \t]*//.*)*|/\*(?s:.*?)\*/)")
+"""A comment begins a line or follows a space. So the `//` of a URL begins none."""
+
 
 class Prose(NamedTuple):
     """A run of text that people read."""
@@ -88,10 +91,19 @@ def script_prose(source: str) -> Iterator[Prose]:
             yield Prose(number, found[1])
 
 
+def slash_prose(source: str) -> Iterator[Prose]:
+    """The comments of JavaScript, CSS or Go: each run of `//` lines, and each `/* */`."""
+    for found in SLASH_COMMENT.finditer(source):
+        text = re.sub(r"(?m)^[ \t]*(?://|/?\*+(?!/))|\*/$", "", found[0])
+        yield Prose(source.count("\n", 0, found.start()) + 1, text)
+
+
 def prose(path: Path, source: str) -> Iterator[Prose]:
     """All prose of a file, by the kind that its name tells."""
     if path.suffix == ".py":
         return python_prose(source, module(path).nodes)
+    if path.suffix in (".js", ".css", ".go"):
+        return slash_prose(source)
     return markdown_prose(source) if path.suffix == ".md" else script_prose(source)
 
 

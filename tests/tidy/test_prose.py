@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from pathlib import Path
 
 import pytest
 
@@ -51,6 +52,19 @@ def test_names_of_tests_name_their_subject() -> None:
 )
 def test_the_search_itself(text: str, found: int) -> None:
     assert len(list(nameless(text))) == found
+
+
+@pytest.mark.parametrize(
+    ("name", "source", "lines"),
+    [
+        ("a.js", "// What is shown.\nf(); // Who asks waits.", [1, 2]),
+        ("a.js", "f();\n/**\n * The page stops.\n * What is left is sent.\n */", [2]),
+        ("a.js", '// The page shows\n// what is left.\nf("http://what is this");', []),
+        ("a.css", "a {} /* What is shown. */\n/* The links. */", [1]),
+    ],
+)
+def test_comments_with_slashes_are_read(name: str, source: str, lines: list[int]) -> None:
+    assert [each.line for each in prose(Path(name), source) if any(nameless(each.text))] == lines
 
 
 def test_limits_name_their_constants() -> None:

@@ -1,4 +1,4 @@
-// What all views know of the cluster. It is asked every 1.5 seconds while the page is visible.
+// The state of the cluster, for all views. The page asks for it every 1.5 seconds while visible.
 
 import { call, login } from "./api.js";
 

@@ -1,4 +1,4 @@
-// What happens now: events, leases, and locks.
+// The present activity of the cluster: events, leases, and locks.
 //
 // Address: #now/PREFIX
 

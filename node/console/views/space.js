@@ -1,4 +1,4 @@
-// What fills the database: one bar, the causes in words, and a map of the prefixes.
+// The use of space in the database: one bar, the causes in words, and a map of the prefixes.
 //
 // Address: #space/PREFIX
 
