@@ -43,7 +43,7 @@ def load(arguments: Sequence[str], environment: Mapping[str, str]) -> NodeConfig
 def _from_yaml(others: Given, path: str) -> Given:
     """Return the settings of etcd's YAML file, which replaces the `others`."""
     given = Given(READERS)
-    given.faults = others.faults
+    given.faults.extend(others.faults)
     replaced = {where for _, where in (*others.values.values(), *others.unused.values())}
     if rest := sorted(replaced - {"--config-file", "ETCD_CONFIG_FILE"}):
         given.notes.append(f"no effect, because the file {path} replaces them: {', '.join(rest)}")
