@@ -33,6 +33,9 @@ class Proposals:
     `_forwarded` lists the proposals that this member had sent to a leader when that leader's
     process ended. The new leader may still commit them, so they wait a little longer before they
     fail.
+
+    Invariants: the deadlines of the waiting proposals ascend, and the forwarded proposals that
+    still wait are the oldest ones.
     """
 
     def __init__(self, member_id: int, *, first_id: int) -> None:
@@ -102,3 +105,9 @@ class Proposals:
         """Remove all proposals, and return their callbacks."""
         waiting, self._waiting = self._waiting, {}
         return [done for _, done, _ in waiting.values()]
+
+    def check_invariants(self) -> None:
+        deadlines = [deadline for _, _, deadline in self._waiting.values()]
+        assert deadlines == sorted(deadlines), f"deadlines out of order: {deadlines}"
+        forwarded = [each for each in self._forwarded if each in self._waiting]
+        assert forwarded == list(self._waiting)[: len(forwarded)], "a new proposal counts as lost"

@@ -57,6 +57,9 @@ class Replica:
     - `store_observers`: (store), when a snapshot has replaced the store.
 
     `_lost_term` is the newest term whose leader's process has ended.
+
+    Invariants, except during an installation: the applier writes to `store`, and the database names
+    no entry that is not applied.
     """
 
     def __init__(
@@ -254,3 +257,10 @@ class Replica:
             # that this change is applied, and would refuse the client's next change.
             self._loop.call_soon(waiting[1], result)
         self._applied(entry)
+
+    def check_invariants(self) -> None:
+        self.proposals.check_invariants()
+        if not self.installing:
+            assert self.store is self.applier.store, "reads and writes use different stores"
+            indexes = [self.backend.durable_index, self.backend.applied()[0], self.applied_index]
+            assert indexes == sorted(indexes), f"durable, written and applied index: {indexes}"

@@ -108,6 +108,12 @@ class LmdbBackend(Overlay):
       nothing is reported as durable, and the member must stop.
 
     A read of a damaged page raises BackendFailed.
+
+    Invariants, in addition to those of `Overlay`:
+
+    - The durable index is not above the committed index, which is not above the last closed batch.
+    - A forced commit stays in the open batch only while that batch must not be closed.
+    - `_resume` waits only while the batches are too full or a rebuild runs.
     """
 
     _rows: CommittedRows
@@ -252,6 +258,14 @@ class LmdbBackend(Overlay):
             readers=len(self._readers),
         )
 
+    def check_invariants(self) -> None:
+        super().check_invariants()
+        indexes = [self.durable_index, self._commit.applied_index, self._closed_applied[0]]
+        assert indexes == sorted(indexes), f"durable, committed and closed index: {indexes}"
+        held = self._in_entry or self._rebuilds or self._failure or self._ended
+        assert held or not self._open.sync, "a forced commit was forgotten"
+        assert self._resume is None or self._rebuilds or self._is_overfull(), "apply waits in vain"
+
     # Reads of the last commit, for other threads
 
     def snapshot(self, owner: str = "snapshot") -> View:
@@ -280,10 +294,7 @@ class LmdbBackend(Overlay):
         `done(None)` reports success. After `done(error)` the old generation stays in use, for
         example because the disk is full or another rebuild has not finished.
         """
-        if self._rebuilds:
-            self._refuse(done, f"{self._rebuilds[0].name} is under way")
-        else:
-            self._rebuild(Rebuild("defrag", "", done))
+        self._rebuild(Rebuild("defrag", "", done))
 
     def install(self, source: str | os.PathLike[str], done: Outcome) -> None:
         """Replace the whole database by the one in the file `source`. The file no longer exists
@@ -299,14 +310,15 @@ class LmdbBackend(Overlay):
         self._rebuild(Rebuild("install", os.fspath(source), done))
 
     def _rebuild(self, order: Rebuild) -> None:
-        if self._failure is not None or self._ended:
-            self._refuse(order.done, "it writes no more")
+        if self._rebuilds and not order.source:
+            why = f"{self._rebuilds[0].name} is under way"
+        elif self._failure is not None or self._ended:
+            why = "it writes no more"
         else:
             self._rebuilds.append(order)
             self._writer.submit(order)
-
-    def _refuse(self, done: Outcome, why: str) -> None:
-        self._post(partial(done, BackendFailed(self._rows.generation.directory, why)))
+            return
+        self._post(partial(order.done, BackendFailed(self._rows.generation.directory, why)))
 
     def close(self) -> None:
         """Write and sync all complete entries, and stop the writer thread. This waits for the disk.

@@ -89,6 +89,9 @@ class Connections:
       read.
     - `stopping`: True when the member stops. Each connection then ends as soon as it has answered
       its request.
+
+    Invariants: at most `limit` connections are open, and each of them has a transport. So a
+    connection that has ended, or was handed over, does not keep another client out.
     """
 
     def __init__(self, limit: int, now: float) -> None:
@@ -126,6 +129,10 @@ class Connections:
             await asyncio.sleep(_FLUSH_POLL_SECONDS)
         for connection in list(self.open):
             connection.abort()
+
+    def check_invariants(self) -> None:
+        assert len(self.open) <= self.limit, f"{len(self.open)} connections are open"
+        assert all(each.transport is not None for each in self.open), "an ended connection counts"
 
 
 class ClientConnection(asyncio.Protocol):

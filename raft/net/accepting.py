@@ -43,6 +43,8 @@ class Acceptor:
 
     After each handshake, `accepted(transport, hello, rest)` is called. It must set the protocol of
     the transport. `rest` has the bytes that came after the handshake.
+
+    Invariant: each connection in `_open` belongs to a known member, or is being closed.
     """
 
     def __init__(
@@ -109,6 +111,11 @@ class Acceptor:
             handshake.abort()
         for transport in list(self._open.values()):
             transport.abort()
+
+    def check_invariants(self) -> None:
+        for (member, _), transport in self._open.items():
+            known = self.identity.membership.knows(member)
+            assert known or transport.is_closing(), f"unknown member {member:x} is connected"
 
 
 class IncomingHandshake(asyncio.Protocol):

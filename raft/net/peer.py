@@ -44,6 +44,9 @@ class Peer:
 
     `stream` is the open stream, or None if no stream is open. `refused` means that no stream is
     open, and that each URL of the member refused the last attempt.
+
+    Invariants until `close`: the task that connects is running, and no refusal is counted while a
+    stream is open. Otherwise a living member could be reported as gone.
     """
 
     def __init__(
@@ -192,3 +195,7 @@ class Peer:
         self._attempts += 1
         if self.refused:
             self._gone(self.member)
+
+    def check_invariants(self) -> None:
+        assert not self._task.done(), f"no task connects to member {self.member:x}"
+        assert self.stream is None or not self._refusals, f"{self.member:x} refuses an open stream"

@@ -38,6 +38,8 @@ class TcpTransport:
 
     `counters` has the totals for each member. `observe(member, seconds)` gets round-trip times.
     `_receiver` is None until `start` is called.
+
+    Invariant: each `Peer` belongs to a member of the membership, and uses its present URLs.
     """
 
     def __init__(
@@ -120,6 +122,13 @@ class TcpTransport:
     def active_since(self, member: int) -> float | None:
         peer = self._peers.get(member)
         return None if peer is None or peer.stream is None else peer.stream.opened_at
+
+    def check_invariants(self) -> None:
+        self.acceptor.check_invariants()
+        for member, peer in self._peers.items():
+            urls = self._identity.membership.peers.get(member, ())
+            assert peer.urls == [PeerUrl.parse(url) for url in urls], f"old URLs of {member:x}"
+            peer.check_invariants()
 
     # -- peers
 

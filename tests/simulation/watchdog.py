@@ -86,6 +86,9 @@ class Watchdog:
             parts.access.store.check_invariants()
             parts.watches.store.check_invariants()
             parts.driver.check_invariants()
+            parts.replica.check_invariants()
+            if member.server is not None:
+                member.server.http.clients.connections.check_invariants()
         except AssertionError as error:
             raise Violation(f"{member.name}: a structure is not sound: {error!r}") from error
         check_membership(member, parts)

@@ -137,6 +137,7 @@ class LmdbRig:
     def run_until(self, happened: Callable[[], object]) -> None:
         while not happened():
             self.posts.get(timeout=WAIT_SECONDS)()
+            self.backend.check_invariants()
 
     def turn(self) -> None:
         self.backend.force_commit()
@@ -146,6 +147,7 @@ class LmdbRig:
     def run_posted(self) -> None:
         while not self.posts.empty():
             self.posts.get()()
+            self.backend.check_invariants()
 
     def settle(self) -> None:
         self.run_posted()

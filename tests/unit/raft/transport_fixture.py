@@ -74,9 +74,12 @@ class Source:
 
 
 class Recorder:
-    """A Receiver that records all calls, so that a test can wait for them."""
+    """A Receiver that records all calls, so that a test can wait for them. `check` runs at each
+    step of such a wait.
+    """
 
-    def __init__(self) -> None:
+    def __init__(self, check: Callable[[], None] = lambda: None) -> None:
+        self._check = check
         self.messages: list[Message] = []
         self.lost: list[int] = []
         self.dead: list[int] = []
@@ -129,9 +132,11 @@ class Recorder:
 
     async def until(self, condition: Callable[[], object]) -> None:
         async with asyncio.timeout(20):
+            self._check()
             while not condition():
                 self.changed.clear()
                 await self.changed.wait()
+                self._check()
 
 
 class Roster:
@@ -190,7 +195,7 @@ class Member:
     ) -> None:
         self.number = number
         self.scheme = scheme
-        self.recorder = Recorder()
+        self.recorder = Recorder(self.check)
         self.roster = Roster(set(known))
         self.transport = TcpTransport(
             PeerIdentity(cluster, number, self.roster),
@@ -208,10 +213,14 @@ class Member:
         host, port = self.address
         return f"{self.scheme}://{host}:{port}"
 
+    def check(self) -> None:
+        self.transport.check_invariants()
+
     def dial(self, member: int, *urls: str) -> None:
         """Connect to `member` at these URLs from now on."""
         self.roster.peers[member] = list(urls)
         self.roster.changed()
+        self.check()
 
     async def connected(self, other: Member) -> None:
         self.dial(other.number, other.url)

@@ -135,10 +135,12 @@ class Bench:
         """As the transport would: to the protocol that it has by then."""
         for piece in pieces:
             (self.transport.protocol or self.connection).data_received(piece)
+            self.site.connections.check_invariants()
         self.loop.run()
 
     def sweep(self, now: float, *, crowded: bool = False) -> None:
         self.site.connections.sweep(now, crowded=crowded)
+        self.site.connections.check_invariants()
 
     def answers(self) -> list[tuple[int, Any]]:
         """(status, body) of every answer written so far."""
