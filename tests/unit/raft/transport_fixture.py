@@ -141,10 +141,11 @@ class Recorder:
 
 class Roster:
     """A `raft.net.transport.Membership` that the test changes. The member accepts connections of
-    the `known` members, and connects to `peers`.
+    the `known` members, and connects to `peers`. `check` runs after each change.
     """
 
-    def __init__(self, known: set[int]) -> None:
+    def __init__(self, known: set[int], check: Callable[[], None] = lambda: None) -> None:
+        self._check = check
         self.known = known
         self.removed: set[int] = set()
         self.peers: dict[int, list[str]] = {}
@@ -179,6 +180,7 @@ class Roster:
     def changed(self) -> None:
         for changed in self._observers:
             changed()
+        self._check()
 
 
 class Member:
@@ -196,7 +198,7 @@ class Member:
         self.number = number
         self.scheme = scheme
         self.recorder = Recorder(self.check)
-        self.roster = Roster(set(known))
+        self.roster = Roster(set(known), self.check)
         self.transport = TcpTransport(
             PeerIdentity(cluster, number, self.roster),
             [f"{scheme}://127.0.0.1:0"],
@@ -220,7 +222,6 @@ class Member:
         """Connect to `member` at these URLs from now on."""
         self.roster.peers[member] = list(urls)
         self.roster.changed()
-        self.check()
 
     async def connected(self, other: Member) -> None:
         self.dial(other.number, other.url)
