@@ -6,7 +6,7 @@ definitions of etcd's messages below contain only the fields that the tests use.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from functools import cache
 from typing import Any, NoReturn
 from urllib.parse import urlsplit
@@ -113,12 +113,18 @@ def _as_json(message: Any) -> dict[str, Any]:
 
 
 class GrpcClient(Client):
-    """One connection to one member, as that of `Client`."""
+    """One connection to one member, as that of `Client`. With `tls`, the connection uses TLS."""
 
-    def __init__(self, url: str, timeout_seconds: float = 10.0) -> None:
+    def __init__(
+        self, url: str, timeout_seconds: float = 10.0, tls: grpc.ChannelCredentials | None = None
+    ) -> None:
         super().__init__(url, timeout_seconds)
         self._timeout = timeout_seconds
-        self._channel = grpc.insecure_channel(urlsplit(url).netloc, _OPTIONS)
+        address = urlsplit(url).netloc
+        if tls is None:
+            self._channel = grpc.insecure_channel(address, _OPTIONS)
+        else:
+            self._channel = grpc.secure_channel(address, tls, _OPTIONS)
 
     def close(self) -> None:
         self._channel.close()
@@ -132,10 +138,15 @@ class GrpcClient(Client):
             _fail(error)
 
     def keep_alive(self, lease: int) -> int:
-        stream = self._channel.stream_stream
-        ask, request = self._method(stream, "Lease/LeaseKeepAlive", {"ID": lease})
+        return next(self.renewals([lease]))
+
+    def renewals(self, leases: Iterable[int], **metadata: str) -> Iterator[int]:
+        """Renew each lease on one stream, as soon as `leases` yields it. Yield the TTLs."""
+        ask, empty = self._method(self._channel.stream_stream, "Lease/LeaseKeepAlive", {})
+        requests = (type(empty)(ID=lease) for lease in leases)
         try:
-            return int(next(ask(iter([request]), timeout=self._timeout)).TTL)
+            for response in ask(requests, timeout=self._timeout, metadata=tuple(metadata.items())):
+                yield response.TTL
         except grpc.RpcError as error:
             _fail(error)
 

@@ -17,10 +17,12 @@ from contextlib import closing, suppress
 from pathlib import Path
 from urllib.parse import urlsplit
 
+import grpc
 import pytest
 
 from tests.cluster.certificates import Authority
-from tests.cluster.client import b64
+from tests.cluster.client import ApiError, b64
+from tests.cluster.grpc_client import GrpcClient
 from tests.cluster.harness import ROOT, Cluster, free_port, wait_until
 from tests.cluster.peer import Impostor, Verdict, connect, hello, silent
 from tests.cluster.test_tls import (
@@ -203,8 +205,9 @@ def test_allowed_names_of_clients_and_peers(tmp_path: Path, authority: Authority
 ELSEWHERE = {"Origin": "http://elsewhere"}
 
 
-def test_the_common_name_is_the_user(authority: Authority, single: SecureMember) -> None:
-    call = single.client.call
+def enable_authentication(member: SecureMember) -> None:
+    """Add the users root and alice. Alice may use the keys that begin with `a`."""
+    call = member.client.call
     for name in ("root", "alice"):
         call("auth/user/add", {"name": name, "password": "secret"})
         call("auth/role/add", {"name": name})
@@ -212,6 +215,10 @@ def test_the_common_name_is_the_user(authority: Authority, single: SecureMember)
     permission = {"permType": "READWRITE", "key": b64(b"a"), "range_end": b64(b"b")}
     call("auth/role/grant", {"name": "alice", "perm": permission})
     call("auth/enable", {})
+
+
+def test_the_common_name_is_the_user(authority: Authority, single: SecureMember) -> None:
+    enable_authentication(single)
     for body, ways in ((b"ab", ("/v3/kv/put", "/v3beta/kv/put")), (b"b", ("/v3/kv/put",))):
         for way in ways:
             # A page of another origin, as the Origin header tells, gets no user: the browser would
@@ -229,6 +236,41 @@ def test_the_common_name_is_the_user(authority: Authority, single: SecureMember)
                     assert response.status == (allowed if known else 400)
                 connection.close()
     assert_refused(single.client_url, context_of(authority, "nobody"))
+
+
+def over_grpc(member: SecureMember, authority: Authority, name: str) -> closing[GrpcClient]:
+    """A client with a certificate for `name`. grpcio connects only if the member selects the
+    protocol h2 in the TLS handshake.
+    """
+    certificate, key = (path.read_bytes() for path in authority.issue(name))
+    tls = grpc.ssl_channel_credentials(authority.certificate.read_bytes(), key, certificate)
+    return closing(GrpcClient(member.client_url, tls=tls))
+
+
+def test_grpc_and_json_share_a_port(authority: Authority, single: SecureMember) -> None:
+    with over_grpc(single, authority, "client") as client:
+        responses = client.watch({"key": b64(b"a")})
+        assert next(responses)["created"]
+        for writer, value in ((client, b"x" * 300_000), (single.client, b"y")):
+            writer.put(b"a", value)
+            assert [event["kv"]["value"] for event in next(responses)["events"]] == [b64(value)]
+            found = client.range(b"a")
+            assert found == single.client.range(b"a")
+            assert [row.value for row in found.kvs] == [value]
+
+
+def test_the_common_name_is_the_user_over_grpc(authority: Authority, single: SecureMember) -> None:
+    enable_authentication(single)
+    with (
+        over_grpc(single, authority, "alice") as alice,
+        over_grpc(single, authority, "root") as root,
+    ):
+        alice.put(b"ab", b"1")
+        root.put(b"b", b"1")
+        with pytest.raises(ApiError, match="permission denied"):
+            alice.put(b"b", b"2")
+        assert "canceled" not in next(alice.watch({"key": b64(b"ab")}))
+        assert "permission denied" in next(alice.watch({"key": b64(b"b")}))["cancel_reason"]
 
 
 def eskerctl(member: SecureMember, authority: Authority, *arguments: str) -> tuple[int, str]:
