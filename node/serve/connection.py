@@ -297,7 +297,6 @@ class HttpConnection(ClientConnection):
     def _begin_stream(self, request: Request, route: Route, body: bytes) -> None:
         site = self._site
         route.method.started += 1
-        site.calls.counters.received_bytes += len(body)
         answer = self._answer_in_parts()
         stream = HttpStream(site.calls, route, answer, self._answered)
         self.exchange = stream

@@ -133,6 +133,7 @@ class Stream(Exchange, ABC):
             body = next(self._messages, None)
             if body is None:
                 return None
+            self._calls.counters.received_bytes += len(body)
             message = self._route.decode(body)
             self._calls.check_size(message, body)
         except MalformedMessage as error:

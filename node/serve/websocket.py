@@ -124,7 +124,6 @@ class WebSocketConnection(ClientConnection):
                 self.end(CloseReason.MESSAGE_TOO_BIG)
             elif event.message_finished:
                 message, self._message = bytes(self._message), bytearray()
-                self._site.calls.counters.received_bytes += len(message)
                 self._ready = False
                 self._stream.feed(message)
         elif isinstance(event, Ping):

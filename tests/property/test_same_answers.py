@@ -4,6 +4,9 @@ Two equal members get the same requests, one member as JSON and the other one as
 status, the text of an error and each field of the answer must be equal. The requests are made from
 the types of the messages, for every method with one request and one response. The clock is
 simulated, so both members see the same time.
+
+The streams of watches and of renewals are compared in the same way. Their JSON goes over a
+WebSocket, so that the client can send requests between the writes of other clients.
 """
 
 from __future__ import annotations
@@ -11,19 +14,38 @@ from __future__ import annotations
 import asyncio
 import base64
 import json
+from collections.abc import Coroutine, Iterator
 from typing import Any, NamedTuple
 
 import msgspec
+import pytest
 from google.protobuf.json_format import MessageToDict
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
+from wsproto import ConnectionType, WSConnection, events
 
 from esker.node.serve.connection import HttpConnection
 from esker.node.serve.grpc_request import grpc_path
-from esker.node.services.methods import Method, Unary
+from esker.node.services.methods import Duplex, Method, Unary
 from esker.node.wire.errors import HTTP_STATUS
 from esker.node.wire.fields import Field, FieldKind, fields_of
-from esker.node.wire.messages import PutRequest, RequestOp, ResponseHeader, TxnRequest
+from esker.node.wire.messages import (
+    CompactionRequest,
+    DeleteRangeRequest,
+    EmptyMessage,
+    LeaseGrantRequest,
+    LeaseKeepAliveRequest,
+    LeaseKeepAliveResponse,
+    LeaseRevokeRequest,
+    PutRequest,
+    RequestOp,
+    ResponseHeader,
+    TxnRequest,
+    WatchCancelRequest,
+    WatchCreateRequest,
+    WatchRequest,
+    WatchResponse,
+)
 from esker.node.wire.protobuf import writer
 from tests.examples import examples
 from tests.grpc_client import End, GrpcClient, Message
@@ -33,6 +55,7 @@ from tests.protobuf_messages import google
 from tests.simulation.sim_loop import SimLoop
 from tests.unit.node.lone_member import LoneMember
 from tests.unit.node.serve.connection_fixture import FakeTransport
+from tests.unit.node.serve.test_websocket import until
 
 WAITING_SECONDS = 0.3
 """The simulated time after which a call for a lock or an election counts as waiting."""
@@ -56,16 +79,18 @@ def values(field: Field) -> st.SearchStrategy[Any]:
     return VALUES.get(field.kind, st.integers(0, 4))
 
 
-async def _methods() -> dict[str, Method]:
+async def _methods(kind: type[Method]) -> dict[str, Method]:
     routes = LoneMember().client_port.routes
     return {
         path: route.method
         for path, route in routes.items()
-        if path.startswith("/v3/") and isinstance(route.method, Unary)
+        if path.startswith("/v3/") and isinstance(route.method, kind)
     }
 
 
-METHODS = asyncio.run(_methods())
+METHODS = asyncio.run(_methods(Unary))
+STREAMS = asyncio.run(_methods(Duplex))
+RESPONSES = {"/v3/watch": WatchResponse, "/v3/lease/keepalive": LeaseKeepAliveResponse}
 
 
 class Call(NamedTuple):
@@ -74,15 +99,50 @@ class Call(NamedTuple):
     user: str
 
 
+CALLERS = st.sampled_from(["root", "root", "root", "root", "ann", "ann", "", "bogus"])
 OFTEN = [path for path in METHODS if path.startswith(("/v3/kv/", "/v3/lease/grant"))]
 CALLS = (st.sampled_from(OFTEN) | st.sampled_from(sorted(METHODS))).flatmap(
     lambda path: st.builds(
         Call,
         st.just(path),
         any_message(METHODS[path].request, values),
-        st.sampled_from(["root", "root", "root", "root", "ann", "ann", "", "bogus"]),
+        CALLERS,
     )
 )
+
+
+KEYS = st.sampled_from([b"a", b"a", b"a/7", b"b"])
+IDS = st.sampled_from([0, 1, 7])
+WRITES = st.one_of(
+    st.builds(Call, st.just(f"/v3/{path}"), requests, st.just("root"))
+    for path, requests in (
+        ("kv/put", st.builds(PutRequest, KEYS, VALUES[FieldKind.BYTES])),
+        ("kv/put", st.builds(PutRequest, KEYS, lease=IDS)),
+        ("kv/deleterange", st.builds(DeleteRangeRequest, KEYS, st.sampled_from([b"", b"c"]))),
+        ("kv/compaction", st.builds(CompactionRequest, st.integers(1, 4))),
+        ("lease/grant", st.builds(LeaseGrantRequest, st.just(60), st.sampled_from([1, 7]))),
+        ("lease/revoke", st.builds(LeaseRevokeRequest, IDS)),
+    )
+)
+CREATIONS = st.builds(
+    WatchCreateRequest,
+    key=st.just(b"a"),
+    range_end=st.sampled_from([b"c", b"\0", b""]),
+    start_revision=st.integers(0, 3),
+    filters=st.lists(st.integers(0, 1), max_size=1),
+    prev_kv=st.booleans(),
+    watch_id=IDS,
+).map(WatchRequest)
+STREAM_REQUESTS = {
+    "/v3/watch": st.one_of(
+        CREATIONS,
+        IDS.map(lambda number: WatchRequest(cancel_request=WatchCancelRequest(number))),
+        st.just(WatchRequest(progress_request=EmptyMessage())),
+        any_message(WatchRequest, values),
+    ),
+    "/v3/lease/keepalive": st.builds(LeaseKeepAliveRequest, IDS | EXTREMES),
+}
+"""The requests of each stream. They mostly refer to the keys and leases of `WRITES`."""
 
 
 def inside(request: Any) -> TxnRequest:
@@ -165,13 +225,66 @@ class GrpcCall(Connection):
                 case Message(_, data):
                     self._message = data
                 case End(_, 0):
-                    theirs = google(self._response).FromString(self._message)
-                    answer = MessageToDict(theirs, preserving_proto_field_name=True)
-                    return Answer(200, fields=plain(self._response, answer))
+                    return from_protobuf(self._response, self._message)
                 case End(_, code, text):
                     return Answer(HTTP_STATUS[code], code, text)
         self.send(self._client.take())
         return None
+
+
+class JsonStream(Connection):
+    """A stream over a WebSocket. `answers` returns the responses and errors since its last call."""
+
+    def __init__(self, member: LoneMember, path: str, token: str) -> None:
+        super().__init__(member)
+        self._response = RESPONSES[path]
+        self._client = WSConnection(ConnectionType.CLIENT)
+        headers = [(b"Authorization", token.encode())] if token else []
+        self.send(self._client.send(events.Request("x", path, extra_headers=headers)))
+        self._client.receive_data(self.received())
+        assert isinstance(next(self._client.events()), events.AcceptConnection)
+
+    def ask(self, request: Any) -> None:
+        self.send(self._client.send(events.TextMessage(json.dumps(as_json(request)))))
+
+    def answers(self) -> Iterator[Answer]:
+        self._client.receive_data(self.received())
+        for event in self._client.events():
+            if isinstance(event, events.TextMessage):
+                answer = json.loads(event.data)
+                if error := answer.get("error"):
+                    yield Answer(error["http_code"], error["grpc_code"], error["message"])
+                else:
+                    yield Answer(200, fields=plain(self._response, answer["result"]))
+
+
+class GrpcStream(Connection):
+    """The same stream over gRPC."""
+
+    def __init__(self, member: LoneMember, path: str, token: str) -> None:
+        super().__init__(member)
+        self._method, self._response = STREAMS[path], RESPONSES[path]
+        self._client = GrpcClient()
+        self._stream = self._client.begin(grpc_path(self._method).decode()[1:], token)
+        self.send(self._client.take())
+
+    def ask(self, request: Any) -> None:
+        self._client.send(self._stream, writer(self._method.request)(request))
+        self.send(self._client.take())
+
+    def answers(self) -> Iterator[Answer]:
+        for part in self._client.receive(self.received()):
+            match part:
+                case Message(_, data):
+                    yield from_protobuf(self._response, data)
+                case End(_, code, text):
+                    yield Answer(HTTP_STATUS[code], code, text)
+        self.send(self._client.take())
+
+
+def from_protobuf(response: Any, data: bytes) -> Answer:
+    answer = MessageToDict(google(response).FromString(data), preserving_proto_field_name=True)
+    return Answer(200, fields=plain(response, answer))
 
 
 def as_json(message: Any) -> dict[str, Any]:
@@ -216,15 +329,16 @@ def plain(message: Any, answer: dict[str, Any]) -> dict[str, Any]:
     return fields
 
 
+async def log_in(member: LoneMember) -> dict[str, str]:
+    """Turn authentication on, and return the token of each user."""
+    await member.change(*USERS)
+    return {user: await member.let_in(user) for user in ("root", "ann")} | {"bogus": "bogus.7"}
+
+
 async def answers(calls: list[Call], *, auth: bool) -> list[tuple[Any, Any]]:
     """Send all calls to two equal members. Return the answers to each call."""
     members = LoneMember(), LoneMember()
-    tokens: list[dict[str, str]] = [{}, {}]
-    for member, known in zip(members, tokens, strict=True):
-        if auth:
-            await member.change(*USERS)
-            known |= {user: await member.let_in(user) for user in ("root", "ann")}
-            known["bogus"] = "bogus.7"
+    tokens = [await log_in(member) if auth else {} for member in members]
     found = []
     for call in calls:
         pair = [
@@ -249,19 +363,74 @@ async def _both(pair: list[Any]) -> tuple[Any, Any]:
     return got[0], got[1]
 
 
+async def stream_answers(
+    kind: type[JsonStream | GrpcStream], path: str, steps: list[Any], user: str | None
+) -> list[list[Answer]]:
+    """Return the answers of a stream after each step, until it ends. A step is a request of the
+    stream, or a call of another client. If `user` is None, authentication is off.
+    """
+    member = LoneMember()
+    await member.change(LeaseGrantRequest(60, 7))
+    tokens = {} if user is None else await log_in(member)
+    stream = kind(member, path, tokens.get(user or "", ""))
+    found = []
+    for step in steps:
+        if isinstance(step, Call):
+            other = JsonCall(member, step, tokens.get(step.user, ""))
+            await asyncio.sleep(WAITING_SECONDS)
+            other.end()
+        else:
+            stream.ask(step)
+            await asyncio.sleep(WAITING_SECONDS)
+        found.append(list(stream.answers()))
+        if any(answer.error for answer in found[-1]):
+            break
+    stream.end()
+    await member.stop()
+    return found
+
+
+def simulated(work: Coroutine[Any, Any, Any]) -> Any:
+    loop = SimLoop()
+    try:
+        result = loop.run_until_complete(work)
+    finally:
+        loop.close()
+    assert loop.errors == []
+    return result
+
+
 def test_every_method_is_tested() -> None:
     assert len({method.name for method in METHODS.values()}) > 40
+    assert STREAMS.keys() == STREAM_REQUESTS.keys()
 
 
 @settings(max_examples=examples(120))
 @given(calls=st.lists(CALLS, min_size=1, max_size=12), auth=st.booleans())
 @example(calls=[Call("/v3/kv/txn", NESTED, "")], auth=False)
 def test_json_and_grpc_get_the_same_answers(calls: list[Call], auth: bool) -> None:
-    loop = SimLoop()
-    try:
-        found = loop.run_until_complete(answers(calls, auth=auth))
-    finally:
-        loop.close()
-    assert loop.errors == []
+    found = simulated(answers(calls, auth=auth))
     for call, (over_json, over_grpc) in zip(calls, found, strict=True):
         assert over_json == over_grpc, call
+
+
+@pytest.mark.parametrize("path", STREAM_REQUESTS)
+@settings(max_examples=examples(300))
+@given(data=st.data(), user=st.none() | CALLERS)
+def test_streams_get_the_same_answers(path: str, data: st.DataObject, user: str | None) -> None:
+    step = st.booleans().flatmap(lambda writes: WRITES if writes else STREAM_REQUESTS[path])
+    steps = data.draw(st.lists(step, min_size=8, max_size=20))
+    over_json = simulated(stream_answers(JsonStream, path, steps, user))
+    assert simulated(stream_answers(GrpcStream, path, steps, user)) == over_json
+
+
+@pytest.mark.parametrize(("kind", "size"), [(JsonStream, len('{"ID": 7}')), (GrpcStream, 2)])
+async def test_the_requests_of_a_stream_count_as_received_bytes(kind: Any, size: int) -> None:
+    member = LoneMember()
+    await member.change(LeaseGrantRequest(60, 7))
+    stream = kind(member, "/v3/lease/keepalive", "")
+    stream.ask(LeaseKeepAliveRequest(7))
+    await until(lambda: list(stream.answers()))
+    assert member.client_port.counters.received_bytes == size
+    stream.end()
+    await member.stop()
