@@ -6,18 +6,21 @@ import json
 import threading
 import time
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
+from queue import SimpleQueue
 from typing import Any
 
 import pytest
 
 from tests.cluster.client import NO_ANSWER, ApiError, Client, prefix_end
+from tests.cluster.grpc_client import GrpcClient
 from tests.cluster.harness import Cluster, Member, wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(120)]
 
 TTL = 4
 NO_LEASE = 404
+RECEIVED = "etcd_network_client_grpc_received_bytes_total"
 
 
 def grant(client: Client, ttl: int, number: int = 0) -> int:
@@ -178,6 +181,30 @@ def test_leases_survive_the_leaders_death(cluster: Cluster) -> None:
         assert renewer.lost == set()
         assert keys(others[0].client) == len(numbers)
     wait_until("all ended", lambda: keys(cluster[0].client) == 0, 4 * TTL)
+
+
+def test_a_stream_of_renewals_that_requires_a_leader_survives_an_election(new_cluster: Any) -> None:
+    """The election cannot end while the third member is paused."""
+    cluster = new_cluster(3, election_timeout=10_000, heartbeat_interval=300).start()
+    stays, voter = cluster.followers()
+    leader = cluster.wait_leader()
+    number = grant(leader.client, 600)
+    wanted: SimpleQueue[int] = SimpleQueue()
+    with closing(GrpcClient(stays.client_url, 60)) as client:
+        ttls = client.renewals(iter(wanted.get, 0), hasleader="true")
+        wanted.put(number)
+        assert next(ttls) == 600
+        voter.pause()
+        leader.kill()
+        wait_until("the leader is missed", lambda: "leader" not in stays.client.status())
+        before = stays.client.metrics()[RECEIVED]
+        wanted.put(number)
+        wait_until("the renewal has arrived", lambda: stays.client.metrics()[RECEIVED] > before)
+        voter.resume()
+        assert next(ttls) == 600
+        wanted.put(number)
+        wanted.put(0)
+        assert list(ttls) == [600]
 
 
 def test_leases_survive_a_restart_of_all_members(cluster: Cluster) -> None:
