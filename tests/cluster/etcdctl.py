@@ -92,10 +92,10 @@ class Running:
             self._read += read
         return self._read[start:].decode()
 
-    def finish(self, stdin: str = "") -> tuple[bytes, str]:
+    def finish(self, stdin: str = "", seconds: float = LIMIT_SECONDS) -> tuple[bytes, str]:
         """Wait for the end. Returns the whole output and the errors."""
         try:
-            out, error = self._process.communicate(stdin.encode(), timeout=LIMIT_SECONDS)
+            out, error = self._process.communicate(stdin.encode(), timeout=seconds)
         except subprocess.TimeoutExpired:
             self._process.kill()
             raise

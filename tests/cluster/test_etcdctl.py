@@ -37,7 +37,7 @@ DIFFERENCES = {
 """Patterns of commands whose output may differ on purpose, with the reasons."""
 
 NOT_COMPARED = {
-    "check": "prints measurements; perf takes a minute",
+    "check": "prints measurements, so it has its own test",
     "completion": "asks no server",
     "help": "asks no server",
     "version": "asks no server",
@@ -506,6 +506,18 @@ def certificates(etcdctl: Etcdctl) -> None:
 {refused} {trust} get a
 {refused} get a
 """)
+    # The common name of the certificate is the user, who may write only one key.
+    etcdctl.each(f"""
+user add root:secret
+user grant-role root root
+user add anybody --no-password
+role add writer
+role grant-permission writer readwrite a
+user grant-role anybody writer
+auth enable
+--endpoints={url} {trust} {identity} put a 2
+--endpoints={url} {trust} {identity} put b 2
+""")
 
 
 def snapshots(etcdctl: Etcdctl) -> None:
@@ -650,3 +662,27 @@ def test_eskerctl_reads_a_snapshot_of_etcdctl(on_three_members: Etcdctl, tmp_pat
         "snapshot", "restore", str(tmp_path / "snapshot"), f"--data-dir={tmp_path / 'new'}", at=""
     )
     assert (tmp_path / "new/member").is_dir()
+
+
+def test_check_perf_and_datascale_run_without_errors(cluster: Cluster) -> None:
+    """`check perf` takes a minute, so only one release runs. Its verdict depends on the speed of
+    the machine, and may be FAIL.
+    """
+    program = next((release.etcdctl for release in reversed(RELEASES) if release.etcdctl), "")
+    if not program:
+        pytest.skip("etcdctl is not installed")
+    etcdctl = Etcdctl(program, cluster, cluster[0], Transcript({}))
+    for check, writes, last_line in (
+        ("datascale", 10_000, r"PASS: Approximate system memory used : \S+ MB\."),
+        ("perf", 1, "PASS|FAIL"),
+    ):
+        before = cluster[0].client.revision()
+        running = etcdctl.start(f"check {check} --load=s --auto-compact --auto-defrag")
+        out, errors = running.finish(seconds=200)
+        printed = out.decode()
+        assert re.fullmatch(last_line, printed.splitlines()[-1]), printed + errors
+        assert "error" not in (printed + errors).lower()
+        assert "Defragmented" in printed
+        left = cluster[0].client.prefix(b"/")
+        assert left.kvs == []
+        assert left.revision > before + writes
