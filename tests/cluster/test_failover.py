@@ -11,22 +11,24 @@ from contextlib import closing
 
 import pytest
 
-from tests.cluster.client import NO_ANSWER, ApiError
+from tests.cluster.client import NO_ANSWER, ApiError, Client
 from tests.cluster.grpc_client import GrpcClient
 from tests.cluster.harness import PATIENT, Cluster, Member, wait_until
 
 pytestmark = pytest.mark.slow
 
-WRITERS = 8
+WRITERS = 4
+"""The number of writers for each follower and protocol."""
+
 ROUNDS = 3
 
 
 class Writer(threading.Thread):
-    """Puts one key after the other through one member until stopped."""
+    """Puts one key after the other until stopped, and then closes its client."""
 
-    def __init__(self, member: Member, number: int) -> None:
+    def __init__(self, client: Client, number: int) -> None:
         super().__init__(daemon=True)
-        self.member = member
+        self.client = client
         self.number = number
         self.stopped = threading.Event()
         self.acknowledged: list[bytes] = []
@@ -34,7 +36,7 @@ class Writer(threading.Thread):
 
     def run(self) -> None:
         count = 0
-        with closing(self.member.connect()) as client:
+        with closing(self.client) as client:
             while not self.stopped.is_set():
                 key = b"w%d/%d" % (self.number, count)
                 count += 1
@@ -87,7 +89,12 @@ def test_requests_sent_to_a_dead_leader_are_answered_soon(patient_cluster: Clust
     followers = cluster.followers()
     leader = cluster.wait_leader()
     settle()
-    writers = [Writer(followers[number % 2], number) for number in range(WRITERS)]
+    clients = [
+        kind(member.client_url, 15.0)
+        for member in followers
+        for kind in (Client, GrpcClient) * WRITERS
+    ]
+    writers = [Writer(client, number) for number, client in enumerate(clients)]
     for writer in writers:
         writer.start()
     wait_written(writers, 10)
