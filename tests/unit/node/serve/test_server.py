@@ -3,15 +3,20 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import hashlib
+import http.client
 import json
+import os
 import re
 import socket
 import ssl
+import tracemalloc
 from base64 import b64decode
 from collections.abc import AsyncIterator
+from contextlib import ExitStack
 from datetime import UTC, datetime, timedelta
-from itertools import pairwise
+from itertools import pairwise, product
 from pathlib import Path
 from typing import Any
 
@@ -30,8 +35,12 @@ from esker.node.apply.errors import NotLeader, RequestTimedOut
 from esker.node.client_port import ClientPort
 from esker.node.config import NodeConfig
 from esker.node.tls import Tls, client_listener
+from esker.node.wire import protobuf
+from esker.node.wire.messages import WatchCreateRequest, WatchRequest
 from tests.examples import examples
+from tests.grpc_client import GrpcClient
 from tests.unit.node.fake_server import FakeConfig, FakeDatabase, FakeServer
+from tests.unit.node.lone_member import LoneMember
 from tests.unit.node.raw_http import HEADER, b64, get, post, put
 
 
@@ -542,6 +551,87 @@ def test_every_kind_of_transport(loop: Any, secure: bool, tls: tuple[Tls, ssl.SS
 
     with asyncio.Runner(loop_factory=loop) as runner:
         runner.run(run())
+
+
+def connect(address: tuple[str, int], context: ssl.SSLContext | None) -> socket.socket:
+    """Return a blocking socket. With a `context`, it uses TLS with the fixture `tls`."""
+    plain = socket.create_connection(address, timeout=10)
+    return context.wrap_socket(plain, server_hostname="here") if context else plain
+
+
+@pytest.mark.parametrize("scheme", ["http", "https"])
+@LOOPS
+def test_stop_does_not_wait_for_idle_connections_of_monitors(
+    loop: Any, scheme: str, tls: tuple[Tls, ssl.SSLContext]
+) -> None:
+    """The clients read nothing while the member stops, so they do not confirm the end of TLS."""
+
+    def after_page(address: tuple[str, int], path: str) -> socket.socket:
+        idle = stack.enter_context(connect(address, tls[1] if scheme == "https" else None))
+        idle.sendall(f"GET {path} HTTP/1.1\r\nHost: x\r\n\r\n".encode())
+        with http.client.HTTPResponse(idle) as answer:
+            answer.begin()
+            assert answer.status == 200 and answer.read() and not answer.will_close
+        return idle
+
+    async def run() -> list[socket.socket]:
+        port = ClientPort(FakeServer())  # type: ignore[arg-type]
+        urls = [f"{scheme}://127.0.0.1:0"]
+        (clients,) = await port.start(urls, tls[0])
+        (metrics,) = await port.start(urls, tls[0], metrics_only=True)
+        pages = [(clients, "/version"), *product((clients, metrics), ("/health", "/metrics"))]
+        try:
+            idle = [await asyncio.to_thread(after_page, *page) for page in pages]
+            await asyncio.wait_for(port.stop(grace=3600), 10)
+        finally:
+            await port.stop(grace=0)  # uvloop does not close while a connection is open.
+        return idle
+
+    with ExitStack() as stack, asyncio.Runner(loop_factory=loop) as runner:
+        assert [each.recv(1) for each in runner.run(run())] == [b""] * 5
+
+
+@pytest.mark.parametrize(("scheme", "kib_max"), [("http", 12), ("https", 256 + 24)])
+def test_an_idle_grpc_connection_with_a_watch_needs_little_memory(
+    scheme: str, kib_max: int, tls: tuple[Tls, ssl.SSLContext]
+) -> None:
+    """`tracemalloc` sees the memory of Python, but not that of OpenSSL. With TLS it also counts
+    uvloop's read buffer of 256 KiB, whose pages take memory only after data have arrived in them.
+    """
+    count = 100
+
+    def watch(address: tuple[str, int], key: bytes) -> int:
+        """Return only the descriptor, so that the objects of the client are not measured."""
+        client = GrpcClient()
+        request = protobuf.writer(WatchRequest)(WatchRequest(WatchCreateRequest(key)))
+        client.send(client.begin("etcdserverpb.Watch/Watch"), request)
+        with connect(address, tls[1] if scheme == "https" else None) as connection:
+            connection.sendall(client.take())
+            while not list(client.receive(data := connection.recv(4096))):
+                assert data, "the member has closed the connection"
+            connection.sendall(client.take())
+            return connection.detach()
+
+    async def run() -> int:
+        member = LoneMember()
+        (address,) = await member.client_port.start([f"{scheme}://127.0.0.1:0"], tls[0])
+        descriptors = []
+        try:
+            # The first call makes objects that all connections share.
+            descriptors.append(await asyncio.to_thread(watch, address, b"first"))
+            tracemalloc.start()
+            for number in range(count):
+                descriptors.append(await asyncio.to_thread(watch, address, b"key/%d" % number))
+            gc.collect()
+            assert member.parts.watches.store.status().watchers == count + 1
+            return tracemalloc.get_traced_memory()[0]
+        finally:
+            tracemalloc.stop()
+            for descriptor in descriptors:
+                os.close(descriptor)
+            await member.stop()
+
+    assert uvloop.run(run()) / count < kib_max * 1024
 
 
 @LOOPS
