@@ -72,7 +72,8 @@ class Replay:
     """The state so far, while the records are read.
 
     entries    contiguous. They begin after `snapshot`, except while `headless`.
-    headless   earlier segments were removed, and no marker was read yet
+    headless   earlier entries were removed or skipped, and no marker was read since
+    waiting    records of entries that are not decoded yet. They follow `entries`.
     held       a marker that is not committed yet, and the records after it. The hard state at the
                end of the same append commits the marker. Only then are these records valid.
     held_crc   the checksum before the first of the held records
@@ -89,6 +90,7 @@ class Replay:
         self.snapshot = Snapshot()
         self.entries: list[Entry] = []
         self.headless = False
+        self.waiting: list[Record] = []
         self.held: list[Record] = []
         self.held_crc = 0
         self.crc = 0
@@ -126,6 +128,10 @@ class Replay:
             if not (last and damage.torn and taken >= len(HEAD_KINDS)):
                 raise CorruptWal(file, damage.offset, damage.why) from damage
             self.torn = damage
+        try:
+            self._add_waiting(needed_from=0)
+        except Damage as damage:
+            raise CorruptWal(file, damage.offset, damage.why) from damage
         self.segments.append(segment)
         if self.held:
             self._drop_held(file, last)
@@ -158,10 +164,7 @@ class Replay:
             if self.held:
                 raise Damage(self.held[0].offset, "a marker beyond its commit", torn=False)
         elif record.kind == RecordKind.ENTRIES:
-            if self.held:
-                self.held.append(record)
-            else:
-                self._add(record, _decoded(record, codec.decode_entries))
+            (self.held or self.waiting).append(record)
         else:
             raise Damage(record.offset, f"a record of kind {record.kind}", torn=False)
 
@@ -169,6 +172,7 @@ class Replay:
         """Let the log begin after a committed marker, unless it already begins later."""
         if marker.index <= self.snapshot.index:
             return
+        self._add_waiting(needed_from=marker.index)
         if not self.entries:
             self.snapshot = marker
             return
@@ -183,6 +187,24 @@ class Replay:
         self.entries = self.entries[at + 1 :] if same else []
         self.headless = False
         self.snapshot = marker
+
+    def _add_waiting(self, *, needed_from: int) -> None:
+        """Decode the waiting records that decide the entries from the index `needed_from` on, and
+        add their entries.
+
+        Most entries of a segment are before its last marker, and to decode them would take half of
+        the time of a replay. So this function begins with the newest record. A batch replaces all
+        entries from its first index on, so the records before such a batch are not needed.
+        """
+        batches = []
+        while self.waiting:
+            record = self.waiting.pop()
+            batch = _decoded(record, codec.decode_entries)
+            batches.append((record, batch))
+            if batch and self.snapshot.index < batch[0].index <= needed_from:
+                self.waiting, self.entries, self.headless = [], [], True
+        for record, batch in reversed(batches):
+            self._add(record, batch)
 
     def _add(self, record: Record, batch: list[Entry]) -> None:
         for number, entry in enumerate(batch):

@@ -5,9 +5,11 @@ from __future__ import annotations
 import errno
 import logging
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
+from esker.raft import codec
 from esker.raft.core.types import ConfState, Entry, HardState, Snapshot
 from esker.raft.wal.disk import OsDisk
 from esker.raft.wal.replay import CorruptWal, WalState
@@ -111,6 +113,21 @@ def test_a_marker_starts_the_log_behind_it(disk: FaultyDisk) -> None:
     wal.append(None, [], marker, sync=True)
     wal.close()
     assert reopen(disk)[1] == WalState(b"meta", HardState(1, 1, 4), marker, entries(4, 5))
+
+
+def test_entries_that_a_marker_covers_are_not_decoded(
+    disk: FaultyDisk, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The third batch replaces the second, and contains the entry that the marker names."""
+    wal = create(disk)
+    for batch in (entries(1, 1), entries(2, 4), entries(2, 3, term=2), entries(4, 4, term=2)):
+        wal.append(None, batch, None, sync=False)
+    wal.append(HardState(2, 1, 3), [], Snapshot(2, 2), sync=True)
+    wal.close()
+    decode = Mock(wraps=codec.decode_entries)
+    monkeypatch.setattr(codec, "decode_entries", decode)
+    assert reopen(disk)[1].entries == entries(3, 4, term=2)
+    assert decode.call_count == 2
 
 
 def test_a_received_snapshot_replaces_a_log_without_its_entry(disk: FaultyDisk) -> None:
