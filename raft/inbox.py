@@ -105,6 +105,12 @@ class Inbox:
             self._node.report_unreachable(member)
             self._runner.wake()
 
+    def connected(self, member: int) -> None:
+        """Tell the core that messages can be sent to `member` again."""
+        if self._runner.running:
+            self._node.report_connected(member)
+            self._runner.wake()
+
     def gone(self, member: int) -> None:
         """Tell the core that the process of `member` seems to have ended. If it was the leader,
         tell the state machine, too.

@@ -441,6 +441,15 @@ def on_heartbeat_response(raft: Raft, message: Message) -> None:
     maybe_depart(raft)
 
 
+def connected(raft: Raft, peer: int) -> None:
+    """Send a heartbeat to `peer` now. A member that has just started then begins to catch up
+    without waiting for the next tick.
+    """
+    progress = raft.tracker.progress.get(peer)
+    if progress is not None:
+        _send_heartbeat(raft, peer, progress)
+
+
 def unreachable(raft: Raft, peer: int) -> None:
     """Probe `peer` again, because messages to it were lost. Appends on their way are probably
     lost, too.

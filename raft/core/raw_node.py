@@ -186,6 +186,11 @@ class RawNode:
         if self.raft.role == Role.LEADER:
             leader.unreachable(self.raft, peer)
 
+    def report_connected(self, peer: int) -> None:
+        """Record that a new connection to `peer` is open."""
+        if self.raft.role == Role.LEADER:
+            leader.connected(self.raft, peer)
+
     def report_snapshot(self, peer: int, ok: bool) -> None:
         """Record that the transfer of a snapshot to `peer` has ended. Call this once for every
         SNAPSHOT message.

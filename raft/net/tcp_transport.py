@@ -167,12 +167,15 @@ class TcpTransport:
 
         async def open_stream(url: PeerUrl) -> OutgoingStream:
             kind = StreamKind.MESSAGES
-            return OutgoingStream(
+            stream = OutgoingStream(
                 await dial(self._sockets, url, self._identity, kind, member),
                 learn=partial(self._identity.membership.learn, member),
                 counters=counters,
                 observe=partial(self._observe, member),
             )
+            # The peer uses the stream only after this function has returned.
+            self._loop.call_soon(self._started.connected, member)
+            return stream
 
         return Peer(
             member,

@@ -98,6 +98,9 @@ class MessageReceiver(Protocol):
         member.
         """
 
+    def connected(self, member: int) -> None:
+        """Record that a new stream to `member` is open."""
+
     def gone(self, member: int) -> None:
         """Record that the process of `member` seems to have ended. This may be called again.
 

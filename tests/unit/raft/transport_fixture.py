@@ -85,6 +85,7 @@ class Recorder:
         self.dead: list[int] = []
         self.results: list[tuple[int, bool]] = []
         self.sinks: list[Sink] = []
+        self.reached: list[int] = []
         self.errors: list[BaseException] = []
         self.round_trips: list[tuple[int, float]] = []
         self.no_room = False
@@ -97,6 +98,10 @@ class Recorder:
 
     def unreachable(self, member: int) -> None:
         self.lost.append(member)
+        self.changed.set()
+
+    def connected(self, member: int) -> None:
+        self.reached.append(member)
         self.changed.set()
 
     def gone(self, member: int) -> None:

@@ -291,3 +291,14 @@ def test_a_commit_waits_for_the_next_append_if_the_caller_says_so() -> None:
         core.node.send_delayed()
         ready = core.node.ready()
         assert [(message.to, message.commit) for message in ready.messages] == announced
+
+
+def test_a_leader_sends_a_heartbeat_on_a_new_connection() -> None:
+    core = Core()
+    core.node.report_connected(3)
+    assert core.finish() == []
+    core.campaign()
+    core.step(MessageType.VOTE_RESPONSE, 2, core.term)
+    for member in (3, 99):
+        core.node.report_connected(member)
+    assert [(each.type, each.to) for each in core.finish()] == [(MessageType.HEARTBEAT, 3)]

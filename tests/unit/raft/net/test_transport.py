@@ -113,6 +113,13 @@ async def test_a_message_that_is_too_long_is_dropped(
 # -- connections
 
 
+async def test_a_new_connection_is_reported(start_member: StartMember) -> None:
+    one, two = await start_member(1), await start_member(2)
+    one.dial(2, two.url)
+    await one.recorder.until(lambda: one.recorder.reached == [2])
+    assert one.transport.active_since(2) is not None
+
+
 async def test_a_lost_connection_is_reported_and_opened_again(start_member: StartMember) -> None:
     one, two = await start_member(1), await start_member(2)
     await one.connected(two)
