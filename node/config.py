@@ -14,7 +14,6 @@ from functools import partial
 from typing import Any
 
 from esker.node import flags
-from esker.node.log_rotation import Rotation, read_rotation
 from esker.node.space_policy import FLOOR_MS, LIMIT_PERCENT, URGENT_SHARE
 
 DEFAULT_QUOTA_BYTES = 2 << 30
@@ -279,9 +278,9 @@ class NodeConfig:
     enable_log_rotation: bool = _log(
         flags.boolean, False, "rename the log file when it is large, and begin a new one"
     )
-    log_rotation_config_json: Rotation = _log(  # noqa: RUF009 - a Rotation never changes
-        read_rotation,
-        Rotation(),
+    log_rotation_config_json: flags.Rotation = _log(  # noqa: RUF009 - a Rotation never changes
+        flags.read_rotation,
+        flags.Rotation(),
         "megabytes of a file, and the days and the number of renamed files to keep (0: all)",
     )
     listen_metrics_urls: tuple[str, ...] = _log(

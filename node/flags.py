@@ -7,8 +7,10 @@ operator. `node.config` names the function of each flag.
 from __future__ import annotations
 
 import ipaddress
+import json
 import re
 from collections.abc import Callable, Collection
+from typing import NamedTuple
 from urllib.parse import urlsplit
 
 BOOLEANS = {
@@ -171,3 +173,32 @@ def cluster(value: str) -> dict[str, tuple[str, ...]]:
 
 def duplicates(items: Collection[str]) -> list[str]:
     return sorted({item for item in items if list(items).count(item) > 1})
+
+
+class Rotation(NamedTuple):
+    """When a log file is renamed, and which renamed files are kept.
+
+    - `maxsize`: the megabytes after which the file is renamed; 0 stands for 100.
+    - `maxage`, `maxbackups`: the days and the number of renamed files to keep; 0 keeps all.
+    - `localtime`: whether names have the local time instead of UTC.
+    - `compress`: whether renamed files are compressed with gzip.
+    """
+
+    maxsize: int = 100
+    maxage: int = 0
+    maxbackups: int = 0
+    localtime: bool = False
+    compress: bool = False
+
+
+def read_rotation(text: str) -> Rotation:
+    """Read the JSON text of `--log-rotation-config-json`."""
+    try:
+        found = json.loads(text)
+    except ValueError as error:
+        raise ValueError(f"{text!r} is not JSON: {error}") from error
+    defaults = Rotation()._asdict()
+    for name, value in found.items() if isinstance(found, dict) else [("", found)]:
+        if name not in defaults or type(value) is not type(defaults[name]) or value < 0:
+            raise ValueError(f"{name or value!r} is none of the settings {', '.join(defaults)}")
+    return Rotation(**found)

@@ -13,7 +13,6 @@ log file again when the file was renamed.
 from __future__ import annotations
 
 import gzip
-import json
 import logging
 import os
 import shutil
@@ -22,38 +21,10 @@ import time
 from datetime import UTC, datetime
 from logging.handlers import WatchedFileHandler
 from pathlib import Path
-from typing import NamedTuple
+
+from esker.node.flags import Rotation
 
 _DAY_SECONDS = 86_400
-
-
-class Rotation(NamedTuple):
-    """When a log file is renamed, and which renamed files are kept.
-
-    - `maxsize`: the megabytes after which the file is renamed; 0 stands for 100.
-    - `maxage`, `maxbackups`: the days and the number of renamed files to keep; 0 keeps all.
-    - `localtime`: whether names have the local time instead of UTC.
-    - `compress`: whether renamed files are compressed with gzip.
-    """
-
-    maxsize: int = 100
-    maxage: int = 0
-    maxbackups: int = 0
-    localtime: bool = False
-    compress: bool = False
-
-
-def read_rotation(text: str) -> Rotation:
-    """Read the JSON text of the flag. Raises ValueError with a sentence for the operator."""
-    try:
-        found = json.loads(text)
-    except ValueError as error:
-        raise ValueError(f"{text!r} is not JSON: {error}") from error
-    defaults = Rotation()._asdict()
-    for name, value in found.items() if isinstance(found, dict) else [("", found)]:
-        if name not in defaults or type(value) is not type(defaults[name]) or value < 0:
-            raise ValueError(f"{name or value!r} is none of the settings {', '.join(defaults)}")
-    return Rotation(**found)
 
 
 class RotatingFile(WatchedFileHandler):

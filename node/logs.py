@@ -17,9 +17,8 @@ import re
 import sys
 import time
 from collections.abc import Sequence
-from logging.handlers import WatchedFileHandler
 
-from esker.node.log_rotation import RotatingFile, Rotation
+from esker.node.flags import Rotation
 
 LEVELS = {
     "debug": logging.DEBUG,
@@ -135,6 +134,11 @@ def _handler(output: str, rotation: Rotation | None) -> logging.Handler:
         return logging.StreamHandler(sys.stdout)
     if output in STREAMS:
         return logging.StreamHandler(sys.stderr)
+    # Most members write no log file, and these imports take 5 ms of each start.
+    from logging.handlers import WatchedFileHandler
+
+    from esker.node.log_rotation import RotatingFile
+
     return (
         RotatingFile(output, rotation) if rotation else WatchedFileHandler(output, encoding="utf-8")
     )

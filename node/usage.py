@@ -15,7 +15,7 @@ from typing import Any
 from esker.node import flags
 from esker.node.config import NodeConfig
 from esker.node.etcd_flags import ONLY_ESKER, OTHER_DEFAULTS, UNUSED
-from esker.node.log_rotation import Rotation
+from esker.node.flags import Rotation
 
 _BEGINNING = """\
 Usage: esker [flags]            start a member

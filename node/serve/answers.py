@@ -7,8 +7,8 @@ answer. A unary call is a call of a method with one request and one response.
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Collection, Sequence
-from email.utils import formatdate
 
 from esker.node.serve.request import Request, cors_headers
 from esker.node.wire.errors import REASONS, Refusal
@@ -38,7 +38,7 @@ class Answers:
 
     def set_date(self, seconds: float) -> None:
         """Set the date of all later answers. `seconds` is the time since the epoch."""
-        self._date = f"Date: {formatdate(seconds, usegmt=True)}\r\n"
+        self._date = time.strftime("Date: %a, %d %b %Y %H:%M:%S GMT\r\n", time.gmtime(seconds))
         begin = self._head(200, JSON, self._cors + _FROM_METHOD)
         self.ok = f"{begin}Content-Length: ".encode()
         self.chunked = f"{begin}Transfer-Encoding: chunked\r\n\r\n".encode()

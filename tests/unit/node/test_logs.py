@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from esker.node.log_rotation import Rotation
+from esker.node.flags import Rotation
 from esker.node.logs import LEVELS, JsonFormatter, KeyValueFormatter, configure, quoted, reason
 
 
