@@ -177,6 +177,14 @@ async def test_leader_sends_while_it_writes_and_counts_itself_afterwards(
     assert node.machine.lines == [b"line"]
 
 
+async def test_a_leader_greets_a_member_that_is_connected_again(start_node: StartNode) -> None:
+    node = await lead(start_node)
+    types(node.transport)
+    node.transport.network.receivers[1].connected(3)
+    await turn()
+    assert [(each.type, each.to) for each in node.transport.sent] == [(MessageType.HEARTBEAT, 3)]
+
+
 async def test_single_member_applies_nothing_before_its_write(start_node: StartNode) -> None:
     node = await start_node(1, (1,), tick_seconds=NEVER)
     node.wal.write()
