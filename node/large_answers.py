@@ -162,28 +162,34 @@ class LargeAnswers:
         """Pass on the slices of a response, which is encoded while it is sent. Its pairs are
         counted until they are encoded.
         """
-        sending = Sending([(pairs, _pair_bytes(pairs)) for pairs in _lists_of_pairs(response)])
-        self._sending[sending] = None
-        yield from slices
+        lists = _lists_of_pairs(response)
+        return self._count([(pairs, _pair_bytes(pairs)) for pairs in lists], slices)
 
     def pieces(self, body: bytes) -> Iterator[bytes]:
         """Cut up an answer that was encoded as a whole. It is counted until the last piece."""
-        sending = Sending([(body, 1)])
-        self._sending[sending] = None
-        for start in range(0, len(body), SLICE_BYTES):
-            yield body[start : start + SLICE_BYTES]
+        starts = range(0, len(body), SLICE_BYTES)
+        return self._count([(body, 1)], (body[start : start + SLICE_BYTES] for start in starts))
 
     def counted(self, pieces: list[bytes]) -> Iterator[bytes]:
         """The pieces of an answer that was encoded in steps. Each is counted until it is taken."""
         size = sum([len(piece) for piece in pieces])
-        sending = Sending([(pieces, size // max(1, len(pieces)))])
-        self._sending[sending] = None
         pieces.reverse()
-        while pieces:
-            yield pieces.pop()
+        taken = (pieces.pop() for _ in range(len(pieces)))
+        return self._count([(pieces, -(-size // max(1, len(pieces))))], taken)
+
+    def _count(self, lists: list[tuple[Sized, int]], pieces: Iterator[bytes]) -> Iterator[bytes]:
+        """Count an answer from now on, because a gRPC client may never allow its first piece."""
+        sending = Sending(lists)
+        self._sending[sending] = None
+        return _holding(sending, pieces)
 
     def _unsent_bytes(self) -> int:
         return sum(each.size for each in self._sending)
+
+
+def _holding(_sending: Sending, pieces: Iterator[bytes]) -> Iterator[bytes]:
+    """Yield `pieces`. The generator keeps `_sending` alive until it ends or is freed."""
+    yield from pieces
 
 
 def _lists_of_pairs(response: object) -> list[list[KeyValue]]:

@@ -28,6 +28,11 @@ from esker.node.wire.errors import (
 )
 from esker.node.wire.protobuf_codec import prefix
 
+_NO_PIECES: Iterator[bytes] = iter(())
+"""The rest of an answer that waits in its HTTP/2 stream as a whole. The HTTP/2 connection resets
+that stream if the client reads nothing for a long time.
+"""
+
 
 class GrpcCall:
     """One unary call.
@@ -110,14 +115,14 @@ class GrpcCall:
             return
         connection, size = self._connection, len(body)
         if size > SLICE_BYTES:
-            connection.site.unread.add(self, size)
+            connection.site.unread.add(connection, self, size)
             self._begin_sending(size, connection.site.calls.memory.pieces(body))
         elif connection.send(self._number, self._head.answer, prefix(size) + body, OK_TRAILERS):
             self._end(OK, size)
         else:
             # A part of the answer waits in the stream. `resume` ends the call when it is sent.
-            connection.site.unread.add(self, size)
-            self._wait_for_client(size, iter(()))
+            connection.site.unread.add(connection, self, size)
+            self._wait_for_client(size, _NO_PIECES)
 
     def _refuse(self, error: Exception) -> None:
         route = self._head.route
@@ -175,7 +180,7 @@ class GrpcCall:
             piece = next(self._pieces, None)
             if piece is None:
                 self._pieces = None
-                connection.site.unread.discard(self)
+                connection.site.unread.discard(connection, self)
                 connection.send(self._number, b"", b"", OK_TRAILERS)
                 self._end(OK, 0)
             else:
@@ -194,8 +199,9 @@ class GrpcCall:
         if self._reader is not None:
             waiting = self._reader.waiting
             return now - self._since > HALF_REQUEST_SECONDS + waiting / BODY_BYTES_PER_SECOND_MIN
-        patience = GIVES_WAY_SECONDS if crowded else STALLED_SECONDS
-        return self._pieces is not None and now - self._since > patience
+        if self._pieces is None or self._pieces is _NO_PIECES:
+            return False
+        return now - self._since > (GIVES_WAY_SECONDS if crowded else STALLED_SECONDS)
 
     def expire(self) -> None:
         """Answer with an error, because the client's time limit is over."""
@@ -204,10 +210,10 @@ class GrpcCall:
         self._refuse(TimeoutError())
 
     def drop_answer(self) -> None:
-        """Reset the stream, because newer answers need the memory (`UnreadAnswers`)."""
+        """Reset the stream, because other answers need the memory (`UnreadAnswers`)."""
         self._connection.reset(self._number, ErrorCode.ENHANCE_YOUR_CALM)
 
     def abandon(self) -> None:
         self._pieces = None
-        self._connection.site.unread.discard(self)
+        self._connection.site.unread.discard(self._connection, self)
         self._call.abandon()

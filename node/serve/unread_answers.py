@@ -1,4 +1,4 @@
-"""UnreadAnswers: limits the memory of the gRPC answers that wait for their clients.
+"""UnreadAnswers: limits the memory of the answers to unary gRPC calls that wait for their clients.
 
 A connection of HTTP/1.1 has one answer at a time. But a gRPC client can begin thousands of calls,
 and then allow no data. Each request of 100 bytes would keep an answer of perhaps a megabyte in
@@ -8,41 +8,49 @@ memory for them (`node.large_answers`).
 
 from __future__ import annotations
 
-from collections import OrderedDict
+from collections import Counter
 from typing import Protocol
 
-BUDGET_BYTES = 256 << 20
-"""The size of these answers on all connections together."""
+BUDGET_BYTES = 512 << 20
+"""The size of these answers on all connections together: 500 reads of a value of 1 MiB."""
 CALL_BYTES = 1024
 """The memory that a call takes without its answer."""
 
 
 class WaitingCall(Protocol):
     def drop_answer(self) -> None:
-        """Free the answer, and tell the client that the call has failed."""
+        """Free the answer, call `discard`, and tell the client that the call has failed."""
 
 
 class UnreadAnswers:
-    """The calls whose answers wait. If they exceed the budget, the oldest answer is dropped. A
-    client that reads has the newest answers, so it is not harmed by a client that does not read.
+    """The calls whose answers wait. If they exceed the budget, the connection with the most waiting
+    bytes loses its oldest answer. So a client with a few answers keeps them.
 
-    - `size`: the bytes that all of them take. It is the sum of `_sizes`.
-    - `_sizes`: the bytes that each call takes, the oldest call first.
+    - `size`: the bytes that all calls take. It is the sum of `_totals`.
+    - `_calls`: for each connection, the bytes that each of its calls takes, the oldest call first.
+    - `_totals`: for each connection, the sum of these bytes.
     """
 
     def __init__(self) -> None:
         self.size = 0
-        self._sizes: OrderedDict[WaitingCall, int] = OrderedDict()
+        self._calls: dict[object, dict[WaitingCall, int]] = {}
+        self._totals: Counter[object] = Counter()
 
-    def add(self, call: WaitingCall, answer_bytes: int) -> None:
+    def add(self, connection: object, call: WaitingCall, answer_bytes: int) -> None:
         """Count an answer until `discard` is called. This may drop the answers of other calls."""
-        self.size += answer_bytes + CALL_BYTES
-        while self.size > BUDGET_BYTES and self._sizes:
-            oldest, size = self._sizes.popitem(last=False)
-            self.size -= size
-            oldest.drop_answer()
-        self._sizes[call] = answer_bytes + CALL_BYTES
+        size = answer_bytes + CALL_BYTES
+        while self.size + size > BUDGET_BYTES and self._totals:
+            ((largest, _),) = self._totals.most_common(1)
+            next(iter(self._calls[largest])).drop_answer()
+        self._calls.setdefault(connection, {})[call] = size
+        self._totals[connection] += size
+        self.size += size
 
-    def discard(self, call: WaitingCall) -> None:
+    def discard(self, connection: object, call: WaitingCall) -> None:
         """Stop counting the answer of a call, if it is counted."""
-        self.size -= self._sizes.pop(call, 0)
+        size = self._calls.get(connection, {}).pop(call, 0)
+        if size:
+            self._totals[connection] -= size
+            self.size -= size
+            if not self._calls[connection]:
+                del self._calls[connection], self._totals[connection]

@@ -184,7 +184,8 @@ def _read(field: Field) -> Iterator[tuple[int, list[str]]]:
     size = ["size = data[at]; at += 1", "if size > 127: size, at = read_varint(data, at - 1)"]
     value = "v = data[at:at + size]"
     if field.kind is FieldKind.STRING:
-        # etcd allows any bytes in a text. With escapes, different names and passwords stay so.
+        # etcd allows any bytes in a text. An escape keeps the value of an invalid byte, so two
+        # names or passwords that differ only in such bytes remain different.
         value += ".decode('utf-8', 'backslashreplace')"
     elif field.kind is FieldKind.MESSAGE:
         reader(field.of)

@@ -125,7 +125,7 @@ class Connection:
     - `_block`: an incomplete header block as (stream, ended, parts), or None.
     - `_received`: the received data for which the client has no new permission yet.
     - `_unfinished`: the size of the data in `_streams` that are not handled yet.
-    - `_emptied`: the streams whose waiting data were sent since the last call of `emptied`.
+    - `_emptied`: the streams for the next call of `emptied`.
     - `_leaving`, `_refusing`: the first and the last GOAWAY were sent.
     """
 
@@ -407,6 +407,7 @@ class Connection:
             stream.stalled += 1
             if stream.stalled > STALLED_SECONDS:
                 self.reset(stream.number, ErrorCode.CANCEL)
+                self._emptied.append(stream.number)
 
     # -- sending
 
@@ -429,7 +430,7 @@ class Connection:
         return sender.take()
 
     def emptied(self) -> list[int]:
-        """Return the streams whose waiting data were all sent since the last call."""
+        """Return the streams whose waiting data were all sent, or dropped, since the last call."""
         emptied, self._emptied = self._emptied, []
         return emptied
 

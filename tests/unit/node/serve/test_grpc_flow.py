@@ -32,6 +32,7 @@ from tests.unit.node.serve.grpc_wire import (
 
 MIB = 1 << 20
 WATCH_ALL = m.WatchRequest(create_request=m.WatchCreateRequest(b"\0", b"\0"))
+CLOSED_WINDOWS = PREFACE + settings(INITIAL_WINDOW_SIZE=0)
 CANCEL = (8).to_bytes(4)
 
 
@@ -108,7 +109,7 @@ async def test_a_stream_that_nobody_reads_holds_up_no_other(member: LoneMember) 
 async def test_answers_that_the_client_never_reads(member: LoneMember) -> None:
     """Their memory is free again after a minute, although the client still answers pings."""
     await member.change(m.PutRequest(b"a", bytes(1000)))
-    wire = Wire(member, PREFACE + settings(INITIAL_WINDOW_SIZE=0))
+    wire = Wire(member, CLOSED_WINDOWS)
     wire.send(call(1, RANGE_PATH, m.RangeRequest(b"a")), begin(3, WATCH_PATH), data(3, WATCH_ALL))
     assert {each.stream for each in await wire.read()} == {1, 3}
     for _ in range(60):
@@ -116,6 +117,7 @@ async def test_answers_that_the_client_never_reads(member: LoneMember) -> None:
     assert wire.frames() == []
     wire.sweep(0)
     assert wire.frames() == [Frame("RST_STREAM", 1, "CANCEL")]
+    assert wire.site.unread.size == 0
 
 
 async def test_too_many_unread_answers_end_the_connection(
@@ -123,7 +125,7 @@ async def test_too_many_unread_answers_end_the_connection(
 ) -> None:
     monkeypatch.setattr("esker.node.serve.http2.connection.UNREAD_BYTES_MAX", 10_000)
     await member.change(m.PutRequest(b"a", bytes(1000)))
-    wire = Wire(member, PREFACE + settings(INITIAL_WINDOW_SIZE=0))
+    wire = Wire(member, CLOSED_WINDOWS)
     for stream in range(1, 21, 2):
         wire.send(call(stream, RANGE_PATH, m.RangeRequest(b"a")))
     last = (await wire.read())[-1]
@@ -134,24 +136,43 @@ async def test_too_many_unread_answers_end_the_connection(
 async def test_unread_answers_of_all_connections_share_one_budget(
     member: LoneMember, monkeypatch: pytest.MonkeyPatch, size: int
 ) -> None:
-    """The oldest answers are dropped, so a client that reads still gets its whole answer."""
-    monkeypatch.setattr("esker.node.serve.unread_answers.BUDGET_BYTES", int(3.5 * size))
+    """The connection with the most waiting bytes loses answers, although another one is older."""
+    monkeypatch.setattr("esker.node.serve.unread_answers.BUDGET_BYTES", int(4.5 * size))
     await member.change(m.PutRequest(b"a", bytes(size)))
-    first, second, reader = (
-        Wire(member, PREFACE + settings(INITIAL_WINDOW_SIZE=0)) for _ in range(3)
-    )
-    for wire, stream in ((first, 1), (second, 1), (first, 3), (second, 3), (reader, 1)):
+    reader, first, second = (Wire(member, CLOSED_WINDOWS) for _ in range(3))
+    for wire, stream in ((reader, 1), (first, 1), (first, 3), (first, 5), (second, 1), (second, 3)):
         wire.send(call(stream, RANGE_PATH, m.RangeRequest(b"a", serializable=True)))
-    for wire in (first, second):
-        resets = [each for each in await wire.read() if each.kind == "RST_STREAM"]
-        assert resets == [Frame("RST_STREAM", 1, "ENHANCE_YOUR_CALM")]
+    resets = [each for each in await first.read() if each.kind == "RST_STREAM"]
+    assert resets == [Frame("RST_STREAM", stream, "ENHANCE_YOUR_CALM") for stream in (1, 3)]
     reader.send(window(0, 2 * MIB), window(1, 2 * MIB))
     assert await reader.answer() == (0, "")
     assert (await reader.responses(m.RangeResponse))[0]["count"] == "1"
-    assert 2 * size < reader.site.unread.size < 3 * size
-    first.send(frame(Kind.RST_STREAM, 0, 3, CANCEL))
+    assert 3 * size < reader.site.unread.size < 4 * size
+    first.send(frame(Kind.RST_STREAM, 0, 5, CANCEL))
     second.protocol.connection_lost(None)
     assert reader.site.unread.size == 0
+
+
+async def test_a_long_answer_counts_before_its_first_byte_is_sent(member: LoneMember) -> None:
+    await member.change(m.PutRequest(b"a", bytes(MIB)), m.PutRequest(b"b", bytes(MIB)))
+    wire = Wire(member, CLOSED_WINDOWS)
+    wire.send(call(1, RANGE_PATH, m.RangeRequest(b"a", b"c")))
+    await wire.read()
+    assert wire.site.calls.memory.size >= 2 * MIB
+    wire.send(frame(Kind.RST_STREAM, 0, 1, CANCEL))
+    assert wire.site.calls.memory.size == 0
+
+
+async def test_a_slow_client_gets_a_small_answer_as_long_as_it_reads(member: LoneMember) -> None:
+    """This holds also while other clients wait for the memory of large answers."""
+    await member.change(m.PutRequest(b"a", bytes(100_000)))
+    wire = Wire(member, CLOSED_WINDOWS)
+    wire.send(window(0, MIB), call(1, RANGE_PATH, m.RangeRequest(b"a", serializable=True)))
+    begun = wire.site.connections.now
+    for second in range(101):
+        wire.site.connections.sweep(begun + second, crowded=True)
+        wire.send(window(1, 1000))
+    assert await wire.answer() == (0, "")
 
 
 # -- requests
