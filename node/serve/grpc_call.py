@@ -76,21 +76,16 @@ class GrpcCall:
         reader = self._reader
         if reader is None:
             return
-        try:
-            # A call has one message. Everything after it is ignored.
-            if data and not reader.ready():
-                reader.feed(data)
-            complete = reader.ready()
-            if not last:
+        body = reader.whole(data) if last else None
+        if body is None:
+            try:
+                body = _collect(reader, data, last=last)
+            except (RequestFailed, MessageTooLarge) as error:
+                self._reader = None
+                self._call.abandon()
+                self._respond(error)
+            if body is None:
                 return
-            if not complete:
-                raise RequestFailed(UNKNOWN, "unexpected EOF" if reader.waiting else "EOF")
-            body = reader.take()
-        except (RequestFailed, MessageTooLarge) as error:
-            self._reader = None
-            self._call.abandon()
-            self._respond(error)
-            return
         self._reader = None
         connection, route = self._connection, self._head.route
         assert route is not None
@@ -217,3 +212,16 @@ class GrpcCall:
         self._pieces = None
         self._connection.site.unread.discard(self._connection, self)
         self._call.abandon()
+
+
+def _collect(reader: MessageReader, data: bytes, *, last: bool) -> bytes | None:
+    """Take a part of a request. With `last`, return the message of the request. Raise RequestFailed
+    or MessageTooLarge if there is no acceptable message.
+    """
+    # A call has one message. Everything after it is ignored.
+    if data and not reader.ready():
+        reader.feed(data)
+    complete = reader.ready()
+    if last and not complete:
+        raise RequestFailed(UNKNOWN, "unexpected EOF" if reader.waiting else "EOF")
+    return reader.take() if last else None

@@ -20,7 +20,7 @@ from esker.node.serve.grpc_call import GrpcCall
 from esker.node.serve.grpc_messages import PREFIX_BYTES
 from esker.node.serve.grpc_request import ANSWER_HEAD, GrpcHead, GrpcRules, seconds, trailers
 from esker.node.serve.grpc_stream import GrpcStream
-from esker.node.serve.http2.connection import Connection, Data, Event, Headers
+from esker.node.serve.http2.connection import Connection, Data, Headers
 from esker.node.serve.http2.frames import PREFACE, ErrorCode
 from esker.node.serve.site import Site
 from esker.node.services.methods import Credentials, Unary
@@ -123,21 +123,18 @@ class GrpcConnection(ClientConnection):
     def _receive(self, data: bytes) -> None:
         self._flushing = True
         for event in self._http2.receive(data):
-            self._handle(event)
+            if type(event) is Headers:
+                self._begin(event)
+            elif (exchange := self._exchanges.get(event.stream)) is None:
+                continue
+            elif type(event) is Data:
+                exchange.feed(event.data, last=event.ended)
+            else:
+                del self._exchanges[event.stream]
+                exchange.abandon()
         self._flush()
         if self._http2.paused or not self._reading:
             self._plan_reading()
-
-    def _handle(self, event: Event) -> None:
-        if isinstance(event, Headers):
-            self._begin(event)
-        elif (exchange := self._exchanges.get(event.stream)) is None:
-            return
-        elif isinstance(event, Data):
-            exchange.feed(event.data, last=event.ended)
-        else:
-            del self._exchanges[event.stream]
-            exchange.abandon()
 
     def _begin(self, request: Headers) -> None:
         number, head, deadline = request.stream, request.head, inf

@@ -94,6 +94,15 @@ class MessageReader:
             self._data = bytearray(memoryview(waiting)[self._at :]) + data
         self._at = 0
 
+    def whole(self, data: bytes) -> bytes | None:
+        """Return the message if `data` are the first data, and are exactly one message that is
+        allowed and not compressed. This is true for nearly all calls. Otherwise return None.
+        """
+        length = len(data) - PREFIX_BYTES
+        if self._data or not 0 <= length <= self._limit or _read_prefix(data, 0) != (0, length):
+            return None
+        return data[PREFIX_BYTES:]
+
     def ready(self) -> bool:
         """Return whether the next message is complete. Raise RequestFailed or MessageTooLarge if
         the message cannot be accepted, as soon as its prefix has arrived.

@@ -82,6 +82,7 @@ class RawNode:
         self.raft = Raft(config, storage, logger)
         self._hard_state, _ = storage.initial_state()
         self._soft_state = SoftState()
+        self._last_mark = self._mark()
 
     # --- inputs
 
@@ -241,6 +242,8 @@ class RawNode:
             soft_state = self._soft_state = SoftState(raft.leader, raft.role)
         if (raft.term, raft.vote, raft.log.committed) != before:
             hard_state = self._hard_state = HardState(raft.term, raft.vote, raft.log.committed)
+        if entries or snapshot is not None or raft.term != self._last_mark.term:
+            self._last_mark = self._mark()
         ready = Ready(
             soft_state=soft_state,
             hard_state=hard_state,
@@ -253,7 +256,7 @@ class RawNode:
             messages_after_append=raft.after_append,
             committed=committed,
             read_states=raft.read_states,
-            mark=self._mark(),
+            mark=self._last_mark,
         )
         raft.messages, raft.after_append, raft.read_states = [], [], []
         return ready

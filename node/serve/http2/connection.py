@@ -31,11 +31,14 @@ import msgspec
 from esker.node.serve.http2 import frames
 from esker.node.serve.http2.frames import (
     ACK,
+    DATA,
     END_HEADERS,
     END_STREAM,
     FRAME_BYTES,
     HEADER,
     HEADER_BYTES,
+    HEADERS,
+    PADDED,
     ConnectionFailed,
     ErrorCode,
     Kind,
@@ -212,8 +215,15 @@ class Connection:
                     self.paused = True
                     break
                 at = end
-                work += 1 if kind == 0 else 1 + (end - begin >> 8)
-                self._frame(kind, flags, number & WINDOW_MAX, data[begin:end], events)
+                work += 1 if kind == DATA else 1 + (end - begin >> 8)
+                number, payload = number & WINDOW_MAX, data[begin:end]
+                # A usual call consists of these two frames, so they take the shortest way.
+                if kind == DATA and self._block is None:
+                    self._data(flags, number, payload, events)
+                elif kind == HEADERS and flags == END_HEADERS and self._block is None:
+                    self._begin(number, payload, False, events)
+                else:
+                    self._frame(kind, flags, number, payload, events)
         except ConnectionFailed as failure:
             self._fail(failure.code, str(failure))
         except ListTooLong as error:
@@ -227,8 +237,6 @@ class Connection:
         if self._block is not None and kind != Kind.CONTINUATION:
             raise _error("a frame inside a header block")
         match kind:
-            case frames.DATA:
-                self._data(flags, number, payload, out)
             case frames.HEADERS:
                 self._headers(flags, number, _unpadded(flags, payload), out)
             case Kind.CONTINUATION:
@@ -273,7 +281,7 @@ class Connection:
             text = "too many bytes of incomplete requests"
             raise ConnectionFailed(ErrorCode.ENHANCE_YOUR_CALM, text)
         stream.ended = ended
-        out.append(Data(number, _unpadded(flags, payload), ended))
+        out.append(Data(number, _unpadded(flags, payload) if flags & PADDED else payload, ended))
 
     def _headers(self, flags: int, number: int, block: bytes, out: list[Event]) -> None:
         if flags & frames.WITH_PRIORITY:
@@ -536,7 +544,7 @@ def _error(text: str) -> ConnectionFailed:
 
 
 def _unpadded(flags: int, payload: bytes) -> bytes:
-    if not flags & frames.PADDED:
+    if not flags & PADDED:
         return payload
     if not payload or payload[0] >= len(payload):
         raise _error("more padding than payload")

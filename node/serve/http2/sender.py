@@ -30,6 +30,7 @@ connections get their turn.
 _FRAME_COST = 2048
 """A shorter frame counts as this many bytes, because making it takes as long."""
 _ROUND = 100
+_LAST_FLAGS = END_HEADERS | END_STREAM
 
 
 class Http2Stream:
@@ -127,7 +128,7 @@ class Sender:
                 self._window -= size
                 self._turn_bytes -= size
                 stream.window -= size
-                self._out.append(frame(DATA, 0, number, data))
+                self._out.append(HEADER.pack(size >> 8, size & 255, DATA, 0, number) + data)
             else:
                 self._wait(stream, data)
         if trailers:
@@ -186,7 +187,9 @@ class Sender:
         self._out.append(frame(DATA, 0, stream.number, data))
 
     def _finish(self, stream: Http2Stream, trailers: bytes) -> None:
-        self._out.append(frame(HEADERS, END_HEADERS | END_STREAM, stream.number, trailers))
+        size = len(trailers)
+        head = HEADER.pack(size >> 8, size & 255, HEADERS, _LAST_FLAGS, stream.number)
+        self._out.append(head + trailers)
         stream.finished = True
 
     def drop(self, stream: Http2Stream) -> None:
