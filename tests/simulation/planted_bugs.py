@@ -95,7 +95,7 @@ RAFT = (
             "if may_grant and up_to_date:",
             "if may_grant:",
         ),
-        seed=11,
+        seed=20,
         within=50,
     ),
     bug(
@@ -118,7 +118,7 @@ RAFT = (
             "if message.type in AFTER_APPEND:",
             "if message.type in AFTER_APPEND and message.type != MessageType.APPEND_RESPONSE:",
         ),
-        seed=2,
+        seed=4,
         within=50,
     ),
     bug(
@@ -129,7 +129,7 @@ RAFT = (
             "sync=ready.must_sync",
             "sync=False",
         ),
-        seed=0,
+        seed=1,
         within=50,
     ),
     bug(
@@ -163,7 +163,7 @@ RAFT = (
             "if not self.match_term(previous, previous_term):",
             "if previous > self.last_index():",
         ),
-        seed=37,
+        seed=25,
         within=500,
     ),
     bug(
@@ -174,7 +174,7 @@ RAFT = (
             "self.commit_to(min(commit, last_new))",
             "self.commit_to(last_new)",
         ),
-        seed=6,
+        seed=2,
         within=50,
     ),
     bug(
@@ -185,7 +185,7 @@ RAFT = (
             "[progress[voter].match for voter in self.conf.voters],",
             "[progress[voter].match for voter in (*self.conf.voters, *self.conf.learners)],",
         ),
-        seed=12,
+        seed=34,
         within=200,
     ),
     bug(
@@ -269,7 +269,7 @@ READS = (
             "if asking is None or token not in asking.tokens:",
             "if asking is None:",
         ),
-        seed=20,
+        seed=130,
         within=500,
     ),
     bug(
@@ -280,7 +280,7 @@ READS = (
             "if index <= self._applied():",
             "if True:",
         ),
-        seed=2,
+        seed=1,
         within=50,
     ),
     bug(
@@ -291,7 +291,7 @@ READS = (
             "asking.index = index",
             "asking.index = index\n    asking.readers += self._gathering\n    self._gathering = []",
         ),
-        seed=71,
+        seed=20,
         within=200,
     ),
 )
@@ -328,7 +328,7 @@ APPLY = (
             "COUNTER_BITS | first_id",
             "COUNTER_BITS",
         ),
-        seed=0,
+        seed=1,
         within=50,
     ),
     bug(
@@ -471,7 +471,7 @@ HISTORY = (
             "if not dead or newest.main == revision:",
             "if not dead:",
         ),
-        seed=1,
+        seed=12,
         within=100,
         like="etcd issue 18089",
     ),
@@ -547,7 +547,7 @@ WATCHES = (
             "if watcher.progress_notify and watcher.state == State.SYNCED and not self.full:",
             "if watcher.progress_notify:",
         ),
-        seed=16,
+        seed=2,
         within=200,
         like="etcd PR 15695",
     ),
@@ -571,7 +571,7 @@ WATCHES = (
             "if older or not self.watched:",
             "self._synced_rev = store.current_rev\n    if older or not self.watched:",
         ),
-        seed=4,
+        seed=9,
         within=200,
     ),
 )
@@ -618,7 +618,7 @@ LEASES = (
             "self._backend.delete(LEASE, id_key(number))",
             "pass",
         ),
-        seed=2,
+        seed=6,
         within=50,
     ),
     bug(
@@ -639,7 +639,7 @@ LEASES = (
             "if term != self._term:",
             "if False:",
         ),
-        seed=3,
+        seed=4,
         within=50,
     ),
     bug(
@@ -650,7 +650,7 @@ LEASES = (
             "ttl = None if self._doubtful else self.expiry.renew(number, now)",
             "ttl = self.expiry.renew(number, now)",
         ),
-        seed=433,
+        seed=69,
         within=500,
     ),
 )

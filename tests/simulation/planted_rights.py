@@ -70,7 +70,7 @@ _RIGHTS = (
             "if request.revision != self.revision:",
             "if False:",
         ),
-        seed=11,
+        seed=15,
         within=100,
     ),
     bug(
@@ -92,7 +92,7 @@ _RIGHTS = (
             "if stamp != self._stamp:",
             "if False:",
         ),
-        seed=71,
+        seed=143,
         within=400,
     ),
     bug(
