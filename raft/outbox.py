@@ -8,15 +8,16 @@ next append is sent in this time and makes it needless:
 
     append 7 ─► responses ─► 7 is committed ─► wait ─► append 8 with commit index 7
 
-A commit, and a linearizable read, need only a quorum. So while requests follow each other closely,
-only the followers of the last quorum get each message at once. The spare followers get the entries
-of WAIT_SECONDS in one append, which costs them one sync:
+A commit needs only a quorum. So while writes follow each other closely, only the followers of the
+last quorum get each append at once. The spare followers get the entries of WAIT_SECONDS in one
+append, which costs them one sync:
 
     follower A   7   8   9   10  11  12
     follower B   7           8 to 10
 
 If A stops answering, a client waits for at most WAIT_SECONDS longer. Then B completes the quorum,
-and A is the spare follower. Raft is safe with any delay of messages.
+and A is the spare follower. Raft is safe with any delay of messages. The heartbeats for
+linearizable reads are never delayed: they cost no sync, and a read needs only the faster follower.
 
 Nothing is delayed for a follower whose own clients wait. There are two such cases: the follower has
 just forwarded a request, or its answers say that its clients watch for changes.
@@ -103,7 +104,7 @@ class Outbox:
         return False
 
     def delay(self, member: int) -> bool:
-        """Whether the messages for `member`, which the last quorum did not need, may wait. The
+        """Whether the appends for `member`, which the last quorum did not need, may wait. The
         first message after a pause never waits.
         """
         if self._is_eager(member):

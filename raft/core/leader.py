@@ -134,7 +134,7 @@ def flush(raft: Raft, notify: Callable[[int], bool], delay: Callable[[int], bool
 
     If there is no new entry for a follower, `notify(follower)` says whether the new commit index
     alone is worth an append. If the last quorum did not need a follower, `delay(follower)` says
-    whether its messages may wait for `send_delayed`.
+    whether its appends may wait for `send_delayed`.
     """
     read_due, append_due = raft.reads.due, raft.append_due
     if not (read_due or append_due) or raft.role != Role.LEADER:
@@ -143,20 +143,18 @@ def flush(raft: Raft, notify: Callable[[int], bool], delay: Callable[[int], bool
     for peer, progress in raft.tracker.progress.items():
         if peer == raft.id:
             continue
-        if read_due and not (progress.spare_for_reads and delay(peer)):
+        if read_due:
             _send_heartbeat(raft, peer, progress)
         if append_due and not (progress.spare and delay(peer)):
             _replicate(raft, peer, progress, notify)
 
 
 def send_delayed(raft: Raft, *, commit: bool) -> None:
-    """Send everything that `flush` has left out: entries, the commit index, and heartbeats for
-    reads that still wait. Without `commit`, a commit index is sent only together with entries.
+    """Send the entries and the commit index that `flush` has left out. Without `commit`, a commit
+    index is sent only together with entries.
     """
     for peer, progress in raft.tracker.progress.items():
         if peer != raft.id:
-            if raft.reads.pending:
-                _send_heartbeat(raft, peer, progress)
             _replicate(raft, peer, progress, lambda follower: commit)
 
 

@@ -38,7 +38,6 @@ class Progress(msgspec.Struct, kw_only=True):
     sent_commit       the greatest commit index in the messages that were sent to the peer
     commit            the greatest commit index that the peer reported
     spare             the last commit had its quorum before this peer answered
-    spare_for_reads   the same for the last read; a peer with a slow disk still confirms reads fast
     inflights         the last index of each append that is not answered yet, in ascending order
     max_inflight      the greatest number of such appends
     """
@@ -52,7 +51,6 @@ class Progress(msgspec.Struct, kw_only=True):
     sent_commit: int = 0
     commit: int = 0
     spare: bool = False
-    spare_for_reads: bool = False
     inflights: deque[int] = msgspec.field(default_factory=deque)
     max_inflight: int
 

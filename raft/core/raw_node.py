@@ -227,7 +227,7 @@ class RawNode:
         `send_delayed`.
 
         A leader asks `delay(follower)` for a follower that its last quorum did not need. If the
-        answer is True, this follower gets no messages now, and the caller must call `send_delayed`
+        answer is True, this follower gets no appends now, and the caller must call `send_delayed`
         soon.
         """
         raft = self.raft

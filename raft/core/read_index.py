@@ -51,12 +51,8 @@ def recheck(raft: Raft) -> None:
     """Answer the reads that are confirmed now. After a configuration change, a smaller quorum
     may confirm more reads.
     """
-    confirmed = raft.reads.take_confirmed(raft.tracker.conf, raft.id)
-    for read in confirmed:
+    for read in raft.reads.take_confirmed(raft.tracker.conf, raft.id):
         answer(raft, read.reader, read.token, read.index)
-    if confirmed:
-        for peer, progress in raft.tracker.progress.items():
-            progress.spare_for_reads = raft.reads.echoed.get(peer, 0) < confirmed[-1].position
 
 
 def answer(raft: Raft, reader: int, token: int, index: int) -> None:

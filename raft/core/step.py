@@ -210,7 +210,7 @@ def apply_conf_change(raft: Raft, change: ConfChange) -> ConfState:
     if raft.transferee != NONE and not tracker.is_voter(raft.transferee):
         raft.end_transfer()
     for peer in progress.values():
-        peer.spare = peer.spare_for_reads = False  # The new quorum may need any follower.
+        peer.spare = False  # The new quorum may need any follower.
     # A new member needs the whole log. After a removal the quorum may be smaller, so that more
     # entries are committed and more reads are confirmed.
     raft.append_due = True

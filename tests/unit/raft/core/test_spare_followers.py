@@ -1,4 +1,4 @@
-"""A leader may delay its messages to the followers that its last quorum did not need."""
+"""A leader may delay its appends to the followers that its last quorum did not need."""
 
 from __future__ import annotations
 
@@ -7,11 +7,11 @@ import pytest
 from esker.raft.core.conf_change import ConfChange, ConfChangeSingle, ConfChangeType
 from esker.raft.core.message import MessageType
 from tests.raft_status import status_of
-from tests.unit.raft.core_fixture import Core, of_type
+from tests.unit.raft.core_fixture import Core
 
 
 def leader(*answers: int) -> Core:
-    """Return a leader whose followers have confirmed its first entry, and a read, in this order."""
+    """Return a leader whose followers have confirmed its first entry in this order."""
     core = Core(voters=(1, *sorted(answers)))
     core.node.campaign()
     for kind in (MessageType.PRE_VOTE_RESPONSE, MessageType.VOTE_RESPONSE):
@@ -19,10 +19,6 @@ def leader(*answers: int) -> Core:
             core.step(kind, member, 1)
     for member in answers:
         core.step(MessageType.APPEND_RESPONSE, member, 1, index=1)
-    core.node.read_index(6)
-    core.finish()
-    for member in answers:
-        core.step(MessageType.HEARTBEAT_RESPONSE, member, 1, context=1)
     return core
 
 
@@ -39,8 +35,6 @@ def served_at_once(core: Core) -> list[int]:
 def test_a_quorum_is_never_delayed(answers: tuple[int, ...], quorum: list[int]) -> None:
     core = leader(*answers)
     core.node.propose([b"a"])
-    assert served_at_once(core) == quorum
-    core.node.read_index(7)
     assert served_at_once(core) == quorum
 
 
@@ -64,14 +58,7 @@ def test_the_only_follower_that_is_left_is_not_spare() -> None:
     assert served_at_once(core) == [3]
 
 
-def test_a_silent_follower_is_replaced_when_clients_only_read() -> None:
+def test_a_read_asks_the_spare_follower_too() -> None:
     core = leader(2, 3)
     core.node.read_index(7)
-    assert served_at_once(core) == [2]
-    core.node.send_delayed()
-    (asked,) = (each for each in of_type(core.finish(), MessageType.HEARTBEAT) if each.to == 3)
-    core.step(MessageType.HEARTBEAT_RESPONSE, 3, 1, context=asked.context)
-    core.node.read_index(8)
-    assert served_at_once(core) == [3]
-    core.node.propose([b"a"])
-    assert served_at_once(core) == [2], "a read says nothing about the disk of a follower"
+    assert served_at_once(core) == [2, 3]
