@@ -71,6 +71,8 @@ def process(program: list[str], at: str) -> Program:
         running.stdin.flush()
         out = b"".join(running.stdout.readline() for _ in range(wanted.lines))
         running.send_signal(signal.SIGINT)
+        # `communicate` closes the input. The program could see that end before the signal.
+        running.wait(timeout=60)
         _, err = running.communicate(timeout=60)
         code = running.returncode
         # A shell shows the end by a signal as 128 and its number.
