@@ -44,6 +44,7 @@ forward another request within this time.
 """
 
 _ANSWERS = (MessageType.APPEND_RESPONSE, MessageType.HEARTBEAT_RESPONSE)
+_REQUESTS = (MessageType.PROPOSE, MessageType.READ_INDEX)
 
 
 class Outbox:
@@ -54,6 +55,7 @@ class Outbox:
     _eager_until   for each member that forwarded a request: the time until which it learns of
                    commits at once
     _eager         the members whose clients watch for changes
+    _asking_until  the time until which this member counts as one that has just forwarded a request
     """
 
     def __init__(
@@ -77,6 +79,7 @@ class Outbox:
         self._committed_at = 0.0
         self._eager_until: dict[int, float] = {}
         self._eager: set[int] = set()
+        self._asking_until = 0.0
 
     def send(self, messages: list[Message]) -> None:
         """Send `messages` in their order. Each snapshot is sent on a connection of its own."""
@@ -85,11 +88,18 @@ class Outbox:
         for message in messages:
             if message.snapshot is not None:
                 self._snapshots.send(message)
-            else:
-                message.eager = watched and message.type in _ANSWERS
-                small.append(message)
+                continue
+            if message.type in _ANSWERS:
+                message.eager = watched
+            elif message.type in _REQUESTS:
+                self._asking_until = self._loop.time() + EAGER_SECONDS
+            small.append(message)
         if small:
             self._transport.send(small)
+
+    def clients_wait(self) -> bool:
+        """Whether clients of this follower probably wait for the next committed entries."""
+        return self._clients_watch() or self._loop.time() < self._asking_until
 
     # -- delays
 

@@ -74,10 +74,20 @@ class ReadyHandler:
         self._runner.wake()
 
     def run(self) -> None:
-        """Pass the proposals of this turn to the core, and do the work that the core hands out."""
+        """Pass the proposals of this turn to the core, and do the work that the core hands out.
+
+        An append usually brings a follower a new entry and the commit of the entry before. To apply
+        that older entry needs the interpreter's lock. The thread of the log would wait for the
+        lock, and the leader's client would wait for this thread. So a follower applies after the
+        write (`_written`), unless its own clients wait. If the disk stalls, the next turn applies.
+        """
         if self._proposals:
             self._propose()
+        was_idle = not self._wal.busy
         self._collect()
+        began_to_write = was_idle and self._wal.busy
+        if not began_to_write or self.role == Role.LEADER or self._outbox.clients_wait():
+            self._apply()
 
     def _propose(self) -> None:
         proposals, self._proposals = self._proposals, []
@@ -92,7 +102,6 @@ class ReadyHandler:
         node, outbox = self._node, self._outbox
         while node.has_ready():
             self._take(node.ready(outbox.notify, outbox.delay))
-        self._apply()
 
     def _take(self, ready: Ready) -> None:
         storage = self._storage
@@ -138,6 +147,7 @@ class ReadyHandler:
             self._runner.wake()
         else:
             self._collect()
+            self._apply()
 
     def _durable(self, ready: Ready) -> None:
         """Send the messages that had to wait for the disk, and tell the core that this Ready is

@@ -124,6 +124,57 @@ async def test_entries_are_acknowledged_and_applied_after_they_are_durable(
     assert (node.status().applied, node.driver.commit_index) == (2, 2)
 
 
+async def follower_of_a_lone_writer(start_node: StartNode) -> Node:
+    """A follower that has the first entry on its disk, and does not know of its commit."""
+    node = await start_node(1, tick_seconds=NEVER)
+    node.receive(append(line(1)))
+    await turn()
+    node.wal.write()
+    types(node.transport)
+    return node
+
+
+async def test_a_follower_applies_after_it_has_written_the_next_entry(
+    start_node: StartNode,
+) -> None:
+    node = await follower_of_a_lone_writer(start_node)
+    node.receive(append(line(2), commit=1))
+    await turn()
+    assert node.machine.batches == []
+    node.wal.write()
+    assert types(node.transport) == [MessageType.APPEND_RESPONSE]
+    assert node.machine.batches == [[1]]
+
+
+async def test_a_follower_with_a_stalled_disk_applies_at_its_next_tick(
+    start_node: StartNode,
+) -> None:
+    node = await follower_of_a_lone_writer(start_node)
+    node.receive(append(line(2), commit=1))
+    await turn()
+    node.tick()
+    await turn()
+    assert node.machine.batches == [[1]]
+
+
+@pytest.mark.parametrize("client", ["watches", "writes", "reads"])
+async def test_a_follower_whose_client_waits_applies_at_once(
+    start_node: StartNode, monkeypatch: pytest.MonkeyPatch, client: str
+) -> None:
+    monkeypatch.setattr("esker.raft.outbox.EAGER_SECONDS", NEVER)
+    node = await follower_of_a_lone_writer(start_node)
+    if client == "writes":
+        node.driver.propose(b"line", 7)
+    elif client == "reads":
+        node.driver.read_index(7)
+    else:
+        node.machine.watched = True
+    await turn()
+    node.receive(append(line(2), commit=1))
+    await turn()
+    assert node.machine.batches == [[1]]
+
+
 async def test_responses_keep_the_order_of_the_writes(start_node: StartNode) -> None:
     node = await start_node(1, tick_seconds=NEVER)
     node.receive(append(line(1)))
