@@ -190,10 +190,14 @@ class IncomingHandshake(asyncio.Protocol):
             self._transport.close()
 
     def refuse(self, why: str) -> None:
-        """Close the connection, and log the reason."""
+        """Close the connection, and log the reason.
+
+        A connection with TLS that is being closed already waits for a confirmation of the other
+        side, which may never come. So it is aborted, too.
+        """
         if not self._transport.is_closing():
             self._warn(why)
-            self.abort()
+        self.abort()
 
     def abort(self) -> None:
         self._end()

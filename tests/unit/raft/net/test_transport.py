@@ -9,12 +9,13 @@ import pytest
 
 from esker.raft.codec import encode_message
 from esker.raft.core.types import Entry
-from esker.raft.net.accepting import HANDSHAKES_MAX
+from esker.raft.net.accepting import HANDSHAKES_MAX, IncomingHandshake
 from esker.raft.net.framing import FrameType, pack_frame
 from esker.raft.net.handshake import Answer, Confirmation, Hello, StreamKind, Verdict, read_answer
 from esker.raft.net.outgoing_stream import CALL_BYTES_MAX
 from esker.raft.net.sockets import PeerUrl
 from esker.raft.net.transport import CallFailed, PeerUnavailable
+from tests.unit.node.serve.connection_fixture import FakeTransport
 from tests.unit.raft.transport_fixture import (
     CHALLENGE,
     CLUSTER,
@@ -486,6 +487,17 @@ async def test_connections_in_their_handshake_are_bounded(
     await eventually(lambda: len(pending) == HANDSHAKES_MAX - 1)
     for _, writer in connections:
         writer.transport.abort()
+
+
+async def test_handshakes_that_close_slowly_are_bounded_too(start_member: StartMember) -> None:
+    """A connection with TLS stays open after `close` until the other side confirms the end."""
+    acceptor = (await start_member(2)).transport.acceptor
+    transports = [FakeTransport() for _ in range(HANDSHAKES_MAX + 3)]
+    for transport in transports:
+        handshake = IncomingHandshake(acceptor)
+        handshake.connection_made(transport)
+        handshake.data_received(Hello.discover().pack())
+    assert [each.closed for each in transports] == ["abort"] * 3 + ["close"] * HANDSHAKES_MAX
 
 
 async def test_the_handshake_has_a_time_limit(
