@@ -11,6 +11,7 @@ import hashlib
 import re
 import time
 from collections.abc import AsyncIterator, Awaitable
+from contextlib import suppress
 from typing import TypeVar
 
 from esker.node.apply.errors import (
@@ -59,6 +60,9 @@ ALARMS_MAX = 1000
 """With so many raised alarms, a client can raise no more. A cluster has two alarms for each member,
 but a client may name members that do not exist.
 """
+
+CATCH_UP_SECONDS = 1.0
+"""How long a defragmentation waits for the entries that were committed before its request."""
 
 _VERSION = re.compile(r"(0|[1-9]\d{0,8})\.(0|[1-9]\d{0,8})(\.(0|[1-9]\d{0,8}))?", re.ASCII)
 
@@ -123,6 +127,18 @@ class MaintenanceService:
         )
 
     async def defragment(self, _request: EmptyMessage, _asker: Asker) -> EmptyMessage:
+        """Return the unused pages of this member's database to the disk.
+
+        A client usually compacts first, perhaps through another member. If this member had not
+        applied that compaction yet, its file would stay large. So it first catches up with the
+        leader. A member that cannot catch up is defragmented all the same, because an operator may
+        need the space to repair the cluster.
+        """
+        if self._consensus.leader:
+            caught_up = asyncio.Event()
+            self._consensus.linearizable(lambda _error: caught_up.set())
+            with suppress(TimeoutError):
+                await asyncio.wait_for(caught_up.wait(), CATCH_UP_SECONDS)
         await _timed(self._histograms.defragment, self._database.defragment())
         return EmptyMessage()
 
