@@ -4,14 +4,16 @@ For each message, this module generates a function that reads it and a function 
 from the table of fields (`node.wire.fields`). The function that reads a `LeaseTimeToLiveRequest`,
 for example, is
 
-    def read_LeaseTimeToLiveRequest(data, at, end, fields):
-        ID = 0; keys = False
+    def read_LeaseTimeToLiveRequest(data, at, end, fields, ID=0, keys=False):
         for _ in fields:
             if at >= end: break
             tag = data[at]; at += 1
             if tag > 127: tag, at = read_varint(data, at - 1)
-            if tag == 8: ID, at = read_varint(data, at); ID = ID - 2**64 if ID >> 63 else ID
-            elif tag == 16: keys, at = read_varint(data, at); keys = keys != 0
+            if tag == 8:
+                v = data[at]; at += 1
+                if v > 127: v, at = read_varint(data, at - 1); v -= v >> 63 << 64
+                ID = v
+            elif tag == 16: ...
             elif tag >> 3 in {1, 2}: raise Malformed
             else: at = skip(data, at, tag)
         else: raise Malformed
@@ -140,10 +142,11 @@ def _define_reader(message: Any) -> None:
     _SCOPE["read_" + name] = None  # Reserve the name, because a message may contain itself.
     _SCOPE[name] = message
     fields, empty = fields_of(message), message()
-    lines = [f"def read_{name}(data, at, end, fields):"]
-    for field in fields:
-        default = [] if field.repeated else getattr(empty, field.name)
-        lines.append(f"    {field.name} = {default!r}")
+    # The defaults are parameters, because the interpreter sets these without running any code.
+    single = [field.name for field in fields if not field.repeated]
+    defaults = ", ".join(f"{each}={getattr(empty, each)!r}" for each in single)
+    lines = [f"def read_{name}(data, at, end, fields, {defaults}):"]
+    lines += [f"    {field.name} = []" for field in fields if field.repeated]
     lines += [
         "    for _ in fields:",
         "        if at >= end: break",
@@ -174,7 +177,7 @@ def _read(field: Field) -> Iterator[tuple[int, list[str]]]:
     name = field.name
     store = f"{name}.append(v)" if field.repeated else f"{name} = v"
     if not _length_delimited(field):
-        number = ["v, at = read_varint(data, at)", _converted(field.kind)]
+        number = _read_number(field.kind)
         yield _tag(field, _VARINT), [*number, store]
         if field.repeated:
             packed = ["size, at = read_varint(data, at)", "stop = at + size"]
@@ -193,15 +196,17 @@ def _read(field: Field) -> Iterator[tuple[int, list[str]]]:
     yield _tag(field, _BYTES), [*size, value, "at += size", store]
 
 
-def _converted(kind: FieldKind) -> str:
+def _read_number(kind: FieldKind) -> list[str]:
+    """Return the lines of source that read a number into `v`. Most numbers have one byte."""
+    short, long = "v = data[at]; at += 1", "if v > 127: v, at = read_varint(data, at - 1)"
     match kind:
         case FieldKind.BOOL:
-            return "v = v != 0"
+            return [short, long, "v = v != 0"]
         case FieldKind.UINT32:
-            return "v &= 0xffffffff"
+            return [short, long + "; v &= 0xffffffff"]
         case FieldKind.UINT64:
-            return "pass"
-    return "if v >> 63: v -= 1 << 64"
+            return [short, long]
+    return [short, long + "; v -= v >> 63 << 64"]
 
 
 def reader(message: type) -> Callable[[bytes], Any]:
