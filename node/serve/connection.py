@@ -37,7 +37,15 @@ from esker.node.serve.routes import Route
 from esker.node.serve.site import Site
 from esker.node.serve.streams import HttpStream
 from esker.node.services.methods import Credentials, Unary
-from esker.node.wire.errors import OK, MessageTooLarge, MethodNotAllowed, NotFound, Refusal, refusal
+from esker.node.wire.errors import (
+    CANCELED,
+    OK,
+    MessageTooLarge,
+    MethodNotAllowed,
+    NotFound,
+    Refusal,
+    refusal,
+)
 
 READ_AHEAD_BYTES_MAX = 1 << 18
 """The size of the requests that may wait while an earlier request is served. If more bytes wait,
@@ -97,20 +105,17 @@ class HttpConnection(ClientConnection):
             if begins:
                 self.since = self.connections.now
             self._serve()
-        elif self._reader.waiting > READ_AHEAD_BYTES_MAX:
-            self._stop_reading()
+        elif reader.waiting > READ_AHEAD_BYTES_MAX:
+            if self.exchange is not None and self.exchange.endless:
+                # This stream ends only when the client or the member ends it. So requests behind it
+                # would never be served.
+                self.abort()
+            else:
+                self._set_reading(False)
 
     def resume_writing(self) -> None:
         super().resume_writing()
         self._site.calls.loop.call_soon(self._serve)
-
-    def _stop_reading(self) -> None:
-        if self.exchange is not None and self.exchange.endless:
-            # This stream ends only when the client or the member ends it. So requests behind it
-            # would never be served.
-            self.abort()
-        else:
-            self._set_reading(False)
 
     def _deadline(self) -> float:
         waiting = self._reader.waiting
@@ -211,7 +216,7 @@ class HttpConnection(ClientConnection):
         if transport is None or transport.is_closing():
             # The connection has ended, but `connection_lost` may not have been called yet. Writing
             # now would raise an error in the middle of an applied batch.
-            self.exchange = None
+            self._abandon()
             return
         if isinstance(response, Exception):
             self._fail(route, response)
@@ -233,6 +238,13 @@ class HttpConnection(ClientConnection):
         site.calls.counters.sent_bytes += len(body)
         transport.write(site.answers.response(request, body))
         self._answered()
+
+    def _abandon(self) -> None:
+        """Give up the present request. Count a unary call here; a stream counts itself."""
+        request = self._request
+        if self.exchange is not None and request is not None and request.unary is not None:
+            request.unary.method.count(CANCELED)
+        super()._abandon()
 
     def _fail(self, route: Route, error: Exception) -> None:
         """Answer a unary call with an error."""

@@ -19,6 +19,7 @@ from esker.node.serve.grpc_messages import GrpcClient, MessageReader
 from esker.node.serve.grpc_request import OK_TRAILERS, GrpcHead, trailers
 from esker.node.serve.http2.frames import ErrorCode
 from esker.node.wire.errors import (
+    CANCELED,
     INTERNAL,
     OK,
     UNKNOWN,
@@ -27,11 +28,6 @@ from esker.node.wire.errors import (
     RequestFailed,
 )
 from esker.node.wire.protobuf_codec import prefix
-
-_NO_PIECES: Iterator[bytes] = iter(())
-"""The rest of an answer that waits in its HTTP/2 stream as a whole. The HTTP/2 connection resets
-that stream if the client reads nothing for a long time.
-"""
 
 
 class GrpcCall:
@@ -43,7 +39,8 @@ class GrpcCall:
     - `_pieces`: the rest of an answer that could not be sent at once. It is sent as fast as the
       client reads it.
     - `_since`: the time of the last progress: the begin of the request, or the latest piece of the
-      answer. It shows whether the client is too slow.
+      answer. It shows whether the client is too slow. It is infinity while the whole answer waits
+      in its HTTP/2 stream, because the HTTP/2 connection then resets a stream without progress.
     """
 
     __slots__ = (
@@ -112,12 +109,14 @@ class GrpcCall:
         if size > SLICE_BYTES:
             connection.site.unread.add(connection, self, size)
             self._begin_sending(size, connection.site.calls.memory.pieces(body))
-        elif connection.send(self._number, self._head.answer, prefix(size) + body, OK_TRAILERS):
-            self._end(OK, size)
+        elif connection.answer(self._number, self._head.answer, prefix(size) + body):
+            route.method.handled[OK] += 1
+            connection.site.calls.counters.sent_bytes += size
         else:
             # A part of the answer waits in the stream. `resume` ends the call when it is sent.
             connection.site.unread.add(connection, self, size)
-            self._wait_for_client(size, _NO_PIECES)
+            self._wait_for_client(size, iter(()))
+            self._since = inf
 
     def _refuse(self, error: Exception) -> None:
         route = self._head.route
@@ -126,14 +125,13 @@ class GrpcCall:
             error = RequestFailed(INTERNAL, f"grpc: error unmarshalling request: {error}")
         refused = route.method.refusal(error)
         self._connection.send(self._number, b"", b"", self._head.answer + trailers(refused))
-        self._end(refused.code, 0)
+        self._end(refused.code)
 
-    def _end(self, code: int, size: int) -> None:
-        connection, route = self._connection, self._head.route
-        assert route is not None
-        route.method.count(code)
-        connection.site.calls.counters.sent_bytes += size
-        connection.finish(self._number)
+    def _end(self, code: int) -> None:
+        """Count the result of the call, and remove the call from its connection."""
+        assert self._head.route is not None
+        self._head.route.method.count(code)
+        self._connection.finish(self._number)
 
     # -- large answers
 
@@ -177,7 +175,7 @@ class GrpcCall:
                 self._pieces = None
                 connection.site.unread.discard(connection, self)
                 connection.send(self._number, b"", b"", OK_TRAILERS)
-                self._end(OK, 0)
+                self._end(OK)
             else:
                 connection.send(self._number, b"", piece)
 
@@ -194,7 +192,7 @@ class GrpcCall:
         if self._reader is not None:
             waiting = self._reader.waiting
             return now - self._since > HALF_REQUEST_SECONDS + waiting / BODY_BYTES_PER_SECOND_MIN
-        if self._pieces is None or self._pieces is _NO_PIECES:
+        if self._pieces is None:
             return False
         return now - self._since > (GIVES_WAY_SECONDS if crowded else STALLED_SECONDS)
 
@@ -209,9 +207,11 @@ class GrpcCall:
         self._connection.reset(self._number, ErrorCode.ENHANCE_YOUR_CALM)
 
     def abandon(self) -> None:
+        """Give up the call, because its stream or its connection has ended before the answer."""
         self._pieces = None
         self._connection.site.unread.discard(self._connection, self)
         self._call.abandon()
+        self._end(CANCELED)
 
 
 def _collect(reader: MessageReader, data: bytes, *, last: bool) -> bytes | None:

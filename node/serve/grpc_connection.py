@@ -18,7 +18,14 @@ from esker.node.serve.connections import (
 )
 from esker.node.serve.grpc_call import GrpcCall
 from esker.node.serve.grpc_messages import PREFIX_BYTES
-from esker.node.serve.grpc_request import ANSWER_HEAD, GrpcHead, GrpcRules, seconds, trailers
+from esker.node.serve.grpc_request import (
+    ANSWER_HEAD,
+    OK_TRAILERS,
+    GrpcHead,
+    GrpcRules,
+    seconds,
+    trailers,
+)
 from esker.node.serve.grpc_stream import GrpcStream
 from esker.node.serve.http2.connection import Connection, Data, Headers
 from esker.node.serve.http2.frames import PREFACE, ErrorCode
@@ -183,6 +190,24 @@ class GrpcConnection(ClientConnection):
             self._plan_flush()
         return self._http2.send(number, head, data, end)
 
+    def answer(self, number: int, head: bytes, message: bytes) -> bool:
+        """Send the whole answer of a unary call that has succeeded. If the client's windows have
+        room for it, remove the call and return True.
+
+        If the connection has no other call, no other answer can share the write. So the answer is
+        written at once.
+        """
+        sent = self._http2.send(number, head, message, OK_TRAILERS)
+        if sent:
+            del self._exchanges[number]
+        if self._flushing:
+            return sent
+        if self._exchanges:
+            self._plan_flush()
+        else:
+            self._flush()
+        return sent
+
     def reset(self, number: int, code: ErrorCode) -> None:
         """Give up an open call or stream, and tell the client by an error of HTTP/2."""
         self._exchanges.pop(number).abandon()
@@ -250,7 +275,9 @@ class GrpcConnection(ClientConnection):
             if silence > HALF_REQUEST_SECONDS:
                 self.abort()
             return
-        self._http2.tick()
+        for reset in self._http2.tick():
+            if reset.stream in self._exchanges:
+                self._exchanges.pop(reset.stream).abandon()
         for number, exchange in list(self._exchanges.items()):
             if now > exchange.deadline:
                 exchange.expire()

@@ -41,6 +41,11 @@ class GrpcClient(Protocol):
     def send(self, number: int, head: bytes, data: bytes, end: bytes = b"") -> bool:
         """Send on an HTTP/2 stream, as `http2.connection.Connection.send` describes."""
 
+    def answer(self, number: int, head: bytes, message: bytes) -> bool:
+        """Send the whole answer of a unary call that has succeeded. If the client's windows have
+        room for it, remove the call and return True.
+        """
+
     def reset(self, number: int, code: ErrorCode) -> None:
         """Give up an open call or stream, and tell the client by an error of HTTP/2."""
 

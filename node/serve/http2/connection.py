@@ -406,16 +406,17 @@ class Connection:
             # The client has read the first GOAWAY, so it begins no further streams.
             self.refuse_streams()
 
-    def tick(self) -> None:
+    def tick(self) -> list[Event]:
         """Count a second: allow the client new frames without use, and reset the streams whose
-        complete answer the client does not read.
+        complete answer the client does not read. Return a Reset for each of these streams.
         """
         self._guard.tick()
+        resets: list[Event] = []
         for stream in [each for each in self._streams.values() if each.trailers]:
             stream.stalled += 1
             if stream.stalled > STALLED_SECONDS:
-                self.reset(stream.number, ErrorCode.CANCEL)
-                self._emptied.append(stream.number)
+                self._reset(stream, ErrorCode.CANCEL, resets)
+        return resets
 
     # -- sending
 
@@ -438,7 +439,7 @@ class Connection:
         return sender.take()
 
     def emptied(self) -> list[int]:
-        """Return the streams whose waiting data were all sent, or dropped, since the last call."""
+        """Return the streams whose waiting data were all sent since the last call."""
         emptied, self._emptied = self._emptied, []
         return emptied
 
@@ -522,7 +523,7 @@ class Connection:
             self._sender.control(_rst(stream.number, ErrorCode.NO_ERROR))
 
     def _reset(self, stream: Http2Stream, code: ErrorCode, out: list[Event]) -> None:
-        """End a stream because of an error of the client."""
+        """End a stream because of a fault of the client."""
         self.reset(stream.number, code)
         out.append(Reset(stream.number))
 

@@ -14,6 +14,7 @@ from esker.mvcc.kv import KeyValue
 from esker.node.apply.errors import NoLeader
 from esker.node.serve.connection import READ_AHEAD_BYTES_MAX, REQUESTS_PER_TURN
 from esker.node.serve.connections import GIVES_WAY_SECONDS, LINGER_SECONDS, STALLED_SECONDS
+from esker.node.wire.errors import CANCELED, OK
 from esker.node.wire.messages import PutRequest, RangeRequest
 from tests.examples import examples
 from tests.unit.node.raw_http import HEADER, b64, get, post, put
@@ -131,6 +132,17 @@ def test_errors_are_counted_by_code() -> None:
     assert bench.routes["/v3/kv/put"].method.handled == {0: 0, 14: 1}
     assert bench.routes["/v3/kv/range"].method.handled == {0: 0, 3: 1, 14: 1}
     assert bench.routes["/v3/kv/range"].method.started == 2
+
+
+@pytest.mark.parametrize("answer_first", [False, True])
+def test_a_call_whose_client_has_left_is_counted_as_canceled(answer_first: bool) -> None:
+    bench = Bench(hold=True)
+    bench.send(put(b"a"))
+    bench.transport.abort()
+    steps = [bench.server.release, lambda: bench.connection.connection_lost(None)]
+    for step in steps if answer_first else reversed(steps):
+        step()
+    assert bench.routes["/v3/kv/put"].method.handled == {OK: 0, CANCELED: 1}
 
 
 def test_a_fault_in_a_handler_is_answered_and_the_connection_goes_on(

@@ -11,6 +11,7 @@ import pytest
 
 from esker.node.serve.http2.frames import PREFACE, Kind, frame
 from esker.node.wire import messages as m
+from esker.node.wire.errors import CANCELED, OK
 from tests.unit.node.lone_member import LoneMember
 from tests.unit.node.serve.grpc_wire import (
     END_HEADERS,
@@ -43,6 +44,12 @@ async def member() -> LoneMember:
 
 def body_bytes(frames: Iterable[Frame]) -> int:
     return sum(len(each.value) for each in frames if each.kind == "DATA")
+
+
+def handled(wire: Wire, name: str) -> dict[int, int]:
+    """Return how many calls of a method have ended with each code."""
+    (method,) = [each for each in wire.site.calls.counters.methods if each.name == name]
+    return method.handled
 
 
 # -- answers
@@ -118,6 +125,39 @@ async def test_answers_that_the_client_never_reads(member: LoneMember) -> None:
     wire.sweep(0)
     assert wire.frames() == [Frame("RST_STREAM", 1, "CANCEL")]
     assert wire.site.unread.size == 0
+    assert handled(wire, "KV/Range") == {OK: 0, CANCELED: 1}
+
+
+async def test_calls_that_end_without_an_answer_are_counted_as_canceled(member: LoneMember) -> None:
+    wire = Wire(member)
+    wire.send(call(1, PUT_PATH, PUT), frame(Kind.RST_STREAM, 0, 1, CANCEL), call(3, PUT_PATH, PUT))
+    assert await wire.answer() == (0, "")
+    wire.send(call(5, PUT_PATH, PUT), begin(7, PUT_PATH))
+    wire.protocol.connection_lost(None)
+    await wire.read()
+    assert handled(wire, "KV/Put") == {OK: 1, CANCELED: 3}
+
+
+async def test_answers_share_a_write_and_a_lone_answer_does_not_wait(member: LoneMember) -> None:
+    member.driver.applies = False
+    lone, busy = Wire(member), Wire(member)
+    lone.send(call(1, PUT_PATH, PUT))
+    busy.send(call(1, PUT_PATH, PUT), call(3, PUT_PATH, PUT), call(5, PUT_PATH, PUT))
+    writes = busy.transport.writes
+    member.driver.applies = True
+    member.driver.apply()
+    assert [each.kind for each in lone.frames()] == ["HEADERS", "DATA", "HEADERS"]
+    assert len(await busy.read()) == 9
+    assert busy.transport.writes == writes + 1
+
+
+async def test_a_lone_answer_to_a_connection_that_just_ended_is_dropped(member: LoneMember) -> None:
+    """The answer comes from inside apply, where an error would end the member."""
+    wire = Wire(member)
+    wire.send(call(1, PUT_PATH, PUT))
+    wire.transport.abort()
+    assert await wire.read() == []
+    assert (member.driver.commit_index, member.driver.failed) == (1, [])
 
 
 async def test_too_many_unread_answers_end_the_connection(
