@@ -83,11 +83,19 @@ class ReadTxn:
         self._store = store
         self.revision = revision
 
-    def get(self, key: bytes) -> KeyValue | None:
-        """Return the pair of a key at `revision`, or None if the key did not exist then."""
-        entry = self._store.index.entries.get(key)
-        found = None if entry is None else entry.at(self.revision)
-        return None if found is None else self._store.read(found)
+    def get(self, key: bytes, *, needs_value: bool = True) -> KeyValue | None:
+        """Return the pair of a key at `revision`, or None if the key did not exist then.
+
+        Without `needs_value`, the value may be empty. Then the row of a key's newest version is not
+        read, because the index has all other fields.
+        """
+        store = self._store
+        entry = store.index.entries.get(key)
+        if entry is None or (found := entry.at(self.revision)) is None:
+            return None
+        if needs_value or entry.main > self.revision:
+            return store.read(found)
+        return KeyValue(key, b"", entry.created, entry.main, entry.version, store.lease_of(key))
 
     def range(
         self, key: bytes, range_end: bytes = b"", options: RangeOptions = DEFAULT_OPTIONS

@@ -199,7 +199,7 @@ def holds_for_key(view: ReadTxn, compare: Compare) -> Steps[bool]:
     Raises Compacted if the revision of `view` was compacted since the last step.
     """
     view.check_revision(view.revision)
-    kv = view.get(compare.key)
+    kv = view.get(compare.key, needs_value=compare.target == CompareTarget.VALUE)
     if kv is None:
         return _missing_satisfies(compare)
     yield Work(bytes_of([kv]))

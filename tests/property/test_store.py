@@ -7,6 +7,7 @@ from unittest.mock import patch
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
+from msgspec.structs import replace
 
 import esker.mvcc.steps
 from esker.mvcc.backend import KEY
@@ -15,7 +16,7 @@ from esker.mvcc.errors import Compacted
 from esker.mvcc.kv import KeyValue, RangeOptions, RangeResult
 from esker.mvcc.steps import PAIR_BYTES, SLICE_BYTES, Steps, finish
 from esker.mvcc.store import Store
-from esker.mvcc.txn import WriteTxn
+from esker.mvcc.txn import ReadTxn, WriteTxn
 from tests.examples import examples
 from tests.memory_backend import MemoryBackend
 from tests.unit.mvcc.history import events_between
@@ -239,6 +240,11 @@ class StoreMachine(RuleBasedStateMachine):
         now = model.states[model.revision]
         assert store.leases == {k: kv.lease for k, kv in now.items() if kv.lease}
         assert store.range(b"\x00", b"\x00").kvs == [now[k] for k in sorted(now)]
+        for revision in range(max(model.compacted, model.revision - 1, 1), model.revision + 1):
+            view = ReadTxn(store, revision)
+            for key in store.index.entries:
+                found, expected = view.get(key, needs_value=False), model.states[revision].get(key)
+                assert found in (expected, expected and replace(expected, value=b""))
         if not self.jobs:
             assert store.finished_compact_rev == model.compacted
             assert all_rows(self.backend) == all_rows(self.twin_backend)
