@@ -39,8 +39,8 @@ WAIT_SECONDS = 0.01
 client.
 """
 EAGER_SECONDS = 0.1
-"""How long a member that has forwarded a request learns of commits at once. It is likely to
-forward another request within this time.
+"""After a member has forwarded a request, it is told of each commit at once for this long. It is
+likely to forward another request within this time.
 """
 
 _ANSWERS = (MessageType.APPEND_RESPONSE, MessageType.HEARTBEAT_RESPONSE)

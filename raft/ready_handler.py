@@ -3,7 +3,7 @@ work.
 
     Ready ─┬─► log in memory
            ├─► messages ──────────────────────────────────────► outbox
-           ├─► WAL: one write and one sync for all that waits
+           ├─► WAL: one write and one sync for all waiting jobs
            │       └─► durable: messages after append ────────► outbox
            │                    core: appended ─► next Ready
            └─► committed entries ─► applying ─► state machine
@@ -76,10 +76,11 @@ class ReadyHandler:
     def run(self) -> None:
         """Pass the proposals of this turn to the core, and do the work that the core hands out.
 
-        An append usually brings a follower a new entry and the commit of the entry before. To apply
-        that older entry needs the interpreter's lock. The thread of the log would wait for the
-        lock, and the leader's client would wait for this thread. So a follower applies after the
-        write (`_written`), unless its own clients wait. If the disk stalls, the next turn applies.
+        An append usually brings a follower a new entry and the commit of the entry before. If the
+        follower applied that older entry now, it would hold the interpreter's lock. That would
+        delay the thread of the log, and so the answer to the leader's client. So the follower
+        applies after the write (`_written`), unless its own clients wait. If the write is slow, the
+        next call of this method applies the entry, at the next tick at the latest.
         """
         if self._proposals:
             self._propose()

@@ -39,8 +39,8 @@ class GrpcCall:
     - `_pieces`: the rest of an answer that could not be sent at once. It is sent as fast as the
       client reads it.
     - `_since`: the time of the last progress: the begin of the request, or the latest piece of the
-      answer. It shows whether the client is too slow. It is infinity while the whole answer waits
-      in its HTTP/2 stream, because the HTTP/2 connection then resets a stream without progress.
+      answer. It shows whether the client is too slow. It is infinity once the whole answer is
+      queued in its HTTP/2 stream, because the HTTP/2 layer then checks the client's progress.
     """
 
     __slots__ = (
@@ -155,8 +155,8 @@ class GrpcCall:
         self.resume()
 
     def _wait_for_client(self, size: int, pieces: Iterator[bytes]) -> None:
-        """Note that an answer of `size` bytes has begun, and that `pieces` are its rest. The
-        deadline no longer counts, because no error can be sent amid an answer.
+        """Note that an answer of `size` bytes has begun, and that `pieces` must still be sent.
+        The deadline no longer counts, because no error can be sent after an answer has begun.
         """
         self._pieces = pieces
         self._since = self._connection.connections.now

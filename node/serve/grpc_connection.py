@@ -34,9 +34,9 @@ from esker.node.services.methods import Credentials, Unary
 from esker.node.wire.errors import RequestFailed
 
 WINDOW_EXTRA_BYTES = 64 << 10
-"""The part of a window that is left beside the largest request. A window is the amount of data
-that a client may send without new permission. So a client can send a whole request without
-waiting.
+"""A stream's window is this much larger than the largest request, so a client can send a whole
+request without waiting. A window is the amount of data that a client may send without new
+permission.
 """
 
 
@@ -50,7 +50,7 @@ class GrpcConnection(ClientConnection):
     - `_flushing`: True if the bytes to send will be written at the end of this turn of the event
       loop.
     - `_receiving`: True if the next turn of the event loop handles more of the received frames.
-    - `_pinged`: True if the client has got a ping since its last bytes.
+    - `_pinged`: True if the client was pinged and has sent nothing since.
     - `_user`: the user that the client's certificate names, or an empty text.
     """
 

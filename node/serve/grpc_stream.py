@@ -86,7 +86,7 @@ class GrpcStream(Stream):
         """Let the session send responses again, unless too many bytes still wait in this stream.
 
         When the socket accepts data again, the connection calls this method for all of its streams.
-        But the client may still not read this one.
+        But the client might still be ignoring this stream.
         """
         if self._connection.waiting_bytes(self._number) <= OUTBOX_BYTES:
             super().resume()

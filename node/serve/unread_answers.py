@@ -1,9 +1,9 @@
 """UnreadAnswers: limits the memory of the answers to unary gRPC calls that wait for their clients.
 
 A connection of HTTP/1.1 has one answer at a time. But a gRPC client can begin thousands of calls,
-and then allow no data. Each request of 100 bytes would keep an answer of perhaps a megabyte in
-memory. The answers to long ranges are not counted here, because they are only read when there is
-memory for them (`node.large_answers`).
+and then block their answers by flow control. Each request of 100 bytes would keep an answer of
+perhaps a megabyte in memory. The answers to long ranges are not counted here, because they are only
+loaded from the database when there is memory for them (`node.large_answers`).
 """
 
 from __future__ import annotations

@@ -57,8 +57,8 @@ BLOB_BYTES = 32 << 10
 """The size of the pieces in which a snapshot is sent. Each message has one piece, as in etcd."""
 
 ALARMS_MAX = 1000
-"""With so many raised alarms, a client can raise no more. A cluster has two alarms for each member,
-but a client may name members that do not exist.
+"""At this number of raised alarms, clients cannot add more. A cluster has two alarms for each
+member, but a client may name members that do not exist.
 """
 
 CATCH_UP_SECONDS = 1.0
@@ -131,8 +131,8 @@ class MaintenanceService:
 
         A client usually compacts first, perhaps through another member. If this member had not
         applied that compaction yet, its file would stay large. So it first catches up with the
-        leader. A member that cannot catch up is defragmented all the same, because an operator may
-        need the space to repair the cluster.
+        leader. A member that cannot catch up is defragmented anyway, because an operator may need
+        the space to repair the cluster.
         """
         if self._consensus.leader:
             caught_up = asyncio.Event()

@@ -1,8 +1,8 @@
 """Functions that read and write protobuf, derived from the definitions in `node.wire.messages`.
 
 For each message, this module generates a function that reads it and a function that writes it, both
-from the table of fields (`node.wire.fields`). The function that reads a `LeaseTimeToLiveRequest`,
-for example, is
+from the table of fields (`node.wire.fields`). Such a function is faster than a loop over that
+table. The function that reads a `LeaseTimeToLiveRequest`, for example, is
 
     def read_LeaseTimeToLiveRequest(data, at, end, fields, ID=0, keys=False):
         for _ in fields:
@@ -40,7 +40,7 @@ from esker.node.wire.messages import TxnResponse
 
 FIELDS_MAX = 50_000
 """The largest number of fields in a request, with the fields of its inner messages. Reading so
-many fields takes up to 50 ms. A transaction of 7,000 puts has so many fields.
+many fields takes up to 50 ms. A transaction of 7,000 puts reaches this limit.
 """
 _FIELDS = range(FIELDS_MAX)
 _VARINT, _FIXED64, _BYTES, _FIXED32 = 0, 1, 2, 5
@@ -187,8 +187,8 @@ def _read(field: Field) -> Iterator[tuple[int, list[str]]]:
     size = ["size = data[at]; at += 1", "if size > 127: size, at = read_varint(data, at - 1)"]
     value = "v = data[at:at + size]"
     if field.kind is FieldKind.STRING:
-        # etcd allows any bytes in a text. An escape keeps the value of an invalid byte, so two
-        # names or passwords that differ only in such bytes remain different.
+        # etcd allows any bytes in a text. A byte that is not UTF-8 is escaped, so two names or
+        # passwords that differ only in such bytes remain different.
         value += ".decode('utf-8', 'backslashreplace')"
     elif field.kind is FieldKind.MESSAGE:
         reader(field.of)
@@ -283,12 +283,12 @@ def _write(field: Field) -> str:
 
 
 def _choice(message: Any) -> Callable[[Any], bytes]:
-    """Return a function that writes `message`. The function gets only the member of the oneof
-    that is present.
+    """Return a function that writes `message`. Its argument is the value of the message's oneof,
+    not the message itself.
     """
     members = {}
     for field in fields_of(message):
-        # The function is looked up at each call, since that of TxnResponse is still being defined.
+        # The writer is looked up at each call, because TxnResponse's writer does not exist yet.
         writer(field.of)
         members[field.of] = (_varint(_tag(field, _BYTES)), f"write_{field.of.__name__}")
 

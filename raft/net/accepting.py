@@ -69,7 +69,7 @@ class Acceptor:
         self._handshakes.pop(handshake, None)
 
     def verdict(self, hello: Hello) -> Verdict:
-        """Return the verdict on a Hello. A second snapshot from the same member has to wait."""
+        """Decide whether to accept a Hello. A second snapshot from the same member has to wait."""
         if hello.kind == StreamKind.SNAPSHOT and (hello.sender, hello.kind) in self._open:
             return judge(self.identity, hello) or Verdict.BUSY
         return judge(self.identity, hello)
@@ -192,8 +192,8 @@ class IncomingHandshake(asyncio.Protocol):
     def refuse(self, why: str) -> None:
         """Close the connection, and log the reason.
 
-        A connection with TLS that is being closed already waits for a confirmation of the other
-        side, which may never come. So it is aborted, too.
+        The connection may be closing already. It is aborted anyway, because TLS waits for a reply
+        of the other side before it closes, and that reply may never come.
         """
         if not self._transport.is_closing():
             self._warn(why)

@@ -60,7 +60,7 @@ CONNECTION_WINDOW = 4 << 20
 """The data that a client may send on all streams together before the server allows more.
 
 The server reads all data at once, and each stream has a limit of its own. So this window only has
-to cover the time that data need to a distant client and back.
+to cover one round trip to a distant client.
 """
 STREAMS_MAX = 10_000
 """The number of streams that a connection may have open. The limit is not announced, because
@@ -76,12 +76,12 @@ UNREAD_BYTES_MAX = 128 << 20
 STALLED_SECONDS = 60
 """The time that a client may leave the end of an answer unread."""
 _SOME_BYTES = 1024
-"""If less data were waiting, their window updates count as useless. Otherwise a client could allow
-one byte after the other.
+"""A window update counts as a useless frame unless it lets the server send this many waiting bytes.
+Otherwise a client could keep the server busy by allowing one byte after the other.
 """
 _WORK_PER_TURN = 200
-"""The work of one call of `receive`: one for each frame, and one for each 256 bytes of headers. A
-frame that begins a call takes up to 50 us.
+"""The limit for one call of `receive`. Each frame costs one unit, and so do each 256 bytes of
+headers. A frame that begins a call takes up to 50 us.
 """
 
 
@@ -313,7 +313,7 @@ class Connection:
             fields = self._decoder.decode(block)
             if number % 2 == 0 or not ended or any(each.name[:1] == b":" for each in fields):
                 raise _error(f"stream {number} after {self._last}")
-            # These are trailers. The client has sent them before it read the end of its stream.
+            # These are trailers. The client sent them before it learned that its stream had ended.
             self._guard.count_frame()
             return
         self._last = number
@@ -341,7 +341,7 @@ class Connection:
     ) -> None:
         """Handle trailers, which are headers after the body of a request. gRPC clients send none.
 
-        The block must be decoded all the same, because it can change the table of headers.
+        The block must be decoded anyway, because it can change the table of headers.
         """
         self._decoder.decode(block)
         if stream.ended or not ended:
@@ -407,8 +407,9 @@ class Connection:
             self.refuse_streams()
 
     def tick(self) -> list[Event]:
-        """Count a second: allow the client new frames without use, and reset the streams whose
-        complete answer the client does not read. Return a Reset for each of these streams.
+        """Call this once a second. It renews the client's allowance of useless frames (`Guard`),
+        and resets the streams whose complete answer the client has not read for a long time.
+        Return a Reset for each of these streams.
         """
         self._guard.tick()
         resets: list[Event] = []
