@@ -182,9 +182,9 @@ class IncomingHandshake(asyncio.Protocol):
             raise NotAPeer(OLD_RESPONSE)
         hello = self._hello
         self._acceptor.identity.membership.learn(hello.sender, confirmation.description)
-        self._end()
         # Check the Hello again, because the membership may have changed since the Answer.
         if answer.verdict == self._acceptor.verdict(hello) == Verdict.ACCEPTED:
+            self._end()
             self._acceptor.accept(self._transport, hello, rest)
         else:
             self._transport.close()

@@ -11,7 +11,15 @@ from esker.raft.codec import encode_message
 from esker.raft.core.types import Entry
 from esker.raft.net.accepting import HANDSHAKES_MAX, IncomingHandshake
 from esker.raft.net.framing import FrameType, pack_frame
-from esker.raft.net.handshake import Answer, Confirmation, Hello, StreamKind, Verdict, read_answer
+from esker.raft.net.handshake import (
+    VERSION,
+    Answer,
+    Confirmation,
+    Hello,
+    StreamKind,
+    Verdict,
+    read_answer,
+)
 from esker.raft.net.outgoing_stream import CALL_BYTES_MAX
 from esker.raft.net.sockets import PeerUrl
 from esker.raft.net.transport import CallFailed, PeerUnavailable
@@ -489,14 +497,23 @@ async def test_connections_in_their_handshake_are_bounded(
         writer.transport.abort()
 
 
-async def test_handshakes_that_close_slowly_are_bounded_too(start_member: StartMember) -> None:
+@pytest.mark.parametrize("unknown_member", [False, True])
+async def test_handshakes_that_close_slowly_are_bounded_too(
+    start_member: StartMember, unknown_member: bool
+) -> None:
     """A connection with TLS stays open after `close` until the other side confirms the end."""
     acceptor = (await start_member(2)).transport.acceptor
     transports = [FakeTransport() for _ in range(HANDSHAKES_MAX + 3)]
     for transport in transports:
         handshake = IncomingHandshake(acceptor)
         handshake.connection_made(transport)
-        handshake.data_received(Hello.discover().pack())
+        if unknown_member:
+            hello = Hello(VERSION, StreamKind.MESSAGES, CLUSTER, 99, 2, CHALLENGE)
+            handshake.data_received(hello.pack())
+            answer = read_answer(transport.written)
+            handshake.data_received(Confirmation(answer.challenge, b"").pack())
+        else:
+            handshake.data_received(Hello.discover().pack())
     assert [each.closed for each in transports] == ["abort"] * 3 + ["close"] * HANDSHAKES_MAX
 
 
