@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 import os
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import AsyncExitStack
 from pathlib import Path
 
@@ -155,8 +155,12 @@ async def test_ten_thousand_services_while_leaders_die(
     assert followers[0].events == followers[1].events
 
 
-async def test_conflicts(servers: list[ApiServer]) -> None:
-    """Clients of both servers count in one object. An update of an older version is refused."""
+async def test_conflicts_while_the_leader_dies(cluster: Cluster, servers: list[ApiServer]) -> None:
+    """Clients of both servers count in one object. An update of an older version is refused.
+
+    Each update also adds its own name. So after an update with an unknown outcome, the client can
+    see whether the update has happened.
+    """
     path = f"{CONFIG_MAPS}/counter"
     body = {"metadata": {"name": "counter"}, "data": {"count": "0"}}
     assert (await servers[0].call("POST", CONFIG_MAPS, body)).status == 201
@@ -167,17 +171,27 @@ async def test_conflicts(servers: list[ApiServer]) -> None:
         nonlocal conflicts
         server = servers[int(name) % 2]
         while True:
-            counter = (await server.call("GET", path)).body
-            counter["data"]["count"] = str(int(counter["data"]["count"]) + 1)
-            status, answer = await server.call("PUT", path, counter)
+            counter = (await server.decide("GET", path)).body
+            if name in counter["data"]:
+                return
+            counter["data"] |= {"count": str(int(counter["data"]["count"]) + 1), name: ""}
+            status, answer = await server.decide("PUT", path, counter)
             if status == 200:
                 return
             assert (status, answer["reason"]) == (409, "Conflict"), answer
             conflicts += 1
 
-    await for_each(map(str, range(100)), increment)
-    counter = (await servers[1].call("GET", path)).body
-    assert counter["data"]["count"] == "100"
+    names: list[str] = []
+
+    def until_the_leader_is_back() -> Iterator[str]:
+        while len(names) < 100 or not replacing.done():
+            names.append(str(len(names)))
+            yield names[-1]
+
+    replacing = asyncio.create_task(asyncio.to_thread(replace_leader, cluster))
+    await asyncio.gather(for_each(until_the_leader_is_back(), increment), replacing)
+    counter = (await servers[1].decide("GET", path)).body
+    assert counter["data"] == {"count": str(len(names)), **dict.fromkeys(names, "")}
     assert conflicts > 0
     stale = {"preconditions": {"resourceVersion": "1"}}
     assert (await servers[0].call("DELETE", path, stale)).body["reason"] == "Conflict"

@@ -228,6 +228,18 @@ async def test_leader_sends_while_it_writes_and_counts_itself_afterwards(
     assert node.machine.lines == [b"line"]
 
 
+async def test_a_leader_applies_before_it_has_written_the_next_entry(start_node: StartNode) -> None:
+    node = await lead(start_node)
+    node.driver.propose(b"first", 7)
+    await turn()
+    node.wal.write()
+    await turn()
+    acknowledge(node, 2)
+    node.driver.propose(b"second", 8)
+    await turn()
+    assert (node.machine.lines, len(node.wal.waiting)) == ([b"first"], 1)
+
+
 async def test_a_leader_greets_a_member_that_is_connected_again(start_node: StartNode) -> None:
     node = await lead(start_node)
     types(node.transport)

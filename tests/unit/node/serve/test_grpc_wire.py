@@ -9,6 +9,7 @@ import pytest
 
 from esker.node.serve.http2.frames import PREFACE, Kind, frame
 from esker.node.wire import messages as m
+from esker.node.wire.protobuf import write_varint
 from tests.unit.node.lone_member import LoneMember
 from tests.unit.node.serve.grpc_wire import (
     ACK,
@@ -247,6 +248,23 @@ async def test_the_messages_of_a_call(
     wire.send(begin(1, PUT_PATH, grpc_encoding=encoding), frame(Kind.DATA, END_STREAM, 1, body))
     told = await wire.answer()
     assert told[0] == code and told[1].startswith(text)
+
+
+@pytest.mark.parametrize(("depth", "code"), [(100, 0), (200, 3), (20_000, 13)])
+async def test_nested_transactions(member: LoneMember, depth: int, code: int) -> None:
+    """Above 128 levels the check refuses a transaction, and far above that the decoder does."""
+    body = b""
+    for _ in range(depth):
+        for tag in (b"\x22", b"\x12"):  # The fields `request_txn` and `success`.
+            body = tag + write_varint(len(body)) + body
+    message = prefixed(body)
+    pieces = [message[at : at + 16384] for at in range(0, len(message), 16384)]
+    wire = Wire(member)
+    wire.send(begin(1, "etcdserverpb.KV/Txn"), *(frame(Kind.DATA, 0, 1, each) for each in pieces))
+    wire.send(frame(Kind.DATA, END_STREAM, 1))
+    assert (await wire.answer())[0] == code
+    wire.send(call(3, PUT_PATH, PUT))
+    assert await wire.answer() == (0, "")
 
 
 async def test_a_message_is_refused_as_soon_as_its_length_is_known(member: LoneMember) -> None:

@@ -58,9 +58,10 @@ async def test_a_member_that_is_cut_off_from_its_leader_still_defragments(
     assert len(bench.compacted) == 1
 
 
-async def test_a_member_without_a_leader_asks_no_other_member() -> None:
+async def test_a_member_without_a_leader_does_not_wait(monkeypatch: pytest.MonkeyPatch) -> None:
     bench = Defragmenting()
-    driver = bench.member.driver
-    driver.leader, driver.read_index = 0, pytest.fail
+    bench.member.driver.leader = 0
+    consensus = bench.member.parts.consensus
+    monkeypatch.setattr(consensus, "linearizable", lambda done: pytest.fail("it waits"))
     await bench.service.defragment(EmptyMessage(), None)
     assert len(bench.compacted) == 1
