@@ -24,7 +24,7 @@ class WaitingCall(Protocol):
 
 class UnreadAnswers:
     """The calls whose answers wait. If they exceed the budget, the connection with the most waiting
-    bytes loses its oldest answer. So a client with a few answers keeps them.
+    bytes loses its oldest answers. So a client with a few answers keeps them.
 
     - `size`: the bytes that all calls take. It is the sum of `_totals`.
     - `_calls`: for each connection, the bytes that each of its calls takes, the oldest call first.
@@ -39,12 +39,19 @@ class UnreadAnswers:
     def add(self, connection: object, call: WaitingCall, answer_bytes: int) -> None:
         """Count an answer until `discard` is called. This may drop the answers of other calls."""
         size = answer_bytes + CALL_BYTES
-        while self.size + size > BUDGET_BYTES and self._totals:
-            ((largest, _),) = self._totals.most_common(1)
-            next(iter(self._calls[largest])).drop_answer()
+        if self.size + size > BUDGET_BYTES:
+            self._shrink_to(BUDGET_BYTES - size)
         self._calls.setdefault(connection, {})[call] = size
         self._totals[connection] += size
         self.size += size
+
+    def _shrink_to(self, size: int) -> None:
+        # Sort the connections only once, because a large answer may replace a thousand small ones.
+        for connection, _ in self._totals.most_common():
+            for call in list(self._calls[connection]):
+                if self.size <= size:
+                    return
+                call.drop_answer()
 
     def discard(self, connection: object, call: WaitingCall) -> None:
         """Stop counting the answer of a call, if it is counted."""
