@@ -251,7 +251,11 @@ def _api(counters: ApiCounters) -> Iterator[_Family]:
     labels = "grpc_type", "grpc_service", "grpc_method"
     started = _Family("counter", "grpc_server_started_total", "Calls that have begun.", *labels)
     handled = _Family(
-        "counter", "grpc_server_handled_total", "Ended calls by code.", *labels, "grpc_code"
+        "counter",
+        "grpc_server_handled_total",
+        "Ended calls by code; Canceled if the client has left.",
+        *labels,
+        "grpc_code",
     )
     seconds = _Family("histogram", "grpc_server_handling_seconds", "Durations.", *labels, "le")
     calls = {"unary": 0, "stream": 0}
