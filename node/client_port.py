@@ -97,6 +97,7 @@ class ClientPort:
             Gate(consensus, parts.access),
             loop,
             self.counters,
+            scheduler=parts.scheduler,
             spawn=self._tasks.run,
             memory=parts.reader.answers,
             message_bytes_max=config.max_request_bytes + GRPC_OVERHEAD_BYTES,

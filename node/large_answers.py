@@ -37,16 +37,17 @@ WAITING_MAX = 200
 
 
 class Interest:
-    """Whether the client still waits for its answer."""
+    """Whether the client still waits for its answer. `client` identifies it in the scheduler."""
 
-    __slots__ = ("ended",)
+    __slots__ = ("client", "ended")
 
-    def __init__(self) -> None:
+    def __init__(self, client: object = None) -> None:
+        self.client = client
         self.ended = False
 
     def end(self) -> None:
-        """The client has left."""
-        self.ended = True
+        """Note that the client has left, and let its connection be freed."""
+        self.client, self.ended = None, True
 
 
 class Reading:

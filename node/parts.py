@@ -30,6 +30,7 @@ from esker.node.peer_calls import PeerCalls
 from esker.node.quota import Quota
 from esker.node.reader import Reader
 from esker.node.replica import Replica
+from esker.node.scheduler import Scheduler
 from esker.node.space_alarm import SpaceAlarm
 from esker.node.space_explanation import SpaceExplanation
 from esker.node.space_keeper import SpaceKeeper
@@ -56,6 +57,7 @@ class Parts(NamedTuple):
     quota: Quota
     consensus: Consensus
     access: AccessControl
+    scheduler: Scheduler
     reader: Reader
     watches: Watches
     leases: Leases
@@ -98,7 +100,7 @@ def compose(
     first_token: int,
 ) -> Parts:
     """Create the parts that use a replica and its driver."""
-    loop, applier = asyncio.get_running_loop(), replica.applier
+    loop, applier, members = asyncio.get_running_loop(), replica.applier, replica.applier.members
     access = AccessControl(config, applier.auth, lambda: replica.applied_index)
     quota = Quota(config.quota_backend_bytes, applier.quota)
     admission = Admission(replica, quota, txn_ops_max=config.max_txn_ops)
@@ -115,6 +117,7 @@ def compose(
     database = DatabaseWork(replica.backend, replica)
     alarm = SpaceAlarm(quota, consensus, applier.alarms, admission, database)
     reports = SpaceReports(config.data_dir, replica.backend, loop.time, lambda: replica.store)
+    scheduler = Scheduler(loop.call_soon, loop.time)
     return Parts(
         config=config,
         cluster_id=identity.cluster_id,
@@ -126,31 +129,28 @@ def compose(
         quota=quota,
         consensus=consensus,
         access=access,
+        scheduler=scheduler,
         reader=Reader(
             replica,
             consensus=consensus,
             admission=admission,
             access=access,
             alarms=applier.alarms,
-            answers=LargeAnswers(loop.call_soon, loop.time, config.request_timeout),
+            scheduler=scheduler,
+            answers=LargeAnswers(scheduler.call_soon, loop.time, config.request_timeout),
             fail=driver.fail,
         ),
         watches=watches,
         leases=Leases(config, consensus, replica, peer_calls, seconds=loop.time),
         passwords=Passwords(config.bcrypt_cost),
         member_changes=MemberChanges(
-            config,
-            consensus,
-            applier.members,
-            driver=driver,
-            transport=transport,
-            peer_calls=peer_calls,
+            config, consensus, members, driver=driver, transport=transport, peer_calls=peer_calls
         ),
         database=database,
         corruption_check=CorruptionCheck(config, consensus, replica, database, peer_calls),
         auto_compactor=AutoCompactor(_policy(config, replica, quota), consensus, replica),
         space_keeper=SpaceKeeper(config, consensus, alarm, database),
-        other_members=OtherMembers(applier.members, peer_calls),
+        other_members=OtherMembers(members, peer_calls),
         space_reports=reports,
         space_explanation=SpaceExplanation(quota, applier.alarms, database, reports, access),
     )

@@ -40,6 +40,7 @@ from esker.node.consensus import Consensus
 from esker.node.large_answers import Interest, LargeAnswers, Reading
 from esker.node.proposals import Done, GiveUp
 from esker.node.replica import Replica
+from esker.node.scheduler import Scheduler
 from esker.node.wire.messages import AlarmType, RangeRequest, RangeResponse, TxnRequest, TxnResponse
 
 Begin = Callable[[Store], Steps[RangeResponse] | Steps[TxnResponse]]
@@ -60,6 +61,7 @@ class Reader:
         admission: Admission,
         access: AccessControl,
         alarms: Alarms,
+        scheduler: Scheduler,
         answers: LargeAnswers,
         fail: Callable[[BaseException], None],
     ) -> None:
@@ -73,6 +75,7 @@ class Reader:
         self._admission = admission
         self._access = access
         self._alarms = alarms
+        self._scheduler = scheduler
 
     def range(self, request: RangeRequest, done: Done, asker: Asker = None) -> GiveUp:
         """Read the keys of [key, range_end)."""
@@ -85,14 +88,18 @@ class Reader:
     def _read(
         self, request: RangeRequest | TxnRequest, done: Done, asker: Asker, *, serializable: bool
     ) -> GiveUp:
-        interest = Interest()
+        interest = Interest(self._scheduler.client)
         refusal = self._admission.refusal(request)
         if refusal is not None:
             done(refusal)
         elif not serializable:
+            # The leader confirms very many reads at once, so they go through the scheduler again.
+            run = self._scheduler.run
             self._consensus.linearizable(
                 lambda error: (
-                    self._read_now(request, done, asker, interest) if error is None else done(error)
+                    run(interest.client, self._read_now, request, done, asker, interest)
+                    if error is None
+                    else done(error)
                 )
             )
         elif self._is_suspect():
@@ -111,6 +118,8 @@ class Reader:
     def _read_now(
         self, request: RangeRequest | TxnRequest, done: Done, asker: Asker, interest: Interest
     ) -> None:
+        if interest.ended:
+            return
         if self.replica.installing:
             done(errors.NoLeader())
             return

@@ -24,6 +24,7 @@ from esker.node.wire.fields import wire_size
 if TYPE_CHECKING:
     from esker.node.large_answers import LargeAnswers
     from esker.node.proposals import Done, GiveUp
+    from esker.node.scheduler import Scheduler
     from esker.node.services.request_tasks import Spawn
 
 ENDS_PER_TURN = 200
@@ -33,6 +34,7 @@ ENDS_PER_TURN = 200
 class Calls:
     """The objects that the calls of all connections share.
 
+    - `scheduler`: all work for clients runs through it, so that no client delays the others.
     - `spawn`: runs a coroutine in a task. The task ends with the member at the latest.
     - `memory`: the memory that all large answers share.
     - `message_bytes_max`: the greatest allowed size of a request, in its protobuf encoding.
@@ -45,12 +47,14 @@ class Calls:
         loop: asyncio.AbstractEventLoop,
         counters: ApiCounters,
         *,
+        scheduler: Scheduler,
         spawn: Spawn,
         memory: LargeAnswers,
         message_bytes_max: int,
     ) -> None:
         self.gate = gate
         self.loop = loop
+        self.scheduler = scheduler
         self.spawn = spawn
         self.memory = memory
         self.message_bytes_max = message_bytes_max
@@ -80,11 +84,12 @@ class Calls:
         If the wait fails, run `call` too, because it then answers the client with the right
         error.
         """
+        client = self.scheduler.client
 
         def caught_up(_: object) -> None:
             # Run the call in a later turn of the event loop, because this function may be called
             # while a batch of entries is being applied.
-            self.loop.call_soon(call)
+            self.scheduler.later(client, call)
 
         self.gate.catch_up(credentials, caught_up)
 

@@ -199,7 +199,7 @@ class HttpConnection(ClientConnection):
         call = UnaryCall(self._respond)
         self.exchange = call
         credentials = request.credentials if not self._user else self._credentials(request)
-        call.begin(site.calls, route, credentials, body)
+        site.calls.scheduler.run(self, call.begin, site.calls, route, credentials, body)
 
     def _credentials(self, request: Request) -> Credentials:
         """Return the credentials in the headers, together with the user that the certificate
@@ -397,7 +397,7 @@ class _Slices(Exchange):
         else:
             self._calls.counters.sent_bytes += len(part)
             self._answer.write([part])
-            self._calls.loop.call_soon(self.write_on)
+            self._calls.scheduler.later(self, self.write_on)
 
     def patience(self, *, crowded: bool) -> float:
         return GIVES_WAY_SECONDS if crowded else STALLED_SECONDS
@@ -407,7 +407,7 @@ class _Slices(Exchange):
 
     def resume(self) -> None:
         self._full = False
-        self._calls.loop.call_soon(self.write_on)
+        self._calls.scheduler.later(self, self.write_on)
 
     def abandon(self) -> None:
         """Stop sending, and free the rest of the response."""

@@ -87,8 +87,9 @@ class GrpcCall:
         connection, route = self._connection, self._head.route
         assert route is not None
         connection.consume(self._number)
-        connection.site.calls.counters.received_bytes += len(body)
-        self._call.begin(connection.site.calls, route, connection.credentials(self._head), body)
+        calls, credentials = connection.site.calls, connection.credentials(self._head)
+        calls.counters.received_bytes += len(body)
+        calls.scheduler.run(connection, self._call.begin, calls, route, credentials, body)
 
     def _respond(self, response: object) -> None:
         route = self._head.route
@@ -147,7 +148,7 @@ class GrpcCall:
                 size = sum([len(piece) for piece in pieces])
                 self._begin_sending(size, self._connection.site.calls.memory.counted(pieces))
             else:
-                self._connection.site.calls.loop.call_soon(self._encode, work)
+                self._connection.site.calls.scheduler.later(self._connection, self._encode, work)
 
     def _begin_sending(self, size: int, pieces: Iterator[bytes]) -> None:
         self._wait_for_client(size, pieces)

@@ -49,7 +49,8 @@ class GrpcConnection(ClientConnection):
     - `_exchanges`: the open calls and streams by the number of their HTTP/2 stream.
     - `_flushing`: True if the bytes to send will be written at the end of this turn of the event
       loop.
-    - `_receiving`: True if the next turn of the event loop handles more of the received frames.
+    - `_receiving`: True if the scheduler will call `_receive_more`. The socket is not read until
+      then.
     - `_pinged`: True if the client was pinged and has sent nothing since.
     - `_user`: the user that the client's certificate names, or an empty text.
     """
@@ -107,18 +108,20 @@ class GrpcConnection(ClientConnection):
             exchange.resume()
         self._plan_flush()
 
-    def _plan_reading(self) -> None:
+    def _plan_reading(self, *, behind: bool = False) -> None:
         """Read from the socket only if the earlier frames are handled and the client reads the
         answers. Otherwise a client could send frames faster than they are handled, or fill the
         memory with answers to its pings.
+
+        `behind`: earlier calls of this client still wait in the scheduler.
         """
-        transport, paused = self.transport, self._http2.paused
+        transport, paused = self.transport, behind or self._http2.paused
         if transport is None or transport.is_closing():
             return
         if paused and not self.full and not self._receiving:
             self._receiving = True
-            self.site.calls.loop.call_soon(self._receive_more)
-        self._set_reading(not (paused or self.full))
+            self.site.calls.scheduler.later(self, self._receive_more)
+        self._set_reading(not (self._receiving or self.full))
 
     # -- the client's frames
 
@@ -128,6 +131,7 @@ class GrpcConnection(ClientConnection):
             self._receive(b"")
 
     def _receive(self, data: bytes) -> None:
+        behind = self.site.calls.scheduler.has_work_of(self)
         self._flushing = True
         for event in self._http2.receive(data):
             if type(event) is Headers:
@@ -140,8 +144,8 @@ class GrpcConnection(ClientConnection):
                 del self._exchanges[event.stream]
                 exchange.abandon()
         self._flush()
-        if self._http2.paused or not self._reading:
-            self._plan_reading()
+        if behind or self._http2.paused or not self._reading:
+            self._plan_reading(behind=behind)
 
     def _begin(self, request: Headers) -> None:
         number, head, deadline = request.stream, request.head, inf
@@ -191,8 +195,8 @@ class GrpcConnection(ClientConnection):
         return self._http2.send(number, head, data, end)
 
     def answer(self, number: int, head: bytes, message: bytes) -> bool:
-        """Send the whole answer of a unary call that has succeeded. If the client's windows have
-        room for it, remove the call and return True.
+        """Send the whole answer of a unary call that has succeeded. If it fits into one frame and
+        into the client's windows, remove the call and return True.
 
         If the connection has no other call, no other answer can share the write. So the answer is
         written at once.

@@ -42,8 +42,8 @@ class GrpcClient(Protocol):
         """Send on an HTTP/2 stream, as `http2.connection.Connection.send` describes."""
 
     def answer(self, number: int, head: bytes, message: bytes) -> bool:
-        """Send the whole answer of a unary call that has succeeded. If the client's windows have
-        room for it, remove the call and return True.
+        """Send the whole answer of a unary call that has succeeded. If it fits into one frame and
+        into the client's windows, remove the call and return True.
         """
 
     def reset(self, number: int, code: ErrorCode) -> None:

@@ -34,7 +34,7 @@ class GrpcStream(Stream):
     ) -> None:
         assert head.route is not None
         site = connection.site
-        super().__init__(site.calls, head.route)
+        super().__init__(site.calls, head.route, connection)
         self._connection = connection
         self._number = number
         self.deadline = deadline

@@ -43,6 +43,7 @@ event loop. Then other connections get their turn. The last message may exceed t
 class Stream(Exchange, ABC):
     """Passes the client's messages to the session, and the session's responses to the client.
 
+    - `_client`: the object that identifies the stream's connection in the scheduler.
     - `_messages`: the messages that the session has not received yet.
     - `_last`: the client will send no more messages after these.
     - `_received`: the session has received at least one message.
@@ -55,6 +56,7 @@ class Stream(Exchange, ABC):
 
     __slots__ = (
         "_calls",
+        "_client",
         "_closed",
         "_finished",
         "_last",
@@ -66,8 +68,9 @@ class Stream(Exchange, ABC):
         "full",
     )
 
-    def __init__(self, calls: Calls, route: Route) -> None:
+    def __init__(self, calls: Calls, route: Route, client: object) -> None:
         self._calls = calls
+        self._client = client
         self._route = route
         self._messages: Iterator[bytes] = iter(())
         self._last = self._received = self._unreadable = False
@@ -112,6 +115,9 @@ class Stream(Exchange, ABC):
 
     def read_on(self) -> None:
         """Pass messages to the session. Stop while the client reads the responses too slowly."""
+        self._calls.scheduler.run(self._client, self._read_messages)
+
+    def _read_messages(self) -> None:
         size = 0
         for _ in range(MESSAGES_PER_TURN):
             if self.full or self._finished or self._closed:
@@ -123,7 +129,7 @@ class Stream(Exchange, ABC):
             size += length
             if size > BYTES_PER_TURN:
                 break
-        self._calls.loop.call_soon(self.read_on)
+        self._calls.scheduler.call_soon(self._read_messages)
 
     def _read_message(self) -> int | None:
         """Pass the next message to the session. Return its length, or None if there is no message
@@ -288,7 +294,7 @@ class HttpStream(Stream):
     ) -> None:
         self._answer = answer
         self._when_over = over
-        super().__init__(calls, route)
+        super().__init__(calls, route, answer)
 
     def _write(self, lines: list[bytes]) -> None:
         self._answer.write(lines)

@@ -165,7 +165,7 @@ class _WebSocketStream(Stream):
     __slots__ = ("_connection",)
 
     def __init__(self, site: Site, route: Route, connection: WebSocketConnection) -> None:
-        super().__init__(site.calls, route)
+        super().__init__(site.calls, route, connection)
         self._connection = connection
 
     def _write(self, lines: list[bytes]) -> None:

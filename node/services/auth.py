@@ -12,6 +12,7 @@ grows with each change of users, roles or permissions.
 
 from __future__ import annotations
 
+import asyncio
 from base64 import b64decode
 from collections.abc import Callable
 from typing import Any
@@ -66,6 +67,7 @@ class AuthService:
         self._access = access
         self._users = access.store
         self._passwords = passwords
+        self._reading = asyncio.Lock()
 
     def change(self, request: AuthRequest, asker: Asker, done: Done) -> None:
         """Propose a request without a password. A password must be hashed before it is proposed,
@@ -158,8 +160,8 @@ class AuthService:
         program that signs its own tokens (JWT) needs this revision, because each token contains
         it.
         """
-        revision = await self._newest()
-        return AuthStatusResponse(revision, self._users.enabled, self._users.revision)
+        await answer_of(self._consensus.linearizable)
+        return AuthStatusResponse(self._revision(), self._users.enabled, self._users.revision)
 
     async def user_get(self, request: AuthUserGetRequest, asker: Asker) -> AuthUserGetResponse:
         """Return the roles of a user. Only the user itself and root may ask."""
@@ -192,4 +194,7 @@ class AuthService:
         the event loop. Otherwise the rights might change in between.
         """
         await answer_of(self._consensus.linearizable)
+        # A list may have 100,000 names. So only one of these reads runs in each turn of the loop.
+        async with self._reading:
+            await asyncio.sleep(0)
         return self._revision()

@@ -64,6 +64,7 @@ class LeaseService:
         self._gate = Gate(consensus, access)
         self._lessor = lessor
         self._leases = leases
+        self._listing = asyncio.Lock()
 
     def grant(self, request: LeaseGrantRequest, asker: Asker, done: Done) -> None:
         """Grant a lease. If the client has given no id, or a TTL below the minimum, this member
@@ -85,14 +86,14 @@ class LeaseService:
             # The leader knows the remaining time. The keys are read from this member, which must
             # first know the newest state.
             await answer_of(self._consensus.linearizable)
-            keys = await _in_slices(sorted_steps(self._keys_of(request.ID), key=bytes))
+            keys = await self._in_slices(self._sorted_keys(request.ID))
         self._access.check_keys(asker, keys)
         revision = self._revision()
         return LeaseTimeToLiveResponse(revision, request.ID, left.TTL, left.granted_ttl, keys)
 
     async def leases(self, _request: EmptyMessage, asker: Asker) -> LeaseLeasesResponse:
         """List the leases that this member knows. This works without a leader."""
-        found = await _in_slices(self._list(asker))
+        found = await self._in_slices(self._list(asker))
         return LeaseLeasesResponse(self._revision(), found)
 
     def _list(self, asker: Asker) -> Steps[list[LeaseStatus]]:
@@ -103,6 +104,22 @@ class LeaseService:
             found.append(LeaseStatus(number))
             yield Work(PAIR_BYTES * (1 + len(keys)))
         return found
+
+    def _sorted_keys(self, number: int) -> Steps[list[bytes]]:
+        return (yield from sorted_steps(self._keys_of(number), key=bytes))
+
+    async def _in_slices(self, steps: Steps[T]) -> T:
+        """Make a long list, one slice in each turn of the event loop, and return it.
+
+        The lists are made one after the other. Otherwise a client with a thousand calls would get a
+        thousand slices in each turn.
+        """
+        work = LongWork(steps)
+        async with self._listing:
+            while work.result is None:
+                await asyncio.sleep(0)
+                work.do_slice()
+        return work.result
 
     def _keys_of(self, number: int) -> list[bytes]:
         return self._lessor.attached(number) if self._lessor.exists(number) else []
@@ -139,15 +156,6 @@ class LeaseService:
         asker = self._gate.admit(Access.USER, credentials)
         if asker is not None:
             self._access.check_lease(asker, number)
-
-
-async def _in_slices(steps: Steps[T]) -> T:
-    """Do long work, one slice in each turn of the event loop, and return its result."""
-    work = LongWork(steps)
-    while not work.do_slice():  # noqa: ASYNC110 (a slice of the work, not a condition)
-        await asyncio.sleep(0)
-    assert work.result is not None
-    return work.result
 
 
 class KeepAliveStream:

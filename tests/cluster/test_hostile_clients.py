@@ -114,7 +114,7 @@ class Bystander(threading.Thread):
 
 
 @contextmanager
-def attacked(member: Member) -> Iterator[ExitStack]:
+def attacked(member: Member, growth_bytes: int = GROWTH_BYTES) -> Iterator[ExitStack]:
     """Check that another client is served during the block. After the stack has closed the
     attackers' connections, memory, files and logs must be as before.
     """
@@ -132,7 +132,7 @@ def attacked(member: Member) -> Iterator[ExitStack]:
     assert member.running, member.log()[-3000:]
     assert bystander.failures == [] and bystander.rounds > 3
     wait_until("the descriptors are back", lambda: files(member) <= open_before + FILES_LEFT, 60)
-    wait_until("the memory is back", lambda: memory(member) - held < GROWTH_BYTES)
+    wait_until("the memory is back", lambda: memory(member) - held < growth_bytes)
     print(f"{(memory(member) - held) >> 20} MiB more, {bystander.rounds} rounds")
     said = member.log()[printed:]
     assert "Traceback" not in said and "level=error" not in said, said[-4000:]

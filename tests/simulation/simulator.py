@@ -30,6 +30,7 @@ from pathlib import Path
 from random import Random
 
 from esker.mvcc import steps
+from esker.node import scheduler
 from esker.node.parts import Parts
 from esker.node.serve import grpc_stream
 from esker.node.services import auth
@@ -114,6 +115,8 @@ class Simulation:
         checkpoints.PAUSE_SECONDS = options.truncation_pause
         self._slice_bytes = steps.SLICE_BYTES
         steps.SLICE_BYTES = options.slice_bytes
+        self._turn_seconds = scheduler.TURN_SECONDS
+        scheduler.TURN_SECONDS = options.turn_seconds
         self._outbox_bytes = grpc_stream.OUTBOX_BYTES
         grpc_stream.OUTBOX_BYTES = _OUTBOX_BYTES
         self._new_letters = auth.new_letters
@@ -175,6 +178,7 @@ class Simulation:
         self.loop.close()
         checkpoints.PAUSE_SECONDS = self._pause_seconds
         steps.SLICE_BYTES = self._slice_bytes
+        scheduler.TURN_SECONDS = self._turn_seconds
         grpc_stream.OUTBOX_BYTES = self._outbox_bytes
         auth.new_letters = self._new_letters
 

@@ -63,6 +63,7 @@ class Options:
     commit_seconds: tuple[float, float]
     segment_bytes: int
     slice_bytes: int
+    turn_seconds: float
     truncation_pause: float
     administrators: int
     listeners: int
@@ -102,6 +103,8 @@ def draw(seed: int, random: Random) -> Options:
         segment_bytes=random.choice((4 << 10, 16 << 10, 64 << 10)),
         # Entries and reads of a few keys take several turns of the loop then.
         slice_bytes=300 if seed % 3 == 1 else 1 << 18,
+        # Work takes no time here. Only without any time does the scheduler let clients wait.
+        turn_seconds=0.0 if seed % 4 == 2 else 0.01,
         truncation_pause=random.choice((0.1, 0.1, 2.0, 30.0)),
         administrators=1 if accounts else 0,
         listeners=2 if accounts else 0,

@@ -87,6 +87,7 @@ class Watchdog:
             parts.watches.store.check_invariants()
             parts.driver.check_invariants()
             parts.replica.check_invariants()
+            parts.scheduler.check_invariants()
             if member.server is not None:
                 member.server.http.clients.connections.check_invariants()
         except AssertionError as error:

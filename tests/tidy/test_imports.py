@@ -46,7 +46,7 @@ KNOWS = {
     "node.serve": (
         *("node.serve", "node.services", "node.wire", "node.apply", "node.version"),
         *("node.consensus", "node.reader", "node.large_answers", "node.proposals"),
-        *("node.listeners", "node.tls", "node.tls_listener", "mvcc.steps"),
+        *("node.listeners", "node.scheduler", "node.tls", "node.tls_listener", "mvcc.steps"),
         *KV_TYPES,
     ),
     "node.ctl": ("node.ctl", "node.space", "node.wire.fields", "node.wire.messages"),

@@ -31,6 +31,7 @@ from esker.node.histograms import Histograms
 from esker.node.large_answers import LargeAnswers
 from esker.node.leases import TimeLeft
 from esker.node.peer_calls import PeerCall
+from esker.node.scheduler import Scheduler
 from esker.node.space_samples import SpaceSamples
 from esker.node.txn_checks import check_txn
 from esker.node.waiting import answer_of
@@ -269,6 +270,9 @@ class FakeServer:
         )
         self.driver = SimpleNamespace(commit_index=12, late_ticks=4)
         self.reads = SimpleNamespace(slow_total=1, failed_total=2)
+        self.scheduler = Scheduler(
+            lambda work: asyncio.get_running_loop().call_soon(work), now=lambda: 0.0
+        )
         self.answers = LargeAnswers(lambda go_on, result: go_on(result), lambda: 0.0, 1.0)
         self.consensus = self.reader = self
         self.compactor = SimpleNamespace(rows_deleted=0, barrier=lambda done: done())

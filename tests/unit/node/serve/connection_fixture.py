@@ -7,6 +7,7 @@ from collections.abc import Callable
 from typing import Any
 
 from esker.node.client_port import all_methods
+from esker.node.scheduler import Scheduler
 from esker.node.serve.calls import Calls
 from esker.node.serve.connection import HttpConnection
 from esker.node.serve.connections import Connections
@@ -120,6 +121,7 @@ class Bench:
                 gate,
                 self.loop,
                 counters,
+                scheduler=Scheduler(self.loop.call_soon, lambda: 0.0),
                 spawn=ImmediateTasks().run,
                 memory=self.server.answers,
                 message_bytes_max=2 << 20,
