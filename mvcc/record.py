@@ -46,7 +46,7 @@ def decode_head(row: bytes) -> tuple[int, int, int, bytes]:
     (2, 1, 7, b'key')
     """
     create_revision, version, lease, end = _head(row)
-    return create_revision, version, lease, row[_HEAD.size : end]
+    return create_revision, version, lease, row[HEAD_BYTES:end]
 
 
 def decode_put(mod_revision: int, row: bytes) -> KeyValue:
@@ -55,7 +55,7 @@ def decode_put(mod_revision: int, row: bytes) -> KeyValue:
     b'value'
     """
     create_revision, version, lease, end = _head(row)
-    return KeyValue(row[_HEAD.size : end], row[end:], create_revision, mod_revision, version, lease)
+    return KeyValue(row[HEAD_BYTES:end], row[end:], create_revision, mod_revision, version, lease)
 
 
 def decode_puts(
@@ -82,9 +82,9 @@ def decode_puts(
 
 def _head(row: bytes) -> tuple[int, int, int, int]:
     """Return (create revision, version, lease, offset of the value)."""
-    if len(row) >= _HEAD.size:
+    if len(row) >= HEAD_BYTES:
         format_, create_revision, version, lease, key_bytes = _HEAD.unpack_from(row)
-        end = _HEAD.size + key_bytes
+        end = HEAD_BYTES + key_bytes
         if format_ == FORMAT and end <= len(row):
             return create_revision, version, lease, end
     raise _not_a_put(row)

@@ -142,8 +142,9 @@ class GrpcClient:
         """Take bytes from the member, and yield the parts of answers in them."""
         self._buffer += data
         while len(self._buffer) >= frames.HEADER_BYTES:
-            high, low, kind, flags, stream = frames.HEADER.unpack_from(self._buffer)
-            end = frames.HEADER_BYTES + (high << 8 | low)
+            first, flags, stream = frames.HEADER.unpack_from(self._buffer)
+            kind = first & 255
+            end = frames.HEADER_BYTES + (first >> 8)
             if len(self._buffer) < end:
                 return
             payload, self._buffer = self._buffer[frames.HEADER_BYTES : end], self._buffer[end:]

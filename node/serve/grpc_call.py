@@ -15,7 +15,7 @@ from esker.node.serve.connections import (
     HALF_REQUEST_SECONDS,
     STALLED_SECONDS,
 )
-from esker.node.serve.grpc_messages import GrpcClient, MessageReader
+from esker.node.serve.grpc_messages import GrpcClient, MessageReader, whole_message
 from esker.node.serve.grpc_request import OK_TRAILERS, GrpcHead, trailers
 from esker.node.serve.http2.frames import ErrorCode
 from esker.node.wire.errors import (
@@ -34,8 +34,8 @@ class GrpcCall:
     """One unary call.
 
     - `deadline`: the time at which the client gives up the call, or infinity.
-    - `_reader`: collects the request until the client has ended its side of the stream; None after
-      that.
+    - `_receiving`: True until the request is complete or refused.
+    - `_reader`: collects a request that arrives in several frames; otherwise None.
     - `_pieces`: the rest of an answer that could not be sent at once. It is sent as fast as the
       client reads it.
     - `_since`: the time of the last progress: the begin of the request, or the latest piece of the
@@ -50,6 +50,7 @@ class GrpcCall:
         "_number",
         "_pieces",
         "_reader",
+        "_receiving",
         "_since",
         "deadline",
     )
@@ -61,35 +62,48 @@ class GrpcCall:
         self._connection = connection
         self._number = number
         self._head = head
-        limit = connection.site.calls.message_bytes_max
         self.deadline = deadline
-        self._reader: MessageReader | None = MessageReader(limit, gzip=head.gzip)
+        self._receiving = True
+        self._reader: MessageReader | None = None
         self._pieces: Iterator[bytes] | None = None
         self._since = connection.connections.now
         self._call = UnaryCall(self._respond)
 
     def feed(self, data: bytes, *, last: bool) -> None:
         """Take a part of the request. With `last`, the request is complete, and the call begins."""
-        reader = self._reader
-        if reader is None:
+        if not self._receiving:
             return
-        body = reader.whole(data) if last else None
+        body = whole_message(data) if last and self._reader is None else None
         if body is None:
             try:
-                body = _collect(reader, data, last=last)
+                body = self._collect(data, last=last)
             except (RequestFailed, MessageTooLarge) as error:
-                self._reader = None
-                self._call.abandon()
-                self._respond(error)
+                self._end_early(error)
             if body is None:
                 return
-        self._reader = None
+        self._receiving, self._reader = False, None
         connection, route = self._connection, self._head.route
         assert route is not None
         connection.consume(self._number)
         calls, credentials = connection.site.calls, connection.credentials(self._head)
         calls.counters.received_bytes += len(body)
         calls.scheduler.run(connection, self._call.begin, calls, route, credentials, body)
+
+    def _collect(self, data: bytes, *, last: bool) -> bytes | None:
+        """Take a part of a request. With `last`, return the message of the request. Raise
+        RequestFailed or MessageTooLarge if there is no acceptable message.
+        """
+        reader = self._reader
+        if reader is None:
+            limit = self._connection.site.calls.message_bytes_max
+            reader = self._reader = MessageReader(limit, gzip=self._head.gzip)
+        # A call has one message. Everything after it is ignored.
+        if data and not reader.ready():
+            reader.feed(data)
+        complete = reader.ready()
+        if last and not complete:
+            raise RequestFailed(UNKNOWN, "unexpected EOF" if reader.waiting else "EOF")
+        return reader.take() if last else None
 
     def _respond(self, response: object) -> None:
         route = self._head.route
@@ -190,8 +204,8 @@ class GrpcCall:
 
         `crowded`: other clients wait for the memory that large answers use.
         """
-        if self._reader is not None:
-            waiting = self._reader.waiting
+        if self._receiving:
+            waiting = 0 if self._reader is None else self._reader.waiting
             return now - self._since > HALF_REQUEST_SECONDS + waiting / BODY_BYTES_PER_SECOND_MIN
         if self._pieces is None:
             return False
@@ -199,9 +213,12 @@ class GrpcCall:
 
     def expire(self) -> None:
         """Answer with an error, because the client's time limit is over."""
-        self._reader = None
+        self._end_early(TimeoutError())
+
+    def _end_early(self, error: Exception) -> None:
+        self._receiving, self._reader = False, None
         self._call.abandon()
-        self._refuse(TimeoutError())
+        self._refuse(error)
 
     def drop_answer(self) -> None:
         """Reset the stream, because other answers need the memory (`UnreadAnswers`)."""
@@ -213,16 +230,3 @@ class GrpcCall:
         self._connection.site.unread.discard(self._connection, self)
         self._call.abandon()
         self._end(CANCELED)
-
-
-def _collect(reader: MessageReader, data: bytes, *, last: bool) -> bytes | None:
-    """Take a part of a request. With `last`, return the message of the request. Raise RequestFailed
-    or MessageTooLarge if there is no acceptable message.
-    """
-    # A call has one message. Everything after it is ignored.
-    if data and not reader.ready():
-        reader.feed(data)
-    complete = reader.ready()
-    if last and not complete:
-        raise RequestFailed(UNKNOWN, "unexpected EOF" if reader.waiting else "EOF")
-    return reader.take() if last else None

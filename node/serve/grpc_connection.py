@@ -201,7 +201,7 @@ class GrpcConnection(ClientConnection):
         If the connection has no other call, no other answer can share the write. So the answer is
         written at once.
         """
-        sent = self._http2.send(number, head, message, OK_TRAILERS)
+        sent = self._http2.answer(number, head, message, OK_TRAILERS)
         if sent:
             del self._exchanges[number]
         if self._flushing:

@@ -66,6 +66,16 @@ class GrpcClient(Protocol):
         """Remove a call or a stream whose answer is complete."""
 
 
+def whole_message(data: bytes) -> bytes | None:
+    """Return the message if the data of one frame are exactly one message that is not compressed.
+    This is true for nearly all calls. Otherwise return None.
+
+    A frame is far smaller than the limit for a message, so that limit needs no check here.
+    """
+    length = len(data) - PREFIX_BYTES
+    return data[PREFIX_BYTES:] if length >= 0 and _read_prefix(data, 0) == (0, length) else None
+
+
 class MessageReader:
     """Cuts received data into messages, and expands compressed messages.
 
@@ -98,15 +108,6 @@ class MessageReader:
         else:
             self._data = bytearray(memoryview(waiting)[self._at :]) + data
         self._at = 0
-
-    def whole(self, data: bytes) -> bytes | None:
-        """Return the message if `data` are the first data, and are exactly one message that is
-        allowed and not compressed. This is true for nearly all calls. Otherwise return None.
-        """
-        length = len(data) - PREFIX_BYTES
-        if self._data or not 0 <= length <= self._limit or _read_prefix(data, 0) != (0, length):
-            return None
-        return data[PREFIX_BYTES:]
 
     def ready(self) -> bool:
         """Return whether the next message is complete. Raise RequestFailed or MessageTooLarge if

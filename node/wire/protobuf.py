@@ -244,7 +244,9 @@ def _define_writer(message: Any) -> None:
     _SCOPE["write_" + name] = None  # Reserve the name, because a message may contain itself.
     fields = sorted(fields_of(message), key=lambda field: field.number)
     header = ", header" if any(field.kind is FieldKind.HEADER for field in fields) else ""
-    values = " + ".join(map(_write, fields)) or "b''"
+    parts = [_write(field) for field in fields]
+    # With many parts, one `join` is faster than a copy of the bytes for each `+`.
+    values = f"b''.join(({', '.join(parts)}))" if len(parts) > 3 else " + ".join(parts) or "b''"
     exec(f"def write_{name}(m{header}): return {values}", _SCOPE)
 
 

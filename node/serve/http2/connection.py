@@ -199,23 +199,22 @@ class Connection:
         if self.failure:
             return events
         data = self._buffer + data if self._buffer else data
-        at, size, work = 0, len(data), 0
+        at, size, work, unpack = 0, len(data), 0, HEADER.unpack_from
         self.paused = False
         try:
             while size - at >= HEADER_BYTES:
-                high, low, kind, flags, number = HEADER.unpack_from(data, at)
-                begin = at + HEADER_BYTES
-                end = begin + (high << 8 | low)
-                if end - begin > FRAME_BYTES:
-                    text = f"a frame of {end - begin} bytes"
-                    raise ConnectionFailed(ErrorCode.FRAME_SIZE_ERROR, text)
+                first, flags, number = unpack(data, at)
+                length, kind, begin = first >> 8, first & 255, at + HEADER_BYTES
+                end = begin + length
+                if length > FRAME_BYTES:
+                    raise ConnectionFailed(ErrorCode.FRAME_SIZE_ERROR, f"a frame of {length} bytes")
                 if end > size:
                     break
                 if work >= _WORK_PER_TURN:
                     self.paused = True
                     break
                 at = end
-                work += 1 if kind == DATA else 1 + (end - begin >> 8)
+                work += 1 if kind == DATA else 1 + (length >> 8)
                 number, payload = number & WINDOW_MAX, data[begin:end]
                 # A usual call consists of these two frames, so they take the shortest way.
                 if kind == DATA and self._block is None:
@@ -461,6 +460,15 @@ class Connection:
         if self._sender.waiting_bytes > UNREAD_BYTES_MAX and not self.failure:
             self._fail(ErrorCode.ENHANCE_YOUR_CALM, "too many bytes of unread answers")
         return False
+
+    def answer(self, number: int, head: bytes, data: bytes, trailers: bytes) -> bool:
+        """Do the same as `send` for a whole answer, on a stream that has sent nothing yet."""
+        stream = self._streams.get(number)
+        if stream is None or not self._sender.send_whole(stream, head, data, trailers):
+            return self.send(number, head, data, trailers)
+        self._guard.data_sent()
+        self._end(stream)
+        return True
 
     def waiting_bytes(self, number: int) -> int:
         """Return how many bytes wait in a stream because the client does not allow more data

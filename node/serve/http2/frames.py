@@ -13,9 +13,9 @@ PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 server can tell the protocols apart.
 """
 
-HEADER = Struct(">HBBBI")
-"""The header of a frame: the length, the kind, the flags, and the number of the stream. The
-length has two fields here, because `struct` has no number of 3 bytes.
+HEADER = Struct(">IBI")
+"""The header of a frame: `length << 8 | kind`, the flags, and the number of the stream. The length
+and the kind share a field here, because `struct` has no number of 3 bytes.
 """
 HEADER_BYTES = HEADER.size
 FRAME_BYTES = 16384
@@ -79,8 +79,7 @@ class ConnectionFailed(Exception):
 
 
 def frame(kind: int, flags: int, stream: int, payload: bytes | memoryview = b"") -> bytes:
-    size = len(payload)
-    return HEADER.pack(size >> 8, size & 255, kind, flags, stream) + payload
+    return HEADER.pack(len(payload) << 8 | kind, flags, stream) + payload
 
 
 def number(value: int) -> bytes:

@@ -117,18 +117,14 @@ class Sender:
         number, size = stream.number, len(data)
         stream.answered = True
         if head:
-            self._out.append(
-                HEADER.pack(0, len(head), HEADERS, END_HEADERS, number) + head
-                if len(head) < 256
-                else frame(HEADERS, END_HEADERS, number, head)
-            )
+            self._out.append(frame(HEADERS, END_HEADERS, number, head))
         if size:
             allowed = size <= FRAME_BYTES and size <= stream.window and size <= self._window
             if allowed and size <= self._turn_bytes and not stream.waiting:
                 self._window -= size
                 self._turn_bytes -= size
                 stream.window -= size
-                self._out.append(HEADER.pack(size >> 8, size & 255, DATA, 0, number) + data)
+                self._out.append(frame(DATA, 0, number, data))
             else:
                 self._wait(stream, data)
         if trailers:
@@ -137,6 +133,29 @@ class Sender:
             else:
                 self._finish(stream, trailers)
         return stream.finished
+
+    def send_whole(self, stream: Http2Stream, head: bytes, data: bytes, trailers: bytes) -> bool:
+        """Send the three frames of a short answer, on a stream that has sent nothing yet. If the
+        data would have to wait, send nothing and return False.
+
+        Nearly all answers are of this kind, so this method takes fewer steps than `send`.
+        """
+        number, size = stream.number, len(data)
+        fits = size <= FRAME_BYTES and size <= stream.window and size <= self._window
+        if not fits or size > self._turn_bytes:
+            return False
+        self._window -= size
+        self._turn_bytes -= size
+        pack = HEADER.pack
+        self._out += (
+            pack(len(head) << 8 | HEADERS, END_HEADERS, number),
+            head,
+            pack(size << 8 | DATA, 0, number),
+            data,
+            pack(len(trailers) << 8 | HEADERS, _LAST_FLAGS, number),
+            trailers,
+        )
+        return True
 
     def _wait(self, stream: Http2Stream, data: bytes) -> None:
         if stream.waiting is None:
@@ -187,9 +206,7 @@ class Sender:
         self._out.append(frame(DATA, 0, stream.number, data))
 
     def _finish(self, stream: Http2Stream, trailers: bytes) -> None:
-        size = len(trailers)
-        head = HEADER.pack(size >> 8, size & 255, HEADERS, _LAST_FLAGS, stream.number)
-        self._out.append(head + trailers)
+        self._out.append(frame(HEADERS, _LAST_FLAGS, stream.number, trailers))
         stream.finished = True
 
     def drop(self, stream: Http2Stream) -> None:
