@@ -56,7 +56,10 @@ def all_methods(parts: Parts, tasks: RequestTasks) -> list[Method]:
         return replica.store.current_rev  # A snapshot replaces the store.
 
     kv = Kv(consensus, parts.reader, replica.compactor)
-    lease = LeaseService(consensus, revision, access, applier.lessor, parts.leases)
+    lease = LeaseService(
+        consensus, revision, access, applier.lessor, parts.leases, next_turn=tasks.next_turn
+    )
+    auth = AuthService(consensus, revision, access, parts.passwords, tasks.next_turn)
     claims = Claims(consensus, kv, watches)
     maintenance = MaintenanceService(
         consensus,
@@ -73,7 +76,7 @@ def all_methods(parts: Parts, tasks: RequestTasks) -> list[Method]:
         *table.cluster_methods(ClusterService(consensus, applier.members, parts.member_changes)),
         *table.maintenance_methods(maintenance),
         *table.member_maintenance_methods(others),
-        *table.auth_methods(AuthService(consensus, revision, access, parts.passwords)),
+        *table.auth_methods(auth),
         *table.lock_methods(LockService(kv, claims)),
         *table.election_methods(ElectionService(access, claims, watches)),
         *table.watch_methods(partial(WatchSession, access, watches)),
@@ -89,7 +92,7 @@ class ClientPort:
         loop, config, consensus = asyncio.get_running_loop(), parts.config, parts.consensus
         self._parts = parts
         self._loop = loop
-        self._tasks = RequestTasks()
+        self._tasks = RequestTasks(parts.scheduler)
         self.counters = ApiCounters(all_methods(parts, self._tasks))
         codec = JsonCodec(parts.cluster_id, consensus.member_id, lambda: consensus.term)
         self.routes = routes_of(self.counters.methods, codec)

@@ -141,6 +141,10 @@ class Reader:
             response: object = range_response(store.range(request.key, b"", options_of(request)))
         except (Compacted, FutureRevision) as error:
             response = error
+        except Exception as error:
+            # The scheduler may have called this method. The event loop would only log the error.
+            self.fail(error)
+            response = error
         done(response)
 
     def _read_long(self, begin: Begin, done: Done, interest: Interest) -> None:

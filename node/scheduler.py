@@ -14,6 +14,7 @@ A client is a connection, or any other object that identifies the sender of a re
 
 from __future__ import annotations
 
+import asyncio
 from collections import OrderedDict, deque
 from collections.abc import Callable
 
@@ -31,7 +32,7 @@ class Scheduler:
     - `client`: the client whose work is running, or None.
     - `_queues`: the waiting work of each client. The first client is served next. No queue is
       empty, and `_count` is their total length.
-    - `_until`: the time up to which new work may run at once.
+    - `_until`: the time up to which more work may run in this turn.
     - `_planned`: whether `_run_waiting` runs in the next turn. It is true whenever work waits.
     """
 
@@ -69,6 +70,22 @@ class Scheduler:
         """Do the same as `later`, for the client whose work is running."""
         self.later(self.client, work, *arguments)
 
+    async def turn_of(self, client: object) -> None:
+        """Wait until `client` is served next. The task may then do one piece of work.
+
+        A task runs outside of the scheduler, which cannot measure it. So this counts as a whole
+        turn, and at most one such task is woken in each turn of the event loop.
+        """
+        woken: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+
+        def wake() -> None:
+            if not woken.cancelled():
+                woken.set_result(None)
+                self._until = self._now()
+
+        self.later(client, wake)
+        await woken
+
     def has_work_of(self, client: object) -> bool:
         """Return whether work of `client` waits."""
         return client in self._queues
@@ -95,7 +112,7 @@ class Scheduler:
         """Run waiting work until the time is over. Work that is added meanwhile does not make this
         turn longer, so a single long read still takes one turn for each slice.
         """
-        self._until = until = self._now() + TURN_SECONDS
+        self._until = self._now() + TURN_SECONDS
         try:
             for _ in range(self._count):
                 self.client, queue = self._queues.popitem(last=False)
@@ -104,7 +121,7 @@ class Scheduler:
                 if queue:
                     self._queues[self.client] = queue
                 work(*arguments)
-                if self._now() >= until:
+                if self._now() >= self._until:
                     break
         finally:
             self.client, self._planned = None, False

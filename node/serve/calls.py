@@ -34,7 +34,7 @@ ENDS_PER_TURN = 200
 class Calls:
     """The objects that the calls of all connections share.
 
-    - `scheduler`: all work for clients runs through it, so that no client delays the others.
+    - `scheduler`: shares the time of the event loop between the connections.
     - `spawn`: runs a coroutine in a task. The task ends with the member at the latest.
     - `memory`: the memory that all large answers share.
     - `message_bytes_max`: the greatest allowed size of a request, in its protobuf encoding.

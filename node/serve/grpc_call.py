@@ -35,7 +35,7 @@ class GrpcCall:
 
     - `deadline`: the time at which the client gives up the call, or infinity.
     - `_receiving`: True until the request is complete or refused.
-    - `_reader`: collects a request that arrives in several frames; otherwise None.
+    - `_reader`: holds a request that is compressed or has several frames, until the call begins.
     - `_pieces`: the rest of an answer that could not be sent at once. It is sent as fast as the
       client reads it.
     - `_since`: the time of the last progress: the begin of the request, or the latest piece of the
@@ -73,25 +73,21 @@ class GrpcCall:
         """Take a part of the request. With `last`, the request is complete, and the call begins."""
         if not self._receiving:
             return
+        connection = self._connection
         body = whole_message(data) if last and self._reader is None else None
         if body is None:
             try:
-                body = self._collect(data, last=last)
+                self._collect(data, last=last)
             except (RequestFailed, MessageTooLarge) as error:
                 self._end_early(error)
-            if body is None:
                 return
-        self._receiving, self._reader = False, None
-        connection, route = self._connection, self._head.route
-        assert route is not None
-        connection.consume(self._number)
-        calls, credentials = connection.site.calls, connection.credentials(self._head)
-        calls.counters.received_bytes += len(body)
-        calls.scheduler.run(connection, self._call.begin, calls, route, credentials, body)
+        if last:
+            self._receiving = False
+            connection.site.calls.scheduler.run(connection, self._begin, body)
 
-    def _collect(self, data: bytes, *, last: bool) -> bytes | None:
-        """Take a part of a request. With `last`, return the message of the request. Raise
-        RequestFailed or MessageTooLarge if there is no acceptable message.
+    def _collect(self, data: bytes, *, last: bool) -> None:
+        """Keep a part of a request. Raise RequestFailed or MessageTooLarge if the request has no
+        acceptable message.
         """
         reader = self._reader
         if reader is None:
@@ -100,10 +96,30 @@ class GrpcCall:
         # A call has one message. Everything after it is ignored.
         if data and not reader.ready():
             reader.feed(data)
-        complete = reader.ready()
-        if last and not complete:
+        if not reader.ready() and last:
             raise RequestFailed(UNKNOWN, "unexpected EOF" if reader.waiting else "EOF")
-        return reader.take() if last else None
+
+    def _begin(self, body: bytes | None) -> None:
+        """Begin the call with the message `body`, or else with the message in `_reader`.
+
+        A compressed message is expanded only now. That takes long, and the result may be a thousand
+        times as large as the message that has waited in the scheduler.
+        """
+        if body is None:
+            reader, self._reader = self._reader, None
+            if reader is None:
+                return  # The call has ended while it waited.
+            try:
+                body = reader.take()
+            except (RequestFailed, MessageTooLarge) as error:
+                self._end_early(error)
+                return
+        connection, route = self._connection, self._head.route
+        assert route is not None
+        connection.consume(self._number)
+        calls = connection.site.calls
+        calls.counters.received_bytes += len(body)
+        self._call.begin(calls, route, connection.credentials(self._head), body)
 
     def _respond(self, response: object) -> None:
         route = self._head.route
@@ -226,7 +242,7 @@ class GrpcCall:
 
     def abandon(self) -> None:
         """Give up the call, because its stream or its connection has ended before the answer."""
-        self._pieces = None
+        self._reader = self._pieces = None
         self._connection.site.unread.discard(self._connection, self)
         self._call.abandon()
         self._end(CANCELED)

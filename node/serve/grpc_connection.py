@@ -131,7 +131,8 @@ class GrpcConnection(ClientConnection):
             self._receive(b"")
 
     def _receive(self, data: bytes) -> None:
-        behind = self.site.calls.scheduler.has_work_of(self)
+        # A pause ends without new data. It must end although a long read still has slices to do.
+        behind = bool(data) and self.site.calls.scheduler.has_work_of(self)
         self._flushing = True
         for event in self._http2.receive(data):
             if type(event) is Headers:
@@ -228,6 +229,8 @@ class GrpcConnection(ClientConnection):
     def consume(self, number: int, held: int = 0) -> None:
         """Let the client send more data on a stream, as `Connection.consume` describes."""
         self._http2.consume(number, held)
+        if not self._flushing:
+            self._plan_flush()
 
     def finish(self, number: int) -> None:
         """Remove a call or a stream whose answer is complete."""
@@ -274,6 +277,8 @@ class GrpcConnection(ClientConnection):
         )
 
     def sweep(self, now: float, *, crowded: bool) -> None:
+        if self._receiving:
+            self.since = now  # The client is not silent: its frames wait for this member.
         silence, rules = now - self.since, self._rules
         if self._preface:
             if silence > HALF_REQUEST_SECONDS:

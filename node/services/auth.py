@@ -12,7 +12,6 @@ grows with each change of users, roles or permissions.
 
 from __future__ import annotations
 
-import asyncio
 from base64 import b64decode
 from collections.abc import Callable
 from typing import Any
@@ -30,6 +29,7 @@ from esker.node.checks import check
 from esker.node.consensus import Consensus
 from esker.node.passwords import Passwords
 from esker.node.proposals import Done
+from esker.node.services.request_tasks import NextTurn
 from esker.node.tokens import digest_of, new_letters
 from esker.node.waiting import answer_of
 from esker.node.wire.log_messages import AuthTokenRequest, UserAddRequest, UserChangePasswordRequest
@@ -61,13 +61,14 @@ class AuthService:
         revision: Callable[[], int],
         access: AccessControl,
         passwords: Passwords,
+        next_turn: NextTurn,
     ) -> None:
         self._consensus = consensus
         self._revision = revision
         self._access = access
         self._users = access.store
         self._passwords = passwords
-        self._reading = asyncio.Lock()
+        self._next_turn = next_turn
 
     def change(self, request: AuthRequest, asker: Asker, done: Done) -> None:
         """Propose a request without a password. A password must be hashed before it is proposed,
@@ -194,7 +195,5 @@ class AuthService:
         the event loop. Otherwise the rights might change in between.
         """
         await answer_of(self._consensus.linearizable)
-        # A list may have 100,000 names. So only one of these reads runs in each turn of the loop.
-        async with self._reading:
-            await asyncio.sleep(0)
+        await self._next_turn()  # A list may have 100,000 names.
         return self._revision()

@@ -10,7 +10,6 @@ to a sink. `node.services.methods` defines both.
 
 from __future__ import annotations
 
-import asyncio
 from collections import deque
 from collections.abc import Callable
 from itertools import islice
@@ -27,7 +26,7 @@ from esker.node.leases import BATCH_MAX, Leases
 from esker.node.proposals import Done, GiveUp
 from esker.node.services.gate import Gate
 from esker.node.services.methods import Access, Credentials, Sink
-from esker.node.services.request_tasks import RequestTasks
+from esker.node.services.request_tasks import NextTurn, RequestTasks
 from esker.node.waiting import answer_of
 from esker.node.wire.messages import (
     EmptyMessage,
@@ -43,6 +42,8 @@ from esker.node.wire.messages import (
 
 OUTSTANDING_MAX = 10_000
 """The number of messages in one keep-alive stream that may wait for their answers."""
+LISTS_MAX = 200
+"""The number of long lists of leases or keys that are made at the same time. Each holds memory."""
 
 
 class LeaseService:
@@ -57,6 +58,8 @@ class LeaseService:
         access: AccessControl,
         lessor: Lessor,
         leases: Leases,
+        *,
+        next_turn: NextTurn,
     ) -> None:
         self._consensus = consensus
         self._revision = revision
@@ -64,7 +67,8 @@ class LeaseService:
         self._gate = Gate(consensus, access)
         self._lessor = lessor
         self._leases = leases
-        self._listing = asyncio.Lock()
+        self._next_turn = next_turn
+        self._long_lists = 0
 
     def grant(self, request: LeaseGrantRequest, asker: Asker, done: Done) -> None:
         """Grant a lease. If the client has given no id, or a TTL below the minimum, this member
@@ -111,14 +115,19 @@ class LeaseService:
     async def _in_slices(self, steps: Steps[T]) -> T:
         """Make a long list, one slice in each turn of the event loop, and return it.
 
-        The lists are made one after the other. Otherwise a client with a thousand calls would get a
-        thousand slices in each turn.
+        Raise TooManyRequests if it needs several slices, and LISTS_MAX others do so already.
         """
         work = LongWork(steps)
-        async with self._listing:
+        await self._next_turn()
+        if not work.do_slice() and self._long_lists >= LISTS_MAX:
+            raise TooManyRequests
+        self._long_lists += 1
+        try:
             while work.result is None:
-                await asyncio.sleep(0)
+                await self._next_turn()
                 work.do_slice()
+        finally:
+            self._long_lists -= 1
         return work.result
 
     def _keys_of(self, number: int) -> list[bytes]:

@@ -7,21 +7,28 @@ that must wait several times is easier to write as a coroutine.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any
 
 from esker.node.apply.requests import Asker
 from esker.node.proposals import Done, GiveUp
+from esker.node.scheduler import Scheduler
 
 Spawn = Callable[[Coroutine[Any, Any, Any], Done], GiveUp]
 """The type of the function `RequestTasks.run`."""
+NextTurn = Callable[[], Awaitable[None]]
+"""The type of the function `RequestTasks.next_turn`."""
 
 
 class RequestTasks:
-    """Runs each coroutine in a task of its own. `stop` ends all tasks."""
+    """Runs each coroutine in a task of its own. `stop` ends all tasks.
 
-    def __init__(self) -> None:
-        self._tasks: set[asyncio.Task[None]] = set()
+    - `_tasks`: each running task, with its client in the scheduler.
+    """
+
+    def __init__(self, scheduler: Scheduler) -> None:
+        self._scheduler = scheduler
+        self._tasks: dict[asyncio.Task[Any], object] = {}
 
     def run(self, work: Coroutine[Any, Any, Any], done: Done) -> GiveUp:
         """Run `work`, and call `done` with its result or its error.
@@ -38,15 +45,24 @@ class RequestTasks:
                 done(result)
 
         def ended(task: asyncio.Task[None]) -> None:
-            self._tasks.discard(task)
+            del self._tasks[task]
             # If the task was cancelled before it ran, `work` has never begun. Without `close`,
             # Python would warn about a coroutine that was never awaited.
             work.close()
 
         task = asyncio.get_running_loop().create_task(run())
-        self._tasks.add(task)
+        self._tasks[task] = self._scheduler.client
         task.add_done_callback(ended)
         return task.cancel
+
+    async def next_turn(self) -> None:
+        """Wait until the client of the running task is served next. A coroutine calls this before
+        each piece of work that may take milliseconds. Otherwise a client with a thousand calls
+        would get a thousand such pieces in one turn of the event loop.
+        """
+        task = asyncio.current_task()
+        assert task is not None
+        await self._scheduler.turn_of(self._tasks.get(task))
 
     def handler(
         self, method: Callable[[Any, Asker], Coroutine[Any, Any, Any]]

@@ -31,6 +31,7 @@ from esker.node.services.kv import Kv
 from esker.node.services.lease import LeaseService
 from esker.node.services.lock import LockService
 from esker.node.services.methods import Access, Credentials
+from esker.node.services.request_tasks import RequestTasks
 from esker.node.txn_checks import check_txn
 from esker.node.wire.messages import (
     CompactionRequest,
@@ -550,7 +551,12 @@ def _revision(parts: Parts) -> Callable[[], int]:
 
 def _lease(parts: Parts) -> LeaseService:
     return LeaseService(
-        parts.consensus, _revision(parts), parts.access, parts.replica.applier.lessor, parts.leases
+        parts.consensus,
+        _revision(parts),
+        parts.access,
+        parts.replica.applier.lessor,
+        parts.leases,
+        next_turn=RequestTasks(parts.scheduler).next_turn,
     )
 
 
@@ -561,4 +567,10 @@ def _lock(parts: Parts) -> LockService:
 
 def auth_of(parts: Parts) -> AuthService:
     """The auth service of a member."""
-    return AuthService(parts.consensus, _revision(parts), parts.access, parts.passwords)
+    return AuthService(
+        parts.consensus,
+        _revision(parts),
+        parts.access,
+        parts.passwords,
+        RequestTasks(parts.scheduler).next_turn,
+    )

@@ -21,7 +21,7 @@ PARTS = (
     *("node.access", "node.compactor", "node.consensus", "node.database_work", "node.histograms"),
     *("node.leases", "node.member_changes", "node.other_members", "node.passwords"),
     *("node.peer_calls", "node.proposals", "node.quota", "node.reader", "node.replica"),
-    *("node.space_reports", "node.tokens", "node.waiting", "node.watches"),
+    *("node.scheduler", "node.space_reports", "node.tokens", "node.waiting", "node.watches"),
 )
 """The parts of a member that its services stand on."""
 

@@ -70,7 +70,7 @@ def name_in(text: str, name: str) -> str:
 
 
 def api_of(server: Any) -> ApiCounters:
-    return ApiCounters(all_methods(server, RequestTasks()))
+    return ApiCounters(all_methods(server, RequestTasks(server.scheduler)))
 
 
 def test_dashboards_find_their_metrics() -> None:

@@ -103,6 +103,9 @@ class ImmediateTasks(RequestTasks):
             done(error)
         return work.close  # type: ignore[no-any-return]
 
+    async def next_turn(self) -> None:
+        """Do not wait."""
+
 
 class Bench:
     """`send` gives bytes to `connection`, and `answers` parses what it has written."""
@@ -111,7 +114,9 @@ class Bench:
         self.server: Any = FakeServer(**server)
         self.loop: Any = FakeLoop()
         codec = JsonCodec(self.server.cluster_id, self.server.member_id, lambda: 3)
-        counters = ApiCounters(all_methods(self.server, ImmediateTasks()))
+        scheduler = Scheduler(self.loop.call_soon, lambda: 0.0)
+        tasks = ImmediateTasks(scheduler)
+        counters = ApiCounters(all_methods(self.server, tasks))
         self.routes = routes_of(counters.methods, codec)
         gate = Gate(self.server, self.server.auth)
         health = Health(self.server, self.server, self.server.alarms, counters)
@@ -121,8 +126,8 @@ class Bench:
                 gate,
                 self.loop,
                 counters,
-                scheduler=Scheduler(self.loop.call_soon, lambda: 0.0),
-                spawn=ImmediateTasks().run,
+                scheduler=scheduler,
+                spawn=tasks.run,
                 memory=self.server.answers,
                 message_bytes_max=2 << 20,
             ),

@@ -331,62 +331,6 @@ async def test_a_busy_connection_does_not_delay_the_others(member: LoneMember) -
     assert busy.transport.reading
 
 
-def ended(frames: Iterable[Frame]) -> int:
-    """Return how many calls have got their trailers."""
-    return sum(each.kind == "HEADERS" and "grpc-status" in each.value for each in frames)
-
-
-@pytest.mark.parametrize(
-    ("path", "message"),
-    [
-        (RANGE_PATH, m.RangeRequest(b"a", serializable=True)),
-        (RANGE_PATH, m.RangeRequest(b"a")),
-        (RANGE_PATH, m.RangeRequest(b"a", b"b")),
-        ("etcdserverpb.Lease/LeaseLeases", m.EmptyMessage()),
-        ("etcdserverpb.Auth/UserList", m.EmptyMessage()),
-    ],
-    ids=["serializable", "linearizable", "range", "leases", "users"],
-)
-async def test_expensive_calls_of_one_client_take_many_turns(
-    monkeypatch: pytest.MonkeyPatch, path: str, message: object
-) -> None:
-    """Here each piece of work uses up a turn. If all calls ran in one turn, a thousand reads of
-    a large value would cost the leader its office.
-    """
-    monkeypatch.setattr("esker.node.scheduler.TURN_SECONDS", 0.0)
-    member = LoneMember()
-    member.driver.confirms = False
-    busy, other = Wire(member), Wire(member)
-    busy.send(b"".join(call(stream, path, message) for stream in range(1, 101, 2)))
-    answered, other_at = 0, None
-    for turn in range(1000):
-        await asyncio.sleep(0)
-        if turn >= 60:  # All calls have begun, so one round confirms nearly all reads.
-            member.driver.confirm()
-        answered += (more := ended(busy.frames()))
-        assert more <= 2
-        if more and other_at is None:
-            other.send(call(1, RANGE_PATH, m.RangeRequest(b"a", serializable=True)))
-            other_at = answered
-        if ended(other.frames()):
-            assert answered < other_at + 10
-            other_at = -1
-    assert (answered, other_at) == (50, -1)
-
-
-async def test_a_connection_is_not_read_while_its_earlier_calls_wait(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    """Otherwise the waiting requests of one client could fill the memory."""
-    monkeypatch.setattr("esker.node.scheduler.TURN_SECONDS", 0.0)
-    wire = Wire(LoneMember())
-    wire.send(call(1, PUT_PATH, PUT) + call(3, PUT_PATH, PUT) + call(5, PUT_PATH, PUT))
-    wire.send(call(7, PUT_PATH, PUT))
-    assert not wire.transport.reading
-    assert ended(await wire.read()) == 4
-    assert wire.transport.reading
-
-
 async def test_too_many_open_calls_are_refused(member: LoneMember) -> None:
     member = LoneMember(max_concurrent_streams=2)
     wire = Wire(member, b"")

@@ -27,7 +27,7 @@ from tests.unit.node.fake_server import FakeConfig, FakeServer
 
 
 def methods_of(server: Any) -> dict[str, Method]:
-    methods = all_methods(server, RequestTasks())
+    methods = all_methods(server, RequestTasks(server.scheduler))
     return {method.name: method for method in methods}
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterable, Sequence
+from functools import partial
 from itertools import pairwise
 from typing import Any
 
@@ -71,7 +72,12 @@ class FakeSink:
 
 def service(server: FakeServer) -> LeaseService:
     return LeaseService(
-        server, lambda: server.store.current_rev, server.auth, server.lessor, server.leases
+        server,
+        lambda: server.store.current_rev,
+        server.auth,
+        server.lessor,
+        server.leases,
+        next_turn=partial(asyncio.sleep, 0),
     )
 
 
@@ -87,7 +93,7 @@ def stream(server: FakeServer, *granted: int) -> tuple[KeepAliveStream, FakeSink
     for number in granted:
         server.lessor.granted[number] = 60
     sink = FakeSink()
-    return KeepAliveStream(service(server), RequestTasks(), sink, ANONYMOUS), sink
+    return KeepAliveStream(service(server), RequestTasks(server.scheduler), sink, ANONYMOUS), sink
 
 
 def tell(session: KeepAliveStream, *numbers: int, end: bool = True) -> None:

@@ -5,7 +5,13 @@ from __future__ import annotations
 import asyncio
 from inspect import CORO_CLOSED, getcoroutinestate
 
+from esker.node.scheduler import Scheduler
 from esker.node.services.request_tasks import RequestTasks
+
+
+def new_tasks() -> RequestTasks:
+    loop = asyncio.get_running_loop()
+    return RequestTasks(Scheduler(loop.call_soon, loop.time))
 
 
 async def answered(value: int) -> int:
@@ -17,7 +23,7 @@ async def refused() -> None:
 
 
 async def test_the_result_or_the_error_is_told() -> None:
-    tasks, results = RequestTasks(), list[object]()
+    tasks, results = new_tasks(), list[object]()
     tasks.run(answered(1), results.append)
     tasks.run(refused(), results.append)
     await asyncio.sleep(0.001)
@@ -26,7 +32,7 @@ async def test_the_result_or_the_error_is_told() -> None:
 
 
 async def test_a_task_that_is_cancelled_before_it_begins_answers_nothing() -> None:
-    tasks, results = RequestTasks(), list[object]()
+    tasks, results = new_tasks(), list[object]()
     work = answered(1)
     tasks.run(work, results.append)()
     await tasks.stop()
