@@ -95,7 +95,7 @@ RAFT = (
             "if may_grant and up_to_date:",
             "if may_grant:",
         ),
-        seed=20,
+        seed=21,
         within=50,
     ),
     bug(
@@ -129,7 +129,7 @@ RAFT = (
             "sync=ready.must_sync",
             "sync=False",
         ),
-        seed=1,
+        seed=2,
         within=50,
     ),
     bug(
@@ -163,7 +163,7 @@ RAFT = (
             "if not self.match_term(previous, previous_term):",
             "if previous > self.last_index():",
         ),
-        seed=25,
+        seed=11,
         within=500,
     ),
     bug(
@@ -257,7 +257,7 @@ READS = (
             "if not raft.committed_in_term():",
             "if False:",
         ),
-        seed=1,
+        seed=9,
         within=100,
         like="etcd PR 14258",
     ),
@@ -269,7 +269,7 @@ READS = (
             "if asking is None or token not in asking.tokens:",
             "if asking is None:",
         ),
-        seed=130,
+        seed=118,
         within=500,
     ),
     bug(
@@ -280,7 +280,7 @@ READS = (
             "if index <= self._applied():",
             "if True:",
         ),
-        seed=1,
+        seed=3,
         within=50,
     ),
     bug(
@@ -350,7 +350,7 @@ APPLY = (
             "plan_steps(store.view(), request)",
             "plan_steps(ReadTxn(store, max(store.compact_rev, store.current_rev - 1)), request)",
         ),
-        seed=1,
+        seed=0,
         within=50,
     ),
     bug(
@@ -483,7 +483,7 @@ HISTORY = (
             "if revision < self._store.compact_rev:",
             "if revision < self._store.compact_rev - 3:",
         ),
-        seed=1,
+        seed=89,
         within=500,
     ),
 )
@@ -571,7 +571,7 @@ WATCHES = (
             "if older or not self.watched:",
             "self._synced_rev = store.current_rev\n    if older or not self.watched:",
         ),
-        seed=9,
+        seed=12,
         within=200,
     ),
 )

@@ -59,7 +59,7 @@ _RIGHTS = (
             ", logins_from=self.revision",
             "",
         ),
-        seed=11,
+        seed=7,
         within=100,
     ),
     bug(
