@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from esker.node.serve.grpc_messages import GrpcClient, MessageReader
 from esker.node.serve.grpc_request import GrpcHead, trailers
+from esker.node.serve.http2.frames import FRAME_BYTES
 from esker.node.serve.streams import Stream
 from esker.node.wire.errors import INTERNAL, MalformedMessage, Refusal, RequestFailed
 
@@ -61,7 +62,12 @@ class GrpcStream(Stream):
     def _write(self, lines: list[bytes]) -> None:
         connection, number = self._connection, self._number
         answer, self._answer = self._answer, b""
-        connection.send(number, answer, b"".join(lines))
+        # Short messages are joined, so that they share frames. Long messages are not copied,
+        # because all streams that get the same events use the same bytes.
+        long = max(map(len, lines), default=0) > FRAME_BYTES
+        for data in lines if long else [b"".join(lines)]:
+            connection.send(number, answer, data)
+            answer = b""
         if connection.full or connection.waiting_bytes(number) > OUTBOX_BYTES:
             self.pause()
 

@@ -5,6 +5,7 @@ memory.
 from __future__ import annotations
 
 import asyncio
+import tracemalloc
 from collections.abc import Iterable
 
 import pytest
@@ -111,6 +112,30 @@ async def test_a_stream_that_nobody_reads_holds_up_no_other(member: LoneMember) 
             keys += [event["kv"]["key"] for event in response.get("events", [])]
     assert len(keys) == 30 and keys == sorted(keys)
     history.cancel()
+
+
+async def test_unread_streams_share_their_large_events(member: LoneMember) -> None:
+    """A busy member gives a stream several events at once. A copy of them for each of the 50
+    streams would take 25 MB.
+    """
+    wire = Wire(member, CLOSED_WINDOWS)
+    wire.send(*(begin(each, WATCH_PATH) + data(each, WATCH_ALL) for each in range(1, 101, 2)))
+    await wire.read()
+    tracemalloc.start()
+    try:
+        await asyncio.gather(*(member.change(m.PutRequest(b"a", bytes(100_000))) for _ in range(5)))
+        await wire.read()
+        held, _ = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert wire.protocol.waiting_bytes(99) > 500_000
+    assert held < 5 * MIB
+    wire.send(window(0, MIB), window(99, MIB))
+    responses = await wire.responses(m.WatchResponse, 99)
+    revisions = [
+        event["kv"]["mod_revision"] for each in responses for event in each.get("events", [])
+    ]
+    assert revisions == ["2", "3", "4", "5", "6"]
 
 
 async def test_answers_that_the_client_never_reads(member: LoneMember) -> None:
