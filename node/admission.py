@@ -74,7 +74,7 @@ class Admission:
                 check(request)
         except RequestError as error:
             return error
-        added = 0 if type(request) is RangeRequest else added_bytes(request)
+        added = added_bytes(request)
         if added and self._replica.backend.size().in_use + added >= self._quota.bytes:
             for refused in self.full_observers:
                 refused()

@@ -124,8 +124,8 @@ class ClientPort:
         )
 
     def _grpc_rules(self) -> GrpcRules:
-        parts, config, driver = self._parts, self._parts.config, self._parts.driver
-        codec = ProtobufCodec(parts.cluster_id, parts.consensus.member_id, lambda: driver.term)
+        config, consensus = self._parts.config, self._parts.consensus
+        codec = ProtobufCodec(self._parts.cluster_id, consensus.member_id, lambda: consensus.term)
         streams_max = config.max_concurrent_streams
         # As in etcd, 0 in either setting switches the pings off.
         pings = config.grpc_keepalive_interval and config.grpc_keepalive_timeout

@@ -110,6 +110,7 @@ class LeaseService:
         return found
 
     def _sorted_keys(self, number: int) -> Steps[list[bytes]]:
+        """Sort the keys of a lease. They are copied in the first step, not while the call waits."""
         return (yield from sorted_steps(self._keys_of(number), key=bytes))
 
     async def _in_slices(self, steps: Steps[T]) -> T:

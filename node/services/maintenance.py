@@ -15,6 +15,7 @@ from contextlib import suppress
 from typing import TypeVar
 
 from esker.node.apply.errors import (
+    ApplyError,
     DowngradeVersionFormat,
     DowngradeVersionInvalid,
     InvalidArgument,
@@ -28,6 +29,7 @@ from esker.node.quota import Quota
 from esker.node.replica import Replica
 from esker.node.space_reports import SpaceReports
 from esker.node.version import API_VERSION, CLUSTER_VERSION, STORAGE_VERSION
+from esker.node.waiting import answer_of
 from esker.node.wire.messages import (
     AlarmAction,
     AlarmRequest,
@@ -135,10 +137,9 @@ class MaintenanceService:
         the space to repair the cluster.
         """
         if self._consensus.leader:
-            caught_up = asyncio.Event()
-            self._consensus.linearizable(lambda _error: caught_up.set())
-            with suppress(TimeoutError):
-                await asyncio.wait_for(caught_up.wait(), CATCH_UP_SECONDS)
+            with suppress(TimeoutError, ApplyError):
+                async with asyncio.timeout(CATCH_UP_SECONDS):
+                    await answer_of(self._consensus.linearizable)
         await _timed(self._histograms.defragment, self._database.defragment())
         return EmptyMessage()
 
