@@ -13,7 +13,14 @@ from hpack import Encoder
 
 from tests.cluster.conftest import NewCluster
 from tests.cluster.harness import Cluster, Member
-from tests.cluster.test_hostile_clients import ANSWERS_BYTES, GROWTH_BYTES, attacked, dial, peak
+from tests.cluster.test_hostile_clients import (
+    ANSWERS_BYTES,
+    GROWTH_BYTES,
+    attacked,
+    dial,
+    peak,
+    read_until,
+)
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
@@ -63,15 +70,6 @@ def connect(member: Member, stack: ExitStack, window: int, *, buffer: int = 0) -
     return connection
 
 
-def wait_for(connection: socket.socket, text: bytes) -> None:
-    """Read until the member has sent `text`."""
-    received = b""
-    while text not in received:
-        more = connection.recv(1 << 16)
-        assert more, f"the connection ended after {received[-200:]!r}"
-        received = received[-len(text) :] + more
-
-
 def rapid_resets() -> bytes:
     streams = range(1, 6000, 2)
     return b"".join(
@@ -97,7 +95,7 @@ def test_floods(new_cluster: NewCluster) -> None:
             for connection in connections:
                 connection.sendall(flood)
             for connection in connections:
-                wait_for(connection, reason)
+                read_until(connection, reason, 1)
 
 
 def test_calls_without_a_reader(new_cluster: NewCluster) -> None:
@@ -129,7 +127,7 @@ def test_thousands_of_large_answers_behind_closed_windows(cluster: Cluster) -> N
             for connection in connections:
                 connection.sendall(flood)
             for connection in connections:
-                wait_for(connection, bytes([HEADERS, END_HEADERS]) + (199).to_bytes(4))
+                read_until(connection, bytes([HEADERS, END_HEADERS]) + (199).to_bytes(4), 1)
         assert [member.client.status()["raftTerm"] for member in cluster] == [term] * 3
     assert peak(leader) < ANSWERS_BYTES
 
@@ -141,7 +139,7 @@ def test_watches_behind_closed_windows(new_cluster: NewCluster) -> None:
         for _ in range(10):
             connection = connect(member, stack, 0)
             connection.sendall(flood)
-            wait_for(connection, bytes([HEADERS, END_HEADERS]) + (99).to_bytes(4))
+            read_until(connection, bytes([HEADERS, END_HEADERS]) + (99).to_bytes(4), 1)
         for _ in range(500):
             member.client.put(b"watched", bytes(100_000))
     assert peak(member) < ANSWERS_BYTES
@@ -157,4 +155,4 @@ def test_messages_that_are_too_deep_or_have_too_many_fields(new_cluster: NewClus
             for _ in range(5):
                 connection = connect(member, stack, 65535)
                 connection.sendall(calls("KV/Txn", message, 3))
-                wait_for(connection, b"error unmarshalling request")
+                read_until(connection, b"error unmarshalling request", 3)

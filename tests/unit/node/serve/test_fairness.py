@@ -1,7 +1,4 @@
-"""Clients with much work share the event loop with the others (`node/scheduler.py`).
-
-Most of these tests give the scheduler no time, so that each piece of work uses up a turn.
-"""
+"""Clients with much work share the event loop with the others (`node/scheduler.py`)."""
 
 from __future__ import annotations
 
@@ -33,11 +30,18 @@ from tests.unit.node.serve.grpc_wire import (
 )
 
 
+@pytest.fixture
+def no_time(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Give the scheduler no time, so that each piece of work uses up a turn."""
+    monkeypatch.setattr("esker.node.scheduler.TURN_SECONDS", 0.0)
+
+
 def ended(frames: Iterable[Frame]) -> int:
     """Return how many calls have got their trailers."""
     return sum(each.kind == "HEADERS" and "grpc-status" in each.value for each in frames)
 
 
+@pytest.mark.usefixtures("no_time")
 @pytest.mark.parametrize(
     ("path", "message"),
     [
@@ -49,13 +53,10 @@ def ended(frames: Iterable[Frame]) -> int:
     ],
     ids=["serializable", "linearizable", "range", "leases", "users"],
 )
-async def test_expensive_calls_of_one_client_take_many_turns(
-    monkeypatch: pytest.MonkeyPatch, path: str, message: object
-) -> None:
+async def test_expensive_calls_of_one_client_take_many_turns(path: str, message: object) -> None:
     """Here each piece of work uses up a turn. If all calls ran in one turn, a thousand reads of
     a large value would cost the leader its office.
     """
-    monkeypatch.setattr("esker.node.scheduler.TURN_SECONDS", 0.0)
     member = LoneMember()
     member.driver.confirms = False
     busy, other = Wire(member), Wire(member)
@@ -76,11 +77,9 @@ async def test_expensive_calls_of_one_client_take_many_turns(
     assert (answered, other_at) == (50, -1)
 
 
-async def test_a_connection_is_not_read_while_its_earlier_calls_wait(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+@pytest.mark.usefixtures("no_time")
+async def test_a_connection_is_not_read_while_its_earlier_calls_wait() -> None:
     """Otherwise the waiting requests of one client could fill the memory."""
-    monkeypatch.setattr("esker.node.scheduler.TURN_SECONDS", 0.0)
     wire = Wire(LoneMember())
     wire.send(call(1, PUT_PATH, PUT) + call(3, PUT_PATH, PUT) + call(5, PUT_PATH, PUT))
     wire.send(call(7, PUT_PATH, PUT))
@@ -89,10 +88,8 @@ async def test_a_connection_is_not_read_while_its_earlier_calls_wait(
     assert wire.transport.reading
 
 
-async def test_requests_of_many_json_connections_take_many_turns(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr("esker.node.scheduler.TURN_SECONDS", 0.0)
+@pytest.mark.usefixtures("no_time")
+async def test_requests_of_many_json_connections_take_many_turns() -> None:
     site = LoneMember().client_port.http.clients
     transports = [FakeTransport() for _ in range(10)]
     for transport in transports:
@@ -104,8 +101,8 @@ async def test_requests_of_many_json_connections_take_many_turns(
         await asyncio.sleep(0)
 
 
-async def test_messages_of_many_streams_take_many_turns(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("esker.node.scheduler.TURN_SECONDS", 0.0)
+@pytest.mark.usefixtures("no_time")
+async def test_messages_of_many_streams_take_many_turns() -> None:
     member = LoneMember()
     create = m.WatchRequest(create_request=m.WatchCreateRequest(b"a"))
     wire = Wire(member)
@@ -115,9 +112,9 @@ async def test_messages_of_many_streams_take_many_turns(monkeypatch: pytest.Monk
     assert member.parts.watches.store.status().watchers == 10
 
 
-async def test_a_request_waits_compressed(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.usefixtures("no_time")
+async def test_a_request_waits_compressed() -> None:
     """A request of 2 KB can expand to 2 MB, which takes 10 ms."""
-    monkeypatch.setattr("esker.node.scheduler.TURN_SECONDS", 0.0)
     packed = gzip.compress(prefixed(m.PutRequest(b"a", bytes(1_000_000)))[5:])
     message = b"\1" + len(packed).to_bytes(4) + packed
     wire = Wire(LoneMember())
@@ -146,8 +143,8 @@ async def test_a_connection_is_read_during_its_long_read(monkeypatch: pytest.Mon
     wire.send(frame(Kind.RST_STREAM, 0, 1, bytes(4)))
 
 
-async def test_a_client_whose_frames_wait_is_not_silent(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("esker.node.scheduler.TURN_SECONDS", 0.0)
+@pytest.mark.usefixtures("no_time")
+async def test_a_client_whose_frames_wait_is_not_silent() -> None:
     wire = Wire(LoneMember())
     wire.send(call(1, PUT_PATH, PUT) + call(3, PUT_PATH, PUT), call(5, PUT_PATH, PUT))
     wire.sweep(3 * 3600)
@@ -155,10 +152,10 @@ async def test_a_client_whose_frames_wait_is_not_silent(monkeypatch: pytest.Monk
     assert ended(await wire.read()) == 3
 
 
+@pytest.mark.usefixtures("no_time")
 async def test_a_read_that_fails_after_its_wait_stops_the_member(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("esker.node.scheduler.TURN_SECONDS", 0.0)
     member, error = LoneMember(), OSError("the disk is broken")
 
     def fail(*_arguments: object) -> None:
