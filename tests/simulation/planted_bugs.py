@@ -257,7 +257,7 @@ READS = (
             "if not raft.committed_in_term():",
             "if False:",
         ),
-        seed=9,
+        seed=22,
         within=100,
         like="etcd PR 14258",
     ),
