@@ -114,12 +114,13 @@ class ReadTxn:
         Raises Compacted or FutureRevision if the revision cannot be read, also when it is compacted
         between two steps.
         """
+        revision = self.check_revision(options.revision)
         if not range_end:
             result = self._point(key, options)
             size = bytes_of(result.kvs)
             yield Work(size, size)
+            self.check_revision(revision)
             return result
-        revision = self.check_revision(options.revision)
         span, index = Span(key, range_end), self._store.index
         present = revision >= index.modified
         count = index.count(span) if present else 0

@@ -336,6 +336,15 @@ def test_a_compaction_between_steps_refuses_the_rest(store, short_slices):
         next(steps)
 
 
+def test_a_compaction_after_the_step_of_a_single_key_refuses_the_read(store):
+    steps = store.view().range_steps(b"a")
+    next(steps)
+    put(store, b"a")
+    store.compact(store.current_rev)
+    with pytest.raises(Compacted):
+        next(steps)
+
+
 def test_a_row_the_index_names_but_the_backend_lost_is_corruption(store):
     put(store, b"k", b"v")
     store.backend.delete("key", row_key(2, 0))
