@@ -129,6 +129,9 @@ class Connection:
     - `_received`: the received data for which the client has no new permission yet.
     - `_unfinished`: the size of the data in `_streams` that are not handled yet.
     - `_emptied`: the streams for the next call of `emptied`.
+    - `_renewal_due`: the client's allowance of useless frames is renewed when new bytes arrive.
+      Frames that wait in `_buffer` still count for the second in which they arrived. Otherwise a
+      flood would go unnoticed on a member that is too busy to handle it within a second.
     - `_leaving`, `_refusing`: the first and the last GOAWAY were sent.
     """
 
@@ -144,6 +147,7 @@ class Connection:
         "_parse",
         "_received",
         "_refusing",
+        "_renewal_due",
         "_sender",
         "_streams",
         "_streams_max",
@@ -167,6 +171,7 @@ class Connection:
         self._heads = heads
         self._decoder = HpackDecoder()
         self._guard = Guard()
+        self._renewal_due = False
         self._window_bytes = window_bytes
         self._streams_max = min(streams_max or STREAMS_MAX, STREAMS_MAX)
         self._buffer = b""
@@ -198,6 +203,9 @@ class Connection:
         events: list[Event] = []
         if self.failure:
             return events
+        if data and self._renewal_due:
+            self._renewal_due = False
+            self._guard.renew()
         data = self._buffer + data if self._buffer else data
         at, size, work, unpack = 0, len(data), 0, HEADER.unpack_from
         self.paused = False
@@ -410,7 +418,7 @@ class Connection:
         and resets the streams whose complete answer the client has not read for a long time.
         Return a Reset for each of these streams.
         """
-        self._guard.tick()
+        self._renewal_due = True
         resets: list[Event] = []
         for stream in [each for each in self._streams.values() if each.trailers]:
             stream.stalled += 1

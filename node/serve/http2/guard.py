@@ -55,6 +55,6 @@ class Guard:
         """Allow new pings and window updates, because clients answer data with them."""
         self._frames = self._pings = 0
 
-    def tick(self) -> None:
+    def renew(self) -> None:
         """Allow new frames of each kind. Call this about once a second."""
         self._frames = self._pings = self._resets = self._settings = 0

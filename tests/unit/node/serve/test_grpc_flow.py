@@ -275,10 +275,10 @@ def repeated(*frames: bytes, times: int) -> bytes:
     return b"".join(frames) * times
 
 
-def rapid_resets() -> bytes:
+def rapid_resets(first: int = 1, count: int = 1001) -> bytes:
     return b"".join(
         begin(stream, PUT_PATH) + frame(Kind.RST_STREAM, 0, stream, CANCEL)
-        for stream in range(1, 2003, 2)
+        for stream in range(first, first + 2 * count, 2)
     )
 
 
@@ -324,6 +324,30 @@ async def test_floods_end_their_connection(member: LoneMember, name: str) -> Non
     assert wire.transport.ended
     other.send(call(1, PUT_PATH, PUT))
     assert await other.answer() == (0, "")
+
+
+async def test_a_flood_ends_its_connection_also_if_the_member_needs_seconds_for_it(
+    member: LoneMember,
+) -> None:
+    """Many connections with floods share the member's time, so each flood is handled slowly."""
+    wire = Wire(member)
+    wire.send(rapid_resets())
+    for _ in range(30):
+        wire.sweep(1)
+        await asyncio.sleep(0)
+    assert wire.frames()[-1].value[1:] == (CALM, "too many streams were reset")
+
+
+async def test_a_client_that_is_always_behind_may_reset_some_calls_in_each_second(
+    member: LoneMember,
+) -> None:
+    wire = Wire(member)
+    for first in range(1, 6000, 1200):
+        wire.send(rapid_resets(first, 600))
+        assert not wire.transport.reading
+        wire.sweep(1)
+        await wire.read()
+    assert not wire.transport.ended
 
 
 async def test_clients_may_send_pings_after_each_answer(member: LoneMember) -> None:
