@@ -7,23 +7,23 @@ table. The function that reads a `LeaseTimeToLiveRequest`, for example, is
     def read_LeaseTimeToLiveRequest(data, at, end, fields, ID=0, keys=False):
         for _ in fields:
             if at >= end: break
-            tag = data[at]; at += 1
-            if tag > 127: tag, at = read_varint(data, at - 1)
-            if tag == 8:
-                v = data[at]; at += 1
-                if v > 127: v, at = read_varint(data, at - 1); v -= v >> 63 << 64
-                ID = v
-            elif tag == 16: ...
-            elif tag >> 3 in {1, 2}: raise Malformed
-            else: at = skip(data, at, tag)
+            tag = data[at]; v = data[at + 1]; at += 2
+            if tag | v > 127: tag, v, at = read_field(data, at - 2)
+            if tag == 8: ID = v if v < 2**63 else v - 2**64
+            elif tag == 16: keys = v != 0
+            elif tag >> 3 in [1, 2]: raise Malformed
+            else: at += unknown_bytes(tag, v)
         else: raise Malformed
         if at != end: raise Malformed
         return LeaseTimeToLiveRequest(ID, keys)
 
-A tag is the number of a field and its wire type, which says how the value is stored. Like etcd,
-such a function skips unknown fields, but refuses a field with the wrong wire type. If a request has
-several values for a field or for a oneof, the last value is used. A oneof is a group of fields of
-which at most one may be present.
+A field begins with two numbers, and usually each of them takes one byte. The first is the tag: the
+number of the field and its wire type, which says how the value is stored. The second, `v`, is the
+value itself or its length.
+
+Like etcd, such a function skips unknown fields, but refuses a field with the wrong wire type. If a
+request has several values for a field or for a oneof, the last value is used. A oneof is a group of
+fields of which at most one may be present.
 
 `fields` is one iterator for a whole request. It ends after `FIELDS_MAX` fields, so that a request
 of a million empty fields cannot keep the member busy.
@@ -92,26 +92,34 @@ _VARINTS_MAX = 1 << 14
 write_varint = _Varints().__getitem__
 
 
-def skip(data: bytes, at: int, tag: int) -> int:
-    """Return the position after a field that the message does not have."""
-    match tag & 7:
-        case 0 if tag > 7:
-            return read_varint(data, at)[1]
-        case 1 if tag > 7:
-            return at + 8
-        case 2 if tag > 7:
-            size, at = read_varint(data, at)
-            return at + size
-        case 5 if tag > 7:
-            return at + 4
-    raise MalformedMessage(MALFORMED)
+def read_field(data: bytes, at: int) -> tuple[int, int, int]:
+    """Return the tag at `at`, the number after it, and the position after both. If the value has a
+    fixed size instead, its first byte counts as that number.
+    """
+    tag = data[at]
+    if tag < 128 and not tag & _FIXED64 and data[at + 1] > 127 and (high := data[at + 2]) < 128:
+        # The number has two bytes, as the length of most values has.
+        return tag, data[at + 1] & 127 | high << 7, at + 3
+    tag, at = read_varint(data, at)
+    if tag & 7 in (_FIXED64, _FIXED32):
+        return tag, data[at], at + 1
+    return tag, *read_varint(data, at)
+
+
+def unknown_bytes(tag: int, number: int) -> int:
+    """Return how many bytes of an unknown field follow its tag and its number (`read_field`)."""
+    size = {_VARINT: 0, _FIXED64: 7, _BYTES: number, _FIXED32: 3}.get(tag & 7)
+    if size is None or tag >> 3 == 0:
+        raise MalformedMessage(MALFORMED)
+    return size
 
 
 _SCOPE: dict[str, Any] = {
     "MALFORMED": MALFORMED,
     "Malformed": MalformedMessage,
+    "read_field": read_field,
     "read_varint": read_varint,
-    "skip": skip,
+    "unknown_bytes": unknown_bytes,
     "varint": write_varint,
 }
 """The names that the generated functions use: other generated functions, messages, and the
@@ -150,21 +158,21 @@ def _define_reader(message: Any) -> None:
     lines += [
         "    for _ in fields:",
         "        if at >= end: break",
-        "        tag = data[at]; at += 1",
-        "        if tag > 127: tag, at = read_varint(data, at - 1)",
-        "        if tag == 0: raise Malformed(MALFORMED)",
+        "        tag = data[at]; v = data[at + 1]; at += 2",
+        "        if tag | v > 127: tag, v, at = read_field(data, at - 2)",
     ]
+    word = "if"
     for field in fields:
         others = [each for each in fields if field.oneof and each.oneof and each is not field]
         cleared = [f"{each.name} = {getattr(empty, each.name)!r}" for each in others]
         for tag, steps in _read(field):
-            lines.append(f"        elif tag == {tag}:")
+            lines.append(f"        {word} tag == {tag}:")
             lines += [f"            {step}" for step in (*steps, *cleared)]
-    numbers = {field.number for field in fields}
-    if numbers:
-        lines.append(f"        elif tag >> 3 in {numbers}: raise Malformed(MALFORMED)")
+            word = "elif"
+    numbers = [field.number for field in fields]
     lines += [
-        "        else: at = skip(data, at, tag)",
+        f"        {word} tag >> 3 in {numbers}: raise Malformed(MALFORMED)",
+        "        else: at += unknown_bytes(tag, v)",
         "    else: raise Malformed(MALFORMED)",
         "    if at != end: raise Malformed(MALFORMED)",
         f"    return {name}({', '.join(field.name for field in fields)})",
@@ -173,40 +181,37 @@ def _define_reader(message: Any) -> None:
 
 
 def _read(field: Field) -> Iterator[tuple[int, list[str]]]:
-    """Yield each tag of a field, with the lines of source that read a value at `at`."""
-    name = field.name
-    store = f"{name}.append(v)" if field.repeated else f"{name} = v"
-    if not _length_delimited(field):
-        number = _read_number(field.kind)
-        yield _tag(field, _VARINT), [*number, store]
-        if field.repeated:
-            packed = ["size, at = read_varint(data, at)", "stop = at + size"]
-            packed += ["for _ in fields:", "    if at >= stop: break"]
-            yield _tag(field, _BYTES), [*packed, *(f"    {line}" for line in (*number, store))]
-        return
-    size = ["size = data[at]; at += 1", "if size > 127: size, at = read_varint(data, at - 1)"]
-    value = "v = data[at:at + size]"
-    if field.kind is FieldKind.STRING:
-        # etcd allows any bytes in a text. A byte that is not UTF-8 is escaped, so two names or
-        # passwords that differ only in such bytes remain different.
-        value += ".decode('utf-8', 'backslashreplace')"
-    elif field.kind is FieldKind.MESSAGE:
-        reader(field.of)
-        value = f"v = read_{field.of.__name__}(data, at, at + size, fields)"
-    yield _tag(field, _BYTES), [*size, value, "at += size", store]
+    """Yield each tag of a field, with the lines of source that store its value. These lines begin
+    with the number after the tag in `v`, and the position after that number in `at`.
+    """
+    value = _value(field)
+    store = f"{field.name}.append({value})" if field.repeated else f"{field.name} = {value}"
+    yield _tag(field, _BYTES if _length_delimited(field) else _VARINT), [store]
+    if field.repeated and not _length_delimited(field):
+        # A list of numbers may also be packed: one tag, a length, and all numbers.
+        loop = ["stop = at + v", "for _ in fields:", "    if at >= stop: break"]
+        yield _tag(field, _BYTES), [*loop, "    v, at = read_varint(data, at)", f"    {store}"]
 
 
-def _read_number(kind: FieldKind) -> list[str]:
-    """Return the lines of source that read a number into `v`. Most numbers have one byte."""
-    short, long = "v = data[at]; at += 1", "if v > 127: v, at = read_varint(data, at - 1)"
-    match kind:
+def _value(field: Field) -> str:
+    """Return the source of the expression that reads one value of a field."""
+    match field.kind:
         case FieldKind.BOOL:
-            return [short, long, "v = v != 0"]
+            return "v != 0"
         case FieldKind.UINT32:
-            return [short, long + "; v &= 0xffffffff"]
+            return "v & 0xffffffff"
         case FieldKind.UINT64:
-            return [short, long]
-    return [short, long + "; v -= v >> 63 << 64"]
+            return "v"
+        case FieldKind.STRING:
+            # etcd allows any bytes in a text. A byte that is not UTF-8 is escaped, so two names or
+            # passwords that differ only in such bytes remain different.
+            return "data[at:(at := at + v)].decode('utf-8', 'backslashreplace')"
+        case FieldKind.MESSAGE:
+            reader(field.of)
+            return f"read_{field.of.__name__}(data, at, at := at + v, fields)"
+        case _ if _length_delimited(field):
+            return "data[at:(at := at + v)]"
+    return "v if v < 2**63 else v - 2**64"
 
 
 def reader(message: type) -> Callable[[bytes], Any]:
@@ -244,44 +249,40 @@ def _define_writer(message: Any) -> None:
     _SCOPE["write_" + name] = None  # Reserve the name, because a message may contain itself.
     fields = sorted(fields_of(message), key=lambda field: field.number)
     header = ", header" if any(field.kind is FieldKind.HEADER for field in fields) else ""
-    parts = [_write(field) for field in fields]
-    # With many parts, one `join` is faster than a copy of the bytes for each `+`.
-    values = f"b''.join(({', '.join(parts)}))" if len(parts) > 3 else " + ".join(parts) or "b''"
-    exec(f"def write_{name}(m{header}): return {values}", _SCOPE)
+    lines = [f"def write_{name}(m{header}):", "    parts = []"]
+    lines += [f"    {_write(field)}" for field in fields]
+    exec("\n".join([*lines, "    return b''.join(parts)"]), _SCOPE)
 
 
 def _write(field: Field) -> str:
-    """Return the source of the expression that writes one field of the message `m`. A field with
-    its default value is left out.
+    """Return the line of source that adds one field of the message `m` to the list `parts`. A field
+    with its default value is left out.
     """
     if field.kind is FieldKind.HEADER:
-        return "header"
+        return "parts.append(header)"
     tag = _varint(_tag(field, _BYTES if _length_delimited(field) or field.repeated else _VARINT))
-    value, item = f"m.{field.name}", "i" if field.repeated else "v"
-    written = f"{tag!r} + varint(len({item})) + {item}"
+    value, encoded = f"m.{field.name}", "v"
     match field.kind:
         case FieldKind.STRING:
-            item = f"{item}.encode()"
+            encoded = "v := v.encode()"
         case FieldKind.MESSAGE:
             writer(field.of)
-            item = f"write_{field.of.__name__}({item})"
+            encoded = f"v := write_{field.of.__name__}(v)"
         case FieldKind.CHOICE:
             _SCOPE[f"write_{field.of.__name__}"] = _choice(field.of)
-            item = f"write_{field.of.__name__}({item})"
+            encoded = f"v := write_{field.of.__name__}(v)"
         case FieldKind.BYTES | FieldKind.JSON:
             pass
         case _ if field.repeated:
-            numbers = f"b''.join([varint(i) for i in {value}])"
-            return f"({tag!r} + varint(len(v)) + v if (v := {numbers}) else b'')"
+            packed = f"b''.join(map(varint, {value}))"
+            return f"if v := {packed}: parts += {tag!r}, varint(len(v)), v"
         case _:
-            return f"({tag!r} + varint(v) if (v := {value}) else b'')"
-    present = " is not None" if field.kind is FieldKind.MESSAGE else ""
+            return f"if v := {value}: parts += {tag!r}, varint(v)"
+    add = f"parts += {tag!r}, varint(len({encoded})), v"
     if field.repeated:
-        each = f"{tag!r} + varint(len(w)) + w for i in {value} for w in ({item},)"
-        return f"(b''.join([{each}]) if {value} else b'')"
-    if item != "v":
-        written = f"{tag!r} + varint(len(w := {item})) + w"
-    return f"({written} if (v := {value}){present} else b'')"
+        return f"for v in {value}: {add}"
+    present = " is not None" if field.kind is FieldKind.MESSAGE else ""
+    return f"if (v := {value}){present}: {add}"
 
 
 def _choice(message: Any) -> Callable[[Any], bytes]:

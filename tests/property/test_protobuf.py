@@ -105,3 +105,35 @@ def test_any_bytes_are_a_message_or_malformed(data: st.DataObject, tail: bytes) 
         return
     assert isinstance(read, request_type)
     msgspec.msgpack.encode(read)
+
+
+@st.composite
+def varint(draw: st.DrawFn, number: int) -> bytes:
+    """The encoding of a number, sometimes with more bytes than it needs."""
+    text = protobuf.write_varint(number)
+    for _ in range(draw(st.integers(0, 2 if len(text) < 4 else 0))):
+        text = text[:-1] + bytes([text[-1] | 128, 0])
+    return text
+
+
+@st.composite
+def field_of_a_put(draw: st.DrawFn) -> bytes:
+    """The key, the lease, or an unknown field of any wire type."""
+    unknown = st.tuples(st.sampled_from([7, 15, 16, 3000]), st.sampled_from([0, 1, 2, 5]))
+    number, wire_type = draw(st.sampled_from([(1, 2), (3, 0)]) | unknown)
+    tag = draw(varint(number << 3 | wire_type))
+    if wire_type == 0:
+        return tag + draw(varint(draw(st.integers(0, 20_000) | st.integers(0, 2**64 - 1))))
+    if wire_type == 2:
+        size = draw(st.sampled_from([0, 1, 127, 128, 16383, 16384]))
+        return tag + draw(varint(size)) + b"\x80" * size
+    size = 8 if wire_type == 1 else 4
+    return tag + draw(st.binary(min_size=size, max_size=size))
+
+
+@given(st.lists(field_of_a_put(), min_size=1, max_size=5))
+def test_unknown_fields_and_long_numbers_are_read_as_by_google(fields: list[bytes]) -> None:
+    text, read = b"".join(fields), protobuf.reader(messages.PutRequest)
+    same(read(text), google(messages.PutRequest).FromString(text))
+    with pytest.raises(MalformedMessage):
+        read(text[:-1])
