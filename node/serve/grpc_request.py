@@ -10,8 +10,9 @@ import binascii
 import re
 from base64 import b64decode
 from collections.abc import Iterable
-from typing import NamedTuple
 from urllib.parse import quote
+
+import msgspec
 
 from esker.node.serve.http2.hpack import HeaderField
 from esker.node.serve.routes import Route
@@ -96,7 +97,7 @@ def _text_of(value: bytes) -> str:
     return value.decode("utf-8", "surrogateescape")
 
 
-class GrpcHead(NamedTuple):
+class GrpcHead(msgspec.Struct, frozen=True):
     """The parsed headers of a request.
 
     - `route`: the method of the API. It is None if the request is refused with `refusal` and the

@@ -10,6 +10,8 @@ from collections import deque
 from collections.abc import Iterable
 from itertools import islice
 
+import msgspec
+
 from esker.node.serve.http2.frames import (
     DATA,
     END_HEADERS,
@@ -33,7 +35,7 @@ _ROUND = 100
 _LAST_FLAGS = END_HEADERS | END_STREAM
 
 
-class Http2Stream:
+class Http2Stream(msgspec.Struct, eq=False, gc=False):
     """An open stream.
 
     - `window`: the number of bytes that may be sent now. A change of the client's settings can
@@ -49,29 +51,17 @@ class Http2Stream:
       client does not enlarge its window.
     """
 
-    __slots__ = (
-        "answered",
-        "ended",
-        "finished",
-        "held",
-        "number",
-        "received",
-        "stalled",
-        "trailers",
-        "waiting",
-        "waiting_bytes",
-        "window",
-    )
-
-    def __init__(self, number: int, window: int, ended: bool) -> None:
-        self.number = number
-        self.window = window
-        self.ended = ended
-        self.received = self.held = self.stalled = 0
-        self.waiting: deque[memoryview] | None = None
-        self.waiting_bytes = 0
-        self.trailers = b""
-        self.answered = self.finished = False
+    number: int
+    window: int
+    ended: bool
+    waiting: deque[memoryview] | None = None
+    waiting_bytes: int = 0
+    trailers: bytes = b""
+    answered: bool = False
+    finished: bool = False
+    received: int = 0
+    held: int = 0
+    stalled: int = 0
 
 
 class Sender:
