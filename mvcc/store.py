@@ -82,7 +82,9 @@ class Store(StoreState):
 
     def get(self, key: bytes) -> KeyValue | None:
         """Return the current pair of a key, or None if the key does not exist."""
-        return self.view().get(key)
+        entry = self.index.entries.get(key)
+        found = None if entry is None else entry.at(self.current_rev)
+        return None if found is None else self.read(found)
 
     def check_revision(self, revision: int) -> int:
         """Return the revision at which a client's read of `revision` takes place. A number <= 0

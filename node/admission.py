@@ -25,7 +25,7 @@ from esker.mvcc.txn import has_filters
 from esker.node.apply.errors import NoSpace, RequestError, TooManyOps
 from esker.node.apply.requests import Request
 from esker.node.apply.txn import options_of
-from esker.node.checks import check
+from esker.node.checks import check, check_range
 from esker.node.quota import Quota
 from esker.node.replica import Replica
 from esker.node.txn_checks import check_txn
@@ -67,6 +67,9 @@ class Admission:
     def refusal(self, request: Request | RangeRequest) -> RequestError | NoSpace | None:
         """Return the error for the client, or None if the request may be executed."""
         try:
+            if type(request) is RangeRequest:
+                check_range(request)
+                return None
             if type(request) is TxnRequest:
                 check_txn(request, self._txn_ops_max)
                 check_reach(self._replica.store, request)
@@ -122,11 +125,10 @@ def _reach(store: Store, request: TxnRequest) -> int:
     A compare or a range of a single key is not counted. The limit on the number of operations is
     enough for these.
     """
-    compared = sum(
-        _known(store, compare.key, compare.range_end)
-        for compare in request.compare
-        if compare.range_end
-    )
+    compared = 0
+    for compare in request.compare:
+        if compare.range_end:
+            compared += _known(store, compare.key, compare.range_end)
     return compared + max(_reach_of(store, request.success), _reach_of(store, request.failure))
 
 

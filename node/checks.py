@@ -93,7 +93,7 @@ def _check_put(request: PutRequest) -> None:
         raise LeaseProvided
 
 
-def _check_range(request: RangeRequest) -> None:
+def check_range(request: RangeRequest) -> None:
     if not request.key:
         raise KeyNotProvided
     if request.sort_order not in _SORT_ORDERS or request.sort_target not in _SORT_TARGETS:
@@ -163,7 +163,7 @@ def _check_permission(request: AuthRoleGrantPermissionRequest) -> None:
 
 _CHECKS: dict[type[Any], Callable[[Any], None]] = {
     PutRequest: _check_put,
-    RangeRequest: _check_range,
+    RangeRequest: check_range,
     DeleteRangeRequest: _check_delete_range,
     LeaseGrantRequest: _check_grant,
     AlarmRequest: _check_alarm,

@@ -19,38 +19,30 @@ receives the response or an error.
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 from esker.mvcc.errors import Compacted, FutureRevision
-from esker.mvcc.steps import LongWork, Steps
-from esker.mvcc.store import Store
+from esker.mvcc.steps import LongWork
 from esker.node.access import AccessControl
 from esker.node.admission import Admission
 from esker.node.apply import errors
 from esker.node.apply.alarm import Alarms
 from esker.node.apply.requests import Asker
-from esker.node.apply.txn import (
-    is_serializable,
-    options_of,
-    range_response,
-    range_steps,
-    read_txn_steps,
-)
+from esker.node.apply.txn import is_serializable, range_steps, read_key, read_txn_steps
 from esker.node.consensus import Consensus
 from esker.node.large_answers import Interest, LargeAnswers, Reading
 from esker.node.proposals import Done, GiveUp
 from esker.node.replica import Replica
 from esker.node.scheduler import Scheduler
-from esker.node.wire.messages import AlarmType, RangeRequest, RangeResponse, TxnRequest, TxnResponse
-
-Begin = Callable[[Store], Steps[RangeResponse] | Steps[TxnResponse]]
+from esker.node.wire.messages import AlarmType, RangeRequest, TxnRequest
 
 
 class Reader:
     """Answers reads from this member's own state.
 
-    `done` is called exactly once. `range` and `txn` return a function with which the caller can
-    give up the read. After that, `done` may never be called.
+    `done` is called exactly once. `read` returns a function with which the caller can give up the
+    read. After that, `done` may never be called.
     """
 
     def __init__(
@@ -77,32 +69,21 @@ class Reader:
         self._alarms = alarms
         self._scheduler = scheduler
 
-    def range(self, request: RangeRequest, done: Done, asker: Asker = None) -> GiveUp:
-        """Read the keys of [key, range_end)."""
-        return self._read(request, done, asker, serializable=request.serializable)
-
-    def txn(self, request: TxnRequest, done: Done, asker: Asker = None) -> GiveUp:
-        """Execute a transaction that has only ranges (`is_read_only`)."""
-        return self._read(request, done, asker, serializable=is_serializable(request))
-
-    def _read(
-        self, request: RangeRequest | TxnRequest, done: Done, asker: Asker, *, serializable: bool
-    ) -> GiveUp:
+    def read(self, request: RangeRequest | TxnRequest, done: Done, asker: Asker = None) -> GiveUp:
+        """Read the keys of a range, or execute a transaction that has only ranges
+        (`is_read_only`).
+        """
         interest = Interest(self._scheduler.client)
+        if isinstance(request, RangeRequest):
+            serializable = request.serializable
+        else:
+            serializable = is_serializable(request)
         refusal = self._admission.refusal(request)
         if refusal is not None:
             done(refusal)
         elif not serializable:
-            # The leader confirms very many reads at once, so they go through the scheduler again.
-            run = self._scheduler.run
-            self._consensus.linearizable(
-                lambda error: (
-                    run(interest.client, self._read_now, request, done, asker, interest)
-                    if error is None
-                    else done(error)
-                )
-            )
-        elif self._is_suspect():
+            self._consensus.linearizable(partial(self._confirmed, request, done, asker, interest))
+        elif self._alarms.corrupt and self._is_suspect():
             done(errors.Corrupt())
         else:
             self._read_now(request, done, asker, interest)
@@ -112,8 +93,23 @@ class Reader:
         """Return whether an alarm says that this member's data differ from the data of the other
         members.
         """
-        alarms = self._alarms
-        return alarms.corrupt and alarms.raised(self._consensus.member_id, AlarmType.CORRUPT)
+        return self._alarms.raised(self._consensus.member_id, AlarmType.CORRUPT)
+
+    def _confirmed(
+        self,
+        request: RangeRequest | TxnRequest,
+        done: Done,
+        asker: Asker,
+        interest: Interest,
+        error: object,
+    ) -> None:
+        """Go on with a linearizable read. The leader confirms very many reads at once, so they go
+        through the scheduler again.
+        """
+        if error is None:
+            self._scheduler.run(interest.client, self._read_now, request, done, asker, interest)
+        else:
+            done(error)
 
     def _read_now(
         self, request: RangeRequest | TxnRequest, done: Done, asker: Asker, interest: Interest
@@ -129,16 +125,12 @@ class Reader:
             except errors.RequestError as refusal:
                 done(refusal)
                 return
-        if isinstance(request, TxnRequest):
-            self._read_long(lambda store: read_txn_steps(store, request), done, interest)
-            return
-        store = self.replica.store
-        store.counts.ranges += 1
-        if request.range_end:
-            self._read_long(lambda store: range_steps(store.view(), request), done, interest)
+        if type(request) is not RangeRequest or request.range_end:
+            # The permissions are checked already, but may change before the last slice is read.
+            LongRead(self, request, self._access.unmoved(done), interest)
             return
         try:
-            response: object = range_response(store.range(request.key, b"", options_of(request)))
+            response: object = read_key(self.replica.store, request)
         except (Compacted, FutureRevision) as error:
             response = error
         except Exception as error:
@@ -147,38 +139,42 @@ class Reader:
             response = error
         done(response)
 
-    def _read_long(self, begin: Begin, done: Done, interest: Interest) -> None:
-        # The permissions are checked already, but may change before the last slice is read.
-        LongRead(self, begin, self._access.unmoved(done), interest)
-
 
 class LongRead:
     """One read in slices. The constructor reads the first slice.
 
-    `begin(store)` returns the steps of the read. If a compaction removes the revision that the
-    slices show, the read begins again with a new revision. A client that asks for the newest
-    revision must not get the error that this revision is compacted.
+    If a compaction removes the revision that the slices show, the read begins again with a new
+    revision. A client that asks for the newest revision must not get the error that this revision
+    is compacted.
 
     `_compacted` is the revision of the last compaction before the first slice. If it is still the
     same, an error about a revision comes from the request itself, and would come again.
     """
 
     __slots__ = (
-        *("_begin", "_compacted", "_done", "_interest", "_reader", "_reading", "_store"),
+        *("_compacted", "_done", "_interest", "_reader", "_reading", "_request", "_store"),
         "_work",
     )
 
-    def __init__(self, reader: Reader, begin: Begin, done: Done, interest: Interest) -> None:
+    def __init__(
+        self, reader: Reader, request: RangeRequest | TxnRequest, done: Done, interest: Interest
+    ) -> None:
         self._reader = reader
-        self._begin = begin
+        self._request = request
+        if isinstance(request, RangeRequest):
+            reader.replica.store.counts.ranges += 1
         self._done = done
         self._interest = interest
         self._start()
 
     def _start(self) -> None:
-        self._store = self._reader.replica.store
-        self._compacted = self._store.compact_rev
-        self._work: LongWork[Any] = LongWork(self._begin(self._store))
+        self._store = store = self._reader.replica.store
+        self._compacted = store.compact_rev
+        self._work: LongWork[Any]
+        if isinstance(self._request, TxnRequest):
+            self._work = LongWork(read_txn_steps(store, self._request))
+        else:
+            self._work = LongWork(range_steps(store.view(), self._request))
         self._reading = Reading(self._interest)
         self._read_slice()
 

@@ -83,7 +83,10 @@ instead of a request marks the end of that txn.
 
 def is_read_only(request: TxnRequest) -> bool:
     """Return whether `request` needs no entry in the log: both branches have only ranges."""
-    return all(op.request_range is not None for op in request.success + request.failure)
+    for op in request.success + request.failure:  # noqa: SIM110 (`all` takes three times as long)
+        if op.request_range is None:
+            return False
+    return True
 
 
 def is_serializable(request: TxnRequest) -> bool:
@@ -95,6 +98,28 @@ def is_serializable(request: TxnRequest) -> bool:
     """
     ranges = [op.request_range for op in request.success + request.failure]
     return bool(ranges) and all(each is not None and each.serializable for each in ranges)
+
+
+def read_key(store: Store, request: RangeRequest) -> RangeResponse:
+    """Execute a range of a single key. Raises Compacted or FutureRevision if the requested revision
+    cannot be read.
+    """
+    store.counts.ranges += 1
+    if (
+        request.revision
+        or request.keys_only
+        or request.count_only
+        or request.min_mod_revision
+        or request.max_mod_revision
+        or request.min_create_revision
+        or request.max_create_revision
+    ):
+        return range_response(store.range(request.key, b"", options_of(request)))
+    # Most reads want the current pair. A limit and a sort order do not matter for a single key.
+    kv = store.get(request.key)
+    if kv is None:
+        return RangeResponse(store.current_rev)
+    return RangeResponse(store.current_rev, [kv], False, 1)
 
 
 def range_steps(view: ReadTxn, request: RangeRequest) -> Steps[RangeResponse]:
@@ -126,6 +151,23 @@ def read_txn_steps(store: Store, request: TxnRequest) -> Steps[TxnResponse]:
 
 
 # -- Transactions in the log
+
+
+def conditional_put(store: Store, request: TxnRequest) -> PutRequest | None:
+    """Return the put of a txn that has the form "if this key is unchanged, put a value", provided
+    that its compare is true. Return None for all other txns; `txn_steps` executes those.
+
+    Kubernetes creates and updates its objects in this way. Such a txn is short, so it needs no
+    plan and no steps.
+    """
+    if len(request.compare) != 1 or len(request.success) != 1:
+        return None
+    compare, put = request.compare[0], request.success[0].request_put
+    if put is None or put.ignore_value or put.ignore_lease or compare.range_end:
+        return None
+    kv = store.view().get(compare.key, needs_value=compare.target == CompareTarget.VALUE)
+    holds = _missing_satisfies(compare) if kv is None else _satisfies(kv, compare)
+    return put if holds else None
 
 
 def txn_steps(

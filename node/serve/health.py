@@ -111,6 +111,6 @@ class Health:
                 future.set_result(result)
 
         request = RangeRequest(key=b"\0", limit=1, serializable=serializable, keys_only=True)
-        self._reader.range(request, done, CLUSTER)
+        self._reader.read(request, done, CLUSTER)
         result: Any = await future
         return refusal(result).text if isinstance(result, Exception) else ""

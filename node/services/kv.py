@@ -35,7 +35,7 @@ class Kv:
         self._compactor = compactor
 
     def range(self, request: RangeRequest, asker: Asker, done: Done) -> GiveUp:
-        return self._reader.range(request, done, asker)
+        return self._reader.read(request, done, asker)
 
     def put(self, request: PutRequest, asker: Asker, done: Done) -> None:
         self._consensus.propose(request, done, asker)
@@ -45,7 +45,7 @@ class Kv:
 
     def txn(self, request: TxnRequest, asker: Asker, done: Done) -> GiveUp | None:
         if is_read_only(request):
-            return self._reader.txn(request, done, asker)
+            return self._reader.read(request, done, asker)
         self._consensus.propose(request, done, asker)
         return None
 

@@ -5,17 +5,21 @@ a crash at every point.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from itertools import product
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from esker.mvcc.errors import Compacted, FutureRevision
 from esker.mvcc.kv import KeyValue
+from esker.mvcc.steps import finish as finish_steps
 from esker.node.admission import PUT_OVERHEAD_BYTES, added_bytes
 from esker.node.apply import errors
 from esker.node.apply.alarm import puts_something
 from esker.node.apply.requests import Request, encode
+from esker.node.apply.txn import range_steps, read_key
 from esker.node.txn_checks import check_txn
 from esker.node.wire.messages import (
     AlarmRequest,
@@ -84,7 +88,14 @@ ops = st.recursive(
     lambda inner: st.builds(RequestOp, request_txn=txns_of(inner)),
     max_leaves=6,
 )
-txns = txns_of(ops)
+conditional_puts = st.builds(
+    lambda compare, put, failure: TxnRequest([compare], [RequestOp(request_put=put)], failure),
+    compares,
+    puts,
+    st.lists(ops, max_size=1),
+)
+"""The usual form of a txn. The apply module executes it in a shorter way."""
+txns = st.one_of(txns_of(ops), txns_of(ops), conditional_puts)
 logs = st.lists(
     st.one_of(
         txns,
@@ -257,6 +268,25 @@ def test_txns_agree_with_the_model(steps: list[TxnRequest | int], decoded: bool)
         assert machine.store.current_rev == model.revision
     kvs = machine.store.range(b"\0", b"\0").kvs
     assert kvs == [model.states[-1][key] for key in sorted(model.states[-1])]
+
+
+@pytest.mark.parametrize("option", RangeRequest.__struct_fields__[2:])
+def test_a_key_is_read_at_once_as_in_steps(option: str) -> None:
+    """`read_key` has a shorter way for requests whose options do not matter."""
+    machine = Machine()
+    for each in (PutRequest(b"a", b"1"), PutRequest(b"b"), PutRequest(b"a", b"2")):
+        machine.apply(each)
+    machine.apply(DeleteRangeRequest(b"b"))
+    machine.apply(CompactionRequest(3))
+    for key, number in product((b"a", b"b", b"c"), range(-1, 7)):
+        request = replace(RangeRequest(key), **{option: number})
+        try:
+            expected = finish_steps(range_steps(machine.store.view(), request))
+        except (Compacted, FutureRevision) as error:
+            with pytest.raises(type(error)):
+                read_key(machine.store, request)
+        else:
+            assert read_key(machine.store, request) == expected
 
 
 # -- cost

@@ -39,7 +39,7 @@ _RIGHTS = (
         "rights-before-reading",
         "the permissions of a linearizable read are checked before it waits, and not again",
         (
-            "node.reader:Reader._read",
+            "node.reader:Reader.read",
             "self._consensus.linearizable(",
             "self._access.check_read(asker, request) or self._consensus.linearizable(",
         ),

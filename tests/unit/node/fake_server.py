@@ -322,11 +322,10 @@ class FakeServer:
     async def call(self, method: Any, request: Any, asker: Any = None) -> Any:
         return await answer_of(lambda done: method(request, done, asker))
 
-    def range(self, request: RangeRequest, done: Any, _asker: Any = None) -> None:
-        self._answer(self._range, request, done)
-
-    def txn(self, request: TxnRequest, done: Any, _asker: Any = None) -> None:
-        self._answer(self._apply, request, done)
+    def read(self, request: RangeRequest | TxnRequest, done: Any, _asker: Any = None) -> None:
+        self._answer(
+            self._range if isinstance(request, RangeRequest) else self._apply, request, done
+        )
 
     async def ask(self, request: Any, asker: Any = None) -> Any:
         return await self.call(self.propose, request, asker)

@@ -339,8 +339,7 @@ READS = [
 @pytest.mark.parametrize("request_", READS)
 async def test_a_read_is_judged_when_it_is_done(member: LoneMember, request_: Any) -> None:
     parts = member.parts
-    reader = parts.reader
-    ask = reader.range if isinstance(request_, RangeRequest) else reader.txn
+    ask = parts.reader.read
     asker = member.auth.identify(await member.let_in("alice"), "")
     assert (await answer_of(ask, request_, asker)).revision == 1
     assert isinstance(await answer_of(ask, request_, None), errors.UserEmpty)
@@ -360,9 +359,9 @@ async def test_a_long_read_during_which_rights_change_is_no_answer(member: LoneM
     )
     asker = member.auth.identify(await member.let_in("alice"), "")
     request = RangeRequest(b"a", b"\0", serializable=True)
-    whole = await answer_of(member.parts.reader.range, request, asker)
+    whole = await answer_of(member.parts.reader.read, request, asker)
     assert whole.count == 3000
-    reading = asyncio.ensure_future(answer_of(member.parts.reader.range, request, asker))
+    reading = asyncio.ensure_future(answer_of(member.parts.reader.read, request, asker))
     await asyncio.sleep(0)
     await member.change(AuthRoleRevokePermissionRequest("a", b"a", b"\0"))
     assert isinstance(await reading, errors.AuthOldRevision)
@@ -375,7 +374,7 @@ async def test_a_long_read_during_which_it_is_switched_on_is_no_answer(member: L
         *(PutRequest(b"b%05d" % number, b"x" * 100) for number in range(3000)),
     )
     request = RangeRequest(b"a", b"\0", serializable=True)
-    reading = asyncio.ensure_future(answer_of(member.parts.reader.range, request, None))
+    reading = asyncio.ensure_future(answer_of(member.parts.reader.read, request, None))
     await asyncio.sleep(0)
     await member.change(AuthEnableRequest())
     assert isinstance(await reading, errors.AuthOldRevision)
@@ -384,7 +383,7 @@ async def test_a_long_read_during_which_it_is_switched_on_is_no_answer(member: L
 async def test_a_read_begun_before_it_was_switched_on_is_refused(member: LoneMember) -> None:
     await member.change(AuthDisableRequest())
     member.driver.confirms = False
-    reading = asyncio.ensure_future(answer_of(member.parts.reader.range, RangeRequest(b"a"), None))
+    reading = asyncio.ensure_future(answer_of(member.parts.reader.read, RangeRequest(b"a"), None))
     await asyncio.sleep(0)
     await member.change(AuthEnableRequest())
     member.driver.confirm()

@@ -35,11 +35,7 @@ class Asker:
 
     def ask(self, request: RangeRequest | TxnRequest) -> GiveUp:
         """Begin a read that takes more than one slice."""
-        reader = self.member.parts.reader
-        if isinstance(request, TxnRequest):
-            give_up = reader.txn(request, self.answers.append)
-        else:
-            give_up = reader.range(request, self.answers.append)
+        give_up = self.member.parts.reader.read(request, self.answers.append)
         assert self.answers == []
         return give_up
 
