@@ -41,8 +41,8 @@ from esker.node.wire.messages import AlarmType, RangeRequest, TxnRequest
 class Reader:
     """Answers reads from this member's own state.
 
-    `done` is called exactly once. `read` returns a function with which the caller can give up the
-    read. After that, `done` may never be called.
+    `read` returns a function with which the caller can give up the read. `done` is called exactly
+    once, unless the caller gives up. Then it is called once or not at all.
     """
 
     def __init__(
@@ -103,8 +103,8 @@ class Reader:
         interest: Interest,
         error: object,
     ) -> None:
-        """Go on with a linearizable read. The leader confirms very many reads at once, so they go
-        through the scheduler again.
+        """Continue a linearizable read, because this member is up to date. Very many reads can
+        become ready together, so the scheduler spreads them over several turns of the event loop.
         """
         if error is None:
             self._scheduler.run(interest.client, self._read_now, request, done, asker, interest)

@@ -2,8 +2,9 @@
 
 Each piece of work is short: to begin a call, to read a value, or one slice of a long read. But one
 gRPC connection can ask for thousands of such pieces at once. If they all ran in one turn of the
-event loop, the leader would send no heartbeat for seconds, and would lose its office. So the work
-that does not fit into a turn waits, and the clients are served in rotation (round robin):
+event loop, the leader would send no heartbeat for seconds, and the other members would elect a new
+leader. So the work that does not fit into a turn waits, and the clients are served in rotation
+(round robin):
 
     waiting   A: a1 a2 a3 a4     B: b1     C: c1 c2
     order     a1 b1 c1 a2 │ c2 a3 a4
@@ -19,8 +20,8 @@ from collections import OrderedDict, deque
 from collections.abc import Callable
 
 TURN_SECONDS = 0.01
-"""The time that waiting work gets in one turn of the event loop. New work gets at most twice as
-much. Each may be exceeded by the length of one piece of work.
+"""The time that waiting work gets in one turn of the event loop. Work that `run` starts at once
+gets at most twice as much. A piece of work is never interrupted, so it can exceed either limit.
 """
 
 _Work = tuple[Callable[..., object], tuple[object, ...]]
@@ -93,9 +94,9 @@ class Scheduler:
     def _begin_timing(self) -> bool:
         """Return whether new work may run although `_until` has passed.
 
-        The loop does not report its turns, and it may have been idle for most of that time. So the
-        scheduler grants TURN_SECONDS more, and plans a call for the next turn. If that call has not
-        come when the time is over again, the loop is still in the same turn.
+        The scheduler cannot see when a turn begins, so `_until` may belong to an earlier turn. It
+        therefore allows TURN_SECONDS more, and plans `_run_waiting` for the next turn. If these
+        seconds pass before `_run_waiting` runs, the turn has not ended, and new work must wait.
         """
         if self._planned:
             return False

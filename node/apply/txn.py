@@ -177,9 +177,8 @@ def txn_steps(
     nothing has changed.
 
     `asked` says whether a client of this member waits for the response. If not, ranges and previous
-    pairs are not read. For example, a hundred ranges over all keys may need more memory than there
-    is. Only the member with that client may fail for this reason. Otherwise all members would fail,
-    and fail again after each start.
+    pairs are not read. A hundred ranges over all keys may need more memory than there is. If every
+    member read them, all members would crash, and crash again when they replay the entry.
     """
     plan = yield from plan_steps(store.view(), request)
     yield from check_steps(store, lessor, plan)
@@ -297,8 +296,8 @@ def check_steps(store: Store, lessor: Lessor, plan: list[Planned]) -> Steps[None
 def check_revision(store: Store, revision: int) -> None:
     """Raise Compacted or FutureRevision if a range in a txn cannot read `revision`.
 
-    Here a negative revision is a revision of the past, and does not mean the current one. So it is
-    refused if it is below the compacted revision, which is -1 before the first compaction.
+    Outside of a txn, a negative revision means the current one. In a txn it is first compared with
+    the compacted revision, which is -1 before the first compaction, and refused if it is lower.
     """
     if revision < 0 and revision < store.compact_rev:
         raise Compacted(revision, store.compact_rev)

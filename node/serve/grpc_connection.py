@@ -131,7 +131,8 @@ class GrpcConnection(ClientConnection):
             self._receive(b"")
 
     def _receive(self, data: bytes) -> None:
-        # A pause ends without new data. It must end although a long read still has slices to do.
+        # Only new data can begin a pause. Otherwise a long range request would keep the socket
+        # unread until its last slice, and the member would not see that the client has canceled it.
         behind = bool(data) and self.site.calls.scheduler.has_work_of(self)
         self._flushing = True
         for event in self._http2.receive(data):
@@ -278,7 +279,8 @@ class GrpcConnection(ClientConnection):
 
     def sweep(self, now: float, *, crowded: bool) -> None:
         if self._receiving:
-            self.since = now  # The client is not silent: its frames wait for this member.
+            # This member does not read the socket now. That is no inactivity of the client.
+            self.since = now
         silence, rules = now - self.since, self._rules
         if self._preface:
             if silence > HALF_REQUEST_SECONDS:

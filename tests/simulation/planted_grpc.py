@@ -17,6 +17,17 @@ _GRPC = (
         within=40,
     ),
     bug(
+        "grpc-short-answer-too-early",
+        "a member sends a short answer although the client does not allow its data yet",
+        (
+            "node.serve.http2.sender:Sender.send_whole",
+            "size <= FRAME_BYTES and size <= stream.window and size <= self._window",
+            "size <= FRAME_BYTES",
+        ),
+        seed=1,
+        within=40,
+    ),
+    bug(
         "grpc-end-overtakes",
         "the end of an answer is sent before the data that wait for the client's permission",
         (

@@ -63,16 +63,16 @@ The server reads all data at once, and each stream has a limit of its own. So th
 to cover one round trip to a distant client.
 """
 STREAMS_MAX = 10_000
-"""The number of streams that a connection may have open. The limit is not announced, because
-clients would then delay their calls. Instead, a call beyond the limit is refused, and the client
-repeats it.
+"""The number of streams that a connection may have open. A call beyond the limit is refused, and
+the client repeats it. The server does not announce the limit, because a client that knows it would
+keep further calls waiting until one of its streams ends.
 """
 UNFINISHED_BYTES_MAX = 128 << 20
-"""The size of all incomplete requests on one connection. A client may send 64 large requests at
-the same time.
+"""The greatest total size of the incomplete requests on one connection. It is enough for 64 large
+requests.
 """
 UNREAD_BYTES_MAX = 128 << 20
-"""The size of all answers on one connection that wait for the client."""
+"""The greatest total size of the answers on one connection that wait for the client."""
 STALLED_SECONDS = 60
 """The time that a client may leave the end of an answer unread."""
 _SOME_BYTES = 1024
@@ -126,13 +126,14 @@ class Connection:
     - `_streams`: the open streams by number. `_last` is the highest number so far.
     - `_sender`: sends frames, and knows how much data the client allows.
     - `_block`: an incomplete header block as (stream, ended, parts), or None.
-    - `_received`: the received data for which the client has no new permission yet.
+    - `_received`: the received bytes that the server has not yet added back to the client's window.
     - `_unfinished`: the size of the data in `_streams` that are not handled yet.
     - `_emptied`: the streams for the next call of `emptied`.
-    - `_renewal_due`: the client's allowance of useless frames is renewed when new bytes arrive.
-      Frames that wait in `_buffer` still count for the second in which they arrived. Otherwise a
+    - `_renewal_due`: `tick` has asked to set the counters of `_guard` to zero. This waits for new
+      bytes, so the frames in `_buffer` count for the second in which they arrived. Otherwise a
       flood would go unnoticed on a member that is too busy to handle it within a second.
-    - `_leaving`, `_refusing`: the first and the last GOAWAY were sent.
+    - `_leaving`: `close` has sent a GOAWAY, which asks the client to begin no more streams.
+    - `_refusing`: `refuse_streams` has sent a GOAWAY, which names the last stream that is served.
     """
 
     __slots__ = (

@@ -9,15 +9,15 @@ from __future__ import annotations
 from esker.node.serve.http2.frames import ConnectionFailed, ErrorCode
 
 FRAMES_MAX = 1000
-"""The number of WINDOW_UPDATE, CONTINUATION, empty and unknown frames in a second, unless the
-server sends data meanwhile.
+"""The greatest number of WINDOW_UPDATE, CONTINUATION, empty and unknown frames in a second. The
+count begins again whenever the server sends data.
 """
 PINGS_MAX = 100
-"""The number of pings in a second, unless the server sends data meanwhile."""
+"""The greatest number of pings in a second. The count begins again when the server sends data."""
 SETTINGS_MAX = 20
-"""The number of SETTINGS frames in a second. Each can change the windows of all streams."""
+"""The greatest number of SETTINGS frames in a second. Each can change all windows."""
 RESETS_MAX = 1000
-"""The number of streams in a second that the client opens and resets before it has an answer."""
+"""The greatest number of streams in a second that the client resets before it has an answer."""
 
 
 class Guard:

@@ -42,10 +42,10 @@ class Http2Stream(msgspec.Struct, eq=False, gc=False):
       make it negative.
     - `waiting`: data that may not be sent yet. Their size is `waiting_bytes`, and `trailers`
       follow them.
-    - `answered`, `finished`: headers or data were sent, and the trailers were sent. Trailers are
-      header fields that end the stream.
+    - `answered`: headers or data were sent.
+    - `finished`: the trailers were sent. Trailers are header fields that end the stream.
     - `ended`: the client sends nothing more.
-    - `received`: the number of received bytes for which the client has no new permission yet.
+    - `received`: the received bytes that the server has not yet added back to the client's window.
     - `held`: the number of received bytes that are not handled yet.
     - `stalled`: the number of seconds for which the last part of an answer has waited, because the
       client does not enlarge its window.

@@ -55,7 +55,7 @@ def ended(frames: Iterable[Frame]) -> int:
 )
 async def test_expensive_calls_of_one_client_take_many_turns(path: str, message: object) -> None:
     """Here each piece of work uses up a turn. If all calls ran in one turn, a thousand reads of
-    a large value would cost the leader its office.
+    a large value would cause an election.
     """
     member = LoneMember()
     member.driver.confirms = False
