@@ -6,9 +6,10 @@ The session is the object that receives the client's messages and sends the resp
 
 from __future__ import annotations
 
+from itertools import groupby
+
 from esker.node.serve.grpc_messages import GrpcClient, MessageReader
 from esker.node.serve.grpc_request import GrpcHead, trailers
-from esker.node.serve.http2.frames import FRAME_BYTES
 from esker.node.serve.streams import Stream
 from esker.node.wire.errors import INTERNAL, MalformedMessage, Refusal, RequestFailed
 
@@ -16,6 +17,8 @@ OUTBOX_BYTES = 64 << 10
 """The number of bytes that may wait in one stream because the client does not read them. If more
 bytes wait, the stream is full, and the session must not send more responses.
 """
+_SHORT_BYTES = 1024
+"""The size of the longest message that is joined with its neighbours."""
 
 
 class GrpcStream(Stream):
@@ -62,10 +65,7 @@ class GrpcStream(Stream):
     def _write(self, lines: list[bytes]) -> None:
         connection, number = self._connection, self._number
         answer, self._answer = self._answer, b""
-        # Short messages are joined, so that they share frames. Long messages are not copied,
-        # because all streams that get the same events use the same bytes.
-        long = max(map(len, lines), default=0) > FRAME_BYTES
-        for data in lines if long else [b"".join(lines)]:
+        for data in _pieces(lines):
             connection.send(number, answer, data)
             answer = b""
         if connection.full or connection.waiting_bytes(number) > OUTBOX_BYTES:
@@ -104,3 +104,17 @@ class GrpcStream(Stream):
     def expire(self) -> None:
         """End the stream with an error, because the client's time limit is over."""
         self.finish(TimeoutError())
+
+
+def _pieces(messages: list[bytes]) -> list[bytes]:
+    """Return the pieces in which messages are sent. Short messages are joined, so that they share
+    frames. Long messages are not copied, because all streams that get the same events use the same
+    bytes.
+    """
+    if len(messages) == 1:
+        return messages
+    pieces: list[bytes] = []
+    for short, run in groupby(messages, lambda message: len(message) <= _SHORT_BYTES):
+        group = list(run)
+        pieces += [b"".join(group)] if short else group
+    return pieces or [b""]

@@ -114,28 +114,35 @@ async def test_a_stream_that_nobody_reads_holds_up_no_other(member: LoneMember) 
     history.cancel()
 
 
-async def test_unread_streams_share_their_large_events(member: LoneMember) -> None:
-    """A busy member gives a stream several events at once. A copy of them for each of the 50
-    streams would take 25 MB.
+@pytest.mark.parametrize(
+    "sizes",
+    [[100_000] * 5, [16_000] * 40, [17_000] + [1] * 500],
+    ids=["large", "smaller than a frame", "one large and many tiny"],
+)
+async def test_unread_streams_share_their_large_events(
+    member: LoneMember, sizes: list[int]
+) -> None:
+    """A busy member gives a stream several events at once. A copy of the large events for each of
+    the 50 streams would take 25 MB, and a separate piece for each tiny event 6 MB.
     """
     wire = Wire(member, CLOSED_WINDOWS)
     wire.send(*(begin(each, WATCH_PATH) + data(each, WATCH_ALL) for each in range(1, 101, 2)))
     await wire.read()
     tracemalloc.start()
     try:
-        await asyncio.gather(*(member.change(m.PutRequest(b"a", bytes(100_000))) for _ in range(5)))
+        await asyncio.gather(*(member.change(m.PutRequest(b"a", bytes(size))) for size in sizes))
         await wire.read()
         held, _ = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
-    assert wire.protocol.waiting_bytes(99) > 500_000
+    assert wire.protocol.waiting_bytes(99) > sum(sizes)
     assert held < 5 * MIB
     wire.send(window(0, MIB), window(99, MIB))
     responses = await wire.responses(m.WatchResponse, 99)
     revisions = [
         event["kv"]["mod_revision"] for each in responses for event in each.get("events", [])
     ]
-    assert revisions == ["2", "3", "4", "5", "6"]
+    assert revisions == [str(each + 2) for each in range(len(sizes))]
 
 
 async def test_answers_that_the_client_never_reads(member: LoneMember) -> None:
