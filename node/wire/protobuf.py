@@ -8,11 +8,11 @@ table. The function that reads a `LeaseTimeToLiveRequest`, for example, is
         for _ in fields:
             if at >= end: break
             tag = data[at]; v = data[at + 1]; at += 2
-            if tag | v > 127: tag, v, at = read_field(data, at - 2)
+            if tag | v > 127: tag, v, at = read_field(data, at - 2, fields)
             if tag == 8: ID = v if v < 2**63 else v - 2**64
             elif tag == 16: keys = v != 0
             elif tag >> 3 in [1, 2]: raise Malformed
-            else: at += unknown_bytes(tag, v)
+            else: at += unknown_bytes(tag, v, fields)
         else: raise Malformed
         if at != end: raise Malformed
         return LeaseTimeToLiveRequest(ID, keys)
@@ -40,7 +40,8 @@ from esker.node.wire.messages import TxnResponse
 
 FIELDS_MAX = 50_000
 """The largest number of fields in a request, with the fields of its inner messages. Reading so
-many fields takes up to 50 ms. A transaction of 7,000 puts reaches this limit.
+many fields takes up to 50 ms. A long number, such as the id of a lease, takes longer and counts as
+up to three more fields. A transaction of 5,000 to 8,000 puts reaches this limit.
 """
 _FIELDS = range(FIELDS_MAX)
 _VARINT, _FIXED64, _BYTES, _FIXED32 = 0, 1, 2, 5
@@ -50,9 +51,9 @@ MALFORMED = "unexpected EOF"
 """etcd's text for every message that is not valid protobuf."""
 
 
-def read_varint(data: bytes, at: int) -> tuple[int, int]:
+def read_varint(data: bytes, at: int, fields: Iterator[int]) -> tuple[int, int]:
     """Return the number that begins at `at`, and the position after it. The number has 64 bits
-    and no sign.
+    and no sign. Every third byte of it, from the second on, uses up one item of `fields`.
     """
     value = shift = 0
     while True:
@@ -61,6 +62,8 @@ def read_varint(data: bytes, at: int) -> tuple[int, int]:
         value |= (byte & 127) << shift
         if byte < 128:
             return value & (2**64 - 1), at
+        if shift % 21 == 0:
+            next(fields, None)
         shift += 7
         if shift > 63:
             raise MalformedMessage(MALFORMED)
@@ -92,22 +95,25 @@ _VARINTS_MAX = 1 << 14
 write_varint = _Varints().__getitem__
 
 
-def read_field(data: bytes, at: int) -> tuple[int, int, int]:
+def read_field(data: bytes, at: int, fields: Iterator[int]) -> tuple[int, int, int]:
     """Return the tag at `at`, the number after it, and the position after both. If the value has a
     fixed size instead, its first byte counts as that number.
     """
     tag = data[at]
     if tag < 128 and not tag & _FIXED64 and data[at + 1] > 127 and (high := data[at + 2]) < 128:
-        # The number has two bytes, as the length of most values has.
+        # The number has two bytes. That is the length of a value from 128 bytes to 16 KiB.
         return tag, data[at + 1] & 127 | high << 7, at + 3
-    tag, at = read_varint(data, at)
+    tag, at = read_varint(data, at, fields)
     if tag & 7 in (_FIXED64, _FIXED32):
         return tag, data[at], at + 1
-    return tag, *read_varint(data, at)
+    return tag, *read_varint(data, at, fields)
 
 
-def unknown_bytes(tag: int, number: int) -> int:
-    """Return how many bytes of an unknown field follow its tag and its number (`read_field`)."""
+def unknown_bytes(tag: int, number: int, fields: Iterator[int]) -> int:
+    """Return how many bytes of an unknown field follow its tag and its number (`read_field`). Such
+    a field takes twice as long as others, so it uses up one more item of `fields`.
+    """
+    next(fields, None)
     size = {_VARINT: 0, _FIXED64: 7, _BYTES: number, _FIXED32: 3}.get(tag & 7)
     if size is None or tag >> 3 == 0:
         raise MalformedMessage(MALFORMED)
@@ -159,7 +165,7 @@ def _define_reader(message: Any) -> None:
         "    for _ in fields:",
         "        if at >= end: break",
         "        tag = data[at]; v = data[at + 1]; at += 2",
-        "        if tag | v > 127: tag, v, at = read_field(data, at - 2)",
+        "        if tag | v > 127: tag, v, at = read_field(data, at - 2, fields)",
     ]
     word = "if"
     for field in fields:
@@ -172,7 +178,7 @@ def _define_reader(message: Any) -> None:
     numbers = [field.number for field in fields]
     lines += [
         f"        {word} tag >> 3 in {numbers}: raise Malformed(MALFORMED)",
-        "        else: at += unknown_bytes(tag, v)",
+        "        else: at += unknown_bytes(tag, v, fields)",
         "    else: raise Malformed(MALFORMED)",
         "    if at != end: raise Malformed(MALFORMED)",
         f"    return {name}({', '.join(field.name for field in fields)})",
@@ -190,7 +196,10 @@ def _read(field: Field) -> Iterator[tuple[int, list[str]]]:
     if field.repeated and not _length_delimited(field):
         # A list of numbers may also be packed: one tag, a length, and all numbers.
         loop = ["stop = at + v", "for _ in fields:", "    if at >= stop: break"]
-        yield _tag(field, _BYTES), [*loop, "    v, at = read_varint(data, at)", f"    {store}"]
+        yield (
+            _tag(field, _BYTES),
+            [*loop, "    v, at = read_varint(data, at, fields)", f"    {store}"],
+        )
 
 
 def _value(field: Field) -> str:

@@ -137,3 +137,15 @@ def test_unknown_fields_and_long_numbers_are_read_as_by_google(fields: list[byte
     same(read(text), google(messages.PutRequest).FromString(text))
     with pytest.raises(MalformedMessage):
         read(text[:-1])
+
+
+@pytest.mark.parametrize(
+    ("field", "allowed"),
+    [(b"\x18\x01", 49_000), (b"\x78\x01", 24_000), (b"\x18" + b"\xff" * 9 + b"\x01", 12_000)],
+    ids=["short", "unknown", "long"],
+)
+def test_fields_that_take_longer_reach_the_limit_sooner(field: bytes, allowed: int) -> None:
+    read = protobuf.reader(messages.PutRequest)
+    read(field * allowed)
+    with pytest.raises(MalformedMessage):
+        read(field * (allowed + 1000))
