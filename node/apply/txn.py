@@ -20,7 +20,8 @@
 Operations see earlier writes of the same txn, but compares never do.
 
 Each part may take long, because a compare or a delete may concern all keys of the store. So all
-parts run in steps (mvcc/steps.py).
+parts run in steps (mvcc/steps.py). Only the shortest and most common txn, one true compare and one
+put, is executed without a plan, like a plain put (`conditional_put`).
 """
 
 from __future__ import annotations
@@ -154,8 +155,8 @@ def read_txn_steps(store: Store, request: TxnRequest) -> Steps[TxnResponse]:
 
 
 def conditional_put(store: Store, request: TxnRequest) -> PutRequest | None:
-    """Return the put of a txn that has the form "if this key is unchanged, put a value", provided
-    that its compare is true. Return None for all other txns; `txn_steps` executes those.
+    """Return the put of a txn that has one true compare of a single key, and only this put to
+    execute. Return None for all other txns; `txn_steps` executes those.
 
     Kubernetes creates and updates its objects in this way. Such a txn is short, so it needs no
     plan and no steps.

@@ -270,6 +270,35 @@ def test_txns_agree_with_the_model(steps: list[TxnRequest | int], decoded: bool)
     assert kvs == [model.states[-1][key] for key in sorted(model.states[-1])]
 
 
+@pytest.mark.parametrize("target", CompareTarget)
+@pytest.mark.parametrize(
+    "put",
+    [
+        PutRequest(b"a", b"new", prev_kv=True),
+        PutRequest(b"b", lease=7),
+        PutRequest(b"a", lease=9),
+        PutRequest(b"c", lease=9, ignore_value=True),
+        PutRequest(b"c", lease=0, ignore_lease=True),
+    ],
+)
+def test_a_conditional_put_has_the_effects_of_the_general_way(target: int, put: PutRequest) -> None:
+    """The key a has the numbers and the value of the compare, b has others, and c is missing."""
+
+    def effects(compares: list[Compare]) -> tuple[object, ...]:
+        machine = Machine()
+        machine.apply(LeaseGrantRequest(10, 7))
+        for each in (PutRequest(b"a", b"1", 7), PutRequest(b"b"), PutRequest(b"b", b"2")):
+            machine.apply(each)
+        result = machine.apply(TxnRequest(compares, [RequestOp(request_put=put)]))
+        counts = machine.store.counts
+        return outcome(result), state_of(machine), counts.txns, counts.puts, counts.put_bytes
+
+    for relation, key, end in product(range(4), (b"a", b"b", b"c"), (b"", b"\0")):
+        compare = Compare(relation, target, key, 1, 2, 2, b"1", 7, end)
+        # With the same compare twice, the txn means the same but takes the general way.
+        assert effects([compare]) == effects([compare, compare]), compare
+
+
 @pytest.mark.parametrize("option", RangeRequest.__struct_fields__[2:])
 def test_a_key_is_read_at_once_as_in_steps(option: str) -> None:
     """`read_key` has a shorter way for requests whose options do not matter."""
