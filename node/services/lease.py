@@ -116,7 +116,7 @@ class LeaseService:
     async def _in_slices(self, steps: Steps[T]) -> T:
         """Make a long list, one slice in each turn of the event loop, and return it.
 
-        Raise TooManyRequests if it needs several slices, and LISTS_MAX others do so already.
+        Raise TooManyRequests if the list needs several slices while LISTS_MAX long lists are made.
         """
         work = LongWork(steps)
         await self._next_turn()

@@ -129,7 +129,7 @@ ADVICE: dict[type[BaseException], str] = {
     apply.Stopped: "Use another member.",
     apply.StoppedWaiting: "Use another member.",
     apply.RequestTimedOut: "Check the health of the cluster and the speed of its disks.",
-    apply.LeaderFailed: "A new leader is there.",
+    apply.LeaderFailed: "The leader has died. The next one is elected, so go on at once.",
     apply.Corrupt: "`eskerctl alarm list` names the member. Rebuild it: [backups.md](backups.md).",
     apply.InvalidAuthToken: "The token has expired. Log in again.",
 }

@@ -130,7 +130,7 @@ class Connection:
     - `_unfinished`: the size of the data in `_streams` that are not handled yet.
     - `_emptied`: the streams for the next call of `emptied`.
     - `_renewal_due`: `tick` has asked to set the counters of `_guard` to zero. This waits for new
-      bytes, so the frames in `_buffer` count for the second in which they arrived. Otherwise a
+      bytes, so the frames in `_buffer` count for the second in which they were read. Otherwise a
       flood would go unnoticed on a member that is too busy to handle it within a second.
     - `_leaving`: `close` has sent a GOAWAY, which asks the client to begin no more streams.
     - `_refusing`: `refuse_streams` has sent a GOAWAY, which names the last stream that is served.
@@ -415,9 +415,9 @@ class Connection:
             self.refuse_streams()
 
     def tick(self) -> list[Event]:
-        """Call this once a second. It renews the client's allowance of useless frames (`Guard`),
-        and resets the streams whose complete answer the client has not read for a long time.
-        Return a Reset for each of these streams.
+        """Call this once a second. The bytes that arrive next get a new allowance of useless
+        frames (`Guard`). Reset the streams whose complete answer the client has not read for a long
+        time, and return a Reset for each of them.
         """
         self._renewal_due = True
         resets: list[Event] = []
