@@ -82,6 +82,7 @@ class Store(StoreState):
 
     def get(self, key: bytes) -> KeyValue | None:
         """Return the current pair of a key, or None if the key does not exist."""
+        # This equals `self.view().get(key)`. Most reads of clients end here, so it makes no view.
         entry = self.index.entries.get(key)
         found = None if entry is None else entry.at(self.current_rev)
         return None if found is None else self.read(found)

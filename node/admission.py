@@ -68,6 +68,7 @@ class Admission:
         """Return the error for the client, or None if the request may be executed."""
         try:
             if type(request) is RangeRequest:
+                # A read adds no bytes, and is the most common request. So it returns at once.
                 check_range(request)
                 return None
             if type(request) is TxnRequest:

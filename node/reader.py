@@ -83,7 +83,7 @@ class Reader:
             done(refusal)
         elif not serializable:
             self._consensus.linearizable(partial(self._confirmed, request, done, asker, interest))
-        elif self._alarms.corrupt and self._is_suspect():
+        elif self._is_suspect():
             done(errors.Corrupt())
         else:
             self._read_now(request, done, asker, interest)
@@ -93,7 +93,8 @@ class Reader:
         """Return whether an alarm says that this member's data differ from the data of the other
         members.
         """
-        return self._alarms.raised(self._consensus.member_id, AlarmType.CORRUPT)
+        alarms = self._alarms
+        return alarms.corrupt and alarms.raised(self._consensus.member_id, AlarmType.CORRUPT)
 
     def _confirmed(
         self,
@@ -125,12 +126,15 @@ class Reader:
             except errors.RequestError as refusal:
                 done(refusal)
                 return
+        store = self.replica.store
+        if type(request) is RangeRequest:
+            store.counts.ranges += 1
         if type(request) is not RangeRequest or request.range_end:
             # The permissions are checked already, but may change before the last slice is read.
             LongRead(self, request, self._access.unmoved(done), interest)
             return
         try:
-            response: object = read_key(self.replica.store, request)
+            response: object = read_key(store, request)
         except (Compacted, FutureRevision) as error:
             response = error
         except Exception as error:
@@ -161,8 +165,6 @@ class LongRead:
     ) -> None:
         self._reader = reader
         self._request = request
-        if isinstance(request, RangeRequest):
-            reader.replica.store.counts.ranges += 1
         self._done = done
         self._interest = interest
         self._start()

@@ -84,7 +84,7 @@ instead of a request marks the end of that txn.
 
 def is_read_only(request: TxnRequest) -> bool:
     """Return whether `request` needs no entry in the log: both branches have only ranges."""
-    for op in request.success + request.failure:  # noqa: SIM110 (`all` takes three times as long)
+    for op in request.success + request.failure:  # noqa: SIM110 (`all` is several times slower)
         if op.request_range is None:
             return False
     return True
@@ -105,7 +105,6 @@ def read_key(store: Store, request: RangeRequest) -> RangeResponse:
     """Execute a range of a single key. Raises Compacted or FutureRevision if the requested revision
     cannot be read.
     """
-    store.counts.ranges += 1
     if (
         request.revision
         or request.keys_only

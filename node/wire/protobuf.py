@@ -100,7 +100,8 @@ def read_field(data: bytes, at: int, fields: Iterator[int]) -> tuple[int, int, i
     fixed size instead, its first byte counts as that number.
     """
     tag = data[at]
-    if tag < 128 and not tag & _FIXED64 and data[at + 1] > 127 and (high := data[at + 2]) < 128:
+    # Both wire types with a fixed size are odd.
+    if tag < 128 and not tag & 1 and data[at + 1] > 127 and (high := data[at + 2]) < 128:
         # The number has two bytes. That is the length of a value from 128 bytes to 16 KiB.
         return tag, data[at + 1] & 127 | high << 7, at + 3
     tag, at = read_varint(data, at, fields)
@@ -111,7 +112,7 @@ def read_field(data: bytes, at: int, fields: Iterator[int]) -> tuple[int, int, i
 
 def unknown_bytes(tag: int, number: int, fields: Iterator[int]) -> int:
     """Return how many bytes of an unknown field follow its tag and its number (`read_field`). Such
-    a field takes twice as long as others, so it uses up one more item of `fields`.
+    a field takes longer than others, so it uses up one more item of `fields`.
     """
     next(fields, None)
     size = {_VARINT: 0, _FIXED64: 7, _BYTES: number, _FIXED32: 3}.get(tag & 7)
