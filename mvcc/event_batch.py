@@ -12,8 +12,8 @@ same events share one notice:
 from __future__ import annotations
 
 from bisect import bisect_left
+from collections import deque
 from collections.abc import Iterable
-from typing import NamedTuple
 
 from .kv import Event, EventType, Notice, event_bytes
 from .revision import first_row_key
@@ -27,17 +27,6 @@ _FIRST_ROWS = 16
 """
 
 
-class Share(NamedTuple):
-    """The part of a batch for one watcher.
-
-    - `notice`: the events for this watcher; None if it wants none of them.
-    - `end`: after this notice, the watcher has all its events with a revision below `end`.
-    """
-
-    notice: Notice | None
-    end: int
-
-
 class EventBatch:
     """The events of a store with start <= revision < end that match the watchers of a group.
 
@@ -46,8 +35,9 @@ class EventBatch:
     - `_events`: the events that match at least one watcher. `_matched`: for each watched range, the
       positions of its events in `_events`. Both may also hold the first events of a transaction at
       `end` that is not completely read yet.
-    - `_whole`: all rows of the transactions before `end` are read.
     - `_sizes`: the bytes of each event, without its previous value.
+    - `_prev_kv_ranges`: the matched ranges that have a watcher with `prev_kv`. `_unread`: the
+      positions of their events whose previous values have not been read yet.
     - `_complete`: by position, the events with their previous values, and the bytes of both.
       `_bytes` is the sum of these bytes.
     - `_recipients`: the matching watchers that `next_recipients` has not returned yet; None before
@@ -60,13 +50,14 @@ class EventBatch:
         self._store = store
         self._limits = limits
         self._row = first_row_key(start)
-        self._whole = False
         self._events: list[Event] = []
         self._sizes: list[int] = []
         self._matched: dict[WatchedRange, list[int]] = {}
+        self._prev_kv_ranges: set[WatchedRange] = set()
+        self._unread: deque[int] = deque()
         self._complete: dict[int, tuple[Event, int]] = {}
         self._bytes = 0
-        self._shares: dict[tuple[WatchedRange, int, bool, bool, bool], Share] = {}
+        self._shares: dict[tuple[WatchedRange, int, bool, bool, bool], Notice | None] = {}
         self._notices: dict[tuple[bool, tuple[int, ...]], Notice] = {}
         self._recipients: list[tuple[WatchedRange, Watcher]] | None = None
 
@@ -83,19 +74,25 @@ class EventBatch:
                 self._sizes.append(event_bytes(event))
                 pairs += len(ranges)
                 for watched in ranges:
-                    matched.setdefault(watched, []).append(place)
+                    if watched not in matched:
+                        matched[watched] = []
+                        if any(watcher.prev_kv for watcher in watched.watchers.values()):
+                            self._prev_kv_ranges.add(watched)
+                    matched[watched].append(place)
+                if not self._prev_kv_ranges.isdisjoint(ranges):
+                    self._unread.append(place)
         return pairs
 
     def read(self) -> bool:
         """Read about one slice more of history. Return True when the events may be delivered:
-        the batch holds whole transactions, or there is nothing left to read. A large transaction
-        takes several calls.
+        the batch holds whole transactions with their previous values. A large transaction takes
+        several calls.
         """
-        if not self._whole:
-            self._whole = self._read_rows()
-        return self._whole and self._read_previous()
+        if self.end == self.start:
+            self._read_rows()
+        return self.end > self.start and self.read_previous()
 
-    def _read_rows(self) -> bool:
+    def _read_rows(self) -> None:
         limits, store = self._limits, self._store
         rows = size = pairs = 0
         count = _FIRST_ROWS
@@ -108,31 +105,29 @@ class EventBatch:
             pairs += self.add(events)
             if len(events) < count:
                 self.end = store.current_rev + 1
-                return True
+                return
             self.end = events[-1].kv.mod_revision
             rows += count
             size += sum(map(event_bytes, events))
             count *= 2
-        return self.end > self.start
 
-    def _read_previous(self) -> bool:
-        """Read the previous values for a slice of events, if a watcher wants them. Return True
-        when `share` can read the remaining ones at once.
+    def read_previous(self) -> bool:
+        """Read one slice of the previous values that watchers want. Return True when all are read.
+
+        Once they exceed `slice_bytes`, the batch is cut at the next revision boundary. A single
+        revision is never split, whatever its size, because watchers must receive it atomically.
         """
-        events, done = self._events, len(self._complete)
-        rest = events[done : done + self._limits.slice_rows]
-        if len(events) <= self._limits.slice_rows or not rest or not self._wants_previous():
-            return True
-        for place in range(done, done + len(rest)):
-            if self._bytes >= self._limits.notice_bytes:
-                return True
-            self._with_previous(place)
-        return False
+        unread, limits, before = self._unread, self._limits, self._bytes
+        for _ in range(limits.slice_rows):
+            if self._all_read() or self._bytes - before >= limits.slice_bytes:
+                break
+            event, _ = self._with_previous(unread.popleft())
+            if self._bytes >= limits.slice_bytes:
+                self.end = event.kv.mod_revision + 1
+        return self._all_read()
 
-    def _wants_previous(self) -> bool:
-        return any(
-            watcher.prev_kv for watched in self._matched for watcher in watched.watchers.values()
-        )
+    def _all_read(self) -> bool:
+        return not self._unread or self._revision(self._unread[0]) >= self.end
 
     @property
     def watchers(self) -> int:
@@ -149,24 +144,17 @@ class EventBatch:
         self._recipients = rest[count:]
         return rest[:count]
 
-    def share(self, watched: WatchedRange, watcher: Watcher) -> Share:
-        """Return the share of a watcher of this range. Watchers that get the same events share a
-        notice.
-
-        Previous values are limited to `notice_bytes` of memory. If this watcher's previous values
-        take more, its share ends before the batch does. If the values for other watchers already
-        take that much, the share is empty.
+    def share(self, watched: WatchedRange, watcher: Watcher) -> Notice | None:
+        """Return the events for a watcher of this range, or None if it wants none of them. Watchers
+        that get the same events share a notice.
         """
         start = watcher.min_rev if watcher.min_rev > self.start else self.start
         wish = watched, start, watcher.no_put, watcher.no_delete, watcher.prev_kv
-        share = self._shares.get(wish)
-        if share is None:
-            if watcher.prev_kv and self._shares and self._bytes >= self._limits.notice_bytes:
-                return Share(None, start)
-            share = self._shares[wish] = self._new_share(watched, start, watcher)
-        return share
+        if wish not in self._shares:
+            self._shares[wish] = self._new_share(watched, start, watcher)
+        return self._shares[wish]
 
-    def _new_share(self, watched: WatchedRange, start: int, watcher: Watcher) -> Share:
+    def _new_share(self, watched: WatchedRange, start: int, watcher: Watcher) -> Notice | None:
         events, end = self._events, self.end
         places = self._matched.get(watched, [])
         first = bisect_left(places, start, key=self._revision)
@@ -176,47 +164,19 @@ class EventBatch:
         if watcher.no_delete:
             wanted = tuple([place for place in wanted if events[place].type != EventType.DELETE])
         if not wanted:
-            return Share(None, end)
-        fits = True
-        if watcher.prev_kv:
-            count, fits = self._fitting(wanted)
-            if count < len(wanted):
-                end = events[wanted[count]].kv.mod_revision
-                wanted = wanted[:count]
+            return None
         same = watcher.prev_kv, wanted
         notice = self._notices.get(same)
         if notice is None:
-            if watcher.prev_kv and fits:
-                complete = [self._complete[place] for place in wanted]
+            if watcher.prev_kv:
+                complete = [self._with_previous(place) for place in wanted]
                 chosen = tuple([event for event, _ in complete])
                 size = sum([event_size for _, event_size in complete])
             else:
                 chosen = tuple([events[place] for place in wanted])
                 size = sum([self._sizes[place] for place in wanted])
-            notice = Notice(self._store.current_rev, chosen, size, incomplete=not fits)
-            self._notices[same] = notice
-        return Share(notice, end)
-
-    def _fitting(self, wanted: tuple[int, ...]) -> tuple[int, bool]:
-        """Return how many of these events may be in memory together with their previous values, and
-        whether they fit.
-
-        That is the number of events in as many whole transactions as fit. If not even the first
-        transaction fits, return the number of its events and False.
-        """
-        size = transaction = revision = 0
-        for count, place in enumerate(wanted):
-            event, event_size = self._with_previous(place)
-            if event.kv.mod_revision != revision:
-                revision, transaction = event.kv.mod_revision, count
-            size += event_size
-            if count and size > self._limits.notice_bytes:
-                break
-        else:
-            return len(wanted), True
-        if transaction:
-            return transaction, True
-        return sum(self._events[place].kv.mod_revision == revision for place in wanted), False
+            notice = self._notices[same] = Notice(self._store.current_rev, chosen, size)
+        return notice
 
     def _with_previous(self, place: int) -> tuple[Event, int]:
         complete = self._complete.get(place)

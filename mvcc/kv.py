@@ -84,22 +84,16 @@ class Notice:
     - `revision`: the store's revision when the events were collected. It is sent in the header of
       the response.
     - `size`: about how many bytes the events take.
-    - `incomplete`: the events do not have the previous values that the watchers want, because all
-      these values together would take too much memory. They are read later, for one fragment at a
-      time.
     - `encoded`: the encoded forms of this notice. A codec stores its result here, so that it need
       not encode the same events again for the next stream.
     """
 
-    __slots__ = ("encoded", "events", "incomplete", "revision", "size")
+    __slots__ = ("encoded", "events", "revision", "size")
 
-    def __init__(
-        self, revision: int, events: tuple[Event, ...], size: int, *, incomplete: bool = False
-    ) -> None:
+    def __init__(self, revision: int, events: tuple[Event, ...], size: int) -> None:
         self.revision = revision
         self.events = events
         self.size = size
-        self.incomplete = incomplete
         self.encoded: dict[str, Any] = {}
 
 

@@ -17,7 +17,6 @@ from .watcher import State
 EMPTY_RANGE = "mvcc: watcher range is empty"
 DUPLICATE_ID = "mvcc: duplicate watch ID provided on the WatchStream"
 COMPACTED = "etcdserver: mvcc: required revision has been compacted"
-TOO_MANY = "etcdserver: too many requests"
 
 
 class WatchStream:
@@ -47,13 +46,6 @@ class WatchStream:
         """Whether the queue accepts no more events until `take` is called."""
         return self._queue.full
 
-    @property
-    def reads_history(self) -> bool:
-        """Whether the next `take` reads from the store. The store must not be replaced during
-        that call.
-        """
-        return self._queue.reads_history
-
     def watch_ids(self) -> list[int]:
         """Return the ids of the watchers that have not ended."""
         return list(self._queue.watchers)
@@ -67,8 +59,8 @@ class WatchStream:
         """Begin a watcher and return its id, or -1 if the request is refused.
 
         The client gets a `created` response before any event. If the request is refused, that
-        response is also `canceled` and has the reason: an empty range, an id that is in use, a
-        negative start revision, or too many watchers on this stream.
+        response is also `canceled` and has the reason: an empty range, an id that is in use, or a
+        negative start revision.
         """
         reason = self._refusal(options)
         if reason:
@@ -92,7 +84,7 @@ class WatchStream:
             return EMPTY_RANGE
         if options.watch_id in self._queue.watchers and options.watch_id:
             return DUPLICATE_ID
-        return TOO_MANY if len(self) >= self._watches.limits.stream_watchers else ""
+        return ""
 
     def _free_id(self) -> int:
         while self._next_id in self._queue.watchers:
@@ -125,13 +117,14 @@ class WatchStream:
 
         The response is queued as soon as all watchers of this stream have all events up to its
         revision, and the queue has room. Several requests before that get one response together.
+        There is no response if a watcher starts at a revision that the store has not reached.
         """
         self._queue.progress_due = True
         self._watches.answer_progress(self._queue)
 
     def notify_progress(self) -> None:
         """Queue a progress response for each synced watcher that asked for such responses and had
-        no events since the last call.
+        no events since the last call, unless it is ahead of the store.
 
         Nothing is queued while the queue is full, or while the events of a large write are still
         being read.
@@ -139,7 +132,7 @@ class WatchStream:
         revision = self._watches.store.current_rev
         for watcher in self._queue.watchers.values() if self._watches.up_to_date else ():
             if watcher.progress_notify and watcher.state == State.SYNCED and not self.full:
-                if watcher.quiet:
+                if watcher.quiet and not watcher.is_ahead_of(revision):
                     self._queue.push(WatchMessage(watcher.watch_id, revision))
                 watcher.quiet = True
 
@@ -153,7 +146,7 @@ class WatchStream:
         """Remove and return the next responses, with about 1 MiB of events. Afterwards `pending`
         says whether more responses follow.
         """
-        taken = self._queue.take(self._watches.store)
+        taken = self._queue.take()
         self._watches.resume(self._queue)
         return taken
 

@@ -38,11 +38,6 @@ from .unsynced import UnsyncedWatchers
 from .watcher import Limits, ResponseQueue, State, Watcher
 from .watcher_group import WatchedRange, WatcherGroup
 
-TOO_LARGE = (
-    "mvcc: the events of revision {} take more than {} bytes with their previous values; "
-    "watch again from this revision with fragment, or without prev_kv"
-)
-
 
 class WatchStatus(NamedTuple):
     """The numbers for metrics. `slow_watchers` are unsynced or victims. `pending_events` are in
@@ -215,11 +210,13 @@ class WatchableStore:
 
     def answer_progress(self, queue: ResponseQueue) -> None:
         """Queue the progress response that the client asked for, if all watchers of the stream
-        have all events up to its revision.
+        have all events up to its revision. If a watcher is ahead of that revision, drop the
+        request, as etcd does.
         """
         if queue.progress_due and self.up_to_date and not queue.lagging and not queue.full:
             queue.progress_due = False
-            queue.push(WatchMessage(-1, self.store.current_rev))
+            if not queue.is_ahead_of(self.store.current_rev):
+                queue.push(WatchMessage(-1, self.store.current_rev))
 
     # Only these methods change the state and the min_rev of a watcher.
 
@@ -249,6 +246,7 @@ class WatchableStore:
         queue.lagging -= watcher.state in (State.UNSYNCED, State.VICTIM)
         if watcher.state == State.SYNCED:
             self._synced.remove(watcher)
+            queue.ahead.pop(watcher.serial, None)
             if not self.watched:
                 self._synced_rev = self.store.current_rev
         elif watcher.state == State.UNSYNCED:
@@ -260,6 +258,8 @@ class WatchableStore:
         queue.lagging += state in (State.UNSYNCED, State.VICTIM)
         if state == State.SYNCED:
             self._synced.add(watcher)
+            if watcher.is_ahead_of(self.store.current_rev):
+                queue.ahead[watcher.serial] = watcher
         elif state == State.UNSYNCED:
             self._unsynced.add(watcher)
             self._note_behind()
@@ -284,7 +284,7 @@ class WatchableStore:
             batch = EventBatch(self.store, self._synced, revision, self.limits)
             batch.add(txn.changes())
             batch.end = revision + 1
-            if batch.watchers > self.limits.slice_watchers:
+            if batch.watchers > self.limits.slice_watchers or not batch.read_previous():
                 self._note_behind()
                 return
         self._synced_rev = revision
@@ -300,8 +300,6 @@ class WatchableStore:
             if watcher.state != synced:
                 continue  # It has ended since the delivery began.
             reached = self._give(watcher, watched, batch)
-            if reached is None:
-                continue
             if reached < end:
                 self._place(watcher, reached)
             elif end > watcher.min_rev:
@@ -309,23 +307,18 @@ class WatchableStore:
                 watcher.min_rev = end
         return len(recipients) < self.limits.slice_watchers
 
-    def _give(self, watcher: Watcher, watched: WatchedRange, batch: EventBatch) -> int | None:
+    def _give(self, watcher: Watcher, watched: WatchedRange, batch: EventBatch) -> int:
         """Queue the events of a batch for one watcher. Afterwards the watcher has all its events
-        below the returned revision. Return None if the watcher had to end.
+        below the returned revision.
         """
-        notice, end = batch.share(watched, watcher)
+        notice, end = batch.share(watched, watcher), batch.end
         if notice is None:
             return end
         queue, watch_id = watcher.queue, watcher.watch_id
         if queue.full:
             return max(watcher.min_rev, batch.start)
-        if notice.incomplete and not watcher.fragment:
-            reason = TOO_LARGE.format(notice.events[0].kv.mod_revision, self.limits.notice_bytes)
-            canceled = WatchMessage(watch_id, notice.revision, canceled=True, cancel_reason=reason)
-            self.end(watcher, canceled)
-            return None
         response = WatchMessage(watch_id, notice.revision, notice)
-        if watcher.fragment and (notice.incomplete or notice.size > self.limits.fragment_bytes):
+        if watcher.fragment and notice.size > self.limits.fragment_bytes:
             response = replace(response, fragment=True)
         queue.push(response)
         watcher.quiet = False
@@ -357,8 +350,7 @@ class WatchableStore:
         for watcher in batch.group:
             if watcher.state == State.UNSYNCED and watcher.min_rev < batch.end:
                 reached = self._give(watcher, batch.group.range_of(watcher), batch)
-                if reached is not None:
-                    self._place(watcher, reached)
+                self._place(watcher, reached)
 
     def _cancel_compacted(self) -> None:
         """End the watchers whose next events are compacted. If the queue of such a watcher is

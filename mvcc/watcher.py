@@ -17,7 +17,6 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from .kv import Event, Notice, WatchMessage, WatchOptions, event_bytes
-from .store import Store
 
 _FIRST_KEY = b"\x00"
 
@@ -32,7 +31,6 @@ class Limits(NamedTuple):
       take at most 4 GB, and less if they share events.
     - `queue_responses`: the queue is also full when it has this many responses. They take
       4096 x 100 bytes.
-    - `stream_watchers`: the number of watchers of one client. 100,000 of them take 50 MB.
     - `batch_watchers`: the number of watchers that read the same slice of history. Each takes about
       10 us.
     - `slice_watchers`: the number of watchers that one call serves or ends, and the number of
@@ -41,21 +39,16 @@ class Limits(NamedTuple):
       of `take` also returns about `slice_bytes`.
     - `slice_matches`: the number of pairs of an event and a watched range in one slice. 20,000 of
       them take 2 ms.
-    - `notice_bytes`: the size of the events of one transaction with their previous values, for one
-      watcher. A single delete may concern the whole database. Above the limit, the watcher gets the
-      events in fragments if it allows them. Otherwise it is canceled.
     - `fragment_bytes`: the size of one message to a watcher that allows fragments.
     """
 
     queue_bytes: int = 4 << 20
     queue_responses: int = 4096
-    stream_watchers: int = 100_000
     batch_watchers: int = 512
     slice_watchers: int = 2000
     slice_rows: int = 1000
     slice_bytes: int = 1 << 20
     slice_matches: int = 20_000
-    notice_bytes: int = 4 << 20
     fragment_bytes: int = 2 << 20
 
 
@@ -77,6 +70,7 @@ class Watcher:
     - `min_rev`: the watcher got every matching event with a lower revision. WatchableStore changes
       the number, and it never decreases. An unsynced watcher got no event from min_rev on. A synced
       watcher also got the events of later writes.
+    - `start_rev`: the start revision that the client requested, or 0.
     - `state`: see State. An unsynced watcher reads its next events from history. A victim becomes
       unsynced as soon as its queue has room. An ended watcher gets no more events.
     - `quiet`: the watcher had no events since the last progress response of the stream.
@@ -95,6 +89,7 @@ class Watcher:
         "quiet",
         "range_end",
         "serial",
+        "start_rev",
         "state",
         "watch_id",
     )
@@ -107,6 +102,7 @@ class Watcher:
         self.serial = serial
         self.key = options.key or _FIRST_KEY
         self.range_end = options.range_end
+        self.start_rev = options.start_rev
         self.no_put = options.no_put
         self.no_delete = options.no_delete
         self.prev_kv = options.prev_kv
@@ -116,15 +112,24 @@ class Watcher:
         self.min_rev = 0
         self.state = State.ENDED
 
+    def is_ahead_of(self, revision: int) -> bool:
+        """Whether `revision` is below the watcher's start or below a revision that it has seen.
+
+        Such a revision must not be reported as progress. A client resumes after the last reported
+        revision, so one that has reconnected to a lagging member would receive events twice.
+        """
+        return revision < self.start_rev or revision < self.min_rev - 1
+
 
 class ResponseQueue:
     """The responses that must be sent to one client, in order, and the watchers that they come
     from.
 
     - `watchers`: by watch id, the watchers that have not ended. WatchableStore changes this field
-      and the next two.
+      and the next three.
     - `victims`: by serial, the watchers that wait for room in the queue. While there is room,
       `catch_up` lets them continue.
+    - `ahead`: by serial, the watchers that may still be ahead of the store (`Watcher.is_ahead_of`).
     - `lagging`: the number of watchers that are not synced.
     - `full`: the queue accepts no events. It becomes True when a limit is reached, and False when
       the queue is empty. Answers to requests are still accepted.
@@ -140,6 +145,7 @@ class ResponseQueue:
     def __init__(self, limits: Limits, on_ready: Callable[[], None]) -> None:
         self.watchers: dict[int, Watcher] = {}
         self.victims: dict[int, Watcher] = {}
+        self.ahead: dict[int, Watcher] = {}
         self.lagging = 0
         self.full = False
         self.progress_due = False
@@ -153,15 +159,20 @@ class ResponseQueue:
         return len(self._responses)
 
     @property
-    def reads_history(self) -> bool:
-        """Whether `take` will read previous values from the store."""
-        notice = self._responses[0].notice if self._responses else None
-        return notice is not None and notice.incomplete
-
-    @property
     def events(self) -> int:
         """The number of events that have not been taken."""
         return sum([len(each.notice.events) for each in self._responses if each.notice is not None])
+
+    def is_ahead_of(self, revision: int) -> bool:
+        """Whether any watcher is ahead of the store's current `revision`. This takes amortized
+        constant time, because a client with 100,000 watchers may request progress in a loop.
+        """
+        while self.ahead:
+            serial, watcher = self.ahead.popitem()
+            if watcher.is_ahead_of(revision):
+                self.ahead[serial] = watcher
+                return True
+        return False
 
     def large_notices(self) -> list[Notice]:
         """Return the notices that `take` returns as a whole, although they have more than
@@ -184,7 +195,7 @@ class ResponseQueue:
         if len(responses) == 1:
             self._on_ready()
 
-    def take(self, store: Store) -> list[WatchMessage]:
+    def take(self) -> list[WatchMessage]:
         """Remove and return responses from the start of the queue, with about `slice_bytes` of
         events, and at most `slice_watchers` responses. If a notice is sent in fragments, the rest
         of it may stay in the queue for the next call.
@@ -196,7 +207,7 @@ class ResponseQueue:
             return taken
         taken, size = [], 0
         for response in self._responses[: self._limits.slice_watchers]:
-            part = self._next_fragment(response, store) if response.fragment else response
+            part = self._next_fragment(response) if response.fragment else response
             taken.append(part)
             if part.fragment:
                 break
@@ -231,18 +242,17 @@ class ResponseQueue:
         # once.
         self._on_ready = lambda: None
 
-    def _next_fragment(self, response: WatchMessage, store: Store) -> WatchMessage:
+    def _next_fragment(self, response: WatchMessage) -> WatchMessage:
         """Return the next events of a notice that is sent in fragments, at least one event."""
         notice = response.notice
         assert notice is not None, response
         events: list[Event] = []
         size = 0
         for event in notice.events[self._sent : self._sent + self._limits.slice_rows]:
-            whole = store.with_previous(event) if notice.incomplete else event
-            weight = event_bytes(whole)
+            weight = event_bytes(event)
             if events and size + weight > self._limits.fragment_bytes:
                 break
-            events.append(whole)
+            events.append(event)
             size += weight
         self._sent += len(events)
         more = self._sent < len(notice.events)
@@ -260,6 +270,7 @@ class ResponseQueue:
         """Assert the rules in the class docstring."""
         states = [watcher.state for watcher in self.watchers.values()]
         assert State.ENDED not in states, "an ended watcher is kept"
+        assert all(each.state == State.SYNCED for each in self.ahead.values())
         assert self.lagging == len(states) - states.count(State.SYNCED), (self.lagging, states)
         victims = [w.serial for w in self.watchers.values() if w.state == State.VICTIM]
         assert sorted(self.victims) == sorted(victims), (self.victims, victims)

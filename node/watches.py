@@ -74,7 +74,7 @@ class Subscription:
         receiver, stream = self._receiver, self.stream
         if receiver is None:
             return 0
-        self._held = receiver.full or (stream.reads_history and self._watches.paused)
+        self._held = receiver.full
         if self._held:
             return 0
         size = receiver.flush()
@@ -83,9 +83,7 @@ class Subscription:
         return size
 
     def resume(self) -> None:
-        """Flush the stream if that was postponed: the client reads again, or the store can be
-        read again.
-        """
+        """Flush the stream if that was postponed, because the client reads again."""
         if self._held:
             self._held = False
             self._watches.mark(self)
@@ -207,8 +205,6 @@ class Watches:
         again.
         """
         self.store.attach(store)
-        for subscription in self._open:
-            subscription.resume()
         self._behind.set()
 
     async def run(self) -> None:

@@ -7,7 +7,9 @@ request after it has begun to answer. This is the limit of a plain POST, which n
 separately.
 
 A progress request asks up to which revision all events were sent. It needs a new stream, with this
-request after the watch. The answer covers everything that was shown before.
+request after the watch. The answer covers everything that was shown before. A member reports no
+progress below a watch's start revision, so that stream starts one revision early, and the events of
+that revision are skipped.
 """
 
 from __future__ import annotations
@@ -46,6 +48,7 @@ class Watching:
         self._first_seconds = first_seconds
         self._stream: OpenCall | None = None
         self._asked = False
+        self._compacted = 0
 
     def __iter__(self) -> Iterator[dict[str, Any]]:
         for response in lasting(
@@ -59,8 +62,13 @@ class Watching:
                 self._end(response)
             elif response.get("created"):
                 self._created(response)
-            else:
+            elif not response.get("events"):
                 yield self._noted(response)
+            elif events := list(filter(self._is_new, response["events"])):
+                yield self._noted({**response, "events": events})
+
+    def _is_new(self, event: Mapping[str, Any]) -> bool:
+        return int(event["kv"]["mod_revision"]) >= self.next_revision
 
     def ask_progress(self) -> None:
         """Ask for a progress response. Any thread may call this."""
@@ -75,8 +83,11 @@ class Watching:
         self._stream = stream
 
     def _requests(self) -> list[Mapping[str, Any]]:
-        create = {**self._request, "start_revision": self.next_revision}
-        return [{"create_request": create}, *([{"progress_request": {}}] if self._asked else [])]
+        start, asked = self.next_revision, self._asked
+        if asked and start > max(1, self._compacted):
+            start -= 1
+        create = {**self._request, "start_revision": start}
+        return [{"create_request": create}, *([{"progress_request": {}}] if asked else [])]
 
     def _created(self, response: Mapping[str, Any]) -> None:
         self.next_revision = self.next_revision or int(response["header"]["revision"]) + 1
@@ -97,8 +108,9 @@ class Watching:
     def _end(self, response: Mapping[str, Any]) -> None:
         """Handle the end of a watch. Raise Canceled, unless a new stream may succeed."""
         reason = response.get("cancel_reason", "")
-        if int(response.get("compact_revision", 0)):
+        self._compacted = int(response.get("compact_revision", 0))
+        if self._compacted > self.next_revision:
             raise Canceled(COMPACTED, response)
-        if NO_LEADER not in reason and not self._client.forgets(reason):
+        if not (self._compacted or NO_LEADER in reason or self._client.forgets(reason)):
             raise Canceled(reason or "the member gave no reason", response)
         self._cut()

@@ -13,6 +13,8 @@ from esker.mvcc.kv import Event, Notice, WatchMessage
 
 SLICE_EVENTS = 1000
 """The number of events that are encoded in one step, which takes about 2 ms."""
+_SLICE_BYTES = 1 << 20
+"""A step encodes fewer events if they are large: about this many bytes."""
 
 
 def shared_framer(
@@ -60,9 +62,10 @@ class EventEncoder:
         if self._name in encoded:
             return True
         parts = encoded.setdefault(self._parts, [])
-        start = len(parts) * SLICE_EVENTS
+        count = _events_per_slice(notice)
+        start = len(parts) * count
         if start < len(events):
-            parts.append(self._encode(events[start : start + SLICE_EVENTS]))
+            parts.append(self._encode(events[start : start + count]))
             return False
         encoded[self._name] = self._separator.join(parts)
         del encoded[self._parts]
@@ -77,3 +80,8 @@ class EventEncoder:
                 pass
         text: bytes = notice.encoded[self._name]
         return text
+
+
+def _events_per_slice(notice: Notice) -> int:
+    fitting = len(notice.events) * _SLICE_BYTES // max(1, notice.size)
+    return max(1, min(SLICE_EVENTS, fitting))

@@ -76,8 +76,14 @@ class WatchLog:
 
     @property
     def due(self) -> int:
-        """The revision that must come next."""
-        last = (heard.events[-1].revision + 1 for heard in reversed(self.heard) if heard.events)
+        """The revision to resume at. As in etcd's Go client, it follows the last event or progress
+        response, even if that moves it backwards.
+        """
+        last = (
+            (heard.events[-1].revision if heard.events else heard.revision) + 1
+            for heard in reversed(self.heard)
+            if heard.kind in ("events", "progress")
+        )
         return next(last, self.start)
 
 

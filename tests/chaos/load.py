@@ -13,7 +13,7 @@ import random
 import socket
 import threading
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing, suppress
 from typing import Any
 from urllib.parse import urlsplit
@@ -47,6 +47,7 @@ TIMEOUT_SECONDS = 2.5
 EPOCH_SECONDS = 3.0
 EPOCH_KEYS = 4
 LONG_KEYS = 6
+PROGRESS_SECONDS = 0.5
 SILENCE_SECONDS = 5.0
 """A watch asks for its progress about once a second. A client leaves a stream that is silent for
 this long.
@@ -356,16 +357,25 @@ class Watcher(Worker):
     def _listen_over_grpc(self, name: str, url: str, create: Mapping[str, Any]) -> None:
         with (
             closing(GrpcClient(url, TIMEOUT_SECONDS)) as client,
-            closing(client.watch(create)) as responses,
+            closing(client.watch(create, self._requests())) as responses,
         ):
             for response in responses:
                 if not self._hear(name, {"result": response}) or self._ends():
                     return
 
+    def _requests(self) -> Iterator[Mapping[str, Any]]:
+        """Request progress periodically, as Kubernetes does. Cancel the watch when the run ends,
+        because a watcher that is ahead of its member gets no response that would wake it.
+        """
+        yield {"progress_request": {}}
+        while not self.over.wait(PROGRESS_SECONDS):
+            yield {"progress_request": {}}
+        yield {"cancel_request": {}}
+
     def _listen(self, name: str, url: str, create: Mapping[str, Any]) -> None:
         parts = urlsplit(url)
         assert parts.hostname and parts.port
-        body = json.dumps({"create_request": create}).encode()
+        body = json.dumps({"create_request": create}).encode() + b'{"progress_request": {}}'
         head = f"POST /v3/watch HTTP/1.1\r\nHost: {parts.netloc}\r\nContent-Length: {len(body)}"
         with socket.create_connection((parts.hostname, parts.port), TIMEOUT_SECONDS) as stream:
             stream.settimeout(SILENCE_SECONDS)

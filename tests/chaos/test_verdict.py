@@ -183,6 +183,7 @@ BROKEN: dict[str, tuple[str, Callable[[History], None]]] = {
         hear(2, Heard(3 * SECOND, "n1", "events", 3, (Event(A, None, 3),)), watch=1),
     ),
     "progress before all was told": ("watch", hear(5, Heard(9, "n1", "progress", 8))),
+    "progress that goes backwards": ("watch", hear(8, Heard(15, "n1", "progress", 5))),
     "a watch that was compacted away": ("watch", hear(8, Heard(15, "n1", "compacted", 5))),
     "a version that jumps": (
         "rows",

@@ -74,7 +74,7 @@ def judge(history: History, steps_max: int = STEPS_MAX) -> Findings:
 
 def check_watch(log: WatchLog, findings: Findings) -> None:
     """Each revision arrives once, in order and complete, and a progress notice comes only after
-    all earlier events.
+    all earlier events and never goes backwards.
     """
     due = log.start
     for heard in log.heard:
@@ -91,6 +91,8 @@ def check_watch(log: WatchLog, findings: Findings) -> None:
                     findings.add("watch", f"{where}: header {heard.revision} is behind its events")
             case "progress" if heard.revision >= due:
                 findings.add("watch", f"{where}: progress {heard.revision} before all events")
+            case "progress" if heard.revision < due - 1:
+                findings.add("watch", f"{where}: progress goes back to {heard.revision}")
             case "compacted":
                 findings.add("watch", f"{where}: ended as compacted at {heard.revision}")
 

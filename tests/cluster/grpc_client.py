@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
 from functools import cache
+from itertools import chain
 from typing import Any, NoReturn
 from urllib.parse import urlsplit
 
@@ -47,7 +48,10 @@ LeaseRevokeResponse: ResponseHeader header
 LeaseKeepAliveRequest: int64 ID
 LeaseKeepAliveResponse: ResponseHeader header, int64 ID, int64 TTL
 WatchCreateRequest: bytes key, bytes range_end, int64 start_revision, bool progress_notify
-WatchRequest: WatchCreateRequest create_request
+WatchCancelRequest: int64 watch_id
+WatchProgressRequest:
+WatchRequest: WatchCreateRequest create_request, WatchCancelRequest cancel_request, \
+WatchProgressRequest progress_request
 WatchResponse: ResponseHeader header, int64 watch_id, bool created, bool canceled, \
 int64 compact_revision, string cancel_reason, bool fragment, Event* events=11
 """
@@ -81,15 +85,15 @@ _OPTIONS = [
 def _definitions() -> Any:
     file = descriptor_pb2.FileDescriptorProto(name="etcd.proto", package="etcd", syntax="proto3")
     for line in _DEFINITIONS.strip().splitlines():
-        name, _, body = line.partition(": ")
+        name, _, body = line.partition(":")
         if name.startswith("enum "):
             enum = file.enum_type.add(name=name.removeprefix("enum "))
             for number, value in enumerate(body.split()):
                 enum.value.add(name=value, number=number)
             continue
         message = file.message_type.add(name=name)
-        for place, field in enumerate(body.split(", "), 1):
-            kind, _, name = field.partition(" ")
+        for place, field in enumerate(filter(None, body.split(",")), 1):
+            kind, _, name = field.strip().partition(" ")
             name, _, number = name.partition("=")
             added = message.field.add(name=name, number=int(number or place))
             added.label = 3 if kind.endswith("*") else 1
@@ -150,11 +154,15 @@ class GrpcClient(Client):
         except grpc.RpcError as error:
             _fail(error)
 
-    def watch(self, create: Mapping[str, Any]) -> Iterator[dict[str, Any]]:
-        """Yield the responses to a request for a watch. The stream ends with the generator."""
+    def watch(
+        self, create: Mapping[str, Any], more: Iterable[Mapping[str, Any]] = ()
+    ) -> Iterator[dict[str, Any]]:
+        """Create a watch, send `more` requests, and yield the responses. The stream ends with the
+        generator.
+        """
         stream = self._channel.stream_stream
         ask, request = self._method(stream, "Watch/Watch", {"create_request": create})
-        responses = ask(iter([request]))
+        responses = ask(chain([request], (ParseDict(dict(each), type(request)()) for each in more)))
         try:
             yield from map(_as_json, responses)
         except grpc.RpcError as error:

@@ -1,10 +1,9 @@
 """Watches, compared with a list of all events.
 
 Each watcher gets exactly the matching events from its start on, in order, and the events of a
-transaction together. Or it gets one cancellation with the reason: a compaction beyond its position,
-or a transaction with too many previous values for one message. The queues are very small and the
-clients slow, the stores are replaced by newer and older ones, and transactions are sent in
-fragments meanwhile.
+transaction together. Or it is canceled, because of a compaction beyond its position. Progress never
+goes backwards. The queues are very small and the clients slow, the stores are replaced by newer and
+older ones, and transactions are sent in fragments meanwhile.
 """
 
 from __future__ import annotations
@@ -44,13 +43,11 @@ TINY = st.builds(
     Limits,
     queue_bytes=st.sampled_from([1, 500, 4 << 20, 4 << 20]),
     queue_responses=st.sampled_from([1, 4, 8, 16]),
-    stream_watchers=st.just(8),
     batch_watchers=st.integers(1, 3),
     slice_watchers=st.integers(1, 4),
     slice_rows=st.integers(1, 4),
     slice_bytes=st.sampled_from([1, 200, 1 << 20]),
     slice_matches=st.integers(1, 5),
-    notice_bytes=st.sampled_from([1, 200, 4 << 20, 4 << 20]),
     fragment_bytes=st.sampled_from([1, 200, 2 << 20]),
 )
 SELDOM = st.sampled_from([False, False, False, True])
@@ -132,17 +129,12 @@ class Reader:
 
 
 class Client:
-    """A stream and its watchers, the oldest first where an id was used twice.
-
-    `bereft`: the previous values of a fragment were read from a store that is older than the event,
-    which cannot happen with a snapshot.
-    """
+    """A stream and its watchers, the oldest first where an id was used twice."""
 
     def __init__(self, machine: WatchMachine) -> None:
         self.machine = machine
         self.ready = False
         self.stream = WatchStream(machine.watches, self.on_ready)
-        self.bereft = False
         self.readers: dict[int, list[Reader]] = {}
         self.refusals: list[str] = []
         self.asked = 0
@@ -180,7 +172,7 @@ class Client:
             for readers in self.readers.values():
                 for reader in readers:
                     if reader.created:
-                        self.nothing_missing(reader, response.revision)
+                        self.get_progress(reader, response.revision)
         else:
             self.get_one(self.readers[response.watch_id], response)
 
@@ -195,7 +187,7 @@ class Client:
             self.check_reason(reader, response)
         elif response.notice is None:
             assert reader.options.progress_notify
-            self.nothing_missing(reader, response.revision)
+            self.get_progress(reader, response.revision)
         else:
             self.get_events(reader, response)
 
@@ -203,20 +195,18 @@ class Client:
         if response.compact_revision:
             assert response.compact_revision > reader.next_rev
             assert response.revision == 0
-        elif response.cancel_reason not in ("", REVOKED):
-            assert reader.options.prev_kv and not reader.options.fragment
-            revision = int(response.cancel_reason.split()[5])
-            self.nothing_missing(reader, revision - 1)
-            large = self.machine.twin.expected(reader.options, revision, revision + 1)
-            assert len(large) > 1
-            assert sum(map(event_bytes, large)) > self.machine.watches.limits.notice_bytes
+        else:
+            assert response.cancel_reason in ("", REVOKED)
+
+    def get_progress(self, reader: Reader, revision: int) -> None:
+        assert revision >= max(reader.options.start_rev, reader.next_rev - 1)
+        self.nothing_missing(reader, revision)
+        reader.next_rev = revision + 1
 
     def get_events(self, reader: Reader, response: WatchMessage) -> None:
         assert response.notice is not None and response.notice.events
         self.check_size(reader, response)
         reader.fragments += response.notice.events
-        newest = response.notice.events[-1].kv.mod_revision
-        self.bereft = self.bereft or newest > self.machine.store.current_rev
         self.within = reader if response.fragment else None
         if response.fragment:
             assert reader.options.fragment
@@ -234,9 +224,8 @@ class Client:
             elif event.prev_kv != true.prev_kv:
                 # Some store from which this watcher read the event was compacted.
                 assert event.prev_kv is None
-                assert last <= self.machine.compacted_most or self.bereft
+                assert last <= self.machine.compacted_most
         reader.next_rev = last + 1
-        self.bereft = False
 
     def check_size(self, reader: Reader, response: WatchMessage) -> None:
         """Check the size of a message. A message with a single event may exceed the limit."""
@@ -246,8 +235,6 @@ class Client:
         assert size == response.notice.size
         if len(response.notice.events) > 1 and options.fragment:
             assert size <= limits.fragment_bytes
-        elif len(response.notice.events) > 1 and options.prev_kv:
-            assert size <= limits.notice_bytes
 
     def nothing_missing(self, reader: Reader, revision: int) -> None:
         assert self.machine.twin.expected(reader.options, reader.next_rev, revision + 1) == []
@@ -349,14 +336,11 @@ class WatchMachine(RuleBasedStateMachine):
         options = WatchOptions(*span, absolute, watch_id, *flags)
         if watch_id in client.readers:
             client.take_all()
-        begun = len(client.stream)
         given = client.stream.watch(options)
         if absolute < 0:
             reason = "etcdserver: mvcc: required revision has been compacted"
         elif watch_id and client.readers.get(watch_id):
             reason = "mvcc: duplicate watch ID provided on the WatchStream"
-        elif begun == self.watches.limits.stream_watchers:
-            reason = "etcdserver: too many requests"
         else:
             assert given >= 0 and watch_id in (0, given)
             client.readers.setdefault(given, []).append(Reader(options, absolute or future))
@@ -464,11 +448,12 @@ class WatchMachine(RuleBasedStateMachine):
                 client.take_all()
         current = self.store.current_rev
         for client in self.clients:
-            assert client.answered and not client.refusals
-            assert sum(map(len, client.readers.values())) == len(client.stream)
-            for readers in client.readers.values():
-                for reader in readers:
-                    client.nothing_missing(reader, current)
+            readers = [reader for each in client.readers.values() for reader in each]
+            ahead = any(reader.options.start_rev > current for reader in readers)
+            assert (client.answered or ahead) and not client.refusals
+            assert len(readers) == len(client.stream)
+            for reader in readers:
+                client.nothing_missing(reader, current)
             while not client.stream.close():
                 pass
         self.watches.check_invariants()

@@ -254,7 +254,7 @@ def _told(operation: Operation | None) -> str:
 
 def check_watches(story: Story, logs: list[WatchLog], final: int) -> None:
     """A watch delivers every matching event once, in order, and whole transactions, over all
-    reconnections.
+    reconnections. Its revisions never go backwards.
     """
     for log in logs:
         due = 0
@@ -276,10 +276,12 @@ def _check_heard(
             raise Violation(f"watch {_watch(log)}, due {due}, ended as compacted at {revision}")
         return revision
     if what == "progress":
+        if revision + 1 < due:
+            raise Violation(f"watch {_watch(log)}, due {due}, goes back to progress {revision}")
         missing = _matching(story, log, due, revision + 1)
         if missing:
             raise Violation(f"watch {_watch(log)} is told progress {revision} without {missing}")
-        return max(due, revision + 1)
+        return revision + 1
     if what != "events":
         return revision
     end = events[-1].kv.mod_revision + 1

@@ -552,6 +552,17 @@ WATCHES = (
         like="etcd PR 15695",
     ),
     bug(
+        "progress-goes-back",
+        "a member that is behind a watcher reports its own revision as progress",
+        (
+            "mvcc.watcher:Watcher.is_ahead_of",
+            "return revision < self.start_rev or revision < self.min_rev - 1",
+            "return False",
+        ),
+        seed=0,
+        within=50,
+    ),
+    bug(
         "watch-starts-late",
         "a watch from the newest revision on misses that revision",
         (

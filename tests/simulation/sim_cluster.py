@@ -42,7 +42,7 @@ _SMALL_LIMITS = Limits(
     batch_watchers=2,
     slice_rows=5,
     slice_matches=8,
-    notice_bytes=150,
+    slice_bytes=300,
     fragment_bytes=150,
 )
 """Limits of watches that are so small that queues fill up, history is read in many slices, and

@@ -1,5 +1,7 @@
-"""Clients that watch. They lose their connection now and then, and resume the watch at another
-member.
+"""Clients that watch. They lose their connection now and then, and resume the watch on any member.
+
+Like etcd's Go client, they trust the member: they resume after the last event or progress revision,
+even if it is lower than one that they have seen before.
 """
 
 from __future__ import annotations
@@ -52,9 +54,6 @@ class WatchLog:
     no_delete: bool
     heard: list[tuple[str, int, tuple[Event, ...]]] = field(default_factory=list)
     fragment: bool = False
-    """Whether the watch allows fragments. It does after a member said that a message would be too
-    large.
-    """
     due: int = 0
     """The revision to resume at; 0 to receive events from now on."""
     last: bool = False
@@ -257,6 +256,7 @@ class Watcher(Client):
         span = random.choice(((start, b""), (start, end + b"\0"), (b"\0", b"\0")))
         filters = random.choice(((False, False),) * 4 + ((True, False), (False, True)))
         log = WatchLog(self.name, *span, random.random() < 0.5, *filters)
+        log.fragment = len(self.logs) % 2 == 1
         oldest, newest = max(1, self.history.compacted), self._newest()
         log.due = random.choice((0, 0, 1, 2, oldest, max(1, newest - 10), newest + 3))
         self.logs.append(log)
@@ -340,10 +340,6 @@ class Watcher(Client):
         if response.created:
             log.heard.append(("created", response.revision, ()))
             log.due = log.due or response.revision + 1
-        elif response.cancel_reason:
-            note("too large", self.name, response.cancel_reason, log.due)
-            log.fragment = True
-            return False
         elif response.canceled:
             note("compacted", self.name, response.compact_revision, log.due)
             log.heard.append(("compacted", response.compact_revision, ()))
@@ -353,11 +349,11 @@ class Watcher(Client):
             events = response.notice.events
             note("events", self.name, response.notice.revision, [_told(each) for each in events])
             log.heard.append(("events", response.notice.revision, events))
-            log.due = max(log.due, events[-1].kv.mod_revision + 1)
+            log.due = events[-1].kv.mod_revision + 1
         else:
             note("progress", self.name, response.revision)
             log.heard.append(("progress", response.revision, ()))
-            log.due = max(log.due, response.revision + 1)
+            log.due = response.revision + 1
         return True
 
 

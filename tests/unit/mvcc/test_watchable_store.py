@@ -69,14 +69,6 @@ def test_refusals_are_created_and_canceled(rig: Rig, options: WatchOptions, reas
     assert rig.watches.status() == before
 
 
-def test_the_number_of_watchers_of_a_stream_is_limited() -> None:
-    rig = Rig(Limits(stream_watchers=2))
-    assert [rig.stream.watch(A) for _ in range(3)] == [0, 1, -1]
-    assert rig.stream.take()[-1].cancel_reason == "etcdserver: too many requests"
-    rig.stream.cancel(0)
-    assert rig.stream.watch(A) == 2
-
-
 def test_automatic_ids_count_from_0_and_skip_ids_in_use(rig: Rig) -> None:
     given = [rig.watch(b"a", watch_id=number) for number in (1, 0, 0, 4, 0, 0)]
     assert given == [1, 0, 2, 4, 3, 5]
@@ -172,29 +164,25 @@ def test_prev_kv_is_absent_when_it_was_compacted(rig: Rig) -> None:
     assert above.prev_kv is not None and above.prev_kv.value == b"2"
 
 
-def test_a_transaction_with_too_many_previous_values_ends_its_watcher(rig: Rig) -> None:
-    """The reason tells the client how to go on. Watchers that want fewer events of it stay."""
-    rig = Rig(Limits(notice_bytes=5000))
-    keys = [b"a%d" % number for number in range(8)]
-    rig.put(*keys, value=b"v" * 1000)
-    rig.watch(b"a", b"b", prev_kv=True)
-    rig.watch(b"a", b"b")
-    rig.watch(b"a0", b"a3", prev_kv=True)
+@pytest.mark.parametrize("from_history", [False, True])
+def test_a_revision_with_large_previous_values_is_delivered_whole(
+    rig: Rig, from_history: bool
+) -> None:
+    """The previous values are read in slices, so that the write does not block the event loop."""
+    value = b"v" * 76_000
+    rig.put(*(b"a%02d" % number for number in range(70)), value=value)
+    if not from_history:
+        rig.watch(b"a", b"b", prev_kv=True)
     rig.delete(b"a", b"b")
-    taken = {response.watch_id: response for response in rig.settle()}
-    assert taken[0] == WatchMessage(
-        0,
-        3,
-        canceled=True,
-        cancel_reason="mvcc: the events of revision 3 take more than 5000 bytes with their previous"
-        " values; watch again from this revision with fragment, or without prev_kv",
-    )
-    assert len(events([taken[1]])) == 8
-    assert [event.prev_kv is not None for event in events([taken[2]])] == [True] * 3
+    if from_history:
+        rig.watch(b"a", b"b", prev_kv=True, start_rev=3)
+    assert rig.watches.catch_up() and not rig.stream.pending
+    (response,) = rig.settle()
+    assert [event.prev_kv.value for event in events([response])] == [value] * 70
 
 
 def test_a_watcher_that_allows_fragments_gets_such_a_transaction_in_fragments() -> None:
-    rig = Rig(Limits(notice_bytes=5000, fragment_bytes=3000))
+    rig = Rig(Limits(fragment_bytes=3000))
     keys = [b"a%d" % number for number in range(8)]
     rig.put(*keys, value=b"v" * 1000)
     rig.watch(b"a", b"b", prev_kv=True, fragment=True)
@@ -211,24 +199,21 @@ def test_a_watcher_that_allows_fragments_gets_such_a_transaction_in_fragments() 
     assert (revisions([later]), progress) == ([4], WatchMessage(-1, 4))
 
 
-def test_a_watcher_does_not_end_because_of_the_previous_values_of_others() -> None:
-    """The previous values of all watchers together are too many. Some watchers get theirs later."""
-    rig = Rig(Limits(notice_bytes=5000))
+def test_each_watcher_gets_its_previous_values_of_a_large_revision() -> None:
+    rig = Rig(Limits(slice_bytes=5000))
     keys = [b"a%d" % number for number in range(8)]
     rig.put(*keys, value=b"v" * 1000)
     for key in keys:
         rig.watch(key, prev_kv=True)
     rig.delete(b"a", b"b")
-    at_once = rig.stream.take()
-    assert 0 < len(at_once) < 8
-    taken = at_once + rig.settle()
+    taken = rig.settle()
     assert sorted(r.watch_id for r in taken) == list(range(8))
     assert [event.prev_kv.value for event in events(taken)] == [b"v" * 1000] * 8
 
 
 def test_history_with_many_previous_values_comes_in_several_notices() -> None:
-    """Each transaction of this history is small enough."""
-    rig = Rig(Limits(notice_bytes=5000))
+    """Each transaction of this history is small. A notice ends with the one that fills a slice."""
+    rig = Rig(Limits(slice_bytes=2500))
     rig.put(b"a", value=b"v" * 1000)
     for _ in range(20):
         rig.put(b"a", value=b"v" * 1000)
@@ -472,6 +457,37 @@ def test_progress_waits_until_all_watchers_are_synced(rig: Rig) -> None:
     assert progress == WatchMessage(-1, 4)
     rig.put(b"a")
     assert WatchMessage(-1, 5) not in rig.settle()
+
+
+@pytest.mark.parametrize(("start", "reported"), [(4, True), (5, False), (100, False)])
+def test_progress_is_never_below_the_start_of_a_watcher(
+    rig: Rig, start: int, reported: bool
+) -> None:
+    """The expected responses are those of etcd 3.6.4."""
+    rig.puts(3)
+    rig.watch(b"b", progress_notify=True)
+    rig.watch(b"b", start_rev=start, progress_notify=True)
+    rig.settle()
+    rig.stream.request_progress()
+    assert rig.settle() == [WatchMessage(-1, 4)] * reported
+    rig.stream.notify_progress()
+    assert rig.settle() == [WatchMessage(0, 4)] + [WatchMessage(1, 4)] * reported
+
+
+@pytest.mark.parametrize("cancel", [False, True])
+def test_progress_is_reported_again_when_no_watcher_is_ahead(rig: Rig, cancel: bool) -> None:
+    rig.watch(b"b", start_rev=3)
+    rig.watch(b"b", start_rev=2)
+    rig.put(b"a")
+    rig.stream.request_progress()
+    assert rig.settle() == []
+    if cancel:
+        rig.stream.cancel(0)
+    else:
+        rig.put(b"a")
+    rig.settle()
+    rig.stream.request_progress()
+    assert rig.settle() == [WatchMessage(-1, rig.store.current_rev)]
 
 
 def test_progress_of_an_empty_stream_is_answered(rig: Rig) -> None:

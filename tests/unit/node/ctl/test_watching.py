@@ -130,9 +130,21 @@ def test_only_unrequested_progress_moves_the_start() -> None:
     assert scripted.starts() == [0, 21]
 
 
+def test_a_progress_request_survives_the_compaction_of_the_last_delivered_revision() -> None:
+    scripted = ScriptedClient(
+        [created(9), canceled(compact_revision="6")], [created(9), event(6), progress(9, -1)]
+    )
+    watch = watching(scripted, start_revision=6)
+    watch.ask_progress()
+    assert taken(watch, 2) == [6, 9]
+    assert scripted.starts() == [5, 6]
+
+
 def test_a_progress_request_follows_the_watch_on_a_new_stream() -> None:
     scripted = ScriptedClient(
-        [created(4), event(5), event(6)], [created(9), event(6), progress(9, -1)], [event(10)]
+        [created(4), event(5), event(6)],
+        [created(9), event(5), event(6), progress(9, -1)],
+        [event(10)],
     )
     watch = watching(scripted)
     answers = iter(watch)
@@ -142,7 +154,7 @@ def test_a_progress_request_follows_the_watch_on_a_new_stream() -> None:
     assert revisions == [6, 9, 10]
     assert [len(bodies) for _, bodies in scripted.asked] == [1, 2, 1]
     assert scripted.asked[1][1][1] == {"progress_request": {}}
-    assert scripted.starts() == [0, 6, 7]
+    assert scripted.starts() == [0, 5, 7]
 
 
 def test_a_compaction_ends_the_watch() -> None:

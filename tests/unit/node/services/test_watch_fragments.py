@@ -1,6 +1,4 @@
-"""Events of one transaction that are too large for one message: they are sent in fragments, or the
-watcher ends.
-"""
+"""Large revisions: they are sent in fragments if the watcher allows it, and otherwise whole."""
 
 from __future__ import annotations
 
@@ -12,7 +10,7 @@ from tests.unit.node.services.test_watch_session import create, request
 from tests.unit.node.watch_fixture import FakeSink, WatchBench
 
 KEYS = [b"a%d" % number for number in range(5)]
-TINY = Limits(notice_bytes=200, slice_rows=5, fragment_bytes=300)
+TINY = Limits(slice_rows=5, fragment_bytes=300)
 
 
 class SlowSink(FakeSink):
@@ -47,18 +45,9 @@ class Bench(WatchBench):
             self.turn()
 
 
-def test_a_watcher_that_allows_no_fragments_ends_with_the_reason() -> None:
-    bench = Bench()
-    (ended,) = bench.sink.results()
-    assert ended == {
-        "at": 3,
-        "canceled": True,
-        "cancel_reason": "mvcc: the events of revision 3 take more than 200 bytes with their"
-        " previous values; watch again from this revision with fragment, or without prev_kv",
-    }
-    bench.client.receive(create(b"\0", range_end=b64(b"\0"), start_revision=3))
-    bench.read(3)
-    assert [len(each.get("events", [])) for each in bench.sink.results()] == [0, 5]
+def test_a_watcher_that_allows_no_fragments_gets_one_message() -> None:
+    (result,) = Bench().sink.results()
+    assert [event["prev_kv"]["value"] for event in result["events"]] == [b64(b"before")] * 5
 
 
 def test_fragments_come_as_the_client_reads() -> None:
@@ -92,23 +81,12 @@ def test_other_responses_wait_for_the_last_fragment() -> None:
     ]
 
 
-def test_previous_values_that_were_compacted_meanwhile_are_absent() -> None:
+def test_previous_values_that_are_compacted_between_fragments_still_arrive() -> None:
     bench = Bench(fragment=True)
     bench.store.compact(3)
     bench.read(3)
     events = [event for result in bench.sink.results() for event in result["events"]]
-    assert ["prev_kv" in event for event in events] == [True, True, False, False, False]
-
-
-def test_no_previous_values_are_read_while_a_snapshot_replaces_the_store() -> None:
-    bench = Bench(fragment=True)
-    bench.server.installing = True
-    bench.read(5)
-    assert len(bench.sink.messages) == 1
-    bench.server.installing = False
-    bench.watches.attach(bench.store)
-    bench.read(3)
-    assert sum(len(result["events"]) for result in bench.sink.results()) == 5
+    assert ["prev_kv" in event for event in events] == [True] * 5
 
 
 def test_a_client_that_loses_the_permission_gets_no_more_fragments() -> None:
