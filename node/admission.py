@@ -10,8 +10,8 @@ have different settings, and their files differ in size. Once a request is in th
 must execute it in the same way.
 
 The reach of a transaction is the number of keys that its compares and ranges look at. A key counts
-twice if two of them look at it. The reach may be greater than the number of all keys in the store,
-but only by REPEATED_KEYS_MAX.
+twice if two of them look at it. The reach is limited to SCANS_MAX times the number of keys in the
+store, plus REPEATED_KEYS_MAX.
 """
 
 from __future__ import annotations
@@ -43,9 +43,10 @@ its record, its revision, and its entry in the index.
 """
 GRANT_BYTES = 64
 
+SCANS_MAX = 8
 REPEATED_KEYS_MAX = 10_000
-"""The number of keys that a transaction may look at more than once. To look at so many keys takes
-30 ms.
+"""A transaction may scan the whole store SCANS_MAX times, and REPEATED_KEYS_MAX keys more, which
+takes 30 ms. Ordinary transactions compare a prefix a few times and then read it.
 
 A request of 300 KB can hold thousands of compares, and each of them can cover all keys. Other
 writes wait until the transaction is executed.
@@ -115,7 +116,7 @@ def _added_by(ops: list[RequestOp]) -> int:
 
 def check_reach(store: Store, request: TxnRequest) -> None:
     """Raise TooManyOps if the reach of `request` is too great."""
-    if _reach(store, request) > store.index.known_total + REPEATED_KEYS_MAX:
+    if _reach(store, request) > SCANS_MAX * store.index.known_total + REPEATED_KEYS_MAX:
         raise TooManyOps
 
 

@@ -125,7 +125,9 @@ class ClientPort:
 
     def _grpc_rules(self) -> GrpcRules:
         config, consensus = self._parts.config, self._parts.consensus
-        codec = ProtobufCodec(self._parts.cluster_id, consensus.member_id, lambda: consensus.term)
+        codec = ProtobufCodec(
+            self._parts.cluster_id, consensus.member_id, lambda: consensus.term, config.max_txn_ops
+        )
         streams_max = config.max_concurrent_streams
         # As in etcd, 0 in either setting switches the pings off.
         pings = config.grpc_keepalive_interval and config.grpc_keepalive_timeout

@@ -32,8 +32,8 @@ BUDGET_BYTES = 256 << 20
 oldest read may exceed it by one answer.
 """
 
-WAITING_MAX = 200
-"""Reads that may wait. Each has read one slice or more, so new ones take 50 MiB at most."""
+WAITING_MAX = 2000
+"""Reads that may wait. Each has read one slice or more, so new ones take about 500 MiB."""
 
 
 class Interest:
@@ -78,25 +78,17 @@ class Sending:
 class _Waiting(NamedTuple):
     reading: Reading
     go_on: Done
-    deadline: float
 
 
 class LargeAnswers:
     """The large answers of one member.
 
     - `_reading`, `_sending`: all answers that are read and that are sent, the oldest first.
-    - `_waiting`: the reads that wait, in the order of their deadlines.
+    - `_waiting`: the reads that wait, the longest-waiting first.
     """
 
-    def __init__(
-        self,
-        call_soon: Callable[[Done, object], object],
-        now: Callable[[], float],
-        timeout_seconds: float,
-    ) -> None:
+    def __init__(self, call_soon: Callable[[Done, object], object]) -> None:
         self._call_soon = call_soon
-        self._now = now
-        self._timeout = timeout_seconds
         self._reading: WeakKeyDictionary[Reading, None] = WeakKeyDictionary()
         self._sending: WeakKeyDictionary[Sending, None] = WeakKeyDictionary()
         self._waiting: list[_Waiting] = []
@@ -116,8 +108,8 @@ class LargeAnswers:
     def grown(self, reading: Reading, size: int, go_on: Done) -> None:
         """A slice of `size` bytes was read, and there is more to read.
 
-        `go_on(None)` is called in a later turn of the loop, when the read may go on. After a time,
-        or when too many reads wait already, it is `go_on(TooManyRequests)`.
+        `go_on(None)` is called in a later turn of the loop, when the read may go on. If too many
+        reads are already waiting, it is `go_on(TooManyRequests)`.
         """
         reading.size += size
         if reading.size < SLICE_BYTES:
@@ -125,24 +117,20 @@ class LargeAnswers:
             return
         is_new = reading not in self._reading
         self._reading[reading] = None
-        if self._may_grow(reading):
+        if self._may_grow(reading, self.size):
             self._call_soon(go_on, None)
         elif is_new and len(self._waiting) >= WAITING_MAX:
             self._call_soon(go_on, TooManyRequests())
         else:
-            self._waiting.append(_Waiting(reading, go_on, self._now() + self._timeout))
+            self._waiting.append(_Waiting(reading, go_on))
 
     def sweep(self) -> None:
-        """Let reads go on for which there is memory now, and refuse those that have waited too
-        long. Call this every 50 ms.
-        """
-        now, waiting = self._now(), self._waiting
+        """Continue the reads for which there is memory now. Call this every 50 ms."""
+        size, waiting = self.size, self._waiting
         self._waiting = []
         for each in waiting:
-            if each.reading.interest.ended or self._may_grow(each.reading):
+            if each.reading.interest.ended or self._may_grow(each.reading, size):
                 self._call_soon(each.go_on, None)
-            elif each.deadline <= now:
-                self._call_soon(each.go_on, TooManyRequests())
             else:
                 self._waiting.append(each)
 
@@ -152,8 +140,8 @@ class LargeAnswers:
         for each in waiting:
             each.go_on(error)
 
-    def _may_grow(self, reading: Reading) -> bool:
-        if self.size < BUDGET_BYTES:
+    def _may_grow(self, reading: Reading, size: int) -> bool:
+        if size < BUDGET_BYTES:
             return True
         return reading is next(iter(self._reading)) and self._unsent_bytes() < BUDGET_BYTES
 

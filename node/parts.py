@@ -137,7 +137,7 @@ def compose(
             access=access,
             alarms=applier.alarms,
             scheduler=scheduler,
-            answers=LargeAnswers(scheduler.call_soon, loop.time, config.request_timeout),
+            answers=LargeAnswers(scheduler.call_soon),
             fail=driver.fail,
         ),
         watches=watches,

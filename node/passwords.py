@@ -17,7 +17,7 @@ from typing import TypeVar
 
 import bcrypt
 
-from esker.node.apply.errors import InvalidArgument, TooManyRequests
+from esker.node.apply.errors import InvalidArgument
 
 Result = TypeVar("Result")
 
@@ -32,25 +32,19 @@ four seconds. It cannot be interrupted, and there are few threads.
 """
 
 _WORKERS = 2
-WAITING_MAX = 200
-"""The number of jobs that may exist at the same time. Two jobs run at a time, and each takes 60
-ms at the default cost. So a later job would wait longer than the request timeout. The limit also
-protects the memory, because every client may try to log in.
-"""
 
 
 _HASH = re.compile(rb"\$2[aby]\$\d\d\$[./0-9A-Za-z]{53}")
 
 
 class Passwords:
-    """Runs bcrypt with one cost. Its coroutines raise TooManyRequests when too many jobs wait."""
+    """Runs bcrypt with one cost. Jobs queue for a thread, and a canceled call drops its job."""
 
     def __init__(self, cost: int) -> None:
         self._cost = cost
         # A text in the form of a hash. No password has this hash.
         self._impossible = b"$2b$%02d$" % cost + b"." * 53
         self._pool = ThreadPoolExecutor(_WORKERS, "esker-bcrypt")
-        self._waiting = 0
 
     async def hash(self, password: str) -> bytes:
         """Return a new hash with a new salt. Raises InvalidArgument for a password that is too
@@ -81,13 +75,7 @@ class Passwords:
             raise InvalidArgument(f"a hash that is not bcrypt's, of cost 4 to {FOREIGN_COST_MAX}")
 
     async def _run(self, work: Callable[[], Result]) -> Result:
-        if self._waiting >= WAITING_MAX:
-            raise TooManyRequests
-        self._waiting += 1
-        try:
-            return await asyncio.get_running_loop().run_in_executor(self._pool, work)
-        finally:
-            self._waiting -= 1
+        return await asyncio.get_running_loop().run_in_executor(self._pool, work)
 
     def close(self) -> None:
         """Cancel the jobs that have not begun."""

@@ -30,7 +30,7 @@ slice.
 
 GIVES_WAY_SECONDS = 5.0
 """The time for each slice of a large answer while other clients wait for the memory that it
-uses. Those clients can wait longer than this before their requests are refused.
+uses.
 """
 
 IDLE_SECONDS = 3630.0

@@ -227,9 +227,9 @@ class GrpcConnection(ClientConnection):
         """Return whether the client still waits for the answer to a call."""
         return number in self._exchanges
 
-    def consume(self, number: int, held: int = 0) -> None:
+    def consume(self, number: int) -> None:
         """Let the client send more data on a stream, as `Connection.consume` describes."""
-        self._http2.consume(number, held)
+        self._http2.consume(number)
         if not self._flushing:
             self._plan_flush()
 

@@ -57,10 +57,8 @@ class GrpcClient(Protocol):
     def waits_for(self, number: int) -> bool:
         """Return whether the client still waits for the answer to a call."""
 
-    def consume(self, number: int, held: int = 0) -> None:
-        """Let the client send more data on a stream, because all received data were handled except
-        for the last `held` bytes.
-        """
+    def consume(self, number: int) -> None:
+        """Let the client send more data on a stream, because its complete messages are handled."""
 
     def finish(self, number: int) -> None:
         """Remove a call or a stream whose answer is complete."""

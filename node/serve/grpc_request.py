@@ -125,8 +125,8 @@ def grpc_path(method: Method) -> bytes:
 class GrpcRules:
     """Parses the headers of requests, and holds the settings of gRPC connections.
 
-    - `streams_max`: the number of calls that one connection may have open. With 0, no limit is
-      announced.
+    - `streams_max`: the number of calls that one connection may have open. With 0, there is no
+      limit.
     - `ping_seconds`: the time after which a silent client gets a ping. The client then has
       `pong_seconds` to answer. After that, the connection is closed.
     """

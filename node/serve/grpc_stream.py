@@ -60,7 +60,7 @@ class GrpcStream(Stream):
         self.finish(RequestFailed(INTERNAL, text))
 
     def _read_all(self) -> None:
-        self._connection.consume(self._number, self._reader.waiting)
+        self._connection.consume(self._number)
 
     def _write(self, lines: list[bytes]) -> None:
         connection, number = self._connection, self._number

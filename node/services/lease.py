@@ -10,6 +10,7 @@ to a sink. `node.services.methods` defines both.
 
 from __future__ import annotations
 
+import asyncio
 from collections import deque
 from collections.abc import Callable
 from itertools import islice
@@ -17,7 +18,7 @@ from itertools import islice
 from esker.mvcc.steps import PAIR_BYTES, LongWork, Steps, T, Work
 from esker.mvcc.txn import sorted_steps
 from esker.node.access import AccessControl
-from esker.node.apply.errors import ApplyError, LearnerRefused, TooManyRequests
+from esker.node.apply.errors import ApplyError, LearnerRefused
 from esker.node.apply.lessor import Lessor
 from esker.node.apply.requests import Asker
 from esker.node.apply.schema import INT64_MAX
@@ -40,10 +41,8 @@ from esker.node.wire.messages import (
     LeaseTimeToLiveResponse,
 )
 
-OUTSTANDING_MAX = 10_000
-"""The number of messages in one keep-alive stream that may wait for their answers."""
 LISTS_MAX = 200
-"""The number of long lists of leases or keys that are made at the same time. Each holds memory."""
+"""The number of lists of leases or keys that are built concurrently. Further requests wait."""
 
 
 class LeaseService:
@@ -68,7 +67,7 @@ class LeaseService:
         self._lessor = lessor
         self._leases = leases
         self._next_turn = next_turn
-        self._long_lists = 0
+        self._lists = asyncio.Semaphore(LISTS_MAX)
 
     def grant(self, request: LeaseGrantRequest, asker: Asker, done: Done) -> None:
         """Grant a lease. If the client has given no id, or a TTL below the minimum, this member
@@ -114,21 +113,12 @@ class LeaseService:
         return (yield from sorted_steps(self._keys_of(number), key=bytes))
 
     async def _in_slices(self, steps: Steps[T]) -> T:
-        """Make a long list, one slice in each turn of the event loop, and return it.
-
-        Raise TooManyRequests if the list needs several slices while LISTS_MAX long lists are made.
-        """
+        """Make a long list, one slice in each turn of the event loop, and return it."""
         work = LongWork(steps)
-        await self._next_turn()
-        if not work.do_slice() and self._long_lists >= LISTS_MAX:
-            raise TooManyRequests
-        self._long_lists += 1
-        try:
+        async with self._lists:
             while work.result is None:
                 await self._next_turn()
                 work.do_slice()
-        finally:
-            self._long_lists -= 1
         return work.result
 
     def _keys_of(self, number: int) -> list[bytes]:
@@ -191,8 +181,6 @@ class KeepAliveStream:
         self._input_ended = False
 
     def receive(self, message: LeaseKeepAliveRequest) -> None:
-        if len(self._waiting) >= OUTSTANDING_MAX:
-            raise TooManyRequests
         self._waiting.append(message.ID)
         self.resume()
 

@@ -43,7 +43,8 @@ FIELDS_MAX = 50_000
 many fields takes up to 50 ms. A long number, such as the id of a lease, takes longer and counts as
 up to three more fields. A transaction of 5,000 to 8,000 puts reaches this limit.
 """
-_FIELDS = range(FIELDS_MAX)
+FIELDS_PER_TXN_OP = 50
+"""The limit grows with `--max-txn-ops`: this covers a compare and an operation in each branch."""
 _VARINT, _FIXED64, _BYTES, _FIXED32 = 0, 1, 2, 5
 """The wire types. The lowest three bits of a tag are the wire type."""
 
@@ -224,17 +225,18 @@ def _value(field: Field) -> str:
     return "v if v < 2**63 else v - 2**64"
 
 
-def reader(message: type) -> Callable[[bytes], Any]:
+def reader(message: type, fields_max: int = FIELDS_MAX) -> Callable[[bytes], Any]:
     """Return the function that reads a message of this type. The function raises
     MalformedMessage if the message is invalid.
     """
     name = "read_" + message.__name__
     if name not in _SCOPE:
         _define_reader(message)
+    fields = range(fields_max)
 
     def read(data: bytes) -> Any:
         try:
-            return _SCOPE[name](data, 0, len(data), iter(_FIELDS))
+            return _SCOPE[name](data, 0, len(data), iter(fields))
         except (IndexError, RecursionError):
             raise MalformedMessage(MALFORMED) from None
 

@@ -29,7 +29,14 @@ from esker.node.wire.messages import (
     WatchResponse,
 )
 from esker.node.wire.notices import EventEncoder, shared_framer
-from esker.node.wire.protobuf import inner_header, reader, write_varint, writer
+from esker.node.wire.protobuf import (
+    FIELDS_MAX,
+    FIELDS_PER_TXN_OP,
+    inner_header,
+    reader,
+    write_varint,
+    writer,
+)
 
 
 def _encode_events(events: Sequence[kv.Event]) -> bytes:
@@ -54,7 +61,10 @@ class ProtobufCodec:
     - `_last_header`: the revision and the term of the last response, and its encoded header.
     """
 
-    def __init__(self, cluster_id: int, member_id: int, term: Callable[[], int]) -> None:
+    def __init__(
+        self, cluster_id: int, member_id: int, term: Callable[[], int], txn_ops_max: int = 0
+    ) -> None:
+        self._fields_max = max(FIELDS_MAX, FIELDS_PER_TXN_OP * txn_ops_max)
         self._ids = b"\x08" + write_varint(cluster_id) + b"\x10" + write_varint(member_id)
         self._term = term
         self._last_header = -1, -1, b""
@@ -63,7 +73,7 @@ class ProtobufCodec:
         """Return the function that reads a request of this type. The function raises
         MalformedMessage if the request is invalid.
         """
-        return reader(request)
+        return reader(request, self._fields_max)
 
     def encoder(self, response: type) -> Callable[[Any], bytes]:
         """Return the function that writes a response of this type."""

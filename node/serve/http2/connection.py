@@ -62,26 +62,12 @@ CONNECTION_WINDOW = 4 << 20
 The server reads all data at once, and each stream has a limit of its own. So this window only has
 to cover one round trip to a distant client.
 """
-STREAMS_MAX = 10_000
-"""The number of streams that a connection may have open. A call beyond the limit is refused, and
-the client repeats it. The server does not announce the limit, because a client that knows it would
-keep further calls waiting until one of its streams ends.
-"""
-UNFINISHED_BYTES_MAX = 128 << 20
-"""The greatest total size of the incomplete requests on one connection. It is enough for 64 large
-requests.
-"""
-UNREAD_BYTES_MAX = 128 << 20
-"""The greatest total size of the answers on one connection that wait for the client."""
 STALLED_SECONDS = 60
 """The time that a client may leave the end of an answer unread."""
-_SOME_BYTES = 1024
-"""A window update counts as a useless frame unless it lets the server send this many waiting bytes.
-Otherwise a client could keep the server busy by allowing one byte after the other.
-"""
 _WORK_PER_TURN = 200
 """The limit for one call of `receive`. Each frame costs one unit, and so do each 256 bytes of
-headers. A frame that begins a call takes up to 50 us.
+headers. A frame that begins a call takes up to 50 us. A SETTINGS frame can change the window of
+every stream, so it costs one more unit for each 16 streams.
 """
 
 
@@ -127,7 +113,6 @@ class Connection:
     - `_sender`: sends frames, and knows how much data the client allows.
     - `_block`: an incomplete header block as (stream, ended, parts), or None.
     - `_received`: the received bytes that the server has not yet added back to the client's window.
-    - `_unfinished`: the size of the data in `_streams` that are not handled yet.
     - `_emptied`: the streams for the next call of `emptied`.
     - `_renewal_due`: `tick` has asked to set the counters of `_guard` to zero. This waits for new
       bytes, so the frames in `_buffer` count for the second in which they were read. Otherwise a
@@ -152,7 +137,6 @@ class Connection:
         "_sender",
         "_streams",
         "_streams_max",
-        "_unfinished",
         "_window_bytes",
         "failure",
         "paused",
@@ -174,13 +158,12 @@ class Connection:
         self._guard = Guard()
         self._renewal_due = False
         self._window_bytes = window_bytes
-        self._streams_max = min(streams_max or STREAMS_MAX, STREAMS_MAX)
+        self._streams_max = streams_max
         self._buffer = b""
         self._streams: dict[int, Http2Stream] = {}
         self._last = 0
         self._block: tuple[int, bool, list[bytes]] | None = None
         self._received = 0
-        self._unfinished = 0
         self._emptied: list[int] = []
         self._leaving = self._refusing = False
         limits = {
@@ -231,6 +214,7 @@ class Connection:
                 elif kind == HEADERS and flags == END_HEADERS and self._block is None:
                     self._begin(number, payload, False, events)
                 else:
+                    work += len(self._streams) >> 4 if kind == Kind.SETTINGS else 0
                     self._frame(kind, flags, number, payload, events)
         except ConnectionFailed as failure:
             self._fail(failure.code, str(failure))
@@ -283,11 +267,6 @@ class Connection:
             code = ErrorCode.STREAM_CLOSED if stream.ended else ErrorCode.FLOW_CONTROL_ERROR
             self._reset(stream, code, out)
             return
-        stream.held += size
-        self._unfinished += size
-        if self._unfinished > UNFINISHED_BYTES_MAX:
-            text = "too many bytes of incomplete requests"
-            raise ConnectionFailed(ErrorCode.ENHANCE_YOUR_CALM, text)
         stream.ended = ended
         out.append(Data(number, _unpadded(flags, payload) if flags & PADDED else payload, ended))
 
@@ -326,7 +305,7 @@ class Connection:
             return
         self._last = number
         head, timeout = self._parse_head(block)
-        if self._refusing or len(self._streams) >= self._streams_max:
+        if self._refusing or 0 < self._streams_max <= len(self._streams):
             self._sender.control(_rst(number, ErrorCode.REFUSED_STREAM))
             return
         self._streams[number] = self._sender.new_stream(number, ended)
@@ -362,17 +341,12 @@ class Connection:
         if not 0 < number <= self._last:
             raise _error("the end of a stream that never began")
         stream = self._streams.get(number)
-        if stream is None:
-            self._guard.count_frame()
-            return
-        if not stream.answered:
-            self._guard.count_reset()
-        self._forget(stream)
-        out.append(Reset(number))
+        if stream is not None:
+            self._forget(stream)
+            out.append(Reset(number))
 
     def _window_update(self, number: int, payload: bytes, out: list[Event]) -> None:
         more = int.from_bytes(_exactly(4, payload)) & WINDOW_MAX
-        self._guard.count_frame()
         if number > self._last:
             raise _error(f"a window for stream {number}, which never began")
         stream = self._streams.get(number)
@@ -438,13 +412,11 @@ class Connection:
         """Return the bytes to send in this turn of the event loop."""
         sender = self._sender
         if sender.sendable:
-            waiting = sender.waiting_bytes
             for stream in sender.send_waiting():
                 if stream.finished:
                     self._end(stream)
                 self._emptied.append(stream.number)
-            if waiting - sender.waiting_bytes >= _SOME_BYTES:
-                self._guard.data_sent()
+            self._guard.data_sent()
         return sender.take()
 
     def emptied(self) -> list[int]:
@@ -466,8 +438,6 @@ class Connection:
         if self._sender.send(stream, head, data, trailers):
             self._end(stream)
             return True
-        if self._sender.waiting_bytes > UNREAD_BYTES_MAX and not self.failure:
-            self._fail(ErrorCode.ENHANCE_YOUR_CALM, "too many bytes of unread answers")
         return False
 
     def answer(self, number: int, head: bytes, data: bytes, trailers: bytes) -> bool:
@@ -486,15 +456,11 @@ class Connection:
         stream = self._streams.get(number)
         return 0 if stream is None else stream.waiting_bytes
 
-    def consume(self, number: int, held: int = 0) -> None:
-        """Let the client send more data on a stream, because the caller has handled all received
-        data except for the last `held` bytes.
-        """
+    def consume(self, number: int) -> None:
+        """Let the client send more data on a stream, because its complete messages are handled."""
         stream = self._streams.get(number)
         if stream is None:
             return
-        self._unfinished += held - stream.held
-        stream.held = held
         if not stream.ended and stream.received >= self._window_bytes // 2:
             more = frames.number(stream.received)
             self._sender.control(frame(Kind.WINDOW_UPDATE, 0, number, more))
@@ -535,7 +501,6 @@ class Connection:
     def _end(self, stream: Http2Stream) -> None:
         """Remove a stream whose answer is complete."""
         del self._streams[stream.number]
-        self._unfinished -= stream.held
         if not stream.ended:
             # The client may still be sending. This frame tells the client to stop.
             self._sender.control(_rst(stream.number, ErrorCode.NO_ERROR))
@@ -551,7 +516,6 @@ class Connection:
 
     def _forget(self, stream: Http2Stream) -> None:
         del self._streams[stream.number]
-        self._unfinished -= stream.held
         self._sender.drop(stream)
 
 

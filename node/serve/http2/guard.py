@@ -1,7 +1,8 @@
 """Guard: ends the connection of a client that sends very many frames without any use.
 
-Each frame is cheap, but a client can send a million of them per second. The limits are far above
-the numbers that gRPC clients reach: a Go client sends two such frames for each answer.
+Each frame is cheap, but a client can send a million of them per second. Only frames that gRPC
+clients send rarely or never are limited. RST_STREAM and WINDOW_UPDATE are not: ordinary clients
+send thousands in a burst, and neither costs more than the call that it belongs to.
 """
 
 from __future__ import annotations
@@ -9,15 +10,13 @@ from __future__ import annotations
 from esker.node.serve.http2.frames import ConnectionFailed, ErrorCode
 
 FRAMES_MAX = 1000
-"""The greatest number of WINDOW_UPDATE, CONTINUATION, empty and unknown frames in a second. The
+"""The greatest number of CONTINUATION, empty and unknown frames in a second. The
 count begins again whenever the server sends data.
 """
 PINGS_MAX = 100
 """The greatest number of pings in a second. The count begins again when the server sends data."""
-SETTINGS_MAX = 20
-"""The greatest number of SETTINGS frames in a second. Each can change all windows."""
-RESETS_MAX = 1000
-"""The greatest number of streams in a second that the client resets before it has an answer."""
+SETTINGS_MAX = 100
+"""The greatest number of SETTINGS frames in a second. Clients use them to tune their windows."""
 
 
 class Guard:
@@ -25,10 +24,10 @@ class Guard:
     are too many.
     """
 
-    __slots__ = ("_frames", "_pings", "_resets", "_settings")
+    __slots__ = ("_frames", "_pings", "_settings")
 
     def __init__(self) -> None:
-        self._frames = self._pings = self._resets = self._settings = 0
+        self._frames = self._pings = self._settings = 0
 
     def count_frame(self) -> None:
         self._frames += 1
@@ -46,15 +45,10 @@ class Guard:
         if self._settings > SETTINGS_MAX:
             raise ConnectionFailed(ErrorCode.ENHANCE_YOUR_CALM, "too many changes of settings")
 
-    def count_reset(self) -> None:
-        self._resets += 1
-        if self._resets > RESETS_MAX:
-            raise ConnectionFailed(ErrorCode.ENHANCE_YOUR_CALM, "too many streams were reset")
-
     def data_sent(self) -> None:
-        """Allow new pings and window updates, because clients answer data with them."""
+        """Allow new pings, because clients answer data with them."""
         self._frames = self._pings = 0
 
     def renew(self) -> None:
         """Allow new frames of each kind. Call this about once a second."""
-        self._frames = self._pings = self._resets = self._settings = 0
+        self._frames = self._pings = self._settings = 0

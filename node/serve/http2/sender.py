@@ -42,11 +42,9 @@ class Http2Stream(msgspec.Struct, eq=False, gc=False):
       make it negative.
     - `waiting`: data that may not be sent yet. Their size is `waiting_bytes`, and `trailers`
       follow them.
-    - `answered`: headers or data were sent.
     - `finished`: the trailers were sent. Trailers are header fields that end the stream.
     - `ended`: the client sends nothing more.
     - `received`: the received bytes that the server has not yet added back to the client's window.
-    - `held`: the number of received bytes that are not handled yet.
     - `stalled`: the number of seconds for which the last part of an answer has waited, because the
       client does not enlarge its window.
     """
@@ -57,10 +55,8 @@ class Http2Stream(msgspec.Struct, eq=False, gc=False):
     waiting: deque[memoryview] | None = None
     waiting_bytes: int = 0
     trailers: bytes = b""
-    answered: bool = False
     finished: bool = False
     received: int = 0
-    held: int = 0
     stalled: int = 0
 
 
@@ -72,17 +68,15 @@ class Sender:
     - `_initial_window`: the window of a new stream.
     - `_turn_bytes`: the number of bytes that may still be sent in this turn of the event loop.
     - `_ready`: the streams that have waiting data and an open window. The first stream sends next.
-    - `waiting_bytes`: the size of the waiting data of all streams.
     """
 
-    __slots__ = ("_initial_window", "_out", "_ready", "_turn_bytes", "_window", "waiting_bytes")
+    __slots__ = ("_initial_window", "_out", "_ready", "_turn_bytes", "_window")
 
     def __init__(self) -> None:
         self._out: list[bytes] = []
         self._window = self._initial_window = DEFAULT_WINDOW
         self._turn_bytes = TURN_BYTES
         self._ready: dict[int, Http2Stream] = {}
-        self.waiting_bytes = 0
 
     @property
     def sendable(self) -> bool:
@@ -105,7 +99,6 @@ class Sender:
     def send(self, stream: Http2Stream, head: bytes, data: bytes, trailers: bytes) -> bool:
         """Send as `Connection.send` describes. Return whether the trailers were sent."""
         number, size = stream.number, len(data)
-        stream.answered = True
         if head:
             self._out.append(frame(HEADERS, END_HEADERS, number, head))
         if size:
@@ -152,7 +145,6 @@ class Sender:
             stream.waiting = deque()
         stream.waiting.append(memoryview(data))
         stream.waiting_bytes += len(data)
-        self.waiting_bytes += len(data)
         self._set_ready(stream)
 
     def _set_ready(self, stream: Http2Stream) -> None:
@@ -188,7 +180,6 @@ class Sender:
         if len(first) > size:
             stream.waiting.appendleft(first[size:])
         stream.waiting_bytes -= size
-        self.waiting_bytes -= size
         stream.window -= size
         stream.stalled = 0
         self._window -= size
@@ -202,7 +193,6 @@ class Sender:
     def drop(self, stream: Http2Stream) -> None:
         """Drop the waiting data of a stream that has ended early."""
         self._ready.pop(stream.number, None)
-        self.waiting_bytes -= stream.waiting_bytes
 
     def allow(self, stream: Http2Stream | None, more: int) -> bool:
         """Enlarge the window of a stream or, without a stream, of the connection. Return False

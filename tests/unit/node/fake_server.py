@@ -273,7 +273,7 @@ class FakeServer:
         self.scheduler = Scheduler(
             lambda work: asyncio.get_running_loop().call_soon(work), now=lambda: 0.0
         )
-        self.answers = LargeAnswers(lambda go_on, result: go_on(result), lambda: 0.0, 1.0)
+        self.answers = LargeAnswers(lambda go_on, result: go_on(result))
         self.consensus = self.reader = self
         self.compactor = SimpleNamespace(rows_deleted=0, barrier=lambda done: done())
         self.installing = False

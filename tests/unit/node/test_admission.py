@@ -37,6 +37,7 @@ SMALL, BIG = put_op(b"k", b"v"), put_op(b"k", b"v" * 100)
 @pytest.fixture
 def machine(monkeypatch: pytest.MonkeyPatch) -> Machine:
     """b"00" to b"49", the odd ones deleted; 20 keys may be looked at again."""
+    monkeypatch.setattr(admission, "SCANS_MAX", 1)
     monkeypatch.setattr(admission, "REPEATED_KEYS_MAX", REPEATED)
     machine = Machine()
     for number in range(KEYS):
@@ -134,6 +135,14 @@ def test_some_keys_may_be_looked_at_again(machine: Machine) -> None:
     again = [compare(b"%02d" % number, b"%02d" % (number + 10)) for number in (0, 20)]
     assert allowed(machine, TxnRequest([compare(*EVERYTHING), *again]))
     assert not allowed(machine, TxnRequest([compare(*EVERYTHING), *again, compare(b"49", b"5")]))
+
+
+def test_a_large_prefix_may_be_compared_and_then_read(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(admission, "REPEATED_KEYS_MAX", 0)
+    machine = Machine()
+    machine.put(b"a")
+    assert allowed(machine, TxnRequest([compare(*EVERYTHING)] * 2, [read(*EVERYTHING)]))
+    assert not allowed(machine, TxnRequest([compare(*EVERYTHING)] * 9))
 
 
 def test_single_keys_do_not_count(machine: Machine) -> None:

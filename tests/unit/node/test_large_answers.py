@@ -1,4 +1,4 @@
-"""LargeAnswers: which reads wait for memory, for how long, and that no answer stays counted."""
+"""LargeAnswers: which reads wait for memory, and that no answer stays counted."""
 
 from __future__ import annotations
 
@@ -29,19 +29,17 @@ from esker.node.wire.messages import (
 from tests.unit.node.lone_member import LoneMember
 from tests.unit.node.raw_http import b64, post
 
-TIMEOUT = 7.0
 MIB = 1 << 20
 PAIRS = 8
 CLIENTS, PART_BYTES = 20, 6 << 20
 
 
 class Memory:
-    """LargeAnswers with a loop and a clock of its own."""
+    """LargeAnswers with a loop of its own."""
 
     def __init__(self) -> None:
-        self.now = 0.0
         self.soon: deque[tuple[Callable[[object], None], object]] = deque()
-        self.answers = LargeAnswers(lambda *call: self.soon.append(call), lambda: self.now, TIMEOUT)
+        self.answers = LargeAnswers(lambda *call: self.soon.append(call))
 
     def run(self) -> None:
         while self.soon:
@@ -101,17 +99,14 @@ def test_the_oldest_read_goes_on_and_the_others_follow() -> None:
     assert waiting == [[None], [None]]
 
 
-def test_a_read_that_waits_too_long_is_refused() -> None:
+def test_a_read_waits_until_the_member_stops() -> None:
     memory = Memory()
     unsent = Unsent(memory, BUDGET_BYTES)
     told = memory.grow(new_reading(), MIB)
-    memory.now = TIMEOUT / 2
-    later = memory.grow(new_reading(), MIB)
-    memory.now = TIMEOUT
     memory.sweep()
-    assert [type(error) for error in told] == [TooManyRequests] and later == []
+    assert told == []
     memory.answers.refuse_all(Stopped())
-    assert [type(error) for error in later] == [Stopped]
+    assert [type(error) for error in told] == [Stopped]
     assert unsent.pairs
 
 

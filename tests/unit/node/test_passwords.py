@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from esker.node import passwords
-from esker.node.apply.errors import InvalidArgument, TooManyRequests
+from esker.node.apply.errors import InvalidArgument
 from esker.node.passwords import Passwords
 
 
@@ -80,13 +80,8 @@ async def test_a_password_is_not_cut() -> None:
     worker.close()
 
 
-async def test_only_so_many_wait(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(passwords, "WAITING_MAX", 3)
+async def test_a_burst_of_logins_is_queued() -> None:
     worker = Passwords(4)
-    running = [asyncio.ensure_future(worker.matches("x", b"")) for _ in range(3)]
-    await asyncio.sleep(0)
-    with pytest.raises(TooManyRequests):
-        await worker.matches("x", b"")
-    assert await asyncio.gather(*running) == [False] * 3
-    assert not await worker.matches("x", b""), "there is room again"
+    hashed = await worker.hash("x")
+    assert await asyncio.gather(*(worker.matches("x", hashed) for _ in range(300))) == [True] * 300
     worker.close()

@@ -168,13 +168,13 @@ async def test_a_read_that_fails_after_its_wait_stops_the_member(
     assert member.driver.failed == [error] * 3
 
 
-async def test_too_many_long_lists_of_leases_are_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_long_lists_of_leases_wait_for_each_other(monkeypatch: pytest.MonkeyPatch) -> None:
     member = LoneMember()
     await member.change(*[m.LeaseGrantRequest(60, number) for number in range(1, 21)])
     monkeypatch.setattr("esker.mvcc.steps.SLICE_BYTES", 1000)
     monkeypatch.setattr("esker.node.services.lease.LISTS_MAX", 2)
     wire = Wire(member)
-    for streams, expected in (((1, 3, 5), ["etcdserver: too many requests", "", ""]), ((7,), [""])):
+    for streams, expected in (((1, 3, 5), ["", "", ""]), ((7,), [""])):
         wire.send(*(call(each, "etcdserverpb.Lease/LeaseLeases", b"") for each in streams))
         headers = [each for _ in range(5) for each in await wire.headers()]
         trailers = [each for each in headers if "grpc-status" in each]

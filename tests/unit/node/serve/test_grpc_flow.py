@@ -28,6 +28,7 @@ from tests.unit.node.serve.grpc_wire import (
     call,
     data,
     head,
+    prefixed,
     settings,
     window,
 )
@@ -192,16 +193,14 @@ async def test_a_lone_answer_to_a_connection_that_just_ended_is_dropped(member: 
     assert (member.driver.commit_index, member.driver.failed) == (1, [])
 
 
-async def test_too_many_unread_answers_end_the_connection(
-    member: LoneMember, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("esker.node.serve.http2.connection.UNREAD_BYTES_MAX", 10_000)
-    await member.change(m.PutRequest(b"a", bytes(1000)))
+async def test_a_large_event_for_many_streams_keeps_the_connection(member: LoneMember) -> None:
     wire = Wire(member, CLOSED_WINDOWS)
-    for stream in range(1, 21, 2):
-        wire.send(call(stream, RANGE_PATH, m.RangeRequest(b"a")))
-    last = (await wire.read())[-1]
-    assert last.value == (19, "ENHANCE_YOUR_CALM", "too many bytes of unread answers")
+    wire.send(*(begin(each, WATCH_PATH) + data(each, WATCH_ALL) for each in range(1, 301, 2)))
+    await wire.read()
+    await member.change(m.PutRequest(b"a", bytes(MIB)))
+    while wire.protocol.waiting_bytes(299) < MIB and not wire.transport.ended:
+        await wire.read()
+    assert not wire.transport.ended
 
 
 @pytest.mark.parametrize("size", [100_000, MIB])
@@ -265,6 +264,28 @@ async def test_a_client_may_send_more_as_soon_as_its_data_are_handled(member: Lo
     assert [each.stream for each in wire.frames() if each.kind == "WINDOW_UPDATE"] == [301]
 
 
+async def test_many_large_requests_may_be_incomplete_at_once(member: LoneMember) -> None:
+    """Go's gRPC client interleaves the frames of concurrent calls."""
+    wire, streams = Wire(member), range(1, 301, 2)
+    for stream in streams:
+        wire.send(begin(stream, PUT_PATH), frame(Kind.DATA, 0, stream, b"\0" + MIB.to_bytes(4)))
+    for stream in streams:
+        wire.send(frame(Kind.DATA, 0, stream, bytes(16384)) * 63)
+    assert {each.kind for each in await wire.read()} == {"WINDOW_UPDATE"}
+
+
+async def test_the_size_of_a_transaction_follows_max_txn_ops() -> None:
+    wire = Wire(LoneMember(max_txn_ops=10_000))
+    keys = [b"%05d" % number for number in range(10_000)]
+    compares = [m.Compare(key=key, target=m.CompareTarget.VERSION) for key in keys]
+    puts = [m.RequestOp(request_put=m.PutRequest(key, b"v")) for key in keys]
+    body = prefixed(m.TxnRequest(compares, [], puts))
+    wire.send(begin(1, "etcdserverpb.KV/Txn"))
+    wire.send(*(frame(Kind.DATA, 0, 1, body[at : at + 16384]) for at in range(0, len(body), 16384)))
+    wire.send(frame(Kind.DATA, END_STREAM, 1))
+    assert await wire.answer() == (0, "")
+
+
 async def test_a_client_that_ignores_the_window_of_a_stream(member: LoneMember) -> None:
     wire = Wire(member)
     wire.send(begin(1, PUT_PATH), data(1, b""))
@@ -282,28 +303,15 @@ def repeated(*frames: bytes, times: int) -> bytes:
     return b"".join(frames) * times
 
 
-def rapid_resets(first: int = 1, count: int = 1001) -> bytes:
-    return b"".join(
-        begin(stream, PUT_PATH) + frame(Kind.RST_STREAM, 0, stream, CANCEL)
-        for stream in range(first, first + 2 * count, 2)
-    )
-
-
 LARGE_FIELD = b"\x40\x01a\x7f\xa1\x1e" + bytes(4000)
 """A field of 4001 bytes that the client adds to its table. Later `\\xbe` stands for it."""
 CALM = "ENHANCE_YOUR_CALM"
 FLOODS = {
     "pings": (repeated(frame(Kind.PING, 0, 0, bytes(8)), times=101), "too_many_pings"),
-    "settings": (repeated(settings(INITIAL_WINDOW_SIZE=9), times=21), "too many changes"),
-    "rapid resets": (rapid_resets(), "too many streams were reset"),
-    "window updates": (repeated(window(0, 1), times=1001), "too many frames"),
+    "settings": (repeated(settings(INITIAL_WINDOW_SIZE=9), times=101), "too many changes"),
     "unknown frames": (repeated(frame(99, 0, 0), times=1001), "too many frames"),
     "empty data": (
         begin(1, WATCH_PATH) + repeated(frame(Kind.DATA, 0, 1), times=1001),
-        "too many frames",
-    ),
-    "resets of nothing": (
-        begin(1, WATCH_PATH) + repeated(frame(Kind.RST_STREAM, 0, 1, CANCEL), times=1002),
         "too many frames",
     ),
     "endless headers": (
@@ -338,23 +346,37 @@ async def test_a_flood_ends_its_connection_also_if_the_member_needs_seconds_for_
 ) -> None:
     """Many connections with floods share the member's time, so each flood is handled slowly."""
     wire = Wire(member)
-    wire.send(rapid_resets())
+    wire.send(FLOODS["unknown frames"][0])
     for _ in range(30):
         wire.sweep(1)
         await asyncio.sleep(0)
-    assert wire.frames()[-1].value[1:] == (CALM, "too many streams were reset")
+    assert wire.frames()[-1].value[1:] == (CALM, "too many frames without data")
 
 
-async def test_a_client_that_is_always_behind_may_reset_some_calls_in_each_second(
-    member: LoneMember,
-) -> None:
-    wire = Wire(member)
-    for first in range(1, 6000, 1200):
-        wire.send(rapid_resets(first, 600))
-        assert not wire.transport.reading
-        wire.sweep(1)
+async def send_burst(wire: Wire, frames: Iterable[bytes]) -> None:
+    wire.send(b"".join(frames))
+    while not wire.transport.reading:
         await wire.read()
-    assert not wire.transport.ended
+    await wire.read()
+
+
+async def test_a_get_works_beside_10100_watch_streams(member: LoneMember) -> None:
+    wire = Wire(member)
+    await send_burst(wire, (begin(stream, WATCH_PATH) for stream in range(1, 20_200, 2)))
+    wire.send(call(20_201, RANGE_PATH, m.RangeRequest(b"a")))
+    assert await wire.answer() == (0, "")
+
+
+@pytest.mark.parametrize("path", [WATCH_PATH, PUT_PATH])
+async def test_a_burst_of_cancellations_keeps_the_connection(member: LoneMember, path: str) -> None:
+    """A client may also reset a stream, or enlarge its window, after the stream has ended."""
+    wire, streams = Wire(member), range(1, 6000, 2)
+    await send_burst(wire, (begin(stream, path) for stream in streams))
+    resets = [frame(Kind.RST_STREAM, 0, stream, CANCEL) for stream in streams]
+    await send_burst(wire, [*resets, *resets, *(window(stream, 100) for stream in streams)])
+    wire.send(call(6001, PUT_PATH, PUT))
+    assert await wire.answer() == (0, "")
+    assert member.parts.watches.store.status().streams == 0
 
 
 async def test_clients_may_send_pings_after_each_answer(member: LoneMember) -> None:

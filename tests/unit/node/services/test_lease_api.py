@@ -13,7 +13,7 @@ import pytest
 from esker.mvcc.steps import keys_in_slice
 from esker.node.apply import errors
 from esker.node.apply.requests import Identity
-from esker.node.services.lease import OUTSTANDING_MAX, KeepAliveStream, LeaseService
+from esker.node.services.lease import KeepAliveStream, LeaseService
 from esker.node.services.methods import ANONYMOUS
 from esker.node.services.request_tasks import RequestTasks
 from esker.node.wire.messages import (
@@ -227,14 +227,12 @@ async def test_a_client_that_leaves_is_not_answered() -> None:
 def test_a_stream_waits_for_a_client_that_does_not_read() -> None:
     session, sink = stream(FakeServer(), 7)
     sink.full = True
-    tell(session, *[7] * OUTSTANDING_MAX, end=False)
-    with pytest.raises(errors.TooManyRequests):
-        session.receive(LeaseKeepAliveRequest(7))
+    tell(session, *[7] * 15_000, end=False)
     session.end_of_input()
     assert (sink.responses, sink.errors) == ([], [])
     sink.full = False
     session.resume()
-    assert len(sink.responses) == OUTSTANDING_MAX
+    assert len(sink.responses) == 15_000
     assert sink.errors == [None]
 
 
