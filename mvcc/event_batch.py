@@ -39,7 +39,6 @@ class EventBatch:
     - `_prev_kv_ranges`: the matched ranges that have a watcher with `prev_kv`. `_unread`: the
       positions of their events whose previous values have not been read yet.
     - `_complete`: by position, the events with their previous values, and the bytes of both.
-      `_bytes` is the sum of these bytes.
     - `_recipients`: the matching watchers that `next_recipients` has not returned yet; None before
       its first call.
     """
@@ -56,7 +55,6 @@ class EventBatch:
         self._prev_kv_ranges: set[WatchedRange] = set()
         self._unread: deque[int] = deque()
         self._complete: dict[int, tuple[Event, int]] = {}
-        self._bytes = 0
         self._shares: dict[tuple[WatchedRange, int, bool, bool, bool], Notice | None] = {}
         self._notices: dict[tuple[bool, tuple[int, ...]], Notice] = {}
         self._recipients: list[tuple[WatchedRange, Watcher]] | None = None
@@ -117,12 +115,13 @@ class EventBatch:
         Once they exceed `slice_bytes`, the batch is cut at the next revision boundary. A single
         revision is never split, whatever its size, because watchers must receive it atomically.
         """
-        unread, limits, before = self._unread, self._limits, self._bytes
+        limits, size = self._limits, 0
         for _ in range(limits.slice_rows):
-            if self._all_read() or self._bytes - before >= limits.slice_bytes:
+            if self._all_read() or size >= limits.slice_bytes:
                 break
-            event, _ = self._with_previous(unread.popleft())
-            if self._bytes >= limits.slice_bytes:
+            event, event_size = self._with_previous(self._unread.popleft())
+            size += event_size
+            if size >= limits.slice_bytes:
                 self.end = event.kv.mod_revision + 1
         return self._all_read()
 
@@ -183,7 +182,6 @@ class EventBatch:
         if complete is None:
             event = self._store.with_previous(self._events[place])
             complete = self._complete[place] = event, event_bytes(event)
-            self._bytes += complete[1]
         return complete
 
     def _revision(self, place: int) -> int:

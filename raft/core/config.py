@@ -48,7 +48,7 @@ class Config:
     reported as applied.
     """
 
-    max_uncommitted_bytes: int = 64 * MIB
+    max_uncommitted_bytes: int = 1024 * MIB
     """The greatest size of a leader's entries that are not committed yet. Without this limit, a
     leader that loses its quorum would fill its memory.
     """
