@@ -120,6 +120,9 @@ class Backend(Protocol):
 
     def size(self) -> BackendSize: ...
 
+    def pending_bytes(self) -> int:
+        """Return the size of the writes that `size` does not include yet."""
+
     def snapshot(self) -> ReadSnapshot:
         """Return a view of the last commit. To include the newest writes, call `force_commit`
         first.

@@ -4,6 +4,7 @@ After a compaction at revision R no client can read below R. A row is dead if no
 needs it. There may be millions of dead rows, so they are deleted in steps:
 
     accept    compact_rev := R and row scheduledCompactedRev := R, together; the caller commits
+    hash      optional: remember the hash that R has before any row is deleted
     step      the next dead rows, at most `limit`, are deleted from the index and the backend
     finish    row finishedCompactedRev := R, together with the last dead row
 
@@ -13,7 +14,10 @@ still stored. So the same job runs again and deletes them. No list of dead rows 
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 from .backend import KEY, META
+from .hash_kv import HashKV, hash_rows
 from .schema import FINISHED_COMPACTED_REV, encode_int
 from .state import StoreState
 
@@ -26,10 +30,11 @@ class Compaction:
     `revision`.
     """
 
-    __slots__ = ("_dead", "_index", "_store", "deleted", "finished", "revision")
+    __slots__ = ("_dead", "_hashing", "_index", "_store", "deleted", "finished", "revision")
 
-    def __init__(self, store: StoreState, revision: int) -> None:
+    def __init__(self, store: StoreState, revision: int, *, hashed: bool = False) -> None:
         self._store = store
+        self._hashing = self._hash() if hashed else iter(())
         self._index = store.index
         self._dead: list[bytes] = []
         self.revision = revision
@@ -42,10 +47,12 @@ class Compaction:
         return len(self._index.journal)
 
     def step(self, limit: int) -> bool:
-        """Delete at most `limit` rows. Return True after the last step."""
+        """Hash a slice of rows or delete at most `limit` rows. Return True when finished."""
         assert limit > 0 and not self.finished, (limit, self.finished)
         store = self._store
         assert self._index is store.index, "the job of a state that was replaced by a restore"
+        for _ in self._hashing:
+            return False
         drained = self._collect(limit)
         # Keep one row until it is known whether more rows follow: the last row must be deleted
         # together with the write in `_finish`.
@@ -59,6 +66,19 @@ class Compaction:
             return False
         self._finish()
         return True
+
+    def _hash(self) -> Iterator[None]:
+        """Hash the history up to `revision`. Its rows cannot change between two slices: writes only
+        add later rows, and earlier compactions have finished.
+        """
+        store = self._store
+        previous = store.finished_compact_rev
+        for crc in hash_rows(store.backend, self.revision, previous):
+            if crc is None:
+                yield
+            else:
+                value = HashKV(crc, self.revision, previous, store.current_rev)
+                store.compaction_hashes.append(value)
 
     def _collect(self, limit: int) -> bool:
         """Find dead rows until there are more than `limit`, but do only a limited amount of

@@ -1,31 +1,42 @@
-"""HashKV: a checksum of the history up to a revision. If two members have different checksums, the
-data of one of them are damaged.
+"""HashKV: a checksum of the history up to a revision, computed exactly as etcd 3.6 computes it.
 
-The hashes of two members can be compared if their hash revisions are equal and their compact
-revisions are equal. One member may still have rows that the other has already deleted in its
-compaction. So at or below the compact revision, the hash covers only the rows that the compaction
-keeps. It also leaves out a tombstone (the row of a delete) at the compact revision, because it
-changes no read.
+Two hashes are comparable if their revisions and their compact revisions are equal. Comparable
+hashes that differ mean corruption, whether they come from two members or from esker and etcd.
+
+The hash is a CRC-32C over the table name and then each row's key and its KeyValue message, in
+revision order. Members delete compacted rows at different times, so a row at or below the compact
+revision counts only if it is still the live version of its key at the hashed revision. If no key is
+live at that revision, the rows that were live at the compact revision count instead.
 """
 
 from __future__ import annotations
 
 import zlib
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 from typing import NamedTuple
 
-from .backend import KEY, ReadSnapshot
-from .errors import CorruptionError
-from .record import decode_head
-from .revision import first_row_key, is_tombstone
+import google_crc32c
 
-SLICE_ROWS = 1000
+from .backend import KEY, Backend, ReadSnapshot
+from .errors import CorruptionError
+from .record import as_protobuf, decode_head
+from .revision import first_row_key, is_tombstone
+from .steps import SLICE_BYTES
+
+SLICE_ROWS = 250
+FIRST_SLICE_ROWS = 8
 SHARDS = 512
+
+_EMPTY = google_crc32c.value(KEY.encode())
+
+Rows = Backend | ReadSnapshot
 
 
 class HashKV(NamedTuple):
-    """The CRC-32 of all rows up to `revision`, and the compact revision that it depends on.
-    `current_revision` is the newest revision of the store. The hash does not depend on it.
+    """The hash of the history up to `revision`, as of the compaction at `compact_revision`.
+
+    `current_revision` is the store's revision at the time of the response; the hash does not depend
+    on it.
     """
 
     hash: int
@@ -35,80 +46,103 @@ class HashKV(NamedTuple):
 
 
 def hash_rows(
-    snapshot: ReadSnapshot, revision: int, compact_revision: int, *, compacting: bool = False
+    source: Rows, revision: int, compact_revision: int, *, compacting: bool = False
 ) -> Iterator[int | None]:
-    """Compute a CRC-32 over key and value of every row with main <= `revision`, in revision order.
+    """Yield None after each slice of rows, and finally the hash of the history up to `revision`.
 
-    The generator yields None after each slice of rows, and the hash at the end. It reads only the
-    snapshot, so it may run in any thread.
-
-    Set `compacting` if the snapshot still has rows that a compaction will delete. The hash then
-    leaves these rows out. For that, it keeps all keys up to the compact revision in memory, about
-    300 bytes for each.
+    Set `compacting` if `source` still has rows that the compaction will delete. The hash keeps
+    about 300 bytes in memory for each key written since the compaction, or for every key while
+    `compacting`.
     """
-    crc = 0
-    compacted = first_row_key(compact_revision + 1)
-    newest = _Newest()
-    if compacting:
-        for rows in _slices(snapshot, compacted):
-            for key, row in rows:
-                newest.note(key, row)
-            yield None
-    for rows in _slices(snapshot, first_row_key(revision + 1)):
-        for key, row in rows:
-            if key < compacted and (
-                (compacting and newest.outlived(key, row)) or is_tombstone(key)
-            ):
-                continue
-            crc = zlib.crc32(row, zlib.crc32(key, crc))
+    crc, start = _EMPTY, first_row_key(max(0, compact_revision + 1))
+    if compact_revision > 0:
+        for horizon in (revision, compact_revision):
+            crc, any_live = yield from _hash_compacted(source, start, horizon, compacting)
+            if any_live:
+                break
+    for rows in _slices(source, start, first_row_key(revision + 1)):
+        crc = _extend(crc, rows)
         yield None
     yield crc
 
 
-class _Newest:
-    """The newest row of each key, in many small dicts.
+def _hash_compacted(
+    source: Rows, end: bytes, horizon: int, compacting: bool
+) -> Generator[None, None, tuple[int, bool]]:
+    """Hash the rows below `end` that are live at revision `horizon`. Return the CRC, and whether
+    any key at all is live at that revision.
+    """
+    newest = _Newest()
+    for rows in _slices(source, b"\0" if compacting else end, first_row_key(horizon + 1)):
+        for key, row in rows:
+            newest.note(key, row)
+        yield None
+    crc, any_live = _EMPTY, newest.live > 0
+    for rows in _slices(source, b"\0", end):
+        live = [row for row in rows if newest.is_live(*row)]
+        crc, any_live = _extend(crc, live), any_live or bool(live)
+        yield None
+    yield from newest.dismantle()
+    return crc, any_live
 
-    A single large dict would grow in one long operation, and would be freed in another one. During
-    both, the event loop would wait for the interpreter's lock.
+
+def _extend(crc: int, rows: list[tuple[bytes, bytes]]) -> int:
+    parts = []
+    for key, row in rows:
+        try:
+            parts += [key, as_protobuf(key, row)]
+        except CorruptionError:
+            # Hash the damaged row as it is, so that the result differs from a healthy member's.
+            parts += [key, row]
+    return int(google_crc32c.extend(crc, b"".join(parts)))
+
+
+class _Newest:
+    """The newest row of each key. `live` counts the keys whose newest row is not a tombstone.
+
+    The rows are spread over many small dicts, because resizing or freeing one large dict would
+    stall the event loop.
     """
 
     def __init__(self) -> None:
+        self.live = 0
         self._shards: list[dict[bytes, bytes]] = [{} for _ in range(SHARDS)]
 
     def note(self, row_key: bytes, row: bytes) -> None:
-        """Store this row as the newest of its key. Call this for the rows in revision order."""
+        """Record a row. Call this in revision order."""
         key = _key_of(row_key, row)
         if key is not None:
-            self._shards[zlib.crc32(key) % SHARDS][key] = row_key
+            shard = self._shards[zlib.crc32(key) % SHARDS]
+            was_live = key in shard and not is_tombstone(shard[key])
+            self.live += (not is_tombstone(row_key)) - was_live
+            shard[key] = row_key
 
-    def outlived(self, row_key: bytes, row: bytes) -> bool:
-        """Return whether the same key has a newer row. If it has none, remove the key from
-        memory, because this row is the last one of the key.
-        """
-        key = _key_of(row_key, row)
-        if key is None:
+    def is_live(self, row_key: bytes, row: bytes) -> bool:
+        """Return whether a row is a put that no recorded row supersedes."""
+        if is_tombstone(row_key):
             return False
-        shard = self._shards[zlib.crc32(key) % SHARDS]
-        if shard[key] != row_key:
-            return True
-        del shard[key]
-        return False
+        key = _key_of(row_key, row)
+        return key is None or self._shards[zlib.crc32(key) % SHARDS].get(key, row_key) == row_key
+
+    def dismantle(self) -> Iterator[None]:
+        """Free the memory in slices."""
+        while self._shards:
+            if len(self._shards.pop()) > FIRST_SLICE_ROWS:
+                yield None
 
 
-def _slices(snapshot: ReadSnapshot, end: bytes) -> Iterator[list[tuple[bytes, bytes]]]:
-    """Yield the rows below `end`, at most SLICE_ROWS at a time."""
-    start = b"\x00"
-    while rows := snapshot.range(KEY, start, end, SLICE_ROWS):
+def _slices(source: Rows, start: bytes, end: bytes) -> Iterator[list[tuple[bytes, bytes]]]:
+    """Yield the rows in [start, end), about SLICE_BYTES and at most SLICE_ROWS at a time."""
+    count = FIRST_SLICE_ROWS
+    while start < end and (rows := source.range(KEY, start, end, min(count, SLICE_ROWS))):
         yield rows
-        if len(rows) < SLICE_ROWS:
-            break
-        start = rows[-1][0] + b"\x00"
+        start = rows[-1][0] + b"\0"
+        size = sum(len(key) + len(row) for key, row in rows)
+        count = max(1, min(4 * len(rows), SLICE_BYTES * len(rows) // size))
 
 
 def _key_of(row_key: bytes, row: bytes) -> bytes | None:
-    """Return the user's key in a row, or None for a damaged row. A damaged row is part of the
-    hash, so that the hash differs from that of a healthy member.
-    """
+    """Return the user's key in a row, or None if the row is damaged."""
     if is_tombstone(row_key):
         return row
     try:

@@ -121,6 +121,9 @@ class Overlay:
         batch.ops += len(keys)
         batch.size += sum(map(len, keys))
 
+    def pending_bytes(self) -> int:
+        return sum([batch.size for batch in self._batches])
+
     def begin_entries(self) -> None:
         self._in_entry = True
 

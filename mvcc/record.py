@@ -94,6 +94,40 @@ def _not_a_put(row: bytes) -> CorruptionError:
     return CorruptionError(f"not the row of a put: {len(row)} bytes, {row[:32].hex()}")
 
 
+def as_protobuf(key: bytes, row: bytes) -> bytes:
+    """Return a row of the table KEY as etcd stores it: the message `mvccpb.KeyValue`. Raises
+    CorruptionError if the row is damaged.
+
+    >>> from mvcc.revision import row_key
+    >>> as_protobuf(row_key(3, 0), encode_put(2, 1, 0, b"k", b"v")).hex(" ")
+    '0a 01 6b 10 02 18 03 20 01 2a 01 76'
+    """
+    if is_tombstone(key):
+        return b"\x0a%b%b" % (_varint(len(row)), row)
+    create_revision, version, lease, end = _head(row)
+    if end == HEAD_BYTES:
+        return b""  # The placeholder that etcd's `snapshot restore --bump-revision` writes.
+    return b"\x0a%b%b\x10%b\x18%b\x20%b%b%b%b" % (
+        _varint(end - HEAD_BYTES),
+        row[HEAD_BYTES:end],
+        _varint(create_revision),
+        _varint(int.from_bytes(key[:8])),
+        _varint(version),
+        b"\x2a" + _varint(len(row) - end) if len(row) > end else b"",
+        row[end:],
+        b"\x30" + _varint(lease) if lease else b"",
+    )
+
+
+def _varint(number: int) -> bytes:
+    number &= (1 << 64) - 1
+    encoded = b""
+    while number > 127:
+        encoded += b"%c" % (number & 127 | 128)
+        number >>= 7
+    return encoded + b"%c" % number
+
+
 def decode_event(key: bytes, row: bytes) -> Event:
     """Return the change that a row of the table KEY records. `prev_kv` stays None.
 

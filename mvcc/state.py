@@ -6,11 +6,13 @@ has to import the store.
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 
 from . import steps
 from .backend import KEY, Backend
 from .errors import CorruptionError
+from .hash_kv import HashKV
 from .kv import KeyValue, bytes_of
 from .record import decode_put, decode_puts
 from .revision import row_key, row_keys
@@ -23,6 +25,7 @@ FIRST_ROWS = 10
 """The number of rows in the first read of a range, when the size of the rows is not known yet.
 Each row may have 1.5 MiB.
 """
+COMPACTION_HASHES_MAX = 10
 
 
 class Counts:
@@ -47,6 +50,8 @@ class StoreState:
       accepted. -1: there was none yet.
     - `finished_compact_rev` <= compact_rev: the last compaction that has deleted all its rows.
     - `leases`: key -> lease, for every key that has a lease.
+    - `compaction_hashes`: for the most recent compactions, the hash that their revision had just
+      before. They are kept in memory only, as in etcd.
 
     While a write transaction is open, the index and the rows already hold its changes, with the
     revision `current_rev` + 1. A read at `current_rev` does not see them.
@@ -63,6 +68,7 @@ class StoreState:
         self.compact_rev = NEVER_COMPACTED
         self.finished_compact_rev = NEVER_COMPACTED
         self.counts = Counts()
+        self.compaction_hashes: deque[HashKV] = deque(maxlen=COMPACTION_HASHES_MAX)
 
     def read(self, revision: tuple[int, int]) -> KeyValue:
         """Return the pair that was put at a revision. The revision must come from the index."""

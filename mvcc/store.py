@@ -163,9 +163,10 @@ class Store(StoreState):
 
     # Compaction
 
-    def compact(self, revision: int) -> Compaction:
+    def compact(self, revision: int, *, hashed: bool = False) -> Compaction:
         """Accept a compaction, and refuse reads below `revision` from now on. Return the job that
-        deletes the rows.
+        deletes the rows. With `hashed`, the job first reads all rows up to `revision` and adds
+        their hash to `compaction_hashes`.
 
         Raises Compacted if `revision` is not above the last compaction, and FutureRevision if it is
         above the current revision. The caller must commit the backend before the first step of the
@@ -179,7 +180,7 @@ class Store(StoreState):
         self.compact_rev = revision
         self.backend.put(META, SCHEDULED_COMPACTED_REV, encode_int(revision))
         self.hit("compaction.after_scheduled")
-        return Compaction(self, revision)
+        return Compaction(self, revision, hashed=hashed)
 
     def pending_compaction(self) -> Compaction | None:
         """Return the compaction that was unfinished when the store was restored, or None."""

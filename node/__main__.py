@@ -22,6 +22,7 @@ from esker.node.ending import Ending
 from esker.node.failpoint import Hit, UnknownFailpoint, read_failpoints
 from esker.node.loading import ConfigError, load
 from esker.node.opening import open_member
+from esker.node.process import LimitTooLow, prepare_process
 from esker.node.seams import Seams
 from esker.node.service_manager import notify_ready
 from esker.node.version import API_VERSION, VERSION
@@ -74,6 +75,11 @@ def _print(text: str) -> None:
 
 def run(config: NodeConfig, hit: Hit) -> int:
     """Run one member until a signal comes or the member fails. Return the exit code."""
+    try:
+        prepare_process()
+    except LimitTooLow as error:
+        print(f"esker: {error}", file=sys.stderr)
+        return 1
     try:
         logs.configure(
             level=config.log_level,

@@ -5,9 +5,10 @@
     reach     the compares and ranges of a transaction do not read the same keys too often
     quota     this member's database has room for the request
 
-Only the member that receives the request checks its size, reach and quota, because the members may
-have different settings, and their files differ in size. Once a request is in the log, every member
-must execute it in the same way.
+Only the member that receives a request can reject it, because members may have different settings
+and file sizes. Once the request is in the log, every member must execute it the same way. A member
+that such a write takes over its quota raises the NOSPACE alarm, which rejects later writes
+everywhere.
 
 The reach of a transaction is the number of keys that its compares and ranges look at. A key counts
 twice if two of them look at it. The reach is limited to SCANS_MAX times the number of keys in the
@@ -16,6 +17,7 @@ store, plus REPEATED_KEYS_MAX.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable
 
 from esker.mvcc.kv import SortOrder
@@ -56,7 +58,7 @@ writes wait until the transaction is executed.
 class Admission:
     """Checks requests, and returns the reason for a refusal.
 
-    `full_observers` are functions that are called when the quota refuses a request.
+    `full_observers` are functions that are called when this member runs out of quota.
     """
 
     def __init__(self, replica: Replica, quota: Quota, *, txn_ops_max: int) -> None:
@@ -64,6 +66,8 @@ class Admission:
         self._replica = replica
         self._txn_ops_max = txn_ops_max
         self._quota = quota
+        self._writes_checked = 0
+        replica.index_observers.append(self._check_applied)
 
     def refusal(self, request: Request | RangeRequest) -> RequestError | NoSpace | None:
         """Return the error for the client, or None if the request may be executed."""
@@ -80,11 +84,34 @@ class Admission:
         except RequestError as error:
             return error
         added = added_bytes(request)
-        if added and self._replica.backend.size().in_use + added >= self._quota.bytes:
+        if added and added >= self._room():
             for refused in self.full_observers:
                 refused()
             return NoSpace()
         return None
+
+    def _room(self) -> int:
+        backend = self._replica.backend
+        return self._quota.bytes - backend.size().in_use - backend.pending_bytes()
+
+    def _check_applied(self, _index: int) -> None:
+        """Report a full quota if the entries just applied have added data.
+
+        The check waits while a compaction is freeing space. Otherwise a member that replays the log
+        faster than it compacts would stop the writes of the whole cluster.
+        """
+        applier = self._replica.applier
+        writes = applier.store.counts.puts + applier.lessor.granted_total
+        if writes == self._writes_checked:
+            return
+        full = self._room() <= 0 and not applier.alarms.nospace
+        if full and not self._replica.compactor.idle:
+            return
+        self._writes_checked = writes
+        if full:
+            for observer in self.full_observers:
+                # The observers propose an alarm, which has to wait until apply has returned.
+                asyncio.get_running_loop().call_soon(observer)
 
 
 # -- quota

@@ -53,8 +53,6 @@ class Compactor:
     """Runs the jobs of compactions in the order in which they were applied.
 
     - `rows_deleted`: the number of rows deleted since the start.
-    - `observers`: functions that are called with the revision of each finished compaction, once the
-      database on disk records that it is finished.
     - `_generation`: how often the store was replaced. The job of a replaced store is dropped.
     """
 
@@ -77,7 +75,6 @@ class Compactor:
         self._running: _Item | None = None
         self._generation = 0
         self.rows_deleted = 0
-        self.observers: list[Callable[[int], None]] = []
 
     @property
     def idle(self) -> bool:
@@ -137,8 +134,6 @@ class Compactor:
             self._hit("compaction.finished_durable")
             took_ms = (loop.time() - started) * 1e3
             self._histograms.compaction_whole.observe(took_ms)
-            for finished in self.observers:
-                finished(job.revision)
             log.info("finished compaction", extra={"rev": job.revision, "took_ms": round(took_ms)})
 
     async def _delete_rows(self, job: Any, generation: int) -> None:

@@ -260,7 +260,7 @@ class NodeConfig:
         flags.duration_ms, 0, "duration between two comparisons of all members' data; 0: none"
     )
     compact_hash_check_enabled: bool = _check(
-        flags.boolean, False, "hash the data after each compaction, and compare these hashes"
+        flags.boolean, False, "hash the data at each compaction, and compare these hashes"
     )
     compact_hash_check_time: int = _check(
         flags.duration_ms, 60_000, "duration between two such comparisons"

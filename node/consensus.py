@@ -18,6 +18,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 from esker.node.access import AccessControl
@@ -25,7 +26,7 @@ from esker.node.admission import Admission
 from esker.node.apply import errors
 from esker.node.apply.requests import CLUSTER, Asker, Identity, Request, encode
 from esker.node.config import NodeConfig
-from esker.node.proposals import Done
+from esker.node.proposals import Done, GiveUp
 from esker.node.reads import LinearizableReads
 from esker.node.replica import Replica
 from esker.node.waiting import answer_of, becomes_true
@@ -91,6 +92,7 @@ class Consensus:
         replica.index_observers.append(self.reads.applied)
         replica.read_observers.append(self.reads.ready)
         replica.leader_observers.append(self.reads.leader_changed)
+        replica.leader_observers.append(self._submit_held)
 
     # -- the cluster as this member knows it
 
@@ -130,8 +132,11 @@ class Consensus:
 
     # -- proposals and reads
 
-    def propose(self, request: Request, done: Done, asker: Asker = None) -> None:
+    def propose(self, request: Request, done: Done, asker: Asker = None) -> GiveUp | None:
         """Put a request through the log. `done` gets the response or an error.
+
+        Without a leader the request is held until there is one, or until it times out. The returned
+        function withdraws it while it is held.
 
         After OutcomeUnknown the request may still be applied. After any other error nothing has
         changed. A learner proposes only the requests that members make themselves, for example to
@@ -141,25 +146,46 @@ class Consensus:
         refusal = self._refusal() or self._admission.refusal(request)
         if refusal is not None:
             done(refusal)
-            return
+            return None
         request_id = self._proposals.next_id()
         data = encode(request_id, request, asker)
         if len(data) > self._request_bytes_max:
             done(errors.RequestTooLarge(len(data), self._request_bytes_max))
-            return
-        try:
-            self._driver.propose(data, request_id)
-        except ProposalDropped:
-            self._proposals.failed_total += 1
-            done(errors.NoLeader())
-            return
+            return None
         if asker is not None and asker.user:
             done = self._repeating(request, done, asker)
         self._register(request_id, request, done)
+        if self._submit(request_id, data):
+            return None
+        return partial(self._proposals.withdraw, request_id)
+
+    def _submit(self, request_id: int, data: bytes) -> bool:
+        """Hand an entry to Raft, or hold it and return False."""
+        try:
+            self._driver.propose(data, request_id)
+        except ProposalDropped:
+            self._proposals.hold(request_id, data)
+            return False
+        return True
+
+    def _submit_held(self) -> None:
+        if self.leader != NONE:
+            for request_id, data in self._proposals.release_held().items():
+                self._submit(request_id, data)
 
     async def ask(self, request: Request, asker: Asker = CLUSTER) -> Any:
         """Propose a request and return its response, or raise its error."""
-        return await answer_of(lambda done: self.propose(request, done, asker))
+        withdraw: GiveUp | None = None
+
+        def start(done: Done) -> None:
+            nonlocal withdraw
+            withdraw = self.propose(request, done, asker)
+
+        try:
+            return await answer_of(start)
+        finally:
+            if withdraw is not None:
+                withdraw()
 
     def linearizable(self, done: Done) -> None:
         """Call `done(None)` when a read of this member's state is linearizable, or
@@ -268,6 +294,8 @@ class Consensus:
         """Answer the requests whose deadline has passed with an error. Call this every 50 ms."""
         now = self._loop.time()
         self._proposals.expire(now)
+        # A leader also drops proposals, for example during a transfer that may be abandoned.
+        self._submit_held()
         self.reads.sweep(now, errors.RequestTimedOut)
         if self.leader != NONE:
             self._led_at = now

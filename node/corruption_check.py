@@ -8,10 +8,10 @@ default, because a hash reads every row:
 
     initial         made by each member before it serves clients; it stops if it differs
     periodic        made by the leader, for the present state of all members
-    compact hash    made by the leader, for the state after a compaction
+    compact hash    made by the leader, for the state just before a compaction
 
-For the compact hash check, each member hashes the remaining rows after each compaction, and keeps
-the hash. So the comparison does not depend on later writes and compactions.
+For the compact hash check, each member hashes the history at the start of each compaction, and
+keeps the hash. So the comparison does not depend on later writes and compactions.
 
 The leader raises a CORRUPT alarm for each member that differs from the majority of all members. If
 no hash has a majority, nothing shows which member is wrong. Then the alarm has the member id 0. If
@@ -24,7 +24,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections import Counter, deque
+from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping
 from typing import NamedTuple
 
@@ -47,10 +47,6 @@ from esker.raft.net.transport import CallFailed, PeerUnavailable
 
 log = logging.getLogger("esker.corruption")
 
-HASHES_MAX = 10
-"""The number of hashes that a member keeps. With one compaction a minute, these are the hashes
-of ten minutes.
-"""
 _ASK_SECONDS = 60.0
 """How long a peer may take to answer. It has to read all its rows."""
 _CONNECT_SECONDS = 3.0
@@ -102,10 +98,6 @@ class CorruptionCheck:
     """Runs the checks that this member has to make, and computes the hashes that other members ask
     for.
 
-    - `_hashes`: the hashes after the newest compactions. They are dropped when a snapshot replaces
-      the store.
-    - `_compacted_to`: the revision of the newest finished compaction. `_compacted` is set when it
-      changes.
     - `_checked_to`: the revision of the newest compaction whose hashes were compared.
     """
 
@@ -125,17 +117,8 @@ class CorruptionCheck:
         self._database = database
         self._peer_calls = peer_calls
         self._loop = asyncio.get_running_loop()
-        self._hashes: deque[HashKV] = deque(maxlen=HASHES_MAX)
-        self._compacted_to = 0
-        self._compacted = asyncio.Event()
         self._checked_to = 0
         peer_calls.answer(PeerCall.HASH_KV, HashQuestion, self._answer)
-        replica.compactor.observers.append(self._compaction_finished)
-        replica.store_observers.append(lambda store: self._hashes.clear())
-
-    def _compaction_finished(self, revision: int) -> None:
-        self._compacted_to = revision
-        self._compacted.set()
 
     async def run(self) -> None:
         """Run the checks that the settings ask for, until the task is cancelled."""
@@ -144,7 +127,6 @@ class CorruptionCheck:
             if config.corrupt_check_time:
                 tasks.create_task(_every(config.corrupt_check_time, self.check_now))
             if config.compact_hash_check_enabled:
-                tasks.create_task(self._hash_compactions())
                 tasks.create_task(_every(config.compact_hash_check_time, self.check_compactions))
 
     # -- the checks
@@ -189,7 +171,7 @@ class CorruptionCheck:
         compaction is compared once.
         """
         # Copy the list: another compaction may finish while the other members are asked.
-        for own in reversed(list(self._hashes)):
+        for own in reversed(list(self._replica.store.compaction_hashes)):
             if not self._consensus.is_leader or own.revision <= self._checked_to:
                 return
             compared = await self._compare(own)
@@ -210,18 +192,6 @@ class CorruptionCheck:
 
     # -- hashes
 
-    async def _hash_compactions(self) -> None:
-        """Compute a hash after each compaction. Skip a compaction if the next one has already
-        finished.
-        """
-        while True:
-            await self._compacted.wait()
-            self._compacted.clear()
-            revision = self._compacted_to
-            value = await self._hash(revision)
-            if value is not None and value.compact_revision == revision:
-                self._hashes.append(value)
-
     async def _hash(self, revision: int) -> HashKV | None:
         """Return the hash of this member's data up to `revision` (0: the newest). Return None if
         a compaction or a snapshot has removed that revision, or if it does not exist yet.
@@ -235,8 +205,7 @@ class CorruptionCheck:
     async def _answer(self, question: HashQuestion) -> HashAnswer:
         if question.revision < 1:
             raise CallFailed(f"revision {question.revision} has no hash")
-        kept = (value for value in self._hashes if value.revision == question.revision)
-        value = next(kept, None) or await self._hash(question.revision)
+        value = await self._hash(question.revision)
         store = self._replica.store
         if value is None:
             return HashAnswer(None, 0, store.current_rev, store.compact_rev)

@@ -84,7 +84,13 @@ class DatabaseWork:
     async def hash_kv(self, revision: int) -> HashKV:
         """Return the hash of the history up to `revision` (0: the newest). The hashes of two
         members can be compared if both members have compacted up to the same revision.
+
+        As in etcd, the revision of a recent compaction keeps the hash that it had before.
         """
+        store = self._replica.store
+        for value in store.compaction_hashes:
+            if value.revision == revision:
+                return value._replace(current_revision=store.current_rev)
         async with self._hashing:
             return await self._hash_kv(revision)
 

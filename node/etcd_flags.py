@@ -70,7 +70,7 @@ _WITHOUT_EFFECT = (
     ),
     ("the memory is not locked", "memory-mlock", ""),
     (
-        "only `eskerctl defrag` starts a defragmentation",
+        "a member defragments while it serves, not at startup",
         "",
         "bootstrap-defrag-threshold-megabytes",
     ),

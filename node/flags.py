@@ -13,6 +13,8 @@ from collections.abc import Callable, Collection
 from typing import NamedTuple
 from urllib.parse import urlsplit
 
+from esker.raft.net.sockets import check_brackets
+
 BOOLEANS = {
     **dict.fromkeys(("1", "t", "T", "true", "TRUE", "True"), True),
     **dict.fromkeys(("0", "f", "F", "false", "FALSE", "False"), False),
@@ -131,6 +133,7 @@ def _url(word: str) -> str:
     word = _IPV4_IN_BRACKETS.sub(r"//\1", word)
     try:
         parts = urlsplit(word)
+        check_brackets(parts.netloc)
         host, port = parts.hostname, parts.port
         (host or "").encode("idna")
     except ValueError as error:

@@ -45,6 +45,7 @@ class RunningMember:
         ending: Ending,
         departure: Departure,
         jitter: Callable[[int], int],
+        guard_files: Callable[[], Coroutine[Any, Any, None]],
     ) -> None:
         """`port` accepts clients, with the certificates of `tls`. `jitter(n)` returns a random
         number below `n`.
@@ -56,6 +57,7 @@ class RunningMember:
         self._ending = ending
         self._departure = departure
         self._jitter = jitter
+        self._guard_files = guard_files
         self._published = asyncio.Event()
 
     async def run(self, serving: Callable[[], None] = lambda: None) -> None:
@@ -95,6 +97,7 @@ class RunningMember:
             parts.watches.run(),
             parts.leases.clock.run(),
             parts.corruption_check.run(),
+            self._guard_files(),
             self._publish(),
             self._serve_clients(serving),
             self._sweep(),

@@ -17,6 +17,7 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import NamedTuple
 
 import msgspec
@@ -154,18 +155,18 @@ class MemberChanges:
     # -- questions to the leader
 
     async def _at_leader(self, question: ChangeQuestion) -> MembersResponse:
-        """Let the leader make the change. If it loses its leadership before it has proposed the
-        change, ask the next leader.
+        """Let the leader make the change. If there is none, or it steps down before proposing the
+        change, wait for the next leader.
         """
         consensus = self._consensus
         deadline = self._loop.time() + consensus.request_timeout
-        while consensus.leader != NONE and self._loop.time() < deadline:
-            try:
+        while self._loop.time() < deadline:
+            with suppress(errors.NotLeader):
                 if consensus.is_leader:
                     return await self._lead(question)
-                return await self._ask(consensus.leader, question)
-            except errors.NotLeader:
-                await asyncio.sleep(_RETRY_SECONDS)
+                if consensus.leader != NONE:
+                    return await self._ask(consensus.leader, question)
+            await asyncio.sleep(_RETRY_SECONDS)
         raise errors.NoLeader
 
     async def _ask(self, leader: int, question: ChangeQuestion) -> MembersResponse:

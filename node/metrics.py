@@ -11,6 +11,7 @@ from __future__ import annotations
 import os
 import resource
 import sys
+import time
 from collections.abc import Iterator
 
 from esker.node.histograms import Histogram, Histograms
@@ -34,6 +35,9 @@ def render(parts: Parts, api: ApiCounters) -> bytes:
         *_histograms(parts.histograms),
     )
     return "".join(family.text() for family in families).encode()
+
+
+_STARTED = time.time()
 
 
 class _Family:
@@ -289,24 +293,21 @@ def _clients(counters: ApiCounters, calls: dict[str, int]) -> _Family:
 
 
 def _process() -> Iterator[_Family]:
-    """Return what Linux reports about this process (proc(5))."""
-    with open("/proc/self/stat") as file:
-        fields = file.read().rpartition(")")[2].split()
-    with open("/proc/stat") as file:
-        booted = next(int(line.split()[1]) for line in file if line.startswith("btime"))
-    ticks = os.sysconf("SC_CLK_TCK")
-    files, files_max = len(os.listdir("/proc/self/fd")), resource.getrlimit(resource.RLIMIT_NOFILE)
-    resident = int(fields[21]) * resource.getpagesize()
+    """Return the standard process metrics. Memory and open files need /proc."""
     name = "process_"
-    yield _gauge(name + "virtual_memory_bytes", "Virtual memory in bytes.", int(fields[20]))
+    yield _gauge(name + "start_time_seconds", "Start of the process, in Unix time.", _STARTED)
+    yield _counter(name + "cpu_seconds_total", "Processor time in seconds.", time.process_time())
+    try:
+        with open("/proc/self/statm") as file:
+            virtual, resident = (int(n) * resource.getpagesize() for n in file.read().split()[:2])
+        files = len(os.listdir("/proc/self/fd"))
+    except FileNotFoundError:
+        return
+    yield _gauge(name + "virtual_memory_bytes", "Virtual memory in bytes.", virtual)
     yield _gauge(name + "resident_memory_bytes", "Resident memory in bytes.", resident)
-    started = booted + int(fields[19]) / ticks
-    yield _gauge(name + "start_time_seconds", "Start of the process, in Unix time.", started)
-    seconds = (int(fields[11]) + int(fields[12])) / ticks
-    yield _counter(name + "cpu_seconds_total", "Processor time in seconds.", seconds)
     for used, limit in (("process_open_fds", "process_max_fds"), ("os_fd_used", "os_fd_limit")):
         yield _gauge(used, "Open files.", files)
-        yield _gauge(limit, "Limit of open files.", files_max[0])
+        yield _gauge(limit, "Limit of open files.", resource.getrlimit(resource.RLIMIT_NOFILE)[0])
 
 
 def _histograms(histograms: Histograms) -> Iterator[_Family]:

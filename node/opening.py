@@ -8,6 +8,7 @@ and serves no clients.
 from __future__ import annotations
 
 import asyncio
+import resource
 from functools import partial
 from typing import Any
 
@@ -31,6 +32,7 @@ from esker.node.parts import Parts, compose
 from esker.node.peer_calls import PeerCalls
 from esker.node.peer_sockets import peer_sockets
 from esker.node.peers import Peers
+from esker.node.process import soft_limit
 from esker.node.proposals import COUNTER_BITS, Proposals
 from esker.node.replica import Replica
 from esker.node.seams import Seams
@@ -46,8 +48,8 @@ from esker.raft.wal.thread import WalThread
 _MAP_BYTES_MIN = 128 << 30
 """The smallest limit for the size of the database, whatever the quota is.
 
-Only the member that receives a request checks the quota. If a write from the log did not fit into
-the database, this member would stop, and would stop again after every start. The limit uses
+A member applies committed writes even if they exceed its quota. If a write from the log did not fit
+into the database, this member would stop, and would stop again after every start. The limit uses
 addresses, but no disk space and no memory. During a defragmentation the member needs these
 addresses twice. They still fit into the 39 bits of address that small machines have.
 """
@@ -128,16 +130,19 @@ class _Opening:
             ending=self._ending,
             departure=departure,
             jitter=seams.jitter,
+            guard_files=partial(seams.guard_files, opened, self._ending.fail),
         )
 
     def _open_backend(self, path: str) -> LmdbBackend:
         config, loop = self._config, self._loop
         unlimited = config.quota_backend_bytes == NO_QUOTA_BYTES
         wanted = 0 if unlimited else 4 * config.quota_backend_bytes
+        # Under `ulimit -v`, leave room for a second generation and for the rest of the process.
+        allowed = min(_MAP_BYTES_MAX, soft_limit(resource.RLIMIT_AS) // 4)
         backend: LmdbBackend = self._seams.backend(
             path,
             tables=TABLES,
-            map_size=min(max(_MAP_BYTES_MIN, wanted), _MAP_BYTES_MAX),
+            map_size=min(max(_MAP_BYTES_MIN, wanted), allowed),
             post=loop.call_soon_threadsafe,
             clock=loop.time,
             limits=BatchLimits(
@@ -158,7 +163,14 @@ class _Opening:
         lessor = Lessor(backend)
         users = AuthStore(backend, lessor)
         applier = Applier(
-            store, backend, lessor, Alarms(backend), Members(backend), auth=users, hit=hit
+            store,
+            backend,
+            lessor,
+            Alarms(backend),
+            Members(backend),
+            auth=users,
+            hit=hit,
+            hash_all_compactions=self._config.compact_hash_check_enabled,
         )
         applier.restore(store)
         proposals = Proposals(opened.identity.member_id, first_id=self._first_id)

@@ -17,7 +17,7 @@ raise it.
 """
 GiveUp = Callable[[], object]
 """A function that ends a call early, for example when the client has closed its connection. After
-it, `done` is not called any more.
+it, `done` may get an error or may not be called at all.
 """
 
 COUNTER_BITS = 48
@@ -30,17 +30,20 @@ class Proposals:
     counter begins at a random number of 47 bits. So an entry that was proposed before a restart
     never has the id of a proposal that was made after the restart, and the counter never overflows.
 
+    `_held` has the encoded entries of the waiting proposals that Raft has not accepted yet, usually
+    because there is no leader. They are in no log, so it is safe to propose them later.
+
     `_forwarded` lists the proposals that this member had sent to a leader when that leader's
     process ended. The new leader may still commit them, so they wait a little longer before they
     fail.
 
-    Invariants: the deadlines of the waiting proposals ascend, and the forwarded proposals that
-    still wait are the oldest ones.
+    Invariants: the deadlines of the waiting proposals ascend, and a held proposal is waiting.
     """
 
     def __init__(self, member_id: int, *, first_id: int) -> None:
         self._ids = count((member_id & 0xFFFF) << COUNTER_BITS | first_id)
         self._waiting: dict[int, tuple[Any, Done, float]] = {}
+        self._held: dict[int, bytes] = {}
         self._forwarded: list[int] = []
         self.failed_total = 0
 
@@ -59,6 +62,21 @@ class Proposals:
         assert request_id not in self._waiting, f"request id {request_id:x} registered twice"
         self._waiting[request_id] = (request, done, deadline)
 
+    def hold(self, request_id: int, data: bytes) -> None:
+        """Keep the entry of a proposal that Raft has dropped, unless it has stopped waiting."""
+        if request_id in self._waiting:
+            self._held[request_id] = data
+
+    def release_held(self) -> dict[int, bytes]:
+        """Return the held entries by request id, and stop holding them."""
+        held, self._held = self._held, {}
+        return held
+
+    def withdraw(self, request_id: int) -> None:
+        """Fail a proposal if it is still held, so that it is never applied."""
+        if request_id in self._held:
+            self.fail([request_id], errors.NoLeader)
+
     def request(self, request_id: int) -> Any:
         """Return the request of a waiting proposal. Return None for any other id."""
         waiting = self._waiting.get(request_id)
@@ -76,6 +94,7 @@ class Proposals:
             waiting = self.take(request_id)
             if waiting is not None:
                 self.failed_total += 1
+                self._held.pop(request_id, None)
                 waiting[1](error())
 
     def expire(self, now: float) -> None:
@@ -86,10 +105,10 @@ class Proposals:
         self.fail(list(due), errors.RequestTimedOut)
 
     def leader_gone(self) -> None:
-        """Record that the process of the leader has ended. This member had sent all waiting
-        proposals to that leader.
+        """Record that the process of the leader has ended. This member had sent it all waiting
+        proposals, except the held ones.
         """
-        self._forwarded = list(self._waiting)
+        self._forwarded = [each for each in self._waiting if each not in self._held]
 
     def give_up_lost(self) -> None:
         """Answer the proposals that waited when `leader_gone` was called, and that still wait. So
@@ -103,11 +122,10 @@ class Proposals:
 
     def take_all(self) -> list[Done]:
         """Remove all proposals, and return their callbacks."""
-        waiting, self._waiting = self._waiting, {}
+        waiting, self._waiting, self._held = self._waiting, {}, {}
         return [done for _, done, _ in waiting.values()]
 
     def check_invariants(self) -> None:
         deadlines = [deadline for _, _, deadline in self._waiting.values()]
         assert deadlines == sorted(deadlines), f"deadlines out of order: {deadlines}"
-        forwarded = [each for each in self._forwarded if each in self._waiting]
-        assert forwarded == list(self._waiting)[: len(forwarded)], "a new proposal counts as lost"
+        assert self._held.keys() <= self._waiting.keys(), "a held proposal does not wait"

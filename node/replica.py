@@ -23,7 +23,7 @@ from esker.node.apply.requests import decode, request_id_of
 from esker.node.compactor import Compactor
 from esker.node.proposals import Proposals
 from esker.node.waiting import answer_of, run_in_turns
-from esker.raft.core.errors import ConfChangeRefused, ProposalDropped
+from esker.raft.core.errors import ConfChangeRefused
 from esker.raft.core.types import NONE, ConfState, Role, Snapshot, SoftState
 from esker.raft.net.transport import SnapshotSource
 from esker.raft.state_machine import CommittedEntry
@@ -205,11 +205,10 @@ class Replica:
         for ready in self.read_observers:
             ready(token, index)
 
-    def dropped(self, ids: Sequence[int], error: ProposalDropped) -> None:
-        """Answer the clients of these proposals with an error. Raft has refused the proposals,
-        so they change nothing.
-        """
-        self.proposals.fail(ids, errors.NoLeader)
+    def dropped(self, ids: Sequence[int], entries: Sequence[bytes]) -> None:
+        """Hold proposals that Raft has dropped, so that `Consensus` retries them."""
+        for request_id, data in zip(ids, entries, strict=True):
+            self.proposals.hold(request_id, data)
 
     async def open_snapshot(self) -> SnapshotSource:
         """Return a copy of the database as of its newest commit. Raft sends it to a peer that

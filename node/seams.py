@@ -15,6 +15,7 @@ from esker.mvcc.lmdb.backend import LmdbBackend
 from esker.mvcc.watcher import Limits
 from esker.node.bootstrap import faults_in_file
 from esker.node.client_port import ClientPort
+from esker.node.file_guard import guard_files
 from esker.node.interpreter import settle
 from esker.node.joining import find_place
 from esker.node.parts import Parts
@@ -48,6 +49,7 @@ class Seams(NamedTuple):
     copy_state: Callable[[Any], SnapshotSource] = copy_state
     faults: Callable[[str, Snapshot], list[str]] = faults_in_file
     find_place: Callable[..., Any] = find_place
+    guard_files: Callable[..., Any] = guard_files
     port: Callable[[Parts], Any] = ClientPort
     settle: Callable[[], None] = settle
     watch_limits: Limits | None = None

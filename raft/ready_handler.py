@@ -96,8 +96,8 @@ class ReadyHandler:
         for start, end in portions(proposals, self._node.raft.config.max_message_bytes):
             try:
                 self._node.propose(proposals[start:end])
-            except ProposalDropped as error:
-                self._machine.dropped(ids[start:end], error)
+            except ProposalDropped:
+                self._machine.dropped(ids[start:end], proposals[start:end])
 
     def _collect(self) -> None:
         node, outbox = self._node, self._outbox

@@ -11,7 +11,6 @@ from typing import Any, Protocol
 
 import msgspec
 
-from esker.raft.core.errors import ProposalDropped
 from esker.raft.core.types import ConfState, Snapshot, SoftState
 from esker.raft.net.transport import SnapshotSource
 
@@ -93,8 +92,8 @@ class StateMachine(Protocol):
         linearizable.
         """
 
-    def dropped(self, ids: Sequence[int], error: ProposalDropped) -> None:
-        """Record that the proposals with these ids did not enter the log and never will."""
+    def dropped(self, ids: Sequence[int], entries: Sequence[bytes]) -> None:
+        """Take back proposals that did not enter the log. They may be proposed again."""
 
     async def open_snapshot(self) -> SnapshotSource:
         """Open a frozen copy of the state, at an index that is durable here. The transport closes

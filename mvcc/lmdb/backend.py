@@ -33,7 +33,7 @@ from typing import NamedTuple
 
 from esker.mvcc.backend import BackendSize
 from esker.mvcc.errors import BackendFailed
-from esker.mvcc.lmdb.generations import Generation, Generations
+from esker.mvcc.lmdb.generations import DATA, Generation, Generations
 from esker.mvcc.lmdb.rebuild import Outcome, Rebuild
 from esker.mvcc.lmdb.rows import CommittedRows
 from esker.mvcc.lmdb.view import Copy, Readers, View
@@ -78,12 +78,14 @@ class BackendInfo(NamedTuple):
     - `rebuilding`: "defrag" or "install" while a new generation of the database is made, otherwise
       "".
     - `readers`: the number of open views, and of copies that are being made.
+    - `path`: the file of the current generation.
     """
 
     generation: int
     waiting_batches: int
     rebuilding: str
     readers: int
+    path: str
 
 
 def _raise(error: Exception) -> None:
@@ -256,6 +258,7 @@ class LmdbBackend(Overlay):
             waiting_batches=len(self._batches) - 1,
             rebuilding=self._rebuilds[0].name if self._rebuilds else "",
             readers=len(self._readers),
+            path=os.path.join(self._rows.generation.directory, DATA),
         )
 
     def check_invariants(self) -> None:

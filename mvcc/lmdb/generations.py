@@ -16,6 +16,8 @@ after it has opened the right one.
 
 from __future__ import annotations
 
+import errno
+import fcntl
 import importlib
 import os
 import re
@@ -77,6 +79,14 @@ def sync_path(path: str) -> None:
     try:
         with _naming(path):
             os.fsync(handle)
+            if hasattr(fcntl, "F_FULLFSYNC"):
+                # On macOS, only this flushes the drive's cache, including earlier fsyncs of other
+                # files. Network file systems do not support it.
+                try:
+                    fcntl.fcntl(handle, fcntl.F_FULLFSYNC)
+                except OSError as error:
+                    if error.errno not in (errno.ENOTSUP, errno.EINVAL):
+                        raise
     finally:
         os.close(handle)
 

@@ -25,7 +25,10 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from enum import Enum, auto
+from functools import partial
 from typing import Any
+
+import msgspec
 
 from esker.mvcc.backend import Backend
 from esker.mvcc.compaction import Compaction
@@ -71,7 +74,7 @@ from .downgrade import Downgrade
 from .errors import ApplyError, NotLeader
 from .lessor import NO_LEASE, Lessor
 from .members import ChangeKind, MemberChange, Members
-from .requests import AuthRequest, Request, decode, identity_of
+from .requests import CLUSTER, AuthRequest, Request, decode, identity_of
 from .responses import AuthTokenResponse, MembersResponse
 from .txn import (
     check_kept,
@@ -113,14 +116,22 @@ class Unfinished(Enum):
 UNFINISHED = Unfinished.UNFINISHED
 
 
+class _Entry(msgspec.Struct, gc=False):
+    """A log entry. `asked`: whether a client of this member waits for its result."""
+
+    index: int
+    term: int
+    data: bytes
+    asked: bool
+
+
 class Applier:
     """Executes entries. The store, the lessor (leases), the alarms, the members and the users all
     write to the same backend.
 
     - `compaction_observers`: functions that are called with the job of each accepted compaction.
       The backend must be committed before the first step of the job.
-    - `_index`, `_term`, `_asked`: the index and the term of the current entry, and whether a client
-      of this member waits for its result.
+    - `_entry`: the entry that is being executed.
     - `_unfinished`: the rest of the current entry, while it is executed in slices.
     """
 
@@ -134,6 +145,7 @@ class Applier:
         *,
         auth: AuthStore,
         hit: Callable[[str], None],
+        hash_all_compactions: bool = False,
     ) -> None:
         self.store = store
         self.lessor = lessor
@@ -144,8 +156,7 @@ class Applier:
         self.quota = ClusterQuota(backend, hit)
         self.compaction_observers: list[Callable[[Compaction], None]] = []
         self._hit = hit
-        self._index = self._term = 0
-        self._asked = True
+        self._entry = _Entry(0, 0, b"", asked=True)
         self._unfinished: LongWork[Response] | None = None
         self._steps: dict[type[Any], Callable[[Any], Steps[Response]]] = {
             DeleteRangeRequest: self._delete_range,
@@ -157,7 +168,7 @@ class Applier:
         """The requests that may concern very many keys or users."""
         self._execute: dict[type[Any], Callable[[Any], Response]] = {
             PutRequest: self._put,
-            CompactionRequest: self._compact,
+            CompactionRequest: partial(self._compact, always_hash=hash_all_compactions),
             LeaseGrantRequest: self._grant,
             LeaseCheckpointRequest: self._checkpoint,
             AlarmRequest: self._alarm,
@@ -209,7 +220,7 @@ class Applier:
                 if request is None:
                     request = _decode(index, data)
                 self._hit("apply.before_entry")
-                self._index, self._term, self._asked = index, term, asked
+                self._entry = _Entry(index, term, data, asked)
                 if self.auth.enabled:
                     self.auth.check(identity_of(data), request)
                 if self.alarms.nospace or self.alarms.corrupt:
@@ -220,7 +231,7 @@ class Applier:
                 if steps is None:
                     return self._execute[type(request)](request)
                 work = self._unfinished = LongWork(steps(request))
-            assert index == self._index, f"entry {index} amid entry {self._index}"
+            assert index == self._entry.index, f"entry {index} amid entry {self._entry.index}"
             if not work.do_slice():
                 return UNFINISHED
             self._unfinished = None
@@ -278,15 +289,18 @@ class Applier:
 
     def _delete_range(self, request: DeleteRangeRequest) -> Steps[DeleteRangeResponse]:
         writing = self.store.write()
-        response = yield from delete_steps(writing, self.store, request, asked=self._asked)
+        response = yield from delete_steps(writing, self.store, request, asked=self._entry.asked)
         yield from end_steps(writing, self.lessor)
         return response
 
     def _txn(self, request: TxnRequest) -> Steps[TxnResponse]:
-        return txn_steps(self.store, self.lessor, request, self._hit, asked=self._asked)
+        return txn_steps(self.store, self.lessor, request, self._hit, asked=self._entry.asked)
 
-    def _compact(self, request: CompactionRequest) -> CompactionResponse:
-        job = self.store.compact(request.revision)
+    def _compact(self, request: CompactionRequest, *, always_hash: bool) -> CompactionResponse:
+        # Hashing reads every row. A client may compare the hashes before and after its own
+        # compaction, but automatic ones can be frequent and only the corruption check needs theirs.
+        hashed = always_hash or identity_of(self._entry.data) != CLUSTER
+        job = self.store.compact(request.revision, hashed=hashed)
         for accepted in self.compaction_observers:
             accepted(job)
         return CompactionResponse(self.store.current_rev)
@@ -327,7 +341,7 @@ class Applier:
         a lease, and another leader is elected before the proposal is appended. The proposal is then
         forwarded to the new leader, which may have renewed the lease. So it must be refused.
         """
-        if term != self._term:
+        if term != self._entry.term:
             raise NotLeader
 
     def _downgrade(self, request: DowngradeRequest) -> DowngradeResponse:
@@ -358,8 +372,8 @@ class Applier:
         return RevisionResponse(self.store.current_rev)
 
     def _token(self, request: AuthTokenRequest) -> AuthTokenResponse:
-        self.auth.let_in(request, self._index)
-        return AuthTokenResponse(self._index)
+        self.auth.let_in(request, self._entry.index)
+        return AuthTokenResponse(self._entry.index)
 
 
 def _decode(index: int, data: bytes) -> Request:

@@ -19,6 +19,7 @@ from typing import Any, NamedTuple
 from urllib.parse import urlsplit
 
 from esker.node.ctl.tls import Files, explained, make_context
+from esker.raft.net.sockets import enable_keepalive
 
 UNKNOWN, UNAVAILABLE = 2, 14
 LEADERLESS = (
@@ -266,10 +267,7 @@ class Client:
             max(1, round(seconds))
             for seconds in (self.settings.keepalive_idle, self.settings.keepalive_seconds / 3)
         )
-        sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, idle)
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, wait)
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, 3)
+        enable_keepalive(sock, idle=idle, interval=wait)
 
     def _tls(self) -> ssl.SSLContext:
         if self._context is None:

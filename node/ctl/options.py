@@ -245,7 +245,7 @@ def endpoint_of(word: str) -> str:
     except ValueError:
         good = False
     if not good:
-        fail(f"{word!r} is not an endpoint such as 127.0.0.1:2379", BAD_ARGUMENTS)
+        fail(f"{word!r} is not an endpoint such as 127.0.0.1:2379 or [::1]:2379", BAD_ARGUMENTS)
     return word
 
 

@@ -14,12 +14,13 @@ import struct
 import zlib
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from functools import reduce
 from typing import Any, NamedTuple
 
 import click
+import google_crc32c
 import lmdb
 
-from esker.mvcc.bbolt.crc32c import crc32c_of
 from esker.mvcc.bbolt.reader import BboltFile, DamagedFile, FileBytes, is_bbolt
 from esker.node.ctl.client import Client, unb64
 from esker.node.ctl.options import BAD_ARGUMENTS, IO_ERROR, WORDS, Group, client, fail, only_word
@@ -218,7 +219,7 @@ def read_etcd_contents(path: str) -> Contents:
     with open(path, "rb", buffering=0) as file:
         try:
             opened = BboltFile(FileBytes(file))
-            crc = crc32c_of(texts())
+            crc = reduce(google_crc32c.extend, texts(), 0)
         except (DamagedFile, struct.error) as error:
             fail(f"{path} is damaged: {error}")
         return Contents(crc, revision, keys, opened.page_size * opened.page_count)

@@ -24,7 +24,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 import msgspec
 
 from esker.mvcc.backend import KEY, META
-from esker.mvcc.record import decode_put, encode_put
+from esker.mvcc.record import as_protobuf, encode_put
 from esker.mvcc.revision import decode_row_key, is_tombstone, row_key
 from esker.mvcc.schema import (
     FINISHED_COMPACTED_REV,
@@ -110,7 +110,7 @@ _REVISIONS = {
 _ENABLED, _REVISION = b"authEnabled", b"authRevision"
 
 _pack = msgspec.msgpack.Encoder().encode
-_read_kv, _write_kv = reader(EtcdKeyValue), writer(EtcdKeyValue)
+_read_kv = reader(EtcdKeyValue)
 _read_lease, _write_lease = reader(EtcdLease), writer(EtcdLease)
 _read_alarm, _write_alarm = reader(EtcdAlarm), writer(EtcdAlarm)
 _read_user, _write_user = reader(EtcdUser), writer(EtcdUser)
@@ -191,13 +191,8 @@ and so are the results. The functions raise an error if a row is damaged.
 
 def _keys_to_etcd(rows: Iterable[Row]) -> Iterator[Row]:
     for key, row in rows:
-        main = decode_row_key(key).main
-        if is_tombstone(key):
-            yield key, _write_kv(EtcdKeyValue(row))
-            continue
-        kv = decode_put(main, row)
-        record = EtcdKeyValue(kv.key, kv.create_revision, main, kv.version, kv.value, kv.lease)
-        yield key, _write_kv(record) if kv.key else b""
+        decode_row_key(key)  # Raises CorruptionError for a damaged key.
+        yield key, as_protobuf(key, row)
 
 
 def _meta_to_etcd(rows: Iterable[Row]) -> Iterator[Row]:

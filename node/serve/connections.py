@@ -15,9 +15,11 @@ When the member stops, idle connections are closed at once, and running requests
 from __future__ import annotations
 
 import asyncio
+import logging
 from abc import abstractmethod
 
 from esker.node.tls_listener import TlsListener
+from esker.raft.net.rare_warnings import RareWarnings
 
 HALF_REQUEST_SECONDS = 10.0
 BODY_BYTES_PER_SECOND_MIN = 1 << 16
@@ -100,10 +102,17 @@ class Connections:
         self.now = now
         self.stopping = False
         self.listeners: list[TlsListener] = []
+        self._warnings = RareWarnings(logging.getLogger("esker.member"), lambda: self.now)
 
     def full(self) -> bool:
-        """Return whether a new connection must be refused."""
-        return len(self.open) + sum(each.pending for each in self.listeners) >= self.limit
+        """Return whether the limit leaves no room for a new connection, and warn if so."""
+        if len(self.open) + sum(each.pending for each in self.listeners) < self.limit:
+            return False
+        self._warnings.warn(
+            f"rejecting connections: the limit on open files allows {self.limit} clients;"
+            " raise `ulimit -Hn` or LimitNOFILE="
+        )
+        return True
 
     def sweep(self, now: float, *, crowded: bool) -> None:
         """End the connections whose state has lasted too long. Call this about once a second."""

@@ -10,16 +10,19 @@ import logging
 import os
 import resource
 import socket
-import sys
 import time
 from collections.abc import Sequence
+from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
+from esker.node.flags import unix_path
 from esker.node.listeners import listen
+from esker.node.process import soft_limit
 from esker.node.serve.connection import HttpConnection
 from esker.node.serve.site import Site
 from esker.node.tls_listener import TlsListener
+from esker.raft.net.sockets import enable_keepalive
 
 if TYPE_CHECKING:
     from esker.node.tls import Tls
@@ -33,7 +36,7 @@ connections to other members need them.
 
 SWEEP_SECONDS = 1.0
 
-KEEPALIVE_IDLE_SECONDS, KEEPALIVE_INTERVAL_SECONDS, KEEPALIVE_PROBES = 30, 10, 3
+KEEPALIVE_IDLE_SECONDS, KEEPALIVE_INTERVAL_SECONDS = 30, 10
 """The system probes a silent connection after 30 s, and then every 10 s. After 3 probes without
 an answer it ends the connection. So the member notices within a minute that a client's machine
 has disappeared, even if a stream has nothing to send.
@@ -44,8 +47,7 @@ def connections_max() -> int:
     """Return how many clients may be connected: the limit of `ulimit -n` without the reserved
     files.
     """
-    soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-    return sys.maxsize if soft == resource.RLIM_INFINITY else soft - RESERVED_FILES
+    return soft_limit(resource.RLIMIT_NOFILE) - RESERVED_FILES
 
 
 class HttpServer:
@@ -56,6 +58,7 @@ class HttpServer:
         self.metrics = metrics
         self._loop = asyncio.get_running_loop()
         self._listeners: list[asyncio.Server | TlsListener] = []
+        self._socket_files: list[str] = []
         self._sweeper: asyncio.TimerHandle | None = None
 
     async def start(
@@ -77,10 +80,15 @@ class HttpServer:
                 reason = os.strerror(number) if number > 0 else error
                 raise OSError(error.errno, f"cannot listen on {url}: {reason}") from error
             self._listeners.append(listener)
+            if path := unix_path(url):
+                self._socket_files.append(path)
             ports = [each for each in listener.sockets if each.family != socket.AF_UNIX]
             addresses = [listening.getsockname()[:2] for listening in ports]
             for listening in ports:
-                _keep_alive(listening)
+                # Accepted connections inherit these options.
+                enable_keepalive(
+                    listening, idle=KEEPALIVE_IDLE_SECONDS, interval=KEEPALIVE_INTERVAL_SECONDS
+                )
             places = " ".join(f"{host}:{port}" for host, port in addresses)
             log.info("listening for clients", extra={"url": url, "addresses": places})
             bound += addresses
@@ -111,22 +119,11 @@ class HttpServer:
         """Accept no more connections, and give running requests `grace` seconds to finish."""
         for listener in self._listeners:
             listener.close()
+        while self._socket_files:
+            with suppress(FileNotFoundError):
+                os.unlink(self._socket_files.pop())
         if self._sweeper is not None:
             self._sweeper.cancel()
         await asyncio.gather(
             *(each.connections.stop(grace) for each in (self.clients, self.metrics))
         )
-
-
-def _keep_alive(listening: Any) -> None:
-    """Make the system probe silent clients. Each connection inherits these settings from the
-    socket that accepts it.
-    """
-    listening.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-    for name, value in (
-        ("TCP_KEEPIDLE", KEEPALIVE_IDLE_SECONDS),
-        ("TCP_KEEPINTVL", KEEPALIVE_INTERVAL_SECONDS),
-        ("TCP_KEEPCNT", KEEPALIVE_PROBES),
-    ):
-        if hasattr(socket, name):
-            listening.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)

@@ -28,7 +28,7 @@ from esker.node.apply.requests import Asker, AuthRequest
 from esker.node.checks import check
 from esker.node.consensus import Consensus
 from esker.node.passwords import Passwords
-from esker.node.proposals import Done
+from esker.node.proposals import Done, GiveUp
 from esker.node.services.request_tasks import NextTurn
 from esker.node.tokens import digest_of, new_letters
 from esker.node.waiting import answer_of
@@ -70,11 +70,11 @@ class AuthService:
         self._passwords = passwords
         self._next_turn = next_turn
 
-    def change(self, request: AuthRequest, asker: Asker, done: Done) -> None:
+    def change(self, request: AuthRequest, asker: Asker, done: Done) -> GiveUp | None:
         """Propose a request without a password. A password must be hashed before it is proposed,
         so such requests have their own methods.
         """
-        self._consensus.propose(request, done, asker)
+        return self._consensus.propose(request, done, asker)
 
     # -- passwords
 

@@ -37,25 +37,23 @@ class Kv:
     def range(self, request: RangeRequest, asker: Asker, done: Done) -> GiveUp:
         return self._reader.read(request, done, asker)
 
-    def put(self, request: PutRequest, asker: Asker, done: Done) -> None:
-        self._consensus.propose(request, done, asker)
+    def put(self, request: PutRequest, asker: Asker, done: Done) -> GiveUp | None:
+        return self._consensus.propose(request, done, asker)
 
-    def delete_range(self, request: DeleteRangeRequest, asker: Asker, done: Done) -> None:
-        self._consensus.propose(request, done, asker)
+    def delete_range(self, request: DeleteRangeRequest, asker: Asker, done: Done) -> GiveUp | None:
+        return self._consensus.propose(request, done, asker)
 
     def txn(self, request: TxnRequest, asker: Asker, done: Done) -> GiveUp | None:
         if is_read_only(request):
             return self._reader.read(request, done, asker)
-        self._consensus.propose(request, done, asker)
-        return None
+        return self._consensus.propose(request, done, asker)
 
-    def compact(self, request: CompactionRequest, asker: Asker, done: Done) -> None:
+    def compact(self, request: CompactionRequest, asker: Asker, done: Done) -> GiveUp | None:
         """Delete the history before a revision. With `physical`, answer only when the old rows
         are deleted from this member's disk.
         """
         if not request.physical:
-            self._consensus.propose(request, done, asker)
-            return
+            return self._consensus.propose(request, done, asker)
 
         def applied(result: object) -> None:
             if isinstance(result, Exception) and not isinstance(result, Compacted):
@@ -63,4 +61,4 @@ class Kv:
             else:
                 self._compactor.barrier(lambda: done(result))
 
-        self._consensus.propose(request, applied, asker)
+        return self._consensus.propose(request, applied, asker)

@@ -69,16 +69,16 @@ class LeaseService:
         self._next_turn = next_turn
         self._lists = asyncio.Semaphore(LISTS_MAX)
 
-    def grant(self, request: LeaseGrantRequest, asker: Asker, done: Done) -> None:
+    def grant(self, request: LeaseGrantRequest, asker: Asker, done: Done) -> GiveUp | None:
         """Grant a lease. If the client has given no id, or a TTL below the minimum, this member
         fills in the value. So all members apply the same values.
         """
         number = request.ID or self._consensus.request_id() & INT64_MAX
         ttl = max(request.TTL, self._leases.ttl_min)
-        self._consensus.propose(LeaseGrantRequest(ttl, number), done, asker)
+        return self._consensus.propose(LeaseGrantRequest(ttl, number), done, asker)
 
-    def revoke(self, request: LeaseRevokeRequest, asker: Asker, done: Done) -> None:
-        self._consensus.propose(request, done, asker)
+    def revoke(self, request: LeaseRevokeRequest, asker: Asker, done: Done) -> GiveUp | None:
+        return self._consensus.propose(request, done, asker)
 
     async def time_to_live(
         self, request: LeaseTimeToLiveRequest, asker: Asker

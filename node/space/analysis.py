@@ -87,5 +87,10 @@ def _read(
             if progress is not None:
                 progress(min(size, earlier + parts * histories.size), size)
         return histories, FileFacts(
-            *source.sizes(), histories.first, histories.last, source.compact_revision, source.leases
+            *source.sizes(),
+            histories.first,
+            histories.last,
+            source.compact_revision,
+            source.leases,
+            source.other_tables,
         )

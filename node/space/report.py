@@ -11,12 +11,14 @@ from esker.node.space.causes import Finding, find_causes
 from esker.node.space.prefixes import Keys, Prefix, summed, tree
 
 TOP_KEYS = 10
+PAGE_BYTES = 4096
 
 
 class FileFacts(msgspec.Struct):
     """Everything that the report needs to know about a database, besides the histories.
 
     - `file`, `used`: the bytes of all pages, and of the pages that are not free.
+    - `other_tables`: the part of `used` that is outside the table of keys.
     - `leases`: the TTL of each lease in seconds.
     """
 
@@ -26,6 +28,7 @@ class FileFacts(msgspec.Struct):
     last_revision: int
     compact_revision: int
     leases: Mapping[int, int]
+    other_tables: int = 0
 
 
 class Sum(msgspec.Struct):
@@ -60,6 +63,7 @@ class SpaceReport(msgspec.Struct):
 
     - `first_revision`, `last_revision`: how far back the history reaches.
     - `compact_revision`: the revision of the last compaction; 0 if there was none.
+    - `other_tables`: the part of the overhead that no compaction frees, such as leases and users.
     """
 
     sums: Sum
@@ -71,6 +75,7 @@ class SpaceReport(msgspec.Struct):
     findings: list[Finding]
     tree: Prefix
     top_keys: list[TopKey]
+    other_tables: int = 0
 
     @property
     def compaction_frees(self) -> int:
@@ -79,12 +84,14 @@ class SpaceReport(msgspec.Struct):
 
     @property
     def defragmentation_frees(self) -> int:
-        """The bytes that a defragmentation returns to the disk after a compaction. The overhead
-        shrinks with the data.
+        """The bytes that a defragmentation returns to the disk after a compaction. The overhead of
+        the key table shrinks with its data, down to one page.
         """
         sums = self.sums
         freed = self.compaction_frees
-        return sums.free + freed + sums.overhead * freed // max(1, sums.live + freed)
+        key_pages = sums.live + freed + sums.overhead - self.other_tables
+        left = key_pages * sums.live // max(1, sums.live + freed)
+        return sums.free + max(0, key_pages - max(left, PAGE_BYTES))
 
 
 def make_report(keys: Keys, facts: FileFacts, prefix: bytes) -> SpaceReport:
@@ -114,4 +121,5 @@ def make_report(keys: Keys, facts: FileFacts, prefix: bytes) -> SpaceReport:
         find_causes(keys, compacted=facts.compact_revision > 0, leases=facts.leases),
         tree(shown, prefix),
         [TopKey(key, each.size, each.old_size, each.revisions) for key, each in top],
+        facts.other_tables,
     )

@@ -7,7 +7,7 @@ from __future__ import annotations
 import os
 import re
 import struct
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from enum import Enum
 from itertools import islice
@@ -67,10 +67,12 @@ class Source(Protocol):
 
     - `compact_revision`: the revision of the last compaction; 0 if there was none.
     - `leases`: the TTL of each lease in seconds.
+    - `other_tables`: the bytes of the pages in use outside the table of keys.
     """
 
     compact_revision: int
     leases: dict[int, int]
+    other_tables: int
 
     @property
     def size(self) -> int:
@@ -101,6 +103,7 @@ class EtcdFile:
         for bucket in file.buckets:
             if bucket not in (b"key", b"meta", b"lease"):
                 list(file.leaves(bucket))  # This counts their pages.
+        self.other_tables = file.pages_read * file.page_size
         self._leaves = file.leaves(b"key") if half is None else file.halves(b"key")[half.value]
         self._pages_of_older = file.pages_read if half is Half.NEWER else 0
 
@@ -141,6 +144,7 @@ class EskerFile:
                 int.from_bytes(key, "big", signed=True): msgspec.msgpack.decode(value)["TTL"]
                 for key, value in txn.cursor(self._tables[b"lease"])
             }
+            self.other_tables = self._used(txn, names - {b"key"})
 
     @property
     def size(self) -> int:
@@ -172,13 +176,15 @@ class EskerFile:
 
     def sizes(self) -> tuple[int, int]:
         with self._environment.begin() as txn:
-            stats = [txn.stat(), *map(txn.stat, self._tables.values())]
-        used = 2 + sum(
-            stat["branch_pages"] + stat["leaf_pages"] + stat["overflow_pages"] for stat in stats
-        )
+            used, page_bytes = self._used(txn, self._tables), txn.stat()["psize"]
         pages = self._environment.info()["last_pgno"] + 1
-        page_bytes = stats[0]["psize"]
-        return pages * page_bytes, 0 if self._half is Half.NEWER else used * page_bytes
+        return pages * page_bytes, 0 if self._half is Half.NEWER else used
+
+    def _used(self, txn: lmdb.Transaction, names: Iterable[bytes]) -> int:
+        """Return the bytes of these tables, of the list of tables, and of the two meta pages."""
+        stats = [txn.stat(), *(txn.stat(self._tables[name]) for name in names)]
+        pages = sum(s["branch_pages"] + s["leaf_pages"] + s["overflow_pages"] for s in stats)
+        return int((2 + pages) * stats[0]["psize"])
 
 
 @contextmanager

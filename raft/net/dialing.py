@@ -19,7 +19,7 @@ from esker.raft.net.handshake import (
     explain,
     read_answer,
 )
-from esker.raft.net.sockets import PeerUrl, Sockets
+from esker.raft.net.sockets import PeerUrl, Sockets, enable_keepalive
 
 HANDSHAKE_SECONDS = 5.0
 """The time limit for TCP, TLS and the handshake together. They need several round trips, which
@@ -120,12 +120,6 @@ def tune_socket(transport: asyncio.BaseTransport) -> None:
     if sock is None or sock.family not in (socket.AF_INET, socket.AF_INET6):
         return
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-    for option, value in (
-        ("TCP_USER_TIMEOUT", UNACKNOWLEDGED_MS),
-        ("TCP_KEEPIDLE", 5),
-        ("TCP_KEEPINTVL", 2),
-        ("TCP_KEEPCNT", 3),
-    ):
-        if hasattr(socket, option):
-            sock.setsockopt(socket.IPPROTO_TCP, getattr(socket, option), value)
+    enable_keepalive(sock, idle=5, interval=2)
+    if hasattr(socket, "TCP_USER_TIMEOUT"):
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, UNACKNOWLEDGED_MS)

@@ -33,6 +33,7 @@ class PeerUrl(msgspec.Struct, frozen=True):
         Raises ValueError for any other URL, and for a host name to which no connection is possible.
         """
         parts = urlsplit(url)
+        check_brackets(parts.netloc)
         if parts.scheme not in ("http", "https") or not parts.hostname or parts.port is None:
             raise ValueError(f"a peer URL must be http(s)://host:port, not {url!r}")
         if parts.path or parts.query or parts.fragment or parts.username is not None:
@@ -45,6 +46,12 @@ class PeerUrl(msgspec.Struct, frozen=True):
 
     def __str__(self) -> str:
         return f"{self.host}:{self.port}"
+
+
+def check_brackets(netloc: str) -> None:
+    """Raise ValueError with a hint if `host:port` has an IPv6 address without brackets."""
+    if netloc.rpartition("@")[2].count(":") > 1 and "[" not in netloc:
+        raise ValueError("put an IPv6 address in brackets, as in http://[::1]:2379")
 
 
 def dual_stack_socket(host: str, port: int, backlog: int = 100) -> socket.socket | None:
@@ -63,6 +70,18 @@ def dual_stack_socket(host: str, port: int, backlog: int = 100) -> socket.socket
     )
     listening.setblocking(False)
     return listening
+
+
+def enable_keepalive(sock: Any, *, idle: int, interval: int) -> None:
+    """Probe a silent TCP peer after `idle` seconds and then every `interval` seconds, and drop the
+    connection after three unanswered probes.
+    """
+    sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    # macOS calls the idle time TCP_KEEPALIVE.
+    idle_option = "TCP_KEEPIDLE" if hasattr(socket, "TCP_KEEPIDLE") else "TCP_KEEPALIVE"
+    for name, value in ((idle_option, idle), ("TCP_KEEPINTVL", interval), ("TCP_KEEPCNT", 3)):
+        if hasattr(socket, name):
+            sock.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
 
 
 class Listener(Protocol):

@@ -104,6 +104,20 @@ class _Naming:
             error.filename = error.filename or self._path
 
 
+def _full_fsync(descriptor: int) -> None:
+    """Flush a file or directory to stable storage. On macOS, fsync alone leaves the data in the
+    drive's cache.
+    """
+    if hasattr(fcntl, "F_FULLFSYNC"):
+        try:
+            fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)
+            return
+        except OSError as error:
+            if error.errno not in (errno.ENOTSUP, errno.EINVAL):  # Network file systems lack it.
+                raise
+    os.fsync(descriptor)
+
+
 class OsFile:
     """A DiskFile over a file descriptor. Its errors name `path`."""
 
@@ -140,22 +154,24 @@ class OsFile:
         start = self.size()
         if size <= start:
             return
-        try:
-            with self._naming:
-                os.posix_fallocate(self._descriptor, start, size - start)
-        except OSError as error:
-            if error.errno not in _NO_PREALLOCATION:
-                raise
-            for offset in range(start, size, len(_ZEROS)):
-                self.write_at(offset, _ZEROS[: size - offset])
+        if hasattr(os, "posix_fallocate"):
+            try:
+                with self._naming:
+                    os.posix_fallocate(self._descriptor, start, size - start)
+                return
+            except OSError as error:
+                if error.errno not in _NO_PREALLOCATION:
+                    raise
+        for offset in range(start, size, len(_ZEROS)):
+            self.write_at(offset, _ZEROS[: size - offset])
 
     def sync_data(self) -> None:
         with self._naming:
-            os.fdatasync(self._descriptor)
+            getattr(os, "fdatasync", _full_fsync)(self._descriptor)
 
     def sync(self) -> None:
         with self._naming:
-            os.fsync(self._descriptor)
+            _full_fsync(self._descriptor)
 
     def close(self) -> None:
         os.close(self._descriptor)
@@ -205,7 +221,7 @@ class OsDisk:
         descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         try:
             with _Naming(path):
-                os.fsync(descriptor)
+                _full_fsync(descriptor)
         finally:
             os.close(descriptor)
 

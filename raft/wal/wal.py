@@ -344,6 +344,11 @@ class Wal:
             self._segments.remove(segment)
         self._disk.sync_dir(self._path)
 
+    @property
+    def segment_path(self) -> str:
+        """The path of the segment that receives appends. Any thread may read it."""
+        return self._join(self._segments[-1].name)
+
     def _join(self, name: str) -> str:
         return f"{self._path}/{name}"
 

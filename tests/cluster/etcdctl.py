@@ -45,9 +45,6 @@ REPLACED = (
     # Term, index and applied index, first as members of an object, then in their columns.
     (r'((?i:raft_?term|raft(?:applied)?index)"? ?: ?)\d+', r"\1<number>"),
     (r"((?:true|false) ?[,|]) \d+(,| \|) \d+(,| \|) \d+", r"\1 <number>\2 <number>\3 <number>"),
-    # The hash covers the rows of the database, and their format is esker's own.
-    (r"\b\d{6,10}$|\b\d{6,10}(?= \|)", "<hash>"),
-    (r'("(?i:hash)" ?: ?)\d+', r"\1<hash>"),
     # esker reports the release of etcd whose API it serves.
     (r"\b3\.[4-6]\.\d+\b", "<version>"),
 )

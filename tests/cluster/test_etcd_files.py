@@ -79,6 +79,37 @@ def test_from_etcd_and_back(name: str, tmp_path: Path) -> None:
         assert hash_kv(etcd)[0] == HASH_KV[name]
 
 
+@pytest.mark.parametrize("name", HASH_KV)
+def test_a_restored_member_has_the_hash_of_etcd(
+    name: str, new_cluster: NewCluster, tmp_path: Path
+) -> None:
+    cluster = new_cluster(1)
+    member = cluster[0]
+    ok(
+        *("snapshot", "restore", str(unpack(name, tmp_path)), "--name", member.name),
+        *("--data-dir", str(member.data_dir), "--initial-advertise-peer-urls", member.peer_url),
+        *("--initial-cluster", member.flags["initial-cluster"]),
+        at="unused",
+    )
+    assert cluster.start()[0].client.hash_kv()[0] == HASH_KV[name]
+
+
+def test_the_hash_at_a_compacted_revision_is_the_one_from_before(new_cluster: NewCluster) -> None:
+    """The expected values are those of etcd 3.6.4."""
+    client = new_cluster(1).start()[0].client
+    assert client.hash_kv() == (1084519789, -1, 1)
+    write_history(client)
+    for revision in (100, 200):
+        client.compact(revision, physical=True)
+    client.delete(*ALL)
+    assert [client.hash_kv(revision) for revision in (100, 200, 250, 0)] == [
+        (3462641561, -1, 346),
+        (4122941127, 100, 346),
+        (1534193281, 200, 346),
+        (1754260350, 200, 346),
+    ]
+
+
 def write_history(client: Client) -> None:
     """Write the same history to any server: leases, binary keys, deletes, and transactions."""
     for lease, ttl in LEASES.items():

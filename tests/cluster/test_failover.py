@@ -7,11 +7,13 @@ from __future__ import annotations
 
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 
 import pytest
 
 from tests.cluster.client import NO_ANSWER, ApiError, Client
+from tests.cluster.conftest import NewCluster
 from tests.cluster.grpc_client import GrpcClient
 from tests.cluster.harness import PATIENT, Cluster, Member, wait_until
 
@@ -106,10 +108,48 @@ def test_requests_sent_to_a_dead_leader_are_answered_soon(patient_cluster: Clust
         writer.join()
     told = {text for writer in writers for text in writer.refused}
     lost = "etcdserver: request timed out, possibly due to previous leader failure"
-    assert told <= {lost, "etcdserver: no leader"}
+    assert told <= {lost}
     written = [key for writer in writers for key in writer.acknowledged]
     for member in followers:
         found = {row.key for row in member.client.everything()}
         assert found.issuperset(written)
     cluster.start()
     cluster.wait_same_history()
+
+
+def leaderless_pair(new_cluster: NewCluster) -> tuple[Member, Member]:
+    """(running, frozen): two members, of which the first has given up on the second."""
+    running, frozen = new_cluster(2).start()
+    frozen.pause()
+    wait_until("there is no leader", lambda: "leader" not in running.client.status())
+    return running, frozen
+
+
+def wait_pending(member: Member, count: int) -> None:
+    wait_until(
+        f"{count} proposals are pending",
+        lambda: member.client.metrics()["etcd_server_proposals_pending"] == count,
+    )
+
+
+@pytest.mark.parametrize("kind", [Client, GrpcClient])
+def test_a_write_waits_for_the_election(new_cluster: NewCluster, kind: type[Client]) -> None:
+    running, frozen = leaderless_pair(new_cluster)
+    with closing(kind(running.client_url, 15.0)) as client, ThreadPoolExecutor(1) as pool:
+        put = pool.submit(client.put, b"key", b"value")
+        wait_pending(running, 1)
+        frozen.resume()
+        assert put.result() == 2
+
+
+def test_a_write_that_times_out_without_a_leader_is_never_applied(new_cluster: NewCluster) -> None:
+    running, frozen = leaderless_pair(new_cluster)
+    with pytest.raises(ApiError, match="etcdserver: request timed out"):
+        running.client.put(b"timed out", b"")
+    with closing(GrpcClient(running.client_url, 0.3)) as impatient, pytest.raises(NO_ANSWER):
+        impatient.put(b"canceled", b"")
+    wait_pending(running, 0)
+    frozen.resume()
+    running.wait_healthy()
+    running.client.put(b"later", b"")
+    assert [row.key for row in running.client.everything()] == [b"later"]

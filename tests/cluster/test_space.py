@@ -192,3 +192,15 @@ def test_deleted_keys_make_a_full_cluster_writable_again(new_cluster) -> None:
         return True
 
     wait_until("a write succeeds", writable, 150)
+
+
+def test_a_member_enforces_its_quota_on_writes_through_other_members(new_cluster) -> None:
+    cluster = new_cluster(**ALL_HISTORY)
+    small, large = cluster[0], cluster[1]
+    small.flags["quota-backend-bytes"] = "1000000"
+    cluster.start()
+    with pytest.raises(ApiError, match=EXCEEDED):
+        for number in range(10):
+            large.client.put(b"%d" % number, bytes(300_000))
+            assert small.client.get(b"%d" % number, keys_only=True)
+    assert large.client.alarms() == [{"memberID": str(small.id), "alarm": "NOSPACE"}]

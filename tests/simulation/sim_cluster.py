@@ -306,6 +306,7 @@ class SimMember:
             faults=faults_in(disk),
             find_place=self._find_place,
             port=partial(_Port, self),
+            guard_files=lambda opened, fail: asyncio.sleep(0),
             settle=lambda: None,
             watch_limits=cluster.watch_limits,
         )

@@ -47,9 +47,16 @@ KNOWS = {
         *("node.serve", "node.services", "node.wire", "node.apply", "node.version"),
         *("node.consensus", "node.reader", "node.large_answers", "node.proposals"),
         *("node.listeners", "node.scheduler", "node.tls", "node.tls_listener", "mvcc.steps"),
+        *("node.flags", "node.process", "raft.net.rare_warnings", "raft.net.sockets"),
         *KV_TYPES,
     ),
-    "node.ctl": ("node.ctl", "node.space", "node.wire.fields", "node.wire.messages"),
+    "node.ctl": (
+        "node.ctl",
+        "node.space",
+        "node.wire.fields",
+        "node.wire.messages",
+        "raft.net.sockets",
+    ),
     # `snapshot restore` and `convert` write the files of a server, and so need the server's layout.
     "node.ctl.snapshot": ("node.ctl", "node.restore", "node.etcd_files", "mvcc.bbolt"),
     "node.space": ("node.space", "mvcc.bbolt", "mvcc.schema"),

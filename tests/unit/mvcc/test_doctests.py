@@ -16,7 +16,7 @@ from esker.mvcc import (
     tree_index,
     watcher_group,
 )
-from esker.mvcc.bbolt import crc32c, layout, reader
+from esker.mvcc.bbolt import layout, reader
 
 MODULES = [
     key_index,
@@ -27,7 +27,6 @@ MODULES = [
     store,
     tree_index,
     watcher_group,
-    crc32c,
     layout,
     reader,
 ]

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import zlib
 from unittest.mock import patch
 
+import google_crc32c
 import pytest
 
 from esker.mvcc.backend import KEY
@@ -46,12 +46,20 @@ def compact(store: Store, revision: int, limit: int = 1000) -> None:
         pass
 
 
-def test_it_is_the_crc_of_keys_and_rows():
+def test_it_is_the_crc32c_of_row_keys_and_messages():
+    message = b"\x0a\x01%b\x10\x02\x18\x02\x20\x01\x2a\x011"
+    text = b"key" + row_key(2, 0) + message % b"a" + row_key(2, 1) + message % b"b"
+    assert hash_of(filled(), 2) == HashKV(google_crc32c.value(text), 2, -1, 5)
+
+
+def test_a_compaction_remembers_the_hash_from_before():
     store = filled()
-    crc = 0
-    for key, row in store.backend.range(KEY, b"\0", b"\xff", 5):
-        crc = zlib.crc32(key + row, crc)
-    assert hash_of(store, 4) == HashKV(crc, 4, -1, 5)
+    for revision in (3, 5):
+        before = hash_of(store, revision)
+        job = store.compact(revision, hashed=True)
+        while not job.step(1):
+            pass
+        assert store.compaction_hashes[-1] == before != hash_of(store, revision)
 
 
 @pytest.mark.parametrize("revision", [1, 2, 3, 4, 5])
@@ -65,7 +73,7 @@ def test_every_revision_has_its_own():
     store = filled()
     hashes = [hash_of(store, revision).hash for revision in range(1, 6)]
     assert len(set(hashes)) == 5
-    assert hashes[0] == 0
+    assert hashes[0] == 1084519789, "as in etcd"
     assert hash_of(store) == hash_of(store, 5)
 
 

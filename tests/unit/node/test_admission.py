@@ -48,8 +48,8 @@ def machine(monkeypatch: pytest.MonkeyPatch) -> Machine:
 
 
 def new_admission(machine: Machine, used_bytes: int = 0) -> Admission:
-    backend = SimpleNamespace(size=lambda: BackendSize(10_000, used_bytes))
-    replica: Any = SimpleNamespace(store=machine.store, backend=backend)
+    backend = SimpleNamespace(size=lambda: BackendSize(10_000, used_bytes), pending_bytes=lambda: 0)
+    replica: Any = SimpleNamespace(store=machine.store, backend=backend, index_observers=[])
     return Admission(replica, Quota(1000, machine.applier.quota), txn_ops_max=3)
 
 

@@ -169,8 +169,8 @@ async def test_pauses_begin_with_the_first_slice_and_end_when_no_client_writes(
     monkeypatch.setattr(asyncio, "sleep", sleep)
     backend = FakeBackend()
     compactor = compactor_of(backend, batch_rows=10_000)
-    finished: asyncio.Future[int] = loop.create_future()
-    compactor.observers.append(finished.set_result)
+    finished: asyncio.Future[str] = loop.create_future()
+    compactor._hit = lambda name: name.endswith("finished_durable") and finished.set_result(name)
     task = asyncio.create_task(compactor.run())
     compactor.submit(FakeJob(backend, 5, 5))
     await finished
@@ -199,11 +199,11 @@ async def test_the_end_of_each_job_is_told_when_it_is_durable(
     running: tuple[Compactor, FakeBackend],
 ) -> None:
     compactor, backend = running
-    told: list[tuple[int, str]] = []
-    compactor.observers.append(lambda revision: told.append((revision, backend.events[-1])))
+    told: list[str] = []
     done = asyncio.Event()
-    compactor.submit(FakeJob(backend, 5, 2))
-    compactor.submit(FakeJob(backend, 9, 1))
+    for job in (FakeJob(backend, 5, 2), FakeJob(backend, 9, 1)):
+        compactor.submit(job)
+        compactor.barrier(lambda: told.append(backend.events[-1]))
     compactor.barrier(done.set)
     await done.wait()
-    assert told == [(5, "commit"), (9, "commit")]
+    assert told == ["commit", "commit"]

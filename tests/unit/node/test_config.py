@@ -288,6 +288,10 @@ URLS = [
     ("http://u@h:1", "URL 'http://u@h:1' does not have the form scheme://host:port"),
     ("http://h:1/", "URL 'http://h:1/' must not contain a path"),
     ("http://h:1?q", "URL 'http://h:1?q' must not contain a path"),
+    (
+        "http://::1:2379",
+        "'http://::1:2379' is not a URL: put an IPv6 address in brackets, as in http://[::1]:2379",
+    ),
     ("http://h:65536", "'http://h:65536' is not a URL: Port out of range 0-65535"),
 ]
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from types import SimpleNamespace
 from typing import Any
 
@@ -12,7 +11,6 @@ import pytest
 from esker.mvcc.errors import Compacted, FutureRevision
 from esker.mvcc.hash_kv import HashKV
 from esker.node.corruption_check import (
-    HASHES_MAX,
     CorruptionCheck,
     CorruptMember,
     HashAnswer,
@@ -58,10 +56,8 @@ class FakeCluster:
         self.raised: list[AlarmRequest] = []
         self.alarms = SimpleNamespace(raised=lambda member, alarm: member in self.old_alarms)
         self.old_alarms: set[int] = set()
-        self.store = SimpleNamespace(current_rev=20, compact_rev=10)
+        self.store = SimpleNamespace(current_rev=20, compact_rev=10, compaction_hashes=[])
         self.applier = SimpleNamespace(members=self.members, alarms=self.alarms)
-        self.compactor = SimpleNamespace(observers=[])
-        self.store_observers: list[Any] = []
         self.config = SimpleNamespace()
         self.own: Any = [HashKV(5, 20, 10, 20)]
         self.transport = SimpleNamespace(call=self._call)
@@ -180,50 +176,31 @@ async def test_at_the_start_any_other_history_is_refused() -> None:
         await check_of(cluster).check_at_start()
 
 
-async def test_hashes_of_compactions_are_kept_and_given_and_forgotten() -> None:
+async def test_the_newest_compaction_hash_is_compared_once() -> None:
     cluster = FakeCluster()
-    cluster.config = SimpleNamespace(
-        corrupt_check_time=0, compact_hash_check_enabled=True, compact_hash_check_time=60_000
-    )
     check = check_of(cluster)
-    running = asyncio.create_task(check.run())
-    for revision in range(1, HASHES_MAX + 3):
-        cluster.own = [HashKV(100 + revision, revision, revision, 20)]
-        for finished in cluster.compactor.observers:
-            finished(revision)
-        await asyncio.sleep(0.001)
-    cluster.own = [Compacted(1, 2)]
-
-    async def answer(revision: int) -> int | None:
-        body = msgspec.msgpack.encode(HashQuestion(revision))
-        told = await cluster.peer_calls.serve(B, PeerCall.HASH_KV, body)
-        return msgspec.msgpack.decode(told, type=HashAnswer).hash
-
-    assert [await answer(number) for number in (2, 3, 12)] == [None, 103, 112]
+    cluster.store.compaction_hashes += [HashKV(111, 11, 10, 20), HashKV(112, 12, 11, 20)]
     with pytest.raises(CallFailed):
-        await answer(0)
-    cluster.answers = {B: HashAnswer(112, 12, 20, 10), C: HashAnswer(7, 12, 20, 10)}
+        await cluster.peer_calls.serve(B, PeerCall.HASH_KV, msgspec.msgpack.encode(HashQuestion(0)))
+    cluster.answers = {B: HashAnswer(112, 11, 20, 10), C: HashAnswer(7, 11, 20, 10)}
     await check.check_compactions()
     await check.check_compactions()
     assert cluster.suspects == [C]
     assert cluster.asked == [12, 12], "each compaction is compared once"
-    cluster.store = SimpleNamespace(current_rev=20, compact_rev=10)
-    for replaced_by in cluster.store_observers:
-        replaced_by(cluster.store)
-    assert await answer(12) is None, "a snapshot brought another store"
-    running.cancel()
 
 
 async def test_a_compaction_may_end_while_others_are_compared() -> None:
     """The others are asked about compactions 3 and 2, and number 4 comes between."""
     cluster = FakeCluster()
     check = check_of(cluster)
-    check._hashes.extend(HashKV(100 + number, number, number, 20) for number in (2, 3))
+    cluster.store.compaction_hashes.extend(
+        HashKV(100 + number, number, number, 20) for number in (2, 3)
+    )
     cluster.answers = {B: HashAnswer(None, 0, 20, 10), C: PeerUnavailable("down")}
     calling = cluster.transport.call
 
     async def call(*asked: object) -> bytes:
-        check._hashes.append(HashKV(104, 4, 4, 20))
+        cluster.store.compaction_hashes.append(HashKV(104, 4, 4, 20))
         return await calling(*asked)
 
     cluster.transport.call = call

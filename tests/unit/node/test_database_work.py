@@ -147,6 +147,7 @@ class FakeStore:
     def __init__(self, name: str) -> None:
         self.name = name
         self.compact_rev = 1
+        self.compaction_hashes = ()
 
     def check_revision(self, revision: int) -> int:
         return revision

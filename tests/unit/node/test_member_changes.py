@@ -313,7 +313,7 @@ async def test_an_answer_that_does_not_come_leaves_the_outcome_open() -> None:
         await changes_of(cluster).remove(2)
 
 
-async def test_no_leader_is_said_at_once_and_a_follower_does_not_act() -> None:
+async def test_no_leader_is_reported_after_the_timeout_and_a_follower_does_not_act() -> None:
     cluster = FakeCluster(leader=0)
     changes = changes_of(cluster)
     with pytest.raises(errors.NoLeader):

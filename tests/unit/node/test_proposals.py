@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from esker.node.apply.errors import LeaderFailed, RequestTimedOut
+from esker.node.apply.errors import LeaderFailed, NoLeader, RequestTimedOut
 from esker.node.proposals import Proposals
 
 
@@ -66,3 +66,19 @@ def test_proposals_forwarded_to_a_dead_leader_are_lost() -> None:
         assert [type(error) for error in answers] == [LeaderFailed]
     assert proposals.take(2) is None
     assert proposals.take(3) is not None, "it went to the next leader"
+
+
+def test_a_held_proposal_outlives_a_dead_leader_but_not_its_deadline() -> None:
+    proposals = Proposals(1, first_id=0)
+    answers: list[object] = []
+    for number in (1, 2, 3):
+        proposals.register(number, None, answers.append, float(number))
+        proposals.hold(number, b"entry")
+    proposals.leader_gone()
+    proposals.give_up_lost()
+    proposals.expire(1.5)
+    proposals.withdraw(2)
+    assert [type(error) for error in answers] == [RequestTimedOut, NoLeader]
+    assert proposals.release_held() == {3: b"entry"}
+    proposals.withdraw(3)
+    assert proposals.take(3) is not None, "Raft has the entry, so it cannot be withdrawn"

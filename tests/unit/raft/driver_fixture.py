@@ -9,7 +9,7 @@ from pathlib import Path
 
 from esker.raft.config import DriverConfig
 from esker.raft.core.config import Config
-from esker.raft.core.errors import ConfChangeRefused, ProposalDropped
+from esker.raft.core.errors import ConfChangeRefused
 from esker.raft.core.message import Message, MessageType
 from esker.raft.core.types import ConfState, HardState, Snapshot, SoftState
 from esker.raft.driver import RaftDriver
@@ -209,7 +209,7 @@ class Machine:
     def read_ready(self, token: int, index: int) -> None:
         self.reads.append((token, index))
 
-    def dropped(self, ids: Sequence[int], error: ProposalDropped) -> None:
+    def dropped(self, ids: Sequence[int], entries: Sequence[bytes]) -> None:
         self.refused += ids
 
     async def open_snapshot(self) -> Copy:

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 from pathlib import Path
 
+import google_crc32c
 import pytest
 
-from esker.mvcc.bbolt.crc32c import crc32c_of
 from esker.mvcc.bbolt.reader import BboltFile
 from esker.mvcc.revision import is_tombstone
 from esker.node.etcd_files.convert import ConversionError, check_etcd_file, to_esker, to_etcd
@@ -38,7 +38,7 @@ def hash_kv(path: Path) -> int:
             if key > compacted or (not is_tombstone(key) and newest[key_of(record).key] == key):
                 yield from (key, record)
 
-    return crc32c_of(texts())
+    return google_crc32c.value(b"".join(texts()))
 
 
 @pytest.mark.parametrize("name", HASH_KV)

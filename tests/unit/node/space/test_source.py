@@ -13,8 +13,10 @@ from esker.mvcc.bbolt.writer import BboltWriter
 from esker.mvcc.revision import row_key
 from esker.node.etcd_files.convert import to_esker
 from esker.node.space import analysis
+from esker.node.space.analysis import analyse
 from esker.node.space.source import SourceError, open_source
 from tests.etcd_snapshots import unpack
+from tests.unit.node.space.story import Story
 
 WRITE = """
 import sys, lmdb
@@ -93,3 +95,14 @@ def test_a_damaged_row_of_etcd_is_reported(tmp_path: Path) -> None:
         open_source(str(etcd_file(tmp_path / "db", b"\n\x01k*\x05v"))) as source,
     ):
         list(source.changes())
+
+
+def test_a_defragmentation_never_returns_the_whole_file(tmp_path: Path) -> None:
+    story = Story()
+    story.leases = dict.fromkeys(range(1, 1000), 60)
+    empty = analyse(story.file(tmp_path / "empty"), b"", lambda done, total: None)
+    for number in range(100):
+        story.put(f"key{number}", bytes(1000))
+        story.delete(f"key{number}")
+    report = analyse(story.file(tmp_path / "full"), b"", lambda done, total: None)
+    assert abs(report.sums.file - report.defragmentation_frees - empty.sums.file) <= 4096
