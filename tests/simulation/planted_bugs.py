@@ -571,7 +571,7 @@ WATCHES = (
             "(options.start_rev or self.store.current_rev + 1)"
             " + (options.start_rev == self.store.current_rev)",
         ),
-        seed=8,
+        seed=6,
         within=200,
     ),
     bug(
@@ -582,7 +582,7 @@ WATCHES = (
             "if older or not self.watched:",
             "self._synced_rev = store.current_rev\n    if older or not self.watched:",
         ),
-        seed=12,
+        seed=2,
         within=200,
     ),
 )

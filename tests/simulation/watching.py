@@ -37,6 +37,7 @@ from tests.simulation.swarm import Options
 from tests.simulation.workload import Client
 
 _WIRE_SECONDS = 0.001
+_NEIGHBOR_ID = 1
 
 
 @dataclass(slots=True)
@@ -105,6 +106,9 @@ class _Stream:
 class _DirectStream(_Stream):
     """A stream that subscribes to the events of a member directly. It takes the member's responses
     whenever the member asks it to.
+
+    Real clients multiplex watchers on one stream, so a second watcher competes for the stream's
+    queue. Its responses are ignored.
     """
 
     def __init__(self, client: Watcher, member: SimMember, log: WatchLog) -> None:
@@ -114,25 +118,26 @@ class _DirectStream(_Stream):
         self._context = client.cluster.network.context
         self._arrival = 0.0
         self._subscription: Subscription = member.parts.watches.subscribe(self)
-        self._subscription.stream.watch(
-            WatchOptions(
-                key=log.key,
-                range_end=log.range_end,
-                start_rev=log.due,
-                no_put=log.no_put,
-                no_delete=log.no_delete,
-                prev_kv=log.prev_kv,
-                progress_notify=True,
-                fragment=log.fragment,
-            )
+        options = WatchOptions(
+            key=log.key,
+            range_end=log.range_end,
+            start_rev=log.due,
+            no_put=log.no_put,
+            no_delete=log.no_delete,
+            prev_kv=log.prev_kv,
+            progress_notify=True,
+            fragment=log.fragment,
         )
+        self._subscription.stream.watch(options._replace(watch_id=_NEIGHBOR_ID))
+        self._subscription.stream.watch(options)
 
     @property
     def full(self) -> bool:
         return self.deaf
 
     def flush(self) -> int:
-        responses = [self._joined(response) for response in self._subscription.stream.take()]
+        taken = self._subscription.stream.take()
+        responses = [self._joined(each) for each in taken if each.watch_id != _NEIGHBOR_ID]
         self._arrival = max(self._arrival + 1e-9, self._loop.time() + _WIRE_SECONDS)
         self._loop.call_at(
             self._arrival,
