@@ -19,6 +19,7 @@ from typing import Any
 from esker.node.ciphers import OPENSSL_NAMES
 from esker.node.config import NodeConfig
 from esker.node.tls_alert import ListenerContext
+from esker.node.tls_trust import configure_trust, presented_serials, read_revoked_serials
 
 log = logging.getLogger("esker.tls")
 
@@ -53,24 +54,24 @@ class Tls:
         self._required = required
         if prefix:
             self._certificate, self._key = config.peer_cert_file, config.peer_key_file
-            self._authority, self._revoked = config.peer_trusted_ca_file, config.peer_crl_file
+            self._authority, self._crl_file = config.peer_trusted_ca_file, config.peer_crl_file
             self._common_names = config.peer_cert_allowed_cn
             self._hostnames = config.peer_cert_allowed_hostname
         else:
             self._certificate, self._key = config.cert_file, config.key_file
-            self._authority, self._revoked = config.trusted_ca_file, config.client_crl_file
+            self._authority, self._crl_file = config.trusted_ca_file, config.client_crl_file
             self._common_names = config.client_cert_allowed_cn
             self._hostnames = config.client_cert_allowed_hostname
         if purpose == ssl.Purpose.SERVER_AUTH:
             # As in etcd, the revocation list is only for the certificates of callers.
-            self._revoked = ""
+            self._crl_file = ""
             if config.peer_client_cert_file:
                 self._certificate = config.peer_client_cert_file
                 self._key = config.peer_client_key_file
-        paths = self._certificate, self._key, self._authority, self._revoked
+        paths = self._certificate, self._key, self._authority, self._crl_file
         self._files = [path for path in paths if path]
         self._seen = self._look()
-        self._context = self._build()
+        self._context, self._revoked = self._build(), self._read_crl()
 
     def context(self) -> ssl.SSLContext:
         """The context for the next handshake, from the files as they are now, or as they were when
@@ -80,7 +81,7 @@ class Tls:
         if seen != self._seen:
             self._seen = seen
             try:
-                self._context = self._build()
+                self._context, self._revoked = self._build(), self._read_crl()
             except OSError as error:
                 log.error("certificates have changed, the old ones stay in use: %s", error)
             else:
@@ -103,6 +104,14 @@ class Tls:
             return f"its certificate is not for {' or '.join(map(repr, self._hostnames))}"
         return ""
 
+    def revocation(self, transport: asyncio.BaseTransport) -> str:
+        """The reason to reject a connection that presented a revoked certificate, or ""."""
+        if self._revoked:
+            for serial in presented_serials(transport.get_extra_info("ssl_object")):
+                if serial in self._revoked:
+                    return f"the certificate with serial number {serial:x} is revoked"
+        return ""
+
     def user_of(self, transport: asyncio.BaseTransport) -> str:
         """The common name of a client's certificate, where --client-cert-auth makes it a user."""
         if not self._config.client_cert_auth:
@@ -112,12 +121,24 @@ class Tls:
     def _look(self) -> list[tuple[int, int, int] | None]:
         return [_stamp(path) for path in self._files]
 
+    def _read_crl(self) -> frozenset[int]:
+        try:
+            return read_revoked_serials(self._crl_file) if self._crl_file else frozenset()
+        except OSError as error:
+            flag = f"--{self._prefix or 'client-'}crl-file"
+            raise OSError(f"{flag} {self._crl_file}: {_why(error)}") from error
+
     def _build(self) -> ssl.SSLContext:
         prefix, config = self._prefix, self._config
-        authority, revoked = self._authority, self._revoked
+        authority = self._authority
         certificate, key = self._certificate, self._key
+        context = (
+            ListenerContext(ssl.PROTOCOL_TLS_SERVER)
+            if self._purpose == ssl.Purpose.CLIENT_AUTH
+            else ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        )
         try:
-            context = _new_context(self._purpose, authority)
+            configure_trust(context, authority)
         except OSError as error:
             raise OSError(
                 f"--{prefix}trusted-ca-file {authority}: no certificates to be read ({_why(error)})"
@@ -129,8 +150,11 @@ class Tls:
                 f"--{prefix}cert-file {certificate} and --{prefix}key-file {key}: no certificate"
                 f" with its key to be read ({_why(error)})"
             ) from error
-        if revoked:
-            _refuse_revoked(context, f"--{prefix or 'client-'}crl-file {revoked}", revoked)
+        if self._crl_file:
+            # A session ticket holds only the leaf certificate, so a client could resume a session
+            # to hide its revoked intermediate CA.
+            context.options |= ssl.OP_NO_TICKET
+            context.num_tickets = 0
         if self._purpose == ssl.Purpose.CLIENT_AUTH and not prefix:
             # gRPC clients offer only h2, and leave without it. Others get HTTP/1.1.
             context.set_alpn_protocols(["http/1.1", "h2"])
@@ -200,26 +224,6 @@ def _covers(kind: str, pattern: str, wanted: str) -> bool:
         label, dot, rest = wanted.partition(".")
         return bool(label and dot) and rest == pattern[2:]
     return pattern == wanted
-
-
-def _new_context(purpose: ssl.Purpose, authority: str) -> ssl.SSLContext:
-    """A context that trusts the certificates in the file `authority`, if there is one."""
-    if purpose == ssl.Purpose.SERVER_AUTH:
-        return ssl.create_default_context(purpose, cafile=authority or None)
-    context = ListenerContext(ssl.PROTOCOL_TLS_SERVER)
-    if authority:
-        context.load_verify_locations(authority)
-    return context
-
-
-def _refuse_revoked(context: ssl.SSLContext, words: str, path: str) -> None:
-    try:
-        context.load_verify_locations(path)
-    except OSError as error:
-        raise OSError(f"{words}: no revocation list to be read ({_why(error)})") from error
-    if not context.cert_store_stats()["crl"]:
-        raise OSError(f"{words}: there is no revocation list in it")
-    context.verify_flags |= ssl.VERIFY_CRL_CHECK_LEAF
 
 
 def _stamp(path: str) -> tuple[int, int, int] | None:

@@ -217,7 +217,7 @@ class TlsListener:
         is refused.
         """
         self._pending.pop(task, None)
-        why = self._tls.refusal(certificate_of(transport))
+        why = self._tls.revocation(transport) or self._tls.refusal(certificate_of(transport))
         if why:
             self._warn("certificate", "%s is refused: %s", host, why)
             transport.abort()

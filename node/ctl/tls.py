@@ -7,6 +7,8 @@ from __future__ import annotations
 import ssl
 from typing import NamedTuple
 
+from esker.node.tls_trust import configure_trust
+
 
 class BadFile(Exception):
     """Raised when a file with certificates or a key cannot be used."""
@@ -31,8 +33,9 @@ def make_context(files: Files, *, skip_verify: bool) -> ssl.SSLContext:
         )
     for path in filter(None, files):
         _check_readable(path)
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     try:
-        context = ssl.create_default_context(cafile=files.ca or None)
+        configure_trust(context, files.ca)
     except ssl.SSLError as error:
         raise BadFile(f"{files.ca} has no certificate in the PEM format") from error
     if skip_verify:

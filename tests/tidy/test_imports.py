@@ -51,11 +51,8 @@ KNOWS = {
         *KV_TYPES,
     ),
     "node.ctl": (
-        "node.ctl",
-        "node.space",
-        "node.wire.fields",
-        "node.wire.messages",
-        "raft.net.sockets",
+        *("node.ctl", "node.space", "node.tls_trust"),
+        *("node.wire.fields", "node.wire.messages", "raft.net.sockets"),
     ),
     # `snapshot restore` and `convert` write the files of a server, and so need the server's layout.
     "node.ctl.snapshot": ("node.ctl", "node.restore", "node.etcd_files", "mvcc.bbolt"),
