@@ -19,6 +19,7 @@ from esker.node.apply.alarm import Alarms
 from esker.node.apply.errors import ApplyError
 from esker.node.database_work import DatabaseWork
 from esker.node.quota import Quota
+from esker.node.sizes import human_bytes
 from esker.node.space_alarm import CLEAR_SHARE
 from esker.node.space_reports import SpaceReports
 
@@ -116,10 +117,10 @@ def found_in(report: Mapping[str, Any]) -> dict[str, str]:
 
 def sentence(facts: Mapping[str, str]) -> str:
     """Return the facts as a sentence for the log."""
-    mib = {name: int(value) / 2**20 for name, value in facts.items() if name != "largest_prefix"}
+    size = {name: human_bytes(int(facts[name])) for name in facts if name != "largest_prefix"}
     prefix = f"the prefix {facts['largest_prefix']!r}" if facts["largest_prefix"] else "all keys"
     return (
-        f"clients cannot write, because of the alarm NOSPACE: {mib['in_use']:.1f} MiB of the quota"
-        f" of {mib['quota']:.1f} MiB are in use, of which a compaction frees"
-        f" {mib['reclaimable']:.1f} MiB, and {prefix} has {mib['largest_prefix_bytes']:.1f} MiB"
+        f"clients cannot write, because of the alarm NOSPACE: {size['in_use']} of the quota"
+        f" of {size['quota']} are in use, of which a compaction frees"
+        f" {size['reclaimable']}, and {prefix} has {size['largest_prefix_bytes']}"
     )

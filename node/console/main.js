@@ -8,7 +8,7 @@ import { login } from "./lib/api.js";
 import { cluster, follow, nameOf, observe, refresh } from "./lib/cluster.js";
 import { askLogin } from "./lib/dialog.js";
 import { h, render } from "./lib/dom.js";
-import { count } from "./lib/format.js";
+import { clock, count } from "./lib/format.js";
 import { ClusterView } from "./views/cluster.js";
 import { DataView } from "./views/data.js";
 import { NowView } from "./views/now.js";
@@ -18,8 +18,10 @@ const VIEWS = { cluster: ClusterView, space: SpaceView, data: DataView, now: Now
 const THEMES = ["system", "light", "dark"];
 
 const top = document.getElementById("top");
+const banner = document.getElementById("banner");
 const root = document.getElementById("view");
 let shown = { name: "", view: null };
+let crash = "";
 
 function parse() {
   const [place, query = ""] = location.hash.slice(1).split("?");
@@ -59,14 +61,39 @@ function user() {
 }
 
 function state() {
-  if (cluster.away) return ["bad", "no answer"];
-  if (!cluster.known) return ["", "connecting"];
+  if (cluster.problem) return ["bad", "not updating"];
+  if (!cluster.updated) return ["", "connecting"];
   if (cluster.leader === "0") return ["bad", "no leader"];
   const away = cluster.members.some(({ status }) => !status);
   return [away || cluster.alarms.length ? "warn" : "good", nameOf(cluster.own)];
 }
 
+// The reasons not to trust what the page shows.
+function warnings() {
+  const found = crash ? [`The console hit an internal error: ${crash}. Reload the page.`] : [];
+  if (cluster.problem) {
+    const age = cluster.updated ? ` Last updated at ${clock(cluster.updated)}.` : "";
+    found.push(`Cannot refresh: ${cluster.problem}.${age}`);
+  } else if (cluster.updated && cluster.leader === "0" && shown.name !== "cluster") {
+    found.push("This member has no leader, so the data on this page may be out of date.");
+  }
+  return found;
+}
+
+function crashed(error) {
+  // The browser also sends an event without an error for harmless ResizeObserver notices.
+  if (!error) return;
+  crash = error.message ?? String(error);
+  showBanner();
+}
+
+function showBanner() {
+  document.body.classList.toggle("stale", Boolean(cluster.problem));
+  render(banner, warnings().map((text) => h("p", {}, text)));
+}
+
 function showTop() {
+  showBanner();
   const [kind, text] = state();
   const tabs = Object.keys(VIEWS).map((name, at) =>
     h(
@@ -82,7 +109,7 @@ function showTop() {
     h(
       "div",
       { class: "where" },
-      h("span", { class: "revision", title: "The newest revision" }, count(cluster.revision)),
+      cluster.updated && h("span", { class: "revision", title: "The newest revision" }, count(cluster.revision)),
       h("span", { class: `state ${kind}`, title: "The member that serves this page" }, text),
       user(),
       h("button", { class: "quiet theme", title: "Change the theme", onclick: nextTheme }, theme()),
@@ -114,6 +141,8 @@ login.needed = () =>
     await refresh();
     show({ fresh: true });
   });
+addEventListener("error", ({ error }) => crashed(error));
+addEventListener("unhandledrejection", ({ reason }) => crashed(reason));
 addEventListener("hashchange", () => show());
 addEventListener("keydown", pressed);
 observe(showTop);

@@ -185,7 +185,7 @@ def datascale(load: str, prefix: str, auto_compact: bool, auto_defrag: bool) -> 
     moments = (0.0 for _ in range(wanted.amount))
     plan = Plan(_puts(under), moments, wanted.clients, ANSWER_SECONDS + wanted.amount / 50)
     measured = _written(caller, plan, wanted.amount)
-    grown = (_resident(caller) - before) / (1 << 20)
+    grown = (_resident(caller) - before) / 1e6
     _tidied(caller, under, auto_compact, auto_defrag)
     for problem, times in measured.errors.items():
         click.echo(f"FAIL: ERROR({problem}) -> {times}")

@@ -18,9 +18,10 @@ import click
 from esker.node.ctl.client import CallError, Client
 from esker.node.ctl.findings import Headroom, MemberFacts, Problem, examine, headrooms
 from esker.node.ctl.options import ERROR, Command, client
-from esker.node.ctl.output import emit, human_bytes
+from esker.node.ctl.output import emit
 from esker.node.ctl.progress import waiting
 from esker.node.ctl.quota import NO_QUOTA
+from esker.node.sizes import human_bytes
 
 _QUOTA = re.compile(rb"^etcd_server_quota_backend_bytes (\S+)", re.MULTILINE)
 _SYNCS = re.compile(

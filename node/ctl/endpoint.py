@@ -21,10 +21,10 @@ from esker.node.ctl.output import (
     Field,
     emit,
     header_fields,
-    human_bytes,
     human_seconds,
     numbered,
 )
+from esker.node.sizes import human_bytes
 
 CLUSTER = click.option("--cluster", is_flag=True, help="ask all members of the cluster")
 

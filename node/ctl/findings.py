@@ -9,7 +9,7 @@ from collections.abc import Iterator, Sequence
 from enum import Enum
 from typing import NamedTuple
 
-from esker.node.ctl.output import human_bytes
+from esker.node.sizes import human_bytes
 
 FULL_SHARE = 0.8
 FULL_SOON_SECONDS = 24 * 3600.0
@@ -253,7 +253,7 @@ def _member(member: MemberFacts) -> Iterator[Problem]:
     if quota > QUOTA_MAX:
         yield Problem(
             Severity.ADVICE,
-            f"{name}: the quota of {human_bytes(quota)} is larger than 8 GiB.",
+            f"{name}: the quota of {human_bytes(quota)} is above {human_bytes(QUOTA_MAX)}.",
             "A member with so much data starts slowly. Keep less data in this cluster.",
         )
 

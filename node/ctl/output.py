@@ -112,16 +112,6 @@ def _visible(mark: str) -> str:
     return f"\\u{number:04x}" if number < 0x10000 else f"\\U{number:08x}"
 
 
-def human_bytes(size: int) -> str:
-    """Return a size with a decimal unit, in etcdctl's form: `25 kB`, `2.1 MB`."""
-    if size < 10:
-        return f"{size} B"
-    units = ("B", "kB", "MB", "GB", "TB", "PB")
-    power = min((len(str(size)) - 1) // 3, len(units) - 1)
-    number = int(size / 1000**power * 10 + 0.5) / 10
-    return f"{number:.1f} {units[power]}" if number < 10 else f"{number:.0f} {units[power]}"
-
-
 def human_seconds(seconds: float) -> str:
     """Return a duration in Go's form, exact to the microsecond."""
     if seconds < 1e-3:

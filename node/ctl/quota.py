@@ -11,7 +11,8 @@ import click
 
 from esker.node.ctl.client import CallError
 from esker.node.ctl.options import BAD_ARGUMENTS, Command, client, fail
-from esker.node.ctl.output import Field, emit, header_fields, human_bytes, numbered
+from esker.node.ctl.output import Field, emit, header_fields, numbered
+from esker.node.sizes import human_bytes
 
 _SIZE = re.compile(r"(?P<number>\d{1,18}(\.\d{1,9})?) ?(?P<unit>([kmgt]i?)?b?)", re.ASCII | re.I)
 _POWERS = {"": 0, "k": 1, "m": 2, "g": 3, "t": 4}

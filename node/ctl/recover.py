@@ -21,8 +21,9 @@ import click
 from esker.node.ctl.client import CallError, Client, b64
 from esker.node.ctl.findings import FULL_SHARE
 from esker.node.ctl.options import Command, client, endpoints, fail
-from esker.node.ctl.output import emit, human_bytes
+from esker.node.ctl.output import emit
 from esker.node.ctl.progress import waiting
+from esker.node.sizes import human_bytes
 
 BEHIND_MAX = 1000
 """A member is behind if it has not applied this number of entries that another member has

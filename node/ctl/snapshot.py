@@ -24,8 +24,9 @@ import lmdb
 from esker.mvcc.bbolt.reader import BboltFile, DamagedFile, FileBytes, is_bbolt
 from esker.node.ctl.client import Client, unb64
 from esker.node.ctl.options import BAD_ARGUMENTS, IO_ERROR, WORDS, Group, client, fail, only_word
-from esker.node.ctl.output import emit, human_bytes
+from esker.node.ctl.output import emit
 from esker.node.ctl.progress import counting
+from esker.node.sizes import human_bytes
 
 DIGEST_BYTES = 32
 PAGE_BYTES = 512

@@ -7,7 +7,8 @@ from typing import Any
 
 import msgspec
 
-from esker.node.ctl.output import emit, human_bytes
+from esker.node.ctl.output import emit
+from esker.node.sizes import human_bytes
 from esker.node.space.explain import KeyReport
 
 BAR_WIDTH = 24

@@ -13,6 +13,7 @@ from collections.abc import Callable, Mapping
 from enum import Enum
 from typing import NamedTuple
 
+from esker.node.sizes import human_bytes
 from esker.node.space.history import KeyHistory
 from esker.node.space.prefixes import Keys, Prefix, common, summed
 
@@ -179,7 +180,7 @@ def _facts(items: Keys, where: Prefix, revisions: int, leases: Mapping[int, int]
         keys=f"{total.keys:,} keys under {name}" if total.keys > 1 else f"The key {name}",
         puts=f"{puts:,} times",
         deletes=f"{deletes:,} times",
-        size=f"{total.size // max(1, puts) / 1024:,.0f} KiB",
+        size=human_bytes(total.size // max(1, puts)),
         rate=f"{total.revisions / revisions:.0%} of all revisions",
         lease=_lease_text({history.lease for _, history in items} - {0}, leases),
     )

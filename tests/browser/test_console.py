@@ -7,6 +7,7 @@ import re
 
 import pytest
 
+from esker.node.sizes import human_bytes
 from tests.browser.page import Page
 from tests.cluster.client import ApiError, b64
 from tests.cluster.conftest import NewCluster
@@ -264,6 +265,14 @@ def test_a_lock_among_many_leases(new_cluster: NewCluster, page: Page) -> None:
     client.call("lease/grant", {"TTL": 600})
     page.shows("50 of 62", ".side")
     assert f"holds {last:x}" in page.text(".claims")
+
+
+def test_sizes_match_the_cli(new_cluster: NewCluster, page: Page) -> None:
+    page.open(new_cluster(1).start()[0])
+    digits = (0, 9, 10, 994, 995, 999, 1024, 1049, 1050, 1250, 1350, 9949, 9950, 9995)
+    sizes = [number * 10**power for number in digits for power in range(13)]
+    script = "return import('./lib/format.js').then(({ size }) => arguments[0].map(size))"
+    assert page.run(script, [str(size) for size in sizes]) == [human_bytes(size) for size in sizes]
 
 
 def luminance(color: str) -> float:

@@ -51,12 +51,15 @@ KNOWS = {
         *KV_TYPES,
     ),
     "node.ctl": (
-        *("node.ctl", "node.space", "node.tls_trust"),
+        *("node.ctl", "node.sizes", "node.space", "node.tls_trust"),
         *("node.wire.fields", "node.wire.messages", "raft.net.sockets"),
     ),
     # `snapshot restore` and `convert` write the files of a server, and so need the server's layout.
-    "node.ctl.snapshot": ("node.ctl", "node.restore", "node.etcd_files", "mvcc.bbolt"),
-    "node.space": ("node.space", "mvcc.bbolt", "mvcc.schema"),
+    "node.ctl.snapshot": (
+        *("node.ctl", "node.restore", "node.sizes"),
+        *("node.etcd_files", "mvcc.bbolt"),
+    ),
+    "node.space": ("node.space", "node.sizes", "mvcc.bbolt", "mvcc.schema"),
     "node": ("node", "mvcc", "raft"),
     "tests.cluster": ("tests.cluster", "tests.etcd_snapshots"),
     # It speaks the members' own protocol, to abuse it.

@@ -4,6 +4,10 @@ import { toBase64 } from "./bytes.js";
 
 const BASE = new URL("../v3/", document.baseURI);
 const NOT_LOGGED_IN = ["etcdserver: invalid auth token", "etcdserver: user name is empty"];
+const EXPLAINED = new Map([
+  ...NOT_LOGGED_IN.map((message) => [message, "you are not logged in"]),
+  ["etcdserver: rpc not supported for learner", "this member is a learner, so open the console of a voting member"],
+]);
 
 export class ApiError extends Error {
   constructor(message, code) {
@@ -31,27 +35,35 @@ export const login = {
   },
 };
 
-// Call a method, and return its response. Raises ApiError with the text of the member. Code 14 also
-// stands for a member that does not answer.
-export async function call(path, body = {}, options = {}) {
-  const headers = login.token && path !== "auth/authenticate" ? { Authorization: login.token } : {};
-  let answer;
+// gRPC status codes. UNAVAILABLE is also used when the request gets no response at all.
+const DEADLINE_EXCEEDED = 4;
+const UNAVAILABLE = 14;
+export const NO_RESPONSE = "this member does not answer";
+
+export const isRetryable = (error) => [DEADLINE_EXCEEDED, UNAVAILABLE].includes(error.code);
+
+async function fetchJson(url, init, { signal, seconds = 15 } = {}) {
+  let response, answer;
   try {
-    const response = await fetch(new URL(path, BASE), {
-      method: "POST",
-      headers,
-      body: JSON.stringify(body),
-      signal: options.signal ?? AbortSignal.timeout(options.seconds ? options.seconds * 1000 : 15000),
-    });
+    response = await fetch(url, { ...init, signal: signal ?? AbortSignal.timeout(seconds * 1000) });
     answer = await response.json();
-    if (response.ok) return answer;
   } catch (error) {
-    if (options.signal?.aborted) throw error;
-    throw new ApiError("this member does not answer", 14);
+    if (signal?.aborted) throw error;
+    const text = error instanceof SyntaxError ? `the response is not JSON (HTTP ${response.status})` : NO_RESPONSE;
+    throw new ApiError(text, UNAVAILABLE);
   }
+  if (response.ok) return answer;
   if (NOT_LOGGED_IN.includes(answer.message)) login.needed();
-  throw new ApiError(answer.message ?? "error", answer.code ?? 2);
+  throw new ApiError(EXPLAINED.get(answer.message) ?? answer.message ?? `HTTP ${response.status}`, answer.code ?? 2);
 }
+
+// Call a method, and return its response. Throws ApiError. The options are `signal` or `seconds`.
+export function call(path, body = {}, options = {}) {
+  const headers = login.token && path !== "auth/authenticate" ? { Authorization: login.token } : {};
+  return fetchJson(new URL(path, BASE), { method: "POST", headers, body: JSON.stringify(body) }, options);
+}
+
+export const debugVars = () => fetchJson(new URL("../debug/vars", BASE));
 
 // Read keys. `key` and `end` are bytes.
 export const range = (key, end, options = {}, more = {}) =>
@@ -69,7 +81,7 @@ export function watch(request, seen, ended) {
     const { result, error } = JSON.parse(data);
     if (error) reason = error.message;
     else if (result.canceled) {
-      reason = result.cancel_reason || "the watch was canceled";
+      reason = result.compact_revision ? "some events have been compacted" : result.cancel_reason || "the watch was canceled";
       socket.close();
     } else seen(result);
   };

@@ -1,16 +1,19 @@
 // The state of the cluster, for all views. The page asks for it every 1.5 seconds while visible.
 
-import { call, login } from "./api.js";
+import { ApiError, call, login } from "./api.js";
+import { hex } from "./format.js";
 
 const PAUSE = 1500;
 const SAMPLES = 120;
 
-// - `members`: each member with its `status`, or without one while it does not answer.
+// - `members`: each member with its `status`, or with the `error` that prevented reading it. A
+//   member has no `name` until it has started.
 // - `leader`: the id of the leader, or "0".
 // - `alarms`: {member, type} of each alarm.
 // - `events`: the changes since this page was opened, the newest first.
 // - `rates`: new revisions per second, the newest last.
-// - `away`: the member that serves this page does not answer.
+// - `updated`: the time of the last successful refresh, or null.
+// - `problem`: why the last refresh failed. While it is set, all other fields are stale.
 export const cluster = {
   members: [],
   own: "",
@@ -20,44 +23,65 @@ export const cluster = {
   alarms: [],
   events: [],
   rates: [],
-  away: false,
-  known: false,
+  updated: null,
+  problem: "",
 };
 
 const observers = new Set();
 
-// Call `changed()` after each answer. Returns a function that ends this.
+// Call `changed()` after each refresh, successful or not. Returns a function that ends this.
 export function observe(changed) {
   observers.add(changed);
   return () => observers.delete(changed);
 }
 
-export const nameOf = (id) =>
-  cluster.members.find((member) => member.ID === id)?.name || BigInt(id).toString(16);
+export const label = ({ name, ID }) => name || hex(ID);
+
+export const nameOf = (id) => label(cluster.members.find(({ ID }) => ID === id) ?? { ID: id });
+
+// The number of voting members: in total, reachable from this member, and needed for a quorum.
+export function votes() {
+  const voters = cluster.members.filter(({ isLearner }) => !isLearner);
+  const healthy = voters.filter(({ status }) => status).length;
+  return { total: voters.length, healthy, needed: Math.floor(voters.length / 2) + 1 };
+}
+
+// Whether the serving member is reachable and has a leader, so that its data is current.
+export const isLive = () => !cluster.problem && cluster.leader !== "0";
+
+// Call `recovered()` whenever the cluster is live again. Returns a function that ends this.
+export function observeRecovery(recovered) {
+  let wasLive = isLive();
+  return observe(() => {
+    if (isLive() && !wasLive) recovered();
+    wasLive = isLive();
+  });
+}
 
 function note(text, kind = "") {
   cluster.events.unshift({ time: new Date(), text, kind });
   cluster.events.length = Math.min(cluster.events.length, 50);
 }
 
-async function statusOf(member) {
+async function withStatus(member) {
   try {
-    return await call("maintenance/member/status", { ID: member.ID }, { seconds: 4 });
-  } catch {
-    return null;
+    return { ...member, status: await call("maintenance/member/status", { ID: member.ID }, { seconds: 4 }) };
+  } catch (error) {
+    if (!(error instanceof ApiError)) throw error;
+    return { ...member, error };
   }
 }
 
 function compare(before, after) {
   for (const member of after) {
     const old = before.find(({ ID }) => ID === member.ID);
-    const name = member.name || "a member";
-    if (!old) note(`${name} has joined the cluster`);
+    const name = label(member);
+    if (!old) note(`${name} was added to the cluster`);
     else if (old.status && !member.status) note(`${name} does not answer`, "bad");
-    else if (!old.status && member.status) note(`${name} answers again`, "good");
+    else if (!old.status && member.status) note(`${name} ${old.name ? "answers again" : "has started"}`, "good");
   }
   for (const old of before) {
-    if (!after.some(({ ID }) => ID === old.ID)) note(`${old.name} has left the cluster`);
+    if (!after.some(({ ID }) => ID === old.ID)) note(`${label(old)} has left the cluster`);
   }
 }
 
@@ -80,40 +104,55 @@ const alarmsOf = (status) =>
     return found ? [{ member: found[1], type: found[2] }] : [];
   });
 
-async function ask() {
+async function read() {
   const { header, members } = await call("cluster/member/list", {}, { seconds: 4 });
-  const after = await Promise.all(
-    members.map(async (member) => ({ ...member, status: await statusOf(member) })),
-  );
-  if (cluster.known) compare(cluster.members, after);
-  const answers = after.flatMap(({ status }) => status ?? []);
-  const own = after.find(({ ID }) => ID === header.member_id)?.status ?? answers[0];
-  cluster.members = after.sort((one, other) => one.name.localeCompare(other.name));
-  cluster.own = header.member_id;
+  return { header, members: await Promise.all(members.map(withStatus)) };
+}
+
+function update({ header, members }) {
+  const own = members.find(({ ID }) => ID === header.member_id);
+  if (!own) throw new ApiError("this member is not in the cluster");
+  if (own.error) throw own.error;
+  if (cluster.updated) compare(cluster.members, members);
+  cluster.members = members.sort((one, other) => !one.name - !other.name || label(one).localeCompare(label(other)));
+  cluster.own = own.ID;
   cluster.term = Number(header.raft_term);
-  const leader = own?.leader ?? "0";
-  if (cluster.known && leader !== cluster.leader) {
+  const leader = own.status.leader ?? "0";
+  if (cluster.updated && leader !== cluster.leader) {
     if (leader === "0") note("there is no leader", "bad");
     else note(`${nameOf(leader)} leads since term ${cluster.term}`, "lead");
   }
   cluster.leader = leader;
-  cluster.alarms = own ? alarmsOf(own) : [];
-  cluster.quota = Number(own?.dbSizeQuota ?? 0);
-  if (own) sample(Math.max(...answers.map((status) => Number(status.header.revision))));
-  cluster.known = true;
-  cluster.away = false;
+  cluster.alarms = alarmsOf(own.status);
+  sample(Math.max(...members.map(({ status }) => Number(status?.header.revision ?? 0))));
+  cluster.updated = new Date();
+  cluster.problem = "";
 }
 
-export async function refresh() {
+async function refreshOnce() {
   try {
-    await ask();
+    update(await read());
   } catch (error) {
-    cluster.away = error.code === 14;
+    cluster.problem = error.message;
+    if (!(error instanceof ApiError)) reportError(error);
   }
-  for (const changed of observers) changed();
+  for (const changed of observers) {
+    // A view that throws must not stop the other observers, or the polling.
+    try {
+      changed();
+    } catch (error) {
+      reportError(error);
+    }
+  }
 }
+
+let refreshing = Promise.resolve();
+
+// Refreshes run in sequence, so that a slow response cannot overwrite a newer one.
+export const refresh = () => (refreshing = refreshing.then(refreshOnce));
 
 export async function follow() {
+  document.addEventListener("visibilitychange", () => document.hidden || login.open || refresh());
   for (;;) {
     if (!document.hidden && !login.open) await refresh();
     await new Promise((resolve) => setTimeout(resolve, PAUSE));

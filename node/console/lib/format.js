@@ -1,17 +1,18 @@
 // Numbers, sizes and times for people.
 
-const UNITS = ["B", "KB", "MB", "GB", "TB"];
+const UNITS = ["B", "kB", "MB", "GB", "TB", "PB"];
 
 export const count = (number) => Number(number ?? 0).toLocaleString("en-US");
 
+// A size in decimal units, such as "25 kB" or "2.1 MB". Must agree with node/sizes.py.
 export function size(bytes) {
-  let value = Number(bytes ?? 0);
-  let unit = 0;
-  while (value >= 1000 && unit < UNITS.length - 1) {
-    value /= 1024;
-    unit++;
-  }
-  return `${value >= 100 || unit === 0 ? Math.round(value) : value.toFixed(1)} ${UNITS[unit]}`;
+  const whole = Math.round(Number(bytes ?? 0));
+  if (whole < 10) return `${whole} B`;
+  const power = Math.min(Math.floor((String(whole).length - 1) / 3), UNITS.length - 1);
+  const value = Math.floor((whole / 1000 ** power) * 10 + 0.5) / 10;
+  // Python and Go round halves to even: 12.5 becomes 12.
+  const rounded = Math.round(value) - (value % 2 === 0.5 ? 1 : 0);
+  return `${value < 10 ? value.toFixed(1) : rounded} ${UNITS[power]}`;
 }
 
 export function duration(seconds) {

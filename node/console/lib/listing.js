@@ -22,14 +22,16 @@ export function folderOf(key, prefix) {
   return end < 0 ? null : key.slice(0, end + 1);
 }
 
-// Up to ROWS folders and keys from `start` on: {rows, next}. `next` is where the rest begins, or
+// Up to ROWS folders and keys from `start` on: {rows, next, revision}. `next` is where the rest begins, or
 // null. A row is {folder} or {key, kv}.
 export async function list(prefix, { start = prefix, rev, signal }) {
   const end = prefixEnd(prefix);
   const rows = [];
+  let revision;
   let next = start.length ? start : new Uint8Array([0]);
   while (next && rows.length < ROWS) {
     const answer = await range(next, end, { ...options(rev), limit: PAGE }, { signal });
+    revision ??= Number(answer.header.revision);
     const kvs = answer.kvs ?? [];
     let folder = null;
     let key = null;
@@ -42,7 +44,7 @@ export async function list(prefix, { start = prefix, rev, signal }) {
     if (!answer.more) next = null;
     else next = folder ? prefixEnd(folder) : join(key, new Uint8Array([0]));
   }
-  return { rows, next };
+  return { rows, next, revision };
 }
 
 // Add the number of keys to each folder, with one request for many of them.
@@ -61,15 +63,17 @@ export async function countFolders(rows, signal) {
 }
 
 // Look for keys below `prefix` that contain `text`. Reads up to SEARCHED_AT_ONCE keys, and returns
-// {rows, next, seen} like `list`.
+// {rows, next, revision, seen} like `list`.
 export async function search(prefix, text, { start = prefix, rev, signal, progress }) {
   const end = prefixEnd(prefix);
   const wanted = text.toLowerCase();
   const rows = [];
+  let revision;
   let next = start.length ? start : new Uint8Array([0]);
   let seen = 0;
   while (next && rows.length < FOUND && seen < SEARCHED_AT_ONCE) {
     const answer = await range(next, end, { ...options(rev), limit: SEARCHED }, { signal });
+    revision ??= Number(answer.header.revision);
     for (const kv of answer.kvs ?? []) {
       const key = fromBase64(kv.key);
       next = key;
@@ -81,5 +85,5 @@ export async function search(prefix, text, { start = prefix, rev, signal, progre
     next = more ? join(next, new Uint8Array([0])) : null;
     progress?.(seen);
   }
-  return { rows, next, seen };
+  return { rows, next, revision, seen };
 }

@@ -1,6 +1,7 @@
 // The members, and what has happened to them since the page was opened.
 
-import { cluster, nameOf, observe } from "../lib/cluster.js";
+import { NO_RESPONSE } from "../lib/api.js";
+import { cluster, label, nameOf, observe, votes } from "../lib/cluster.js";
 import { h, render } from "../lib/dom.js";
 import { clock, count, hex, percent, plural, share, size } from "../lib/format.js";
 
@@ -16,12 +17,12 @@ export class ClusterView {
   go() {}
 
   show() {
-    if (cluster.away) render(this.root, away());
-    else if (cluster.known) render(this.root, verdict(), table(), h("div", { class: "pair" }, writes(), events()));
+    if (cluster.problem) render(this.root, unknown());
+    else if (cluster.updated) render(this.root, verdict(), table(), h("div", { class: "pair" }, writes(), events()));
   }
 }
 
-function away() {
+function unknown() {
   const others = cluster.members.filter(({ ID }) => ID !== cluster.own);
   const links = others.flatMap(({ name, clientURLs = [] }) =>
     clientURLs.slice(0, 1).filter(isWeb).map((url) => h("a", { href: `${url}/ui/` }, name)),
@@ -29,8 +30,8 @@ function away() {
   return h(
     "section",
     { class: "verdict bad" },
-    h("h1", {}, "This member does not answer."),
-    h("p", {}, links.length ? ["The console is also at ", between(links, ", "), "."] : "The page tries again every second."),
+    h("h1", {}, cluster.problem === NO_RESPONSE ? "This member does not answer." : "The state of the cluster is unknown."),
+    h("p", {}, links.length ? ["The console is also at ", between(links, ", "), "."] : "The page keeps retrying."),
   );
 }
 
@@ -39,28 +40,39 @@ const between = (items, mark) => items.flatMap((item, at) => (at ? [mark, item] 
 
 // The state of the cluster in words: a headline and a sentence.
 function words() {
-  const voters = cluster.members.filter(({ isLearner }) => !isLearner);
+  const { total, healthy, needed } = votes();
   const silent = cluster.members.filter(({ status }) => !status);
-  const healthy = voters.filter(({ status }) => status).length;
-  const needed = Math.floor(voters.length / 2) + 1;
   const full = cluster.alarms.some(({ type }) => type === "NOSPACE");
+  if (healthy < needed && cluster.leader === "0") {
+    return ["bad", "The cluster has lost quorum.", `This member reaches ${healthy} of ${total} voting members, and writes need ${needed}. If the others are running, this member is cut off from them.`];
+  }
   if (cluster.leader === "0") {
-    return ["bad", "There is no leader.", `Writes wait until ${needed} of ${voters.length} members agree on one.`];
+    return ["bad", "There is no leader.", `Writes wait until ${needed} of ${total} voting members elect one.`];
+  }
+  if (healthy < needed) {
+    return ["bad", absent(silent), `This member reaches ${healthy} of ${total} voting members, and writes need ${needed}.`];
   }
   const corrupt = cluster.alarms.find(({ type }) => type === "CORRUPT");
   if (corrupt) {
     return ["bad", "Members hold different data.", `The data of ${nameOf(corrupt.member)} differ from the others.`];
   }
   if (full) return ["bad", "The database is full.", "Writes are refused. Reads and deletes still work."];
+  const spare = healthy - needed;
   if (silent.length) {
-    const names = silent.map(({ name, ID }) => name || hex(ID)).join(", ");
-    const spare = healthy - needed;
     const rest = spare > 0 ? `${plural(spare, "more member")} may fail.` : "One more loss stops all writes.";
-    return ["warn", `${names} ${silent.length > 1 ? "do" : "does"} not answer.`, `The cluster works with ${healthy} of ${voters.length} members. ${rest}`];
+    return ["warn", absent(silent), `The cluster works with ${healthy} of ${total} voting members. ${rest}`];
   }
-  const all = voters.length === 1 ? "The only member is healthy." : `All ${NUMBERS[voters.length]?.toLowerCase() ?? voters.length} members are healthy.`;
-  const spare = voters.length - needed;
-  return ["good", all, spare ? `${NUMBERS[spare] ?? spare} may fail, and writes go on.` : "If a member fails, writes stop."];
+  const member = total < cluster.members.length ? "voting member" : "member";
+  const all = total === 2 ? "Both" : `All ${NUMBERS[total]?.toLowerCase() ?? total}`;
+  const head = total === 1 ? `The only ${member} is healthy.` : `${all} ${member}s are healthy.`;
+  return ["good", head, spare ? `${NUMBERS[spare] ?? spare} may fail, and writes go on.` : "If a member fails, writes stop."];
+}
+
+// A headline for the members without a status. Failed members matter more than unstarted ones.
+function absent(members) {
+  const failed = members.filter(({ name }) => name);
+  const [named, one, many] = failed.length ? [failed, "does not answer", "do not answer"] : [members, "has not started", "have not started"];
+  return `${named.map(label).join(", ")} ${named.length > 1 ? many : one}.`;
 }
 
 function verdict() {
@@ -82,10 +94,10 @@ function table() {
 function row(member, newest) {
   const { status } = member;
   const alarms = cluster.alarms.filter((alarm) => alarm.member === member.ID);
-  const name = h("th", { scope: "row" }, h("span", { class: `dot ${status ? "good" : "bad"}` }), member.name || "not started", h("small", {}, hex(member.ID)));
+  const name = h("th", { scope: "row" }, h("span", { class: `dot ${status ? "good" : "bad"}` }), member.name || "unnamed", h("small", {}, hex(member.ID)));
   const address = h("td", { class: "address", "data-head": "Address" }, (member.clientURLs ?? []).join(" "));
   if (!status) {
-    return h("tr", { class: "silent", "data-id": member.ID }, name, h("td", { colspan: 4 }, "does not answer"), address);
+    return h("tr", { class: "silent", "data-id": member.ID }, name, h("td", { colspan: 4, title: member.error.message }, member.isLearner && "learner, ", member.name ? "does not answer" : "has not started"), address);
   }
   const behind = Math.max(0, newest - Number(status.raftAppliedIndex));
   const leads = member.ID === cluster.leader;

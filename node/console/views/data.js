@@ -2,9 +2,9 @@
 //
 // Address: #data/PREFIX?key=KEY&rev=REVISION&tab=history&find=TEXT
 
-import { login } from "../lib/api.js";
+import { debugVars, login } from "../lib/api.js";
 import { equal, fromAddress, keyText, startsWith, toAddress, visible } from "../lib/bytes.js";
-import { cluster, observe } from "../lib/cluster.js";
+import { cluster, observe, observeRecovery } from "../lib/cluster.js";
 import { h, render } from "../lib/dom.js";
 import { count, hex, plural } from "../lib/format.js";
 import { countFolders, folderOf, list, search } from "../lib/listing.js";
@@ -29,11 +29,13 @@ export class DataView {
     this.rows = null;
     this.oldest = 1;
     this.end = observe(() => this.show());
+    this.endRecovery = observeRecovery(() => this.problem && this.load());
     this.go(path, query);
   }
 
   close() {
     this.end();
+    this.endRecovery();
     this.loading?.abort();
     this.entry.close();
     this.root.classList.remove("reading");
@@ -84,7 +86,8 @@ export class DataView {
     const { signal } = (this.loading = new AbortController());
     const { prefix, rev, find } = this;
     const start = more ? this.next : prefix;
-    if (!more) Object.assign(this, { rows: null, next: null, seen: 0, problem: "" });
+    if (!more) Object.assign(this, { rows: null, next: null, seen: 0, listedAt: 0 });
+    this.problem = "";
     this.busy = true;
     this.show();
     try {
@@ -102,6 +105,7 @@ export class DataView {
         : await list(prefix, { start, rev, signal });
       this.rows = [...(this.rows ?? []), ...found.rows];
       this.next = found.next;
+      this.listedAt ||= found.revision;
       this.seen += found.seen ?? 0;
       this.reading = 0;
       this.busy = false;
@@ -157,8 +161,11 @@ export class DataView {
 
   // The slider begins at the last compaction.
   async findOldest() {
-    const response = await fetch(new URL("../debug/vars", document.baseURI));
-    this.oldest = Math.max(1, (await response.json())["mvcc.compact_revision"] ?? 1);
+    try {
+      this.oldest = Math.max(1, (await debugVars())["mvcc.compact_revision"] ?? 1);
+    } catch (error) {
+      this.problem = error.message;
+    }
     this.show();
   }
 
@@ -196,7 +203,11 @@ export class DataView {
   list() {
     const said = (text) => h("li", { class: "said" }, text);
     const rows = (this.rows ?? []).map((row) => h("li", {}, this.row(row)));
-    if (this.problem) rows.push(said(this.problem));
+    const reload = h("button", { title: "Key r", onclick: () => this.load() }, "Reload");
+    if (!this.rev && !this.problem && this.listedAt && this.listedAt < cluster.revision) {
+      rows.push(said([`Listed at revision ${count(this.listedAt)}. `, reload]));
+    }
+    if (this.problem) rows.unshift(h("li", { class: "said bad" }, `Cannot update this list: ${this.problem}. `, reload));
     else if (this.reading) rows.push(said(`${count(this.reading)} keys searched`));
     else if (this.rows && !this.busy && !rows.length) rows.push(said(this.find ? `No key here contains “${visible(this.find)}”.` : login.token && !this.rights.all ? "This user may read no key here." : "There are no keys here."));
     if (this.next && !this.busy) {

@@ -1,6 +1,6 @@
 // One key: its value, or its history as the differences between revisions.
 
-import { range, watch } from "../lib/api.js";
+import { isRetryable, range, watch } from "../lib/api.js";
 import { equal, fromBase64, keyText, textOf, toBase64 } from "../lib/bytes.js";
 import { diff } from "../lib/diff.js";
 import { h, render } from "../lib/dom.js";
@@ -33,30 +33,37 @@ export class Entry {
     this.view = view;
     this.tab = tab;
     const same = key && this.key && equal(key, this.key) && rev === this.rev;
-    if (same && this.kv !== undefined) {
+    if (same && this.kv !== undefined && !this.outdated) {
       if (tab === "history" && !this.steps) this.older();
       this.show();
       return;
     }
     this.end();
     Object.assign(this, { key, rev, kv: undefined, problem: "", end: () => {} });
+    render(this.root, h("p", { class: "empty" }, key ? "Reading the key" : "Choose a key to see its value and its history."));
     if (key) this.load();
-    else render(this.root, h("p", { class: "empty" }, "Choose a key to see its value and its history."));
   }
 
   async load() {
     const { key, rev } = this;
-    Object.assign(this, { steps: null, all: false, rest: false });
     try {
       const answer = await range(key, null, rev ? { revision: rev } : {});
       if (key !== this.key || rev !== this.rev) return;
-      this.kv = answer.kvs?.[0] ?? null;
+      Object.assign(this, { kv: answer.kvs?.[0] ?? null, steps: null, all: false, rest: false, problem: "", outdated: false });
       if (!rev) this.follow(Number(answer.header.revision) + 1);
       if (this.tab === "history") this.older();
     } catch (error) {
-      this.kv = null;
-      this.problem = error.message;
+      if (key !== this.key || rev !== this.rev) return;
+      this.fail(error.message, isRetryable(error));
     }
+    this.show();
+  }
+
+  // Replace the value, which may no longer be current, with the reason.
+  fail(reason, retry) {
+    this.end();
+    const timer = retry && setTimeout(() => this.load(), PAUSE);
+    Object.assign(this, { kv: null, problem: `Cannot read this key: ${reason}.`, end: () => clearTimeout(timer) });
     this.show();
   }
 
@@ -65,9 +72,13 @@ export class Entry {
     this.end();
     let timer = 0;
     const changed = ({ events }) => {
-      if (events && this.tab !== "history") timer ||= setTimeout(() => this.load(), PAUSE);
+      if (!events) return;
+      if (this.tab === "history") {
+        this.outdated = true;
+        this.show();
+      } else timer ||= setTimeout(() => this.load(), PAUSE);
     };
-    const close = watch({ key: toBase64(this.key), start_revision: revision }, changed, () => {});
+    const close = watch({ key: toBase64(this.key), start_revision: revision }, changed, (reason) => this.fail(reason, true));
     this.end = () => {
       clearTimeout(timer);
       close();
@@ -89,11 +100,11 @@ export class Entry {
         last.before = answer.kvs[0];
         this.steps.push({ kv: answer.kvs[0], before: null });
       }
-      this.rest = this.steps.at(-1).kv.version !== "1";
+      this.rest = kv === this.kv && this.steps.at(-1).kv.version !== "1";
     } catch (error) {
       this.rest = false;
       const compacted = error.message.includes("compacted");
-      this.steps.at(-1).gone = compacted ? "A compaction has deleted the earlier revisions." : error.message;
+      if (kv === this.kv) this.steps.at(-1).gone = compacted ? "A compaction has deleted the earlier revisions." : error.message;
     }
     this.reading = false;
     this.show();
@@ -124,10 +135,11 @@ export class Entry {
     const name = h("h1", {}, keyText(this.key));
     const old = this.rev ? ` at revision ${count(this.rev)}` : "";
     if (!this.kv) {
-      render(this.root, back, name, h("p", { class: "facts" }, this.problem || `This key does not exist${old}.`));
+      render(this.root, back, name, h("p", { class: this.problem ? "facts said bad" : "facts" }, this.problem || `This key does not exist${old}.`));
       return;
     }
-    render(this.root, back, name, this.facts(), this.acts(), this.tab === "history" ? this.history() : this.value());
+    const outdated = this.outdated && h("p", { class: "facts" }, "This key has changed. ", h("button", { onclick: () => this.load() }, "Reload"));
+    render(this.root, back, name, outdated, this.facts(), this.acts(), this.tab === "history" ? this.history() : this.value());
   }
 
   facts() {

@@ -47,7 +47,13 @@ export class NowView {
     this.prefix = fromAddress(path);
     Object.assign(this, { events: [], recent: [], next: 0, paused: false, problem: "" });
     this.changed = true;
-    const allowed = await rights();
+    let allowed;
+    try {
+      allowed = await rights();
+    } catch (error) {
+      this.lost(error.message);
+      return;
+    }
     const [first] = allowed.readable();
     if (!allowed.mayPrefix("read", this.prefix) && !this.prefix.length && first) {
       location.replace(`#now/${toAddress(first.start)}`);
@@ -67,13 +73,14 @@ export class NowView {
 
   seen({ header, events = [] }) {
     const time = new Date();
-    this.next = Number(header.revision) + 1;
+    // While a watch catches up, the header's revision is ahead of the events delivered so far.
+    this.next = events.length ? Number(events.at(-1).kv.mod_revision) + 1 : this.next || Number(header.revision) + 1;
     this.problem = "";
+    this.changed = true;
     if (!events.length) return;
     this.recent.push([time.getTime(), events.length]);
     for (const { type, kv } of events.slice(-ROWS)) this.events.unshift({ time, type: type ?? "PUT", kv });
     this.events.length = Math.min(this.events.length, ROWS);
-    this.changed = true;
   }
 
   // The watch has ended: the member stops, or the revision is compacted.
@@ -116,7 +123,7 @@ export class NowView {
         h("span", { class: "rate" }, rate),
         h("button", { type: "button", title: "Key p", "aria-pressed": String(this.paused), onclick: () => this.pause() }, this.paused ? "Go on" : "Pause"),
       ),
-      this.problem && h("p", { class: "said bad" }, this.problem),
+      this.problem && h("p", { class: "said bad" }, `Not receiving events: ${this.problem}.`),
       !this.events.length && !this.problem && h("p", { class: "said" }, "No event since this view was opened. The next write appears here."),
       h("ol", { class: "log" }, this.events.map(line)),
     );

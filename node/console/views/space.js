@@ -2,9 +2,9 @@
 //
 // Address: #space/PREFIX
 
-import { call } from "../lib/api.js";
+import { call, debugVars } from "../lib/api.js";
 import { fromAddress, textOf, toAddress, toBase64, toBytes } from "../lib/bytes.js";
-import { cluster, observe, refresh } from "../lib/cluster.js";
+import { cluster, observe, observeRecovery, refresh } from "../lib/cluster.js";
 import { confirm, field, run } from "../lib/dialog.js";
 import { h, render } from "../lib/dom.js";
 import { count, duration, percent, plural, size } from "../lib/format.js";
@@ -20,7 +20,7 @@ const PARTS = [
   ["unknown", "not analysed yet", "the parts are known after the next analysis"],
   ["free", "free pages", "used again before the file grows"],
 ];
-const MB = 1 << 20;
+const MB = 1e6;
 // A report is outdated when the data in use have changed by this share, and by more than one MB.
 const OUTDATED = 0.1;
 const SAMPLES_PAUSE = 60000;
@@ -35,6 +35,7 @@ export class SpaceView {
     this.loading = 0;
     this.timer = setInterval(() => this.readSamples(), SAMPLES_PAUSE);
     this.end = observe(() => this.follow());
+    this.endRecovery = observeRecovery(() => (this.problem || this.samplesProblem) && this.load());
     this.sized = new ResizeObserver(() => this.show());
     this.sized.observe(root);
     this.go(path);
@@ -42,6 +43,7 @@ export class SpaceView {
 
   close() {
     this.end();
+    this.endRecovery();
     clearInterval(this.timer);
     this.sized.disconnect();
     this.closed = true;
@@ -61,7 +63,7 @@ export class SpaceView {
   // Show the new sizes. An analysis takes a core for seconds, so only a large change asks for one.
   follow() {
     this.show();
-    if (!this.report || cluster.away || !ownStatus()) return;
+    if (!this.report || cluster.problem) return;
     const used = Number(ownStatus().dbSizeInUse);
     const analysed = this.report.file - this.report.free;
     const outdated = Math.abs(used - analysed) > Math.max(MB, OUTDATED * analysed);
@@ -73,7 +75,7 @@ export class SpaceView {
   // Analyse the database of this member. That takes some seconds for a large one.
   async load() {
     const { prefix } = this;
-    Object.assign(this, { problem: "", done: 0 });
+    this.done = 0;
     this.readSamples();
     this.loading++;
     try {
@@ -82,6 +84,7 @@ export class SpaceView {
         const { report, percent: done } = await call("maintenance/space", body);
         if (this.closed || prefix !== this.prefix) return;
         this.done = done ?? 0;
+        this.problem = "";
         if (report) this.report = report;
         this.show();
         if (report) return;
@@ -96,18 +99,17 @@ export class SpaceView {
 
   async readSamples() {
     try {
-      const response = await fetch(new URL("../debug/vars", document.baseURI));
-      this.samples = (await response.json())["space.samples"] ?? [];
-    } catch {
-      // The top of the page already says that the member does not answer.
+      this.samples = (await debugVars())["space.samples"] ?? [];
+      this.samplesProblem = "";
+    } catch (error) {
+      this.samplesProblem = `Cannot read the growth rate: ${error.message}.`;
     }
   }
 
   show() {
-    if (this.closed || !cluster.known) return;
+    if (this.closed || !cluster.updated) return;
     const own = ownStatus();
-    if (!own) return;
-    render(this.root, this.verdict(own), this.bar(own), this.causes(own), this.report ? [this.map(), this.largest()] : this.waiting());
+    render(this.root, this.verdict(own), this.report && this.problem && this.outdated(), this.bar(own), this.causes(own), this.report ? [this.map(), this.largest()] : this.waiting());
   }
 
   verdict(own) {
@@ -115,7 +117,7 @@ export class SpaceView {
     const quota = Number(own.dbSizeQuota);
     const full = cluster.alarms.some(({ type }) => type === "NOSPACE");
     const head = full ? "The database is full." : `${size(used)} of ${size(quota)} are in use.`;
-    return h("section", { class: `verdict ${full ? "bad" : ""}` }, h("h1", {}, head), h("p", {}, full ? "Writes are refused. Reads and deletes still work." : growth(this.samples, quota)));
+    return h("section", { class: `verdict ${full ? "bad" : ""}` }, h("h1", {}, head), h("p", {}, full ? "Writes are refused. Reads and deletes still work." : this.samplesProblem || growth(this.samples, quota)));
   }
 
   // The whole bar is the quota, or the file if that is larger.
@@ -141,6 +143,10 @@ export class SpaceView {
         h("div", { class: "limit" }, h("dt", {}, "quota"), h("dd", {}, h("button", { class: "quiet", title: "Change the quota", onclick: () => askQuota(quota) }, size(quota)))),
       ),
     );
+  }
+
+  outdated() {
+    return h("p", { class: "said bad", role: "alert" }, `${this.problem} The details below are from an earlier analysis.`);
   }
 
   waiting() {
@@ -222,9 +228,9 @@ function button(text, ask, view) {
   return h("button", { onclick }, text);
 }
 
-// The quota of all members, in MB.
+// The quota of all members, in MB. The API accepts 1 MiB to 32 GiB.
 function askQuota(present) {
-  const input = h("input", { type: "number", min: 1, max: 32768, required: true, value: String(Math.round(present / MB)) });
+  const input = h("input", { type: "number", min: 2, max: 34359, required: true, value: String(Math.round(present / MB)) });
   return confirm({
     title: "Change the quota of all members?",
     text: "Clients may store this much. Each member needs up to twice as much on its disk.",

@@ -138,8 +138,8 @@ async def test_each_alarm_is_explained_once(full: Full, caplog: pytest.LogCaptur
         await full.explain()
     lines = [line for line in caplog.messages if "clients cannot write" in line]
     assert lines == 2 * [
-        "clients cannot write, because of the alarm NOSPACE: 3.0 MiB of the quota of 3.0 MiB are in"
-        " use, of which a compaction frees 1.0 MiB, and the prefix '/jobs/old/' has 40.0 MiB"
+        "clients cannot write, because of the alarm NOSPACE: 3.1 MB of the quota of 3.1 MB are in"
+        " use, of which a compaction frees 1.0 MB, and the prefix '/jobs/old/' has 42 MB"
     ]
 
 

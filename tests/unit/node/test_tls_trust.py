@@ -71,7 +71,7 @@ CERTIFICATES: dict[str, dict[str, Any]] = {
 """In addition, "of-NAME" is a leaf that NAME has signed."""
 
 ROLES = CLIENT, PEER, DIALER, CTL = "client-listener", "peer-listener", "peer-dialer", "eskerctl"
-"""Who verifies the certificate. The last two connect to the host name "localhost"."""
+"""The components that verify a certificate. The last two connect to the host name "localhost"."""
 ALL, NONE, LISTENERS, DIALERS = ROLES, (), (CLIENT, PEER), (DIALER, CTL)
 
 

@@ -51,7 +51,7 @@ def test_a_healthy_cluster_has_no_problem() -> None:
         ({"size": GIB}, Severity.ADVICE, "free"),
         ({"revision": 2_000_000}, Severity.WARNING, "not compacted"),
         ({"sync_seconds": 0.128}, Severity.WARNING, "128 ms"),
-        ({"quota": 16 * GIB}, Severity.ADVICE, "larger than 8 GiB"),
+        ({"quota": 16 * GIB}, Severity.ADVICE, "is above 8.6 GB"),
     ],
 )
 def test_each_problem_has_its_figures(

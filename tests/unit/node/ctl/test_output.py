@@ -10,11 +10,11 @@ from esker.node.ctl.options import BAD_ARGUMENTS, Command, Duration, _plain_bool
 from esker.node.ctl.output import (
     drawn,
     field_lines,
-    human_bytes,
     human_seconds,
     numbered,
     quoted,
 )
+from esker.node.sizes import human_bytes
 
 QUOTED = [
     (b"plain", '"plain"'),
