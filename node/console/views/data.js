@@ -155,8 +155,13 @@ export class DataView {
         h("input", { id: "revision", type: "number", min: 1, max: newest, value: String(this.rev || newest), onchange: newer }),
         h("input", { type: "range", "aria-label": "Revision", min: Math.min(this.oldest, newest), max: newest, value: String(this.rev || newest), onpointerdown: () => this.findOldest(), onchange: newer }),
         this.rev ? h("a", { href: this.link({ rev: 0 }) }, "Back to now") : null,
+        !this.rev && this.listedAt > 0 && this.listedAt < cluster.revision && h("span", {}, `Listed at revision ${count(this.listedAt)}. `, this.reloadButton()),
       ),
     );
+  }
+
+  reloadButton() {
+    return h("button", { title: "Key r", onclick: () => this.load() }, "Reload");
   }
 
   // The slider begins at the last compaction.
@@ -203,11 +208,7 @@ export class DataView {
   list() {
     const said = (text) => h("li", { class: "said" }, text);
     const rows = (this.rows ?? []).map((row) => h("li", {}, this.row(row)));
-    const reload = h("button", { title: "Key r", onclick: () => this.load() }, "Reload");
-    if (!this.rev && !this.problem && this.listedAt && this.listedAt < cluster.revision) {
-      rows.push(said([`Listed at revision ${count(this.listedAt)}. `, reload]));
-    }
-    if (this.problem) rows.unshift(h("li", { class: "said bad" }, `Cannot update this list: ${this.problem}. `, reload));
+    if (this.problem) rows.unshift(h("li", { class: "said bad" }, `Cannot update this list: ${this.problem}. `, this.reloadButton()));
     else if (this.reading) rows.push(said(`${count(this.reading)} keys searched`));
     else if (this.rows && !this.busy && !rows.length) rows.push(said(this.find ? `No key here contains “${visible(this.find)}”.` : login.token && !this.rights.all ? "This user may read no key here." : "There are no keys here."));
     if (this.next && !this.busy) {
