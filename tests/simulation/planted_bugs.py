@@ -647,7 +647,7 @@ LEASES = (
         ),
         (
             "node.apply.applier:Applier._check_term",
-            "if term != self._term:",
+            "if term != self._entry.term:",
             "if False:",
         ),
         seed=4,
