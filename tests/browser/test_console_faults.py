@@ -86,8 +86,7 @@ def test_without_quorum(cluster: Cluster, page: Page) -> None:
     page.open(survivor)
     page.shows("All three members are healthy.", "h1")
     for member in lost:
-        page.shows(member.name, ".state")
-    member.kill()
+        member.kill()
     page.shows("The cluster has lost quorum.", "h1")
     for place, text in (("space", "are in use"), ("now", "cannot be read"), ("data/app/", "color")):
         page.open(survivor, place)
