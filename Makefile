@@ -24,6 +24,7 @@ run: $(READY) ## run three members until Ctrl-C; their data is kept in data/
 check: $(READY) ## format, lint, types, rules for the source, fast tests: every change must pass this
 	$(BIN)/ruff format --check .
 	$(BIN)/ruff check .
+	$(BIN)/lint-imports --no-cache
 	$(BIN)/mypy
 	$(BIN)/python -m pytest -q -m "not slow"
 

@@ -16,10 +16,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from .backend import KEY, META
-from .hash_kv import HashKV, hash_rows
-from .schema import FINISHED_COMPACTED_REV, encode_int
-from .state import StoreState
+from esker.mvcc.backend import KEY, META
+from esker.mvcc.hash_kv import HashKV, hash_rows
+from esker.mvcc.schema import FINISHED_COMPACTED_REV, encode_int
+from esker.mvcc.state import StoreState
 
 
 class Compaction:

@@ -17,11 +17,11 @@ from typing import NamedTuple
 
 import google_crc32c
 
-from .backend import KEY, Backend, ReadSnapshot
-from .errors import CorruptionError
-from .record import as_protobuf, decode_head
-from .revision import first_row_key, is_tombstone
-from .steps import SLICE_BYTES
+from esker.mvcc.backend import KEY, Backend, ReadSnapshot
+from esker.mvcc.errors import CorruptionError
+from esker.mvcc.record import as_protobuf, decode_head
+from esker.mvcc.revision import first_row_key, is_tombstone
+from esker.mvcc.steps import SLICE_BYTES
 
 SLICE_ROWS = 250
 FIRST_SLICE_ROWS = 8

@@ -25,7 +25,7 @@ from itertools import pairwise
 
 import msgspec
 
-from .revision import ROW_KEY_BYTES, Revision, row_key, tombstone_key
+from esker.mvcc.revision import ROW_KEY_BYTES, Revision, row_key, tombstone_key
 
 _PAST = struct.Struct(">qcq")
 _MAIN = struct.Struct(">q")

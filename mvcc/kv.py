@@ -10,7 +10,7 @@ from typing import Annotated, Any, ClassVar, NamedTuple
 
 import msgspec
 
-from .steps import PAIR_BYTES
+from esker.mvcc.steps import PAIR_BYTES
 
 _EVENT_BYTES = 64
 """About how many bytes an event takes besides its keys and values: revisions, version, lease,

@@ -25,7 +25,7 @@ from bisect import bisect_left
 from collections.abc import Callable, Sequence
 from typing import Protocol
 
-from .backend import KEY
+from esker.mvcc.backend import KEY
 
 Row = tuple[bytes, bytes]
 

@@ -15,9 +15,9 @@ from __future__ import annotations
 import struct
 from collections.abc import Sequence
 
-from .errors import CorruptionError
-from .kv import Event, EventType, KeyValue
-from .revision import decode_row_key, is_tombstone
+from esker.mvcc.errors import CorruptionError
+from esker.mvcc.kv import Event, EventType, KeyValue
+from esker.mvcc.revision import decode_row_key, is_tombstone
 
 FORMAT = 1
 
@@ -98,7 +98,7 @@ def as_protobuf(key: bytes, row: bytes) -> bytes:
     """Return a row of the table KEY as etcd stores it: the message `mvccpb.KeyValue`. Raises
     CorruptionError if the row is damaged.
 
-    >>> from mvcc.revision import row_key
+    >>> from esker.mvcc.revision import row_key
     >>> as_protobuf(row_key(3, 0), encode_put(2, 1, 0, b"k", b"v")).hex(" ")
     '0a 01 6b 10 02 18 03 20 01 2a 01 76'
     """
@@ -131,7 +131,7 @@ def _varint(number: int) -> bytes:
 def decode_event(key: bytes, row: bytes) -> Event:
     """Return the change that a row of the table KEY records. `prev_kv` stays None.
 
-    >>> from mvcc.revision import tombstone_key
+    >>> from esker.mvcc.revision import tombstone_key
     >>> decode_event(tombstone_key(4, 0), b"key").type
     <EventType.DELETE: 1>
     """

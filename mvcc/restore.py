@@ -17,12 +17,12 @@ import struct
 from collections.abc import Iterator, Sequence
 from itertools import islice
 
-from .errors import CorruptionError
-from .key_index import KeyIndex
-from .overlay import Row
-from .record import HEAD_BYTES, decode_head, unpack_summary
-from .revision import ROW_KEY_BYTES, decode_row_key, is_tombstone
-from .tree_index import TreeIndex
+from esker.mvcc.errors import CorruptionError
+from esker.mvcc.key_index import KeyIndex
+from esker.mvcc.overlay import Row
+from esker.mvcc.record import HEAD_BYTES, decode_head, unpack_summary
+from esker.mvcc.revision import ROW_KEY_BYTES, decode_row_key, is_tombstone
+from esker.mvcc.tree_index import TreeIndex
 
 FINISH_KEYS = 5000
 """The number of keys in one step of `finish`, which takes about 5 ms. A member that installs a

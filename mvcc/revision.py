@@ -14,7 +14,7 @@ import struct
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from .errors import CorruptionError
+from esker.mvcc.errors import CorruptionError
 
 ROW_KEY_BYTES = 17
 TOMBSTONE_MARK = b"t"

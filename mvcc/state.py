@@ -9,14 +9,14 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 
-from . import steps
-from .backend import KEY, Backend
-from .errors import CorruptionError
-from .hash_kv import HashKV
-from .kv import KeyValue, bytes_of
-from .record import decode_put, decode_puts
-from .revision import row_key, row_keys
-from .tree_index import TreeIndex
+from esker.mvcc import steps
+from esker.mvcc.backend import KEY, Backend
+from esker.mvcc.errors import CorruptionError
+from esker.mvcc.hash_kv import HashKV
+from esker.mvcc.kv import KeyValue, bytes_of
+from esker.mvcc.record import decode_put, decode_puts
+from esker.mvcc.revision import row_key, row_keys
+from esker.mvcc.tree_index import TreeIndex
 
 FIRST_REV = 1
 """The revision of an empty store. Its first write gets revision 2."""

@@ -9,17 +9,22 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
-from .backend import KEY, META, Backend, ReadSnapshot
-from .compaction import Compaction
-from .errors import Compacted, FutureRevision
-from .hash_kv import HashKV, hash_rows
-from .kv import Event, KeyValue, RangeOptions, RangeResult
-from .record import decode_event
-from .restore import IndexRestore
-from .revision import first_row_key
-from .schema import FINISHED_COMPACTED_REV, SCHEDULED_COMPACTED_REV, decode_int, encode_int
-from .state import FIRST_REV, NEVER_COMPACTED, StoreState
-from .txn import DEFAULT_OPTIONS, ReadTxn, WriteTxn
+from esker.mvcc.backend import KEY, META, Backend, ReadSnapshot
+from esker.mvcc.compaction import Compaction
+from esker.mvcc.errors import Compacted, FutureRevision
+from esker.mvcc.hash_kv import HashKV, hash_rows
+from esker.mvcc.kv import Event, KeyValue, RangeOptions, RangeResult
+from esker.mvcc.record import decode_event
+from esker.mvcc.restore import IndexRestore
+from esker.mvcc.revision import first_row_key
+from esker.mvcc.schema import (
+    FINISHED_COMPACTED_REV,
+    SCHEDULED_COMPACTED_REV,
+    decode_int,
+    encode_int,
+)
+from esker.mvcc.state import FIRST_REV, NEVER_COMPACTED, StoreState
+from esker.mvcc.txn import DEFAULT_OPTIONS, ReadTxn, WriteTxn
 
 RESTORE_ROWS = 1000
 """The number of rows in one step of restore(), which takes about 2 ms. A member that installs a

@@ -18,8 +18,8 @@ from itertools import islice
 
 from sortedcontainers import SortedList
 
-from .key_index import KeyIndex
-from .revision import ROW_KEY_BYTES
+from esker.mvcc.key_index import KeyIndex
+from esker.mvcc.revision import ROW_KEY_BYTES
 
 _INT64 = struct.Struct(">q")
 _WIDTH = _INT64.size

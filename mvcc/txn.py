@@ -18,10 +18,10 @@ from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
-from .backend import KEY
-from .errors import Compacted, FutureRevision
-from .key_index import KeyIndex
-from .kv import (
+from esker.mvcc.backend import KEY
+from esker.mvcc.errors import Compacted, FutureRevision
+from esker.mvcc.key_index import KeyIndex
+from esker.mvcc.kv import (
     Event,
     EventType,
     KeyValue,
@@ -31,11 +31,11 @@ from .kv import (
     SortTarget,
     bytes_of,
 )
-from .record import encode_put
-from .revision import row_key, tombstone_key
-from .state import StoreState
-from .steps import PAIR_BYTES, SLICE_BYTES, Steps, T, Work, finish, keys_in_slice
-from .tree_index import Span
+from esker.mvcc.record import encode_put
+from esker.mvcc.revision import row_key, tombstone_key
+from esker.mvcc.state import StoreState
+from esker.mvcc.steps import PAIR_BYTES, SLICE_BYTES, Steps, T, Work, finish, keys_in_slice
+from esker.mvcc.tree_index import Span
 
 SORT_KEYS = 5000
 """The number of keys that are sorted in one step, which takes about 2 ms. A longer list is

@@ -1,5 +1,4 @@
-"""The program `esker`. It runs one member of a cluster. `esker local` runs a cluster of three
-members on this machine.
+"""Runs one member of a cluster: the program `esker`, except for `esker local`.
 
 The exit code is 0 after a signal, 1 when the member could not start or had to stop, and 2 when the
 settings are wrong.
@@ -15,17 +14,17 @@ import sys
 from collections.abc import Callable
 
 from esker.mvcc.errors import MvccError
-from esker.node import logs
-from esker.node.bootstrap import BootstrapError
-from esker.node.config import NodeConfig
-from esker.node.ending import Ending
-from esker.node.failpoint import Hit, UnknownFailpoint, read_failpoints
-from esker.node.loading import ConfigError, load
-from esker.node.opening import open_member
-from esker.node.process import LimitTooLow, prepare_process
-from esker.node.seams import Seams
-from esker.node.service_manager import notify_ready
-from esker.node.version import API_VERSION, VERSION
+from esker.node.api.version import API_VERSION, VERSION
+from esker.node.config.load import ConfigError, load
+from esker.node.config.settings import NodeConfig
+from esker.node.member.build import open_member
+from esker.node.member.seams import Seams
+from esker.node.member.shutdown import Shutdown
+from esker.node.runtime import logs
+from esker.node.runtime.failpoint import Hit, UnknownFailpoint, read_failpoints
+from esker.node.runtime.process import LimitTooLow, prepare_process
+from esker.node.runtime.systemd import notify_ready
+from esker.node.storage.bootstrap import BootstrapError
 from esker.raft.core.errors import RaftError
 
 log = logging.getLogger("esker")
@@ -38,15 +37,11 @@ def main() -> None:
     arguments = sys.argv[1:]
     if sys.flags.optimize:
         sys.exit("esker: refusing to run without its assertions (python -O)")
-    if arguments[:1] == ["local"]:
-        from esker.node.local import main as local
-
-        sys.exit(local(arguments[1:]))
     if arguments[:1] in (["gateway"], ["grpc-proxy"]):
         print(f"esker: there is no command {arguments[0]}; use that of etcd", file=sys.stderr)
         sys.exit(2)
     if arguments[:1] == ["help"] or not {"--help", "-help", "-h"}.isdisjoint(arguments):
-        from esker.node.usage import usage
+        from esker.node.config.usage import usage
 
         _print(usage())
         return
@@ -104,10 +99,10 @@ def run(config: NodeConfig, hit: Hit) -> int:
 
 
 async def _serve(config: NodeConfig, hit: Hit) -> None:
-    ending = Ending()
+    shutdown = Shutdown()
     _on_stop(_leave)
-    member = await open_member(config, Seams(hit=hit), ending)
-    _on_stop(ending.stop)
+    member = await open_member(config, Seams(hit=hit), shutdown)
+    _on_stop(shutdown.stop)
     await member.run(serving=notify_ready)
 
 

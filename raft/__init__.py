@@ -4,7 +4,7 @@ The package does not depend on `mvcc` or `node`. It treats the data of an entry 
 
 `raft.core`, "the core", is the state machine of the protocol. Its inputs are messages and ticks of
 a clock. Its output is a `Ready`: a list of work for the caller. The core has no clock, disk,
-socket, thread or randomness of its own. The caller, `raft.driver`, supplies them.
+socket, thread or randomness of its own. The caller, `raft.driver.driver`, supplies them.
 
 The duties of the caller for each Ready
 ---------------------------------------

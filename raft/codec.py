@@ -12,7 +12,7 @@ from collections.abc import Sequence
 
 import msgspec
 
-from esker.raft.core.errors import StepRefused
+from esker.raft.core.errors import StepRejected
 from esker.raft.core.message import Message, MessageType
 from esker.raft.core.types import Entry, HardState, Snapshot
 
@@ -35,15 +35,15 @@ def decode_message(data: bytes | memoryview) -> Message:
     """Decode a message and check its form.
 
     The type must be known, no number may be negative, and the indexes of appended entries must have
-    no gap. Raises StepRefused for any other message. The core checks later whether the message
+    no gap. Raises StepRejected for any other message. The core checks later whether the message
     makes sense.
     """
     try:
         message = _message_decoder.decode(data)
     except (ValueError, RecursionError) as error:  # The errors of msgspec are ValueErrors.
-        raise StepRefused(f"malformed message: {error}") from error
+        raise StepRejected(f"malformed message: {error}") from error
     if message.type not in _types:
-        raise StepRefused(f"unknown message type {message.type}")
+        raise StepRejected(f"unknown message type {message.type}")
     numbers = (
         message.to,
         message.sender,
@@ -55,12 +55,12 @@ def decode_message(data: bytes | memoryview) -> Message:
         message.context,
     )
     if min(numbers) < 0:
-        raise StepRefused(f"negative number in a message of type {message.type}")
+        raise StepRejected(f"negative number in a message of type {message.type}")
     if message.type == MessageType.APPEND:
         _check_in_a_row(message.index, message.entries)
     snapshot = message.snapshot
     if snapshot is not None and (snapshot.index < 0 or snapshot.term < 0):
-        raise StepRefused("negative number in a snapshot")
+        raise StepRejected("negative number in a snapshot")
     return message
 
 
@@ -68,7 +68,7 @@ def _check_in_a_row(index: int, entries: Sequence[Entry]) -> None:
     for entry in entries:
         index += 1
         if entry.index != index or entry.term < 0:
-            raise StepRefused(f"entry {entry.index} of term {entry.term} where {index} is due")
+            raise StepRejected(f"entry {entry.index} of term {entry.term} where {index} is due")
 
 
 def encode_hard_state(state: HardState) -> bytes:

@@ -16,10 +16,10 @@ from collections.abc import Iterator
 from typing import NamedTuple
 from urllib.parse import unquote
 
-from esker.node.serve.grpc_messages import MessageReader
-from esker.node.serve.grpc_request import literal
-from esker.node.serve.http2 import frames
-from esker.node.serve.http2.frames import (
+from esker.node.api.status import CANCELED, INTERNAL, UNAVAILABLE
+from esker.node.codec.protobuf_codec import prefix
+from esker.node.server.grpc.http2 import frames
+from esker.node.server.grpc.http2.frames import (
     ACK,
     END_HEADERS,
     END_STREAM,
@@ -28,10 +28,10 @@ from esker.node.serve.http2.frames import (
     Setting,
     frame,
 )
-from esker.node.serve.http2.hpack import HpackDecoder
-from esker.node.serve.http2.sender import DEFAULT_WINDOW
-from esker.node.wire.errors import CANCELED, INTERNAL, UNAVAILABLE
-from esker.node.wire.protobuf_codec import prefix
+from esker.node.server.grpc.http2.hpack import HpackDecoder
+from esker.node.server.grpc.http2.sender import DEFAULT_WINDOW
+from esker.node.server.grpc.messages import MessageReader
+from esker.node.server.grpc.request import literal
 
 ANSWER_BYTES_MAX = 1 << 30
 

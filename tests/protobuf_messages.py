@@ -10,8 +10,8 @@ from typing import Any
 
 from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
 
-from esker.node.wire import messages
-from esker.node.wire.fields import Field, FieldKind, fields_of
+from esker.node.api import messages
+from esker.node.api.fields import Field, FieldKind, fields_of
 
 _TYPES = {
     FieldKind.BYTES: 12,
@@ -64,7 +64,7 @@ def _all_messages() -> Any:
 
 
 def google(message: type) -> Any:
-    """Google's class for a message of `node.wire.messages`."""
+    """Google's class for a message of `node.api.messages`."""
     described = _all_messages().FindMessageTypeByName(f"esker.{message.__name__}")
     return message_factory.GetMessageClass(described)
 

@@ -16,5 +16,5 @@ member.
 
 All changes of an entry are written to one database, the backend, in one commit together with the
 index of the entry. Some checks are made before a request is proposed. They may use the settings of
-a member, and are in `node/admission.py`.
+a member, and are in `node/replication/admission.py`.
 """

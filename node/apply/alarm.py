@@ -1,9 +1,9 @@
 """Alarms: protect the cluster when a member has no space left or has damaged data.
 
 An alarm has a member and a type. A member proposes an alarm when its database is full
-(`node/space_alarm.py`), and the leader when the data of the members differ
-(`node/corruption_check.py`). An alarm is raised and cleared by entries of the log, so all members
-have the same alarms. Each alarm is one row in the database.
+(`node/space/alarm.py`), and the leader when the data of the members differ
+(`node/maintenance/corruption_check.py`). An alarm is raised and cleared by entries of the log, so
+all members have the same alarms. Each alarm is one row in the database.
 
 - While a NOSPACE alarm is raised, requests that make the store grow are refused: puts, transactions
   with a put in either branch, and lease grants. Deletes and compactions, which free space, are
@@ -19,8 +19,9 @@ others would not.
 from __future__ import annotations
 
 from esker.mvcc.backend import Backend
-from esker.node.wire.log_messages import LeaseExpireRequest
-from esker.node.wire.messages import (
+from esker.node.api.errors import Corrupt, NoSpace
+from esker.node.api.log_messages import LeaseExpireRequest
+from esker.node.api.messages import (
     AlarmMember,
     AlarmType,
     CompactionRequest,
@@ -30,10 +31,8 @@ from esker.node.wire.messages import (
     PutRequest,
     TxnRequest,
 )
-
-from .errors import Corrupt, NoSpace
-from .requests import Request
-from .schema import ALARM, END, FIRST, alarm_key, alarm_of
+from esker.node.apply.requests import Request
+from esker.node.apply.schema import ALARM, END, FIRST, alarm_key, alarm_of
 
 _REFUSED_BY_CORRUPT = (
     PutRequest,

@@ -36,13 +36,14 @@ from esker.mvcc.errors import Compacted, FutureRevision
 from esker.mvcc.steps import PAIR_BYTES, LongWork, Steps, Work, keys_in_slice
 from esker.mvcc.store import Store
 from esker.mvcc.txn import sorted_steps
-from esker.node.wire.log_messages import (
+from esker.node.api.errors import ApplyError, NotLeader
+from esker.node.api.log_messages import (
     AuthTokenRequest,
     LeaseCheckpointRequest,
     LeaseExpireRequest,
     MemberAttributesRequest,
 )
-from esker.node.wire.messages import (
+from esker.node.api.messages import (
     AlarmAction,
     AlarmRequest,
     AlarmResponse,
@@ -65,18 +66,15 @@ from esker.node.wire.messages import (
     TxnRequest,
     TxnResponse,
 )
-from esker.raft.core.types import ConfState
-
-from .alarm import Alarms
-from .auth_store import AuthStore
-from .cluster_quota import ClusterQuota
-from .downgrade import Downgrade
-from .errors import ApplyError, NotLeader
-from .lessor import NO_LEASE, Lessor
-from .members import ChangeKind, MemberChange, Members
-from .requests import CLUSTER, AuthRequest, Request, decode, identity_of
-from .responses import AuthTokenResponse, MembersResponse
-from .txn import (
+from esker.node.apply.alarm import Alarms
+from esker.node.apply.auth_store import AuthStore
+from esker.node.apply.cluster_quota import ClusterQuota
+from esker.node.apply.downgrade import Downgrade
+from esker.node.apply.lessor import NO_LEASE, Lessor
+from esker.node.apply.members import ChangeKind, MemberChange, Members
+from esker.node.apply.requests import CLUSTER, AuthRequest, Request, decode, identity_of
+from esker.node.apply.responses import AuthTokenResponse, MembersResponse
+from esker.node.apply.txn import (
     check_kept,
     check_lease,
     conditional_put,
@@ -85,6 +83,7 @@ from .txn import (
     execute_put,
     txn_steps,
 )
+from esker.raft.core.types import ConfState
 
 Response = (
     PutResponse
@@ -372,7 +371,7 @@ class Applier:
         return RevisionResponse(self.store.current_rev)
 
     def _token(self, request: AuthTokenRequest) -> AuthTokenResponse:
-        self.auth.let_in(request, self._entry.index)
+        self.auth.record_login(request, self._entry.index)
         return AuthTokenResponse(self._entry.index)
 
 

@@ -27,23 +27,7 @@ from msgspec.structs import replace
 
 from esker.mvcc.backend import Backend
 from esker.mvcc.steps import PAIR_BYTES, Steps, Work
-from esker.node.wire.log_messages import AuthTokenRequest, UserAddRequest, UserChangePasswordRequest
-from esker.node.wire.messages import (
-    AuthDisableRequest,
-    AuthEnableRequest,
-    AuthRoleAddRequest,
-    AuthRoleDeleteRequest,
-    AuthRoleGrantPermissionRequest,
-    AuthRoleRevokePermissionRequest,
-    AuthUserDeleteRequest,
-    AuthUserGrantRoleRequest,
-    AuthUserRevokeRoleRequest,
-    Permission,
-    PermissionType,
-    RangeRequest,
-)
-
-from .errors import (
+from esker.node.api.errors import (
     AuthFailed,
     AuthNotEnabled,
     AuthOldRevision,
@@ -62,11 +46,26 @@ from .errors import (
     UserExists,
     UserNotFound,
 )
-from .key_ranges import end_of
-from .lessor import Lessor
-from .permissions import NO_RIGHTS, Rights, permits
-from .requests import Asker, Request
-from .schema import AUTH, AUTH_ROLES, AUTH_STATE, AUTH_USERS, END, FIRST
+from esker.node.api.log_messages import AuthTokenRequest, UserAddRequest, UserChangePasswordRequest
+from esker.node.api.messages import (
+    AuthDisableRequest,
+    AuthEnableRequest,
+    AuthRoleAddRequest,
+    AuthRoleDeleteRequest,
+    AuthRoleGrantPermissionRequest,
+    AuthRoleRevokePermissionRequest,
+    AuthUserDeleteRequest,
+    AuthUserGrantRoleRequest,
+    AuthUserRevokeRoleRequest,
+    Permission,
+    PermissionType,
+    RangeRequest,
+)
+from esker.node.apply.key_ranges import end_of
+from esker.node.apply.lessor import Lessor
+from esker.node.apply.permissions import NO_PERMISSIONS, PermissionSet, permits
+from esker.node.apply.requests import Caller, Request
+from esker.node.apply.schema import AUTH, AUTH_ROLES, AUTH_STATE, AUTH_USERS, END, FIRST
 
 ROOT = "root"
 """The user that must exist while authentication is on. Also the role whose users may do
@@ -81,8 +80,9 @@ FIRST_REVISION = 1
 
 PERMISSIONS_MAX = 25_000
 """A grant is refused if a user would then have more permissions than this through all roles. After
-each change of users or roles, the next request of a user joins that user's permissions (`Rights`),
-and holds the event loop meanwhile. For so many permissions this takes up to 20 ms.
+each change of users or roles, the next request of a user joins that user's permissions
+(`PermissionSet`), and holds the event loop meanwhile. For so many permissions this takes up to 20
+ms.
 """
 
 
@@ -129,7 +129,7 @@ class AuthStore:
       read for every entry. They change together with the row.
     - `token_observers`: functions that are called with (name, digest, index) for every login. They
       are not called when a login becomes invalid, because a snapshot may skip the entry that causes
-      this. Call `login_holds` to find out.
+      this. Call `is_login_valid` to find out.
     """
 
     def __init__(self, backend: Backend, lessor: Lessor) -> None:
@@ -170,39 +170,39 @@ class AuthStore:
 
     # -- Permissions
 
-    def check(self, asker: Asker, request: Request | RangeRequest) -> None:
-        """Raise UserEmpty, AuthOldRevision or PermissionDenied unless `asker` may make this request
-        now. `asker` is the user of the request (see requests.py). While authentication is off,
-        every client may make every request.
+    def check(self, caller: Caller, request: Request | RangeRequest) -> None:
+        """Raise UserEmpty, AuthOldRevision or PermissionDenied unless `caller` may make this
+        request now. `caller` is the user of the request (see requests.py). While authentication is
+        off, every client may make every request.
 
         A read does not enter the log. The member calls this before the read. Afterwards it may send
         the answer only if `revision` is still the same.
         """
         if not self.enabled:
             return
-        if asker is None:
+        if caller is None:
             raise UserEmpty
-        if not asker.user:
+        if not caller.user:
             return
-        if asker.revision < self.revision:
+        if caller.revision < self.revision:
             raise AuthOldRevision
-        rights = self.rights_of(asker.user)
-        if asker.user not in self._users or not permits(rights, request, self._lessor):
+        rights = self.permission_set_of(caller.user)
+        if caller.user not in self._users or not permits(rights, request, self._lessor):
             raise PermissionDenied
 
-    def rights_of(self, user: str) -> Rights:
+    def permission_set_of(self, user: str) -> PermissionSet:
         """Return the current permissions of a user. An unknown user has none."""
         rights = self._rights.get(user)
         if rights is None:
-            rights = NO_RIGHTS
+            rights = NO_PERMISSIONS
             if user in self._users:
                 rights = self._rights[user] = self._sum_up(self._users[user])
         return rights
 
     def is_root(self, user: str) -> bool:
-        return self.rights_of(user).root
+        return self.permission_set_of(user).root
 
-    def login_holds(self, user: str, revision: int) -> bool:
+    def is_login_valid(self, user: str, revision: int) -> bool:
         """Return whether a login of `user` at this auth revision is still valid. It is valid if,
         since then, the user was not deleted, the password was not changed, and authentication
         was not switched off.
@@ -250,7 +250,7 @@ class AuthStore:
 
     # -- Requests from the log
 
-    def let_in(self, request: AuthTokenRequest, index: int) -> None:
+    def record_login(self, request: AuthTokenRequest, index: int) -> None:
         """Log a user in: pass the digest of the new token to the observers.
 
         Raises AuthNotEnabled if authentication is off. Raises AuthOldRevision if users or roles
@@ -409,7 +409,7 @@ class AuthStore:
         self.revision = state.revision
         self._users = users
         self._roles = roles
-        self._rights: dict[str, Rights] = {}
+        self._rights: dict[str, PermissionSet] = {}
 
     def _rows(self, table: str) -> list[tuple[bytes, bytes]]:
         return self._backend.range(table, FIRST, END, 0)
@@ -449,10 +449,12 @@ class AuthStore:
                 " grant a prefix instead of many keys"
             )
 
-    def _sum_up(self, user: User) -> Rights:
+    def _sum_up(self, user: User) -> PermissionSet:
         if ROOT in user.roles:
-            return Rights(root=True)
-        return Rights(chain.from_iterable(self._roles[role].permissions for role in user.roles))
+            return PermissionSet(root=True)
+        return PermissionSet(
+            chain.from_iterable(self._roles[role].permissions for role in user.roles)
+        )
 
     def _changed(self) -> None:
         """Increase the auth revision, because something will change now. This also drops the

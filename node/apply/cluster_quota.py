@@ -4,7 +4,7 @@ The quota limits how many bytes of data each member may have. It is set by an en
 is stored in one row. While this row exists, the members ignore their flag `--quota-backend-bytes`.
 
 The apply module does not check the quota. The member that receives a request does so before it
-proposes the request (`node/admission.py`).
+proposes the request (`node/replication/admission.py`).
 """
 
 from __future__ import annotations
@@ -12,9 +12,8 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from esker.mvcc.backend import Backend
-from esker.node.wire.messages import QuotaAction, QuotaRequest
-
-from .schema import CLUSTER, QUOTA
+from esker.node.api.messages import QuotaAction, QuotaRequest
+from esker.node.apply.schema import CLUSTER, QUOTA
 
 
 class ClusterQuota:

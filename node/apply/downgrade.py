@@ -9,10 +9,9 @@ helps the operator, who replaces the members one by one.
 from __future__ import annotations
 
 from esker.mvcc.backend import Backend
-from esker.node.wire.messages import DowngradeAction, DowngradeRequest
-
-from .errors import DowngradeUnderWay, NoDowngrade
-from .schema import CLUSTER, DOWNGRADE
+from esker.node.api.errors import DowngradeInProgress, NoDowngrade
+from esker.node.api.messages import DowngradeAction, DowngradeRequest
+from esker.node.apply.schema import CLUSTER, DOWNGRADE
 
 
 class Downgrade:
@@ -28,13 +27,13 @@ class Downgrade:
         self.target = (self._backend.get(CLUSTER, DOWNGRADE) or b"").decode()
 
     def check(self, action: int) -> None:
-        """Raise DowngradeUnderWay if a downgrade is announced already, or NoDowngrade if there
+        """Raise DowngradeInProgress if a downgrade is announced already, or NoDowngrade if there
         is none to cancel.
         """
         if action == DowngradeAction.CANCEL and not self.target:
             raise NoDowngrade
         if action != DowngradeAction.CANCEL and self.target:
-            raise DowngradeUnderWay
+            raise DowngradeInProgress
 
     def apply(self, request: DowngradeRequest) -> None:
         """Announce or cancel a downgrade, if `check` allows it. The action VALIDATE only makes

@@ -29,9 +29,8 @@ from sortedcontainers import SortedList
 
 from esker.mvcc.steps import PAIR_BYTES, Steps, Work, keys_in_slice
 from esker.mvcc.txn import sorted_steps
-from esker.node.wire.log_messages import LeaseCheckpoint
-
-from .lessor import Lease, logged_order
+from esker.node.api.log_messages import LeaseCheckpoint
+from esker.node.apply.lessor import Lease, logged_order
 
 SECOND = 1000
 

@@ -10,7 +10,7 @@ store:
 The rows on disk have only the times of the leases. When a member starts, it finds the keys of each
 lease in the newest record of each key.
 
-The lessor has no clock. The leader decides when a lease has expired (`node.lease_clock`), and adds
+The lessor has no clock. The leader decides when a lease has expired (`node.lease.expiry`), and adds
 a revoke to the log.
 """
 
@@ -23,9 +23,8 @@ import msgspec
 from esker.mvcc.backend import Backend
 from esker.mvcc.steps import Steps
 from esker.mvcc.txn import LeaseChange, sorted_steps
-
-from .errors import LeaseExists, LeaseNotFound
-from .schema import END, FIRST, LEASE, id_key, lease_id_of
+from esker.node.api.errors import LeaseExists, LeaseNotFound
+from esker.node.apply.schema import END, FIRST, LEASE, id_key, lease_id_of
 
 TTL_MAX = 9_000_000_000
 """The maximum TTL in seconds. In nanoseconds it still fits into 64 bits."""

@@ -17,11 +17,7 @@ from enum import IntEnum
 import msgspec
 
 from esker.mvcc.backend import META, Backend
-from esker.node.wire.log_messages import MemberAttributesRequest
-from esker.node.wire.messages import Member, MemberUpdateRequest
-from esker.raft.core.types import ConfState
-
-from .errors import (
+from esker.node.api.errors import (
     InvalidArgument,
     LearnerNotReady,
     MemberExists,
@@ -30,8 +26,10 @@ from .errors import (
     NotLearner,
     PeerUrlExists,
 )
-from .responses import MembersResponse
-from .schema import (
+from esker.node.api.log_messages import MemberAttributesRequest
+from esker.node.api.messages import Member, MemberUpdateRequest
+from esker.node.apply.responses import MembersResponse
+from esker.node.apply.schema import (
     CLUSTER,
     CLUSTER_ID,
     CONF_STATE,
@@ -44,6 +42,7 @@ from .schema import (
     id_key,
     member_id_of,
 )
+from esker.raft.core.types import ConfState
 
 
 class ChangeKind(IntEnum):

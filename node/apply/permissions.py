@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable
 from operator import attrgetter
 from typing import Any
 
-from esker.node.wire.log_messages import (
+from esker.node.api.log_messages import (
     AuthTokenRequest,
     LeaseCheckpointRequest,
     LeaseExpireRequest,
@@ -22,7 +22,7 @@ from esker.node.wire.log_messages import (
     UserAddRequest,
     UserChangePasswordRequest,
 )
-from esker.node.wire.messages import (
+from esker.node.api.messages import (
     AlarmAction,
     AlarmRequest,
     AuthDisableRequest,
@@ -49,15 +49,14 @@ from esker.node.wire.messages import (
     RequestOp,
     TxnRequest,
 )
-
-from .key_ranges import NO_END, KeyRanges, end_of
-from .lessor import NO_LEASE, Lessor
-from .requests import Request
+from esker.node.apply.key_ranges import NO_END, KeyRanges, end_of
+from esker.node.apply.lessor import NO_LEASE, Lessor
+from esker.node.apply.requests import Request
 
 _READ, _WRITE = PermissionType.READ, PermissionType.WRITE
 
 
-class Rights:
+class PermissionSet:
     """The permissions of one user, from all roles of that user. They never change.
 
     - `root`: the user may do everything.
@@ -107,16 +106,16 @@ class Rights:
         return may
 
 
-NO_RIGHTS = Rights()
+NO_PERMISSIONS = PermissionSet()
 
 
-def permits(rights: Rights, request: Request | RangeRequest, lessor: Lessor) -> bool:
+def permits(rights: PermissionSet, request: Request | RangeRequest, lessor: Lessor) -> bool:
     """Return whether `rights` are enough for `request`."""
     rule = RULES.get(type(request))
     return rule is not None and rule(rights, request, lessor)
 
 
-def _put(rights: Rights, request: PutRequest, lessor: Lessor) -> bool:
+def _put(rights: PermissionSet, request: PutRequest, lessor: Lessor) -> bool:
     return (
         request.key in rights.write
         and (not request.prev_kv or request.key in rights.read)
@@ -124,23 +123,23 @@ def _put(rights: Rights, request: PutRequest, lessor: Lessor) -> bool:
     )
 
 
-def _range(rights: Rights, request: RangeRequest | Compare, lessor: Lessor) -> bool:
+def _range(rights: PermissionSet, request: RangeRequest | Compare, lessor: Lessor) -> bool:
     return rights.may_read(request.key, request.range_end)
 
 
-def _delete_range(rights: Rights, request: DeleteRangeRequest, lessor: Lessor) -> bool:
+def _delete_range(rights: PermissionSet, request: DeleteRangeRequest, lessor: Lessor) -> bool:
     return rights.may_write(request.key, request.range_end) and (
         not request.prev_kv or rights.may_read(request.key, request.range_end)
     )
 
 
-def _txn(rights: Rights, request: TxnRequest, lessor: Lessor) -> bool:
+def _txn(rights: PermissionSet, request: TxnRequest, lessor: Lessor) -> bool:
     return all(_range(rights, compare, lessor) for compare in request.compare) and all(
         _op(rights, op, lessor) for branch in (request.success, request.failure) for op in branch
     )
 
 
-def _op(rights: Rights, op: RequestOp, lessor: Lessor) -> bool:
+def _op(rights: PermissionSet, op: RequestOp, lessor: Lessor) -> bool:
     """Check every request that `op` contains. A client can set several of its fields in JSON. Only
     one of these requests is executed, but this module does not decide which one.
     """
@@ -153,27 +152,27 @@ def _op(rights: Rights, op: RequestOp, lessor: Lessor) -> bool:
     )
 
 
-def _revoke(rights: Rights, request: LeaseRevokeRequest, lessor: Lessor) -> bool:
+def _revoke(rights: PermissionSet, request: LeaseRevokeRequest, lessor: Lessor) -> bool:
     return rights.may_end_lease(request.ID, lessor)
 
 
-def _alarm(rights: Rights, request: AlarmRequest, lessor: Lessor) -> bool:
+def _alarm(rights: PermissionSet, request: AlarmRequest, lessor: Lessor) -> bool:
     return rights.root or request.action == AlarmAction.GET
 
 
-def _any_user(rights: Rights, request: Request, lessor: Lessor) -> bool:
+def _any_user(rights: PermissionSet, request: Request, lessor: Lessor) -> bool:
     return True
 
 
-def _root(rights: Rights, request: Request, lessor: Lessor) -> bool:
+def _root(rights: PermissionSet, request: Request, lessor: Lessor) -> bool:
     return rights.root
 
 
-def _members_only(rights: Rights, request: Request, lessor: Lessor) -> bool:
+def _members_only(rights: PermissionSet, request: Request, lessor: Lessor) -> bool:
     return False
 
 
-RULES: dict[type[Any], Callable[[Rights, Any, Lessor], bool]] = {
+RULES: dict[type[Any], Callable[[PermissionSet, Any, Lessor], bool]] = {
     PutRequest: _put,
     RangeRequest: _range,
     DeleteRangeRequest: _delete_range,

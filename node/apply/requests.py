@@ -1,6 +1,6 @@
 """The format of a request in raft's log, where each entry is one request.
 
-The API and the log use the same message classes (`node.wire`). A request is decoded once when it
+The API and the log use the same message classes (`node.codec`). A request is decoded once when it
 arrives, and stays the same object until it is applied.
 
 In the log, a request consists of one byte for its kind, eight bytes for its id, and its fields as a
@@ -20,7 +20,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from esker.node.wire.log_messages import (
+from esker.node.api.log_messages import (
     AuthTokenRequest,
     LeaseCheckpointRequest,
     LeaseExpireRequest,
@@ -28,7 +28,7 @@ from esker.node.wire.log_messages import (
     UserAddRequest,
     UserChangePasswordRequest,
 )
-from esker.node.wire.messages import (
+from esker.node.api.messages import (
     AlarmRequest,
     AuthDisableRequest,
     AuthEnableRequest,
@@ -60,7 +60,7 @@ class Identity(NamedTuple):
     revision: int
 
 
-Asker = Identity | None
+Caller = Identity | None
 """The user of a request, or None if the request has no user because authentication is off."""
 
 CLUSTER = Identity("", 0)

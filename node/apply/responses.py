@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import msgspec
 
-from esker.node.wire.messages import Member
+from esker.node.api.messages import Member
 
 
 class MembersResponse(msgspec.Struct):

@@ -36,7 +36,8 @@ from esker.mvcc.steps import PAIR_BYTES, SLICE_BYTES, Steps, Work, keys_in_slice
 from esker.mvcc.store import Store
 from esker.mvcc.tree_index import Span
 from esker.mvcc.txn import ReadTxn, WriteTxn
-from esker.node.wire.messages import (
+from esker.node.api.errors import ApplyError, KeyNotFound, LeaseNotFound
+from esker.node.api.messages import (
     Compare,
     CompareResult,
     CompareTarget,
@@ -50,9 +51,7 @@ from esker.node.wire.messages import (
     TxnRequest,
     TxnResponse,
 )
-
-from .errors import ApplyError, KeyNotFound, LeaseNotFound
-from .lessor import NO_LEASE, Lessor
+from esker.node.apply.lessor import NO_LEASE, Lessor
 
 Response = RangeResponse | PutResponse | DeleteRangeResponse | TxnResponse
 

@@ -6,7 +6,7 @@ member asks the leader for the commit index, and waits until it has applied the 
 index, as etcd does. A password is hashed or compared only in this service: neither the log nor
 another member ever gets it.
 
-An asker is the user who sent a request, or None while authentication is off. The auth revision
+A caller is the user who sent a request, or None while authentication is off. The auth revision
 grows with each change of users, roles or permissions.
 """
 
@@ -16,24 +16,15 @@ from base64 import b64decode
 from collections.abc import Callable
 from typing import Any
 
-from esker.node.access import AccessControl
-from esker.node.apply.errors import (
+from esker.node.api.errors import (
     AuthFailed,
     AuthNotEnabled,
     AuthOldRevision,
     InvalidArgument,
     NoPasswordUser,
 )
-from esker.node.apply.requests import Asker, AuthRequest
-from esker.node.checks import check
-from esker.node.consensus import Consensus
-from esker.node.passwords import Passwords
-from esker.node.proposals import Done, GiveUp
-from esker.node.services.request_tasks import NextTurn
-from esker.node.tokens import digest_of, new_letters
-from esker.node.waiting import answer_of
-from esker.node.wire.log_messages import AuthTokenRequest, UserAddRequest, UserChangePasswordRequest
-from esker.node.wire.messages import (
+from esker.node.api.log_messages import AuthTokenRequest, UserAddRequest, UserChangePasswordRequest
+from esker.node.api.messages import (
     AuthenticateRequest,
     AuthenticateResponse,
     AuthRoleGetRequest,
@@ -47,6 +38,14 @@ from esker.node.wire.messages import (
     AuthUserListResponse,
     EmptyMessage,
 )
+from esker.node.apply.requests import AuthRequest, Caller
+from esker.node.auth.access import AccessControl
+from esker.node.auth.passwords import Passwords
+from esker.node.auth.tokens import digest_of, new_token_secret
+from esker.node.replication.consensus import Consensus
+from esker.node.replication.validate import check
+from esker.node.runtime.callbacks import Cancel, Done, wait_for_result
+from esker.node.services.request_tasks import NextTurn
 
 
 class AuthService:
@@ -70,16 +69,16 @@ class AuthService:
         self._passwords = passwords
         self._next_turn = next_turn
 
-    def change(self, request: AuthRequest, asker: Asker, done: Done) -> GiveUp | None:
+    def change(self, request: AuthRequest, caller: Caller, done: Done) -> Cancel | None:
         """Propose a request without a password. A password must be hashed before it is proposed,
         so such requests have their own methods.
         """
-        return self._consensus.propose(request, done, asker)
+        return self._consensus.propose(request, done, caller)
 
     # -- passwords
 
     async def authenticate(
-        self, request: AuthenticateRequest, _asker: Asker
+        self, request: AuthenticateRequest, _caller: Caller
     ) -> AuthenticateResponse:
         token = await self.log_in(request.name, request.password)
         return AuthenticateResponse(self._revision(), token)
@@ -92,7 +91,7 @@ class AuthService:
         repeated.
         """
         access = self._access
-        await answer_of(self._consensus.linearizable)
+        await wait_for_result(self._consensus.linearizable)
         while True:
             revision = access.revision
             await self._verify(name, password)
@@ -100,7 +99,7 @@ class AuthService:
                 continue
             if access.signed is not None:
                 return access.signed.sign(name, revision)
-            letters = new_letters()
+            letters = new_token_secret()
             request = AuthTokenRequest(name, digest_of(letters), revision)
             try:
                 response = await self._consensus.ask(request)
@@ -122,24 +121,24 @@ class AuthService:
         if not await self._passwords.matches(password, hashed):
             raise AuthFailed
 
-    async def user_add(self, request: AuthUserAddRequest, asker: Asker) -> Any:
+    async def user_add(self, request: AuthUserAddRequest, caller: Caller) -> Any:
         check(UserAddRequest(request.name))
         without = request.options is not None and request.options.no_password
         hashed = b"" if without else await self._hashed(request)
-        return await self._consensus.ask(UserAddRequest(request.name, hashed), asker)
+        return await self._consensus.ask(UserAddRequest(request.name, hashed), caller)
 
     async def user_change_password(
-        self, request: AuthUserChangePasswordRequest, asker: Asker
+        self, request: AuthUserChangePasswordRequest, caller: Caller
     ) -> Any:
         """Change the password of a user. An empty password locks the user out, as in etcd, until
         the user gets another one.
         """
         check(UserChangePasswordRequest(request.name))
         if not request.password and not request.hashedPassword:
-            request.password = new_letters()
+            request.password = new_token_secret()
         hashed = await self._hashed(request)
         changed = UserChangePasswordRequest(request.name, hashed)
-        return await self._consensus.ask(changed, asker)
+        return await self._consensus.ask(changed, caller)
 
     async def _hashed(self, request: AuthUserAddRequest | AuthUserChangePasswordRequest) -> bytes:
         """Return the hash of the password, or the bcrypt hash that the client has sent in
@@ -151,41 +150,41 @@ class AuthService:
             hashed = b64decode(request.hashedPassword, validate=True)
         except ValueError:
             raise InvalidArgument("a hashed password that is not base64") from None
-        self._passwords.check_foreign(hashed)
+        self._passwords.check_client_hash(hashed)
         return hashed
 
     # -- reads
 
-    async def status(self, _request: EmptyMessage, _asker: Asker) -> AuthStatusResponse:
+    async def status(self, _request: EmptyMessage, _caller: Caller) -> AuthStatusResponse:
         """Return whether authentication is on, and the auth revision. Every client may ask. A
         program that signs its own tokens (JWT) needs this revision, because each token contains
         it.
         """
-        await answer_of(self._consensus.linearizable)
+        await wait_for_result(self._consensus.linearizable)
         return AuthStatusResponse(self._revision(), self._users.enabled, self._users.revision)
 
-    async def user_get(self, request: AuthUserGetRequest, asker: Asker) -> AuthUserGetResponse:
+    async def user_get(self, request: AuthUserGetRequest, caller: Caller) -> AuthUserGetResponse:
         """Return the roles of a user. Only the user itself and root may ask."""
         revision = await self._newest()
-        if asker is None or asker.user != request.name:
-            self._access.require_root(asker)
+        if caller is None or caller.user != request.name:
+            self._access.require_root(caller)
         return AuthUserGetResponse(revision, self._users.roles_of(request.name))
 
-    async def role_get(self, request: AuthRoleGetRequest, asker: Asker) -> AuthRoleGetResponse:
+    async def role_get(self, request: AuthRoleGetRequest, caller: Caller) -> AuthRoleGetResponse:
         """Return the permissions of a role. Only root and the users with this role may ask."""
         revision = await self._newest()
-        if asker is None or request.role not in self._users.roles_of(asker.user):
-            self._access.require_root(asker)
+        if caller is None or request.role not in self._users.roles_of(caller.user):
+            self._access.require_root(caller)
         return AuthRoleGetResponse(revision, self._users.permissions_of(request.role))
 
-    async def user_list(self, _request: EmptyMessage, asker: Asker) -> AuthUserListResponse:
+    async def user_list(self, _request: EmptyMessage, caller: Caller) -> AuthUserListResponse:
         revision = await self._newest()
-        self._access.require_root(asker)
+        self._access.require_root(caller)
         return AuthUserListResponse(revision, self._users.users())
 
-    async def role_list(self, _request: EmptyMessage, asker: Asker) -> AuthRoleListResponse:
+    async def role_list(self, _request: EmptyMessage, caller: Caller) -> AuthRoleListResponse:
         revision = await self._newest()
-        self._access.require_root(asker)
+        self._access.require_root(caller)
         return AuthRoleListResponse(revision, self._users.roles())
 
     async def _newest(self) -> int:
@@ -194,6 +193,6 @@ class AuthService:
         After this, the caller must check the user's rights and read the data in the same turn of
         the event loop. Otherwise the rights might change in between.
         """
-        await answer_of(self._consensus.linearizable)
+        await wait_for_result(self._consensus.linearizable)
         await self._next_turn()  # A list may have 100,000 names.
         return self._revision()

@@ -7,7 +7,7 @@ A key consists of the prefix and the id of a lease in hexadecimal. So a lease ha
 in a queue, and the claim is deleted when its lease ends.
 
 This module uses transactions, leases and watches like any client, with the permissions that the
-client has at each step. An asker is the user that a request comes from, or None while
+client has at each step. A caller is the user that a request comes from, or None while
 authentication is off.
 """
 
@@ -20,14 +20,8 @@ from typing import NamedTuple
 
 from esker.mvcc.errors import Compacted
 from esker.mvcc.kv import SortOrder, SortTarget, WatchOptions
-from esker.node.apply import errors
-from esker.node.apply.requests import CLUSTER, Asker
-from esker.node.apply.schema import INT64_MAX
-from esker.node.consensus import Consensus
-from esker.node.services.kv import Kv
-from esker.node.waiting import answer_of
-from esker.node.watches import Watches
-from esker.node.wire.messages import (
+from esker.node.api import errors
+from esker.node.api.messages import (
     Compare,
     CompareTarget,
     DeleteRangeRequest,
@@ -40,6 +34,12 @@ from esker.node.wire.messages import (
     TxnRequest,
     TxnResponse,
 )
+from esker.node.apply.requests import CLUSTER, Caller
+from esker.node.apply.schema import INT64_MAX
+from esker.node.kv.watches import Watches
+from esker.node.replication.consensus import Consensus
+from esker.node.runtime.callbacks import wait_for_result
+from esker.node.services.kv import Kv
 
 log = logging.getLogger("esker.claims")
 
@@ -77,7 +77,7 @@ class Claims:
         self._kv = kv
         self._watches = watches
 
-    async def enter(self, name: bytes, lease: int, value: bytes, asker: Asker) -> Claim:
+    async def enter(self, name: bytes, lease: int, value: bytes, caller: Caller) -> Claim:
         """Put a key into the queue of `name`, unless the lease already has a key there. Return the
         claim.
 
@@ -86,7 +86,7 @@ class Claims:
         own_lease = lease == 0
         if own_lease:
             lease = self._consensus.request_id() & INT64_MAX
-            await self._consensus.ask(LeaseGrantRequest(OWN_LEASE_SECONDS, lease), asker)
+            await self._consensus.ask(LeaseGrantRequest(OWN_LEASE_SECONDS, lease), caller)
         key = b"%b/%x" % (name, lease)
         absent = Compare(target=CompareTarget.CREATE, key=key)
         put = RequestOp(request_put=PutRequest(key, value, lease))
@@ -106,7 +106,7 @@ class Claims:
             with suppress(errors.ApplyError):
                 self._withdraw(claimed())
 
-        self._kv.txn(request, asker, answer.set_result)
+        self._kv.txn(request, caller, answer.set_result)
         try:
             await asyncio.shield(answer)
         except asyncio.CancelledError:
@@ -115,7 +115,7 @@ class Claims:
             raise
         return claimed()
 
-    async def wait(self, claim: Claim, asker: Asker) -> int:
+    async def wait(self, claim: Claim, caller: Caller) -> int:
         """Wait until every older key is deleted. Return the revision of the read that has found no
         older key.
 
@@ -129,7 +129,7 @@ class Claims:
         request = TxnRequest([], [older_key, own_key])
         try:
             while True:
-                found = await self.txn(request, asker)
+                found = await self.txn(request, caller)
                 older, own = found.responses
                 assert isinstance(older, RangeResponse), older
                 assert isinstance(own, RangeResponse), own
@@ -147,15 +147,15 @@ class Claims:
             self._withdraw(claim)
             raise
 
-    async def oldest(self, name: bytes, asker: Asker) -> RangeResponse:
+    async def oldest(self, name: bytes, caller: Caller) -> RangeResponse:
         """Return the oldest key in the queue of `name`, or an empty range if the queue is empty."""
         request = oldest_of(name)
-        response = await answer_of(lambda done: self._kv.range(request, asker, done))
+        response = await wait_for_result(lambda done: self._kv.range(request, caller, done))
         assert isinstance(response, RangeResponse), response
         return response
 
-    async def txn(self, request: TxnRequest, asker: Asker) -> TxnResponse:
-        response = await answer_of(lambda done: self._kv.txn(request, asker, done))
+    async def txn(self, request: TxnRequest, caller: Caller) -> TxnResponse:
+        response = await wait_for_result(lambda done: self._kv.txn(request, caller, done))
         assert isinstance(response, TxnResponse), response
         return response
 

@@ -1,7 +1,7 @@
 """Gate: checks the credentials of a client before a method is called.
 
 Each method states its `Access`: which clients may call it. A method without an `Access` is closed
-to every client. An asker is the user that a request comes from, or None while authentication is
+to every client. A caller is the user that a request comes from, or None while authentication is
 off.
 """
 
@@ -9,12 +9,12 @@ from __future__ import annotations
 
 from typing import assert_never
 
-from esker.node.access import AccessControl
-from esker.node.apply.requests import Asker
-from esker.node.consensus import Consensus
-from esker.node.proposals import Done
+from esker.node.api.status import LeaderNeeded
+from esker.node.apply.requests import Caller
+from esker.node.auth.access import AccessControl
+from esker.node.replication.consensus import Consensus
+from esker.node.runtime.callbacks import Done
 from esker.node.services.methods import Access, Credentials
-from esker.node.wire.errors import LeaderNeeded
 
 
 class Gate:
@@ -61,7 +61,7 @@ class Gate:
         if not self._consensus.leader:
             raise LeaderNeeded
 
-    def admit(self, access: Access, credentials: Credentials) -> Asker:
+    def admit(self, access: Access, credentials: Credentials) -> Caller:
         """Return the user that the request comes from. Return None while authentication is off, and
         for public methods.
 

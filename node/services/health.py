@@ -6,14 +6,14 @@ answers.
 
 from __future__ import annotations
 
-from esker.node.apply.requests import Asker
-from esker.node.proposals import Done
+from esker.node.api.messages import HealthCheckRequest, HealthCheckResponse, ServingStatus
+from esker.node.api.status import NOT_FOUND, RequestFailed
+from esker.node.apply.requests import Caller
+from esker.node.runtime.callbacks import Done
 from esker.node.services.methods import Access, Credentials, Duplex, Method, Sink, Unary
-from esker.node.wire.errors import NOT_FOUND, RequestFailed
-from esker.node.wire.messages import HealthCheckRequest, HealthCheckResponse, ServingStatus
 
 
-def check(request: HealthCheckRequest, _asker: Asker, done: Done) -> None:
+def check(request: HealthCheckRequest, _caller: Caller, done: Done) -> None:
     """Answer with the present status. Raise RequestFailed if the client asks about a single
     service.
     """

@@ -1,25 +1,25 @@
 """The KV service: reads and writes keys, and compacts their history.
 
-An asker is the user that a request comes from, or None while authentication is off. Each method
+A caller is the user that a request comes from, or None while authentication is off. Each method
 calls the function `done` exactly once, with the response or an error.
 """
 
 from __future__ import annotations
 
 from esker.mvcc.errors import Compacted
-from esker.node.apply.requests import Asker
-from esker.node.apply.txn import is_read_only
-from esker.node.compactor import Compactor
-from esker.node.consensus import Consensus
-from esker.node.proposals import Done, GiveUp
-from esker.node.reader import Reader
-from esker.node.wire.messages import (
+from esker.node.api.messages import (
     CompactionRequest,
     DeleteRangeRequest,
     PutRequest,
     RangeRequest,
     TxnRequest,
 )
+from esker.node.apply.requests import Caller
+from esker.node.apply.txn import is_read_only
+from esker.node.kv.reader import Reader
+from esker.node.replication.consensus import Consensus
+from esker.node.runtime.callbacks import Cancel, Done
+from esker.node.storage.compactor import Compactor
 
 
 class Kv:
@@ -34,26 +34,28 @@ class Kv:
         self._reader = reader
         self._compactor = compactor
 
-    def range(self, request: RangeRequest, asker: Asker, done: Done) -> GiveUp:
-        return self._reader.read(request, done, asker)
+    def range(self, request: RangeRequest, caller: Caller, done: Done) -> Cancel:
+        return self._reader.read(request, done, caller)
 
-    def put(self, request: PutRequest, asker: Asker, done: Done) -> GiveUp | None:
-        return self._consensus.propose(request, done, asker)
+    def put(self, request: PutRequest, caller: Caller, done: Done) -> Cancel | None:
+        return self._consensus.propose(request, done, caller)
 
-    def delete_range(self, request: DeleteRangeRequest, asker: Asker, done: Done) -> GiveUp | None:
-        return self._consensus.propose(request, done, asker)
+    def delete_range(
+        self, request: DeleteRangeRequest, caller: Caller, done: Done
+    ) -> Cancel | None:
+        return self._consensus.propose(request, done, caller)
 
-    def txn(self, request: TxnRequest, asker: Asker, done: Done) -> GiveUp | None:
+    def txn(self, request: TxnRequest, caller: Caller, done: Done) -> Cancel | None:
         if is_read_only(request):
-            return self._reader.read(request, done, asker)
-        return self._consensus.propose(request, done, asker)
+            return self._reader.read(request, done, caller)
+        return self._consensus.propose(request, done, caller)
 
-    def compact(self, request: CompactionRequest, asker: Asker, done: Done) -> GiveUp | None:
+    def compact(self, request: CompactionRequest, caller: Caller, done: Done) -> Cancel | None:
         """Delete the history before a revision. With `physical`, answer only when the old rows
         are deleted from this member's disk.
         """
         if not request.physical:
-            return self._consensus.propose(request, done, asker)
+            return self._consensus.propose(request, done, caller)
 
         def applied(result: object) -> None:
             if isinstance(result, Exception) and not isinstance(result, Compacted):
@@ -61,4 +63,4 @@ class Kv:
             else:
                 self._compactor.barrier(lambda: done(result))
 
-        return self._consensus.propose(request, applied, asker)
+        return self._consensus.propose(request, applied, caller)

@@ -1,9 +1,9 @@
 """The lease service. A lease deletes its keys when its time is over, unless a client renews it.
 
 Granting and revoking a lease is written to the log. The remaining time is only in the memory of the
-leader (`node.leases`). So the leader answers renewals and questions about this time.
+leader (`node.lease.renewal`). So the leader answers renewals and questions about this time.
 
-An asker is the user that a request comes from, or None while authentication is off. The function
+A caller is the user that a request comes from, or None while authentication is off. The function
 `done` gets the response or an error. A session serves one stream of messages, and sends its answers
 to a sink. `node.services.methods` defines both.
 """
@@ -17,19 +17,8 @@ from itertools import islice
 
 from esker.mvcc.steps import PAIR_BYTES, LongWork, Steps, T, Work
 from esker.mvcc.txn import sorted_steps
-from esker.node.access import AccessControl
-from esker.node.apply.errors import ApplyError, LearnerRefused
-from esker.node.apply.lessor import Lessor
-from esker.node.apply.requests import Asker
-from esker.node.apply.schema import INT64_MAX
-from esker.node.consensus import Consensus
-from esker.node.leases import BATCH_MAX, Leases
-from esker.node.proposals import Done, GiveUp
-from esker.node.services.gate import Gate
-from esker.node.services.methods import Access, Credentials, Sink
-from esker.node.services.request_tasks import NextTurn, RequestTasks
-from esker.node.waiting import answer_of
-from esker.node.wire.messages import (
+from esker.node.api.errors import ApplyError, UnsupportedForLearner
+from esker.node.api.messages import (
     EmptyMessage,
     LeaseGrantRequest,
     LeaseKeepAliveRequest,
@@ -40,6 +29,16 @@ from esker.node.wire.messages import (
     LeaseTimeToLiveRequest,
     LeaseTimeToLiveResponse,
 )
+from esker.node.apply.lessor import Lessor
+from esker.node.apply.requests import Caller
+from esker.node.apply.schema import INT64_MAX
+from esker.node.auth.access import AccessControl
+from esker.node.lease.renewal import BATCH_MAX, Leases
+from esker.node.replication.consensus import Consensus
+from esker.node.runtime.callbacks import Cancel, Done, wait_for_result
+from esker.node.services.gate import Gate
+from esker.node.services.methods import Access, Credentials, Sink
+from esker.node.services.request_tasks import NextTurn, RequestTasks
 
 LISTS_MAX = 200
 """The number of lists of leases or keys that are built concurrently. Further requests wait."""
@@ -69,41 +68,41 @@ class LeaseService:
         self._next_turn = next_turn
         self._lists = asyncio.Semaphore(LISTS_MAX)
 
-    def grant(self, request: LeaseGrantRequest, asker: Asker, done: Done) -> GiveUp | None:
+    def grant(self, request: LeaseGrantRequest, caller: Caller, done: Done) -> Cancel | None:
         """Grant a lease. If the client has given no id, or a TTL below the minimum, this member
         fills in the value. So all members apply the same values.
         """
         number = request.ID or self._consensus.request_id() & INT64_MAX
         ttl = max(request.TTL, self._leases.ttl_min)
-        return self._consensus.propose(LeaseGrantRequest(ttl, number), done, asker)
+        return self._consensus.propose(LeaseGrantRequest(ttl, number), done, caller)
 
-    def revoke(self, request: LeaseRevokeRequest, asker: Asker, done: Done) -> GiveUp | None:
-        return self._consensus.propose(request, done, asker)
+    def revoke(self, request: LeaseRevokeRequest, caller: Caller, done: Done) -> Cancel | None:
+        return self._consensus.propose(request, done, caller)
 
     async def time_to_live(
-        self, request: LeaseTimeToLiveRequest, asker: Asker
+        self, request: LeaseTimeToLiveRequest, caller: Caller
     ) -> LeaseTimeToLiveResponse:
         left = await self._leases.time_left(request.ID)
         keys: list[bytes] = []
         if request.keys:
             # The leader knows the remaining time. The keys are read from this member, which must
             # first know the newest state.
-            await answer_of(self._consensus.linearizable)
+            await wait_for_result(self._consensus.linearizable)
             keys = await self._in_slices(self._sorted_keys(request.ID))
-        self._access.check_keys(asker, keys)
+        self._access.check_keys(caller, keys)
         revision = self._revision()
         return LeaseTimeToLiveResponse(revision, request.ID, left.TTL, left.granted_ttl, keys)
 
-    async def leases(self, _request: EmptyMessage, asker: Asker) -> LeaseLeasesResponse:
+    async def leases(self, _request: EmptyMessage, caller: Caller) -> LeaseLeasesResponse:
         """List the leases that this member knows. This works without a leader."""
-        found = await self._in_slices(self._list(asker))
+        found = await self._in_slices(self._list(caller))
         return LeaseLeasesResponse(self._revision(), found)
 
-    def _list(self, asker: Asker) -> Steps[list[LeaseStatus]]:
+    def _list(self, caller: Caller) -> Steps[list[LeaseStatus]]:
         found = []
         for number in (yield from self._leases.soonest_first()):
             keys = self._keys_of(number) if self._access.enabled else []
-            self._access.check_keys(asker, keys)
+            self._access.check_keys(caller, keys)
             found.append(LeaseStatus(number))
             yield Work(PAIR_BYTES * (1 + len(keys)))
         return found
@@ -130,7 +129,7 @@ class LeaseService:
         """Renew a lease and return its TTL. Return None if only another member can renew it.
 
         Raise PermissionDenied if the client may not write the keys of the lease. Other errors are
-        LearnerRefused, UserEmpty and InvalidAuthToken.
+        UnsupportedForLearner, UserEmpty and InvalidAuthToken.
         """
         self._check(number, credentials)
         return self._leases.clock.renew_now(number)
@@ -142,7 +141,7 @@ class LeaseService:
         """
         if self._access.enabled:
             # This member may not know yet which keys the leases have.
-            await answer_of(self._consensus.linearizable)
+            await wait_for_result(self._consensus.linearizable)
             for number in numbers:
                 self._check(number, credentials)
         return await self._leases.renew(numbers)
@@ -152,10 +151,10 @@ class LeaseService:
 
     def _check(self, number: int, credentials: Credentials) -> None:
         if self._consensus.is_learner:
-            raise LearnerRefused
-        asker = self._gate.admit(Access.USER, credentials)
-        if asker is not None:
-            self._access.check_lease(asker, number)
+            raise UnsupportedForLearner
+        caller = self._gate.admit(Access.USER, credentials)
+        if caller is not None:
+            self._access.check_lease(caller, number)
 
 
 class KeepAliveStream:
@@ -177,7 +176,7 @@ class KeepAliveStream:
         self._sink = sink
         self._credentials = credentials
         self._waiting: deque[int] = deque()
-        self._give_up: GiveUp | None = None
+        self._give_up: Cancel | None = None
         self._input_ended = False
 
     def receive(self, message: LeaseKeepAliveRequest) -> None:

@@ -1,6 +1,6 @@
 """The maintenance service: alarms, status, and long operations on one member's database.
 
-An alarm is a problem that the cluster has recorded, such as a full database. An asker is the user
+An alarm is a problem that the cluster has recorded, such as a full database. A caller is the user
 that a request comes from, or None while authentication is off.
 """
 
@@ -14,23 +14,13 @@ from collections.abc import AsyncIterator, Awaitable
 from contextlib import suppress
 from typing import TypeVar
 
-from esker.node.apply.errors import (
+from esker.node.api.errors import (
     ApplyError,
     DowngradeVersionFormat,
     DowngradeVersionInvalid,
     InvalidArgument,
 )
-from esker.node.apply.requests import Asker
-from esker.node.checks import check
-from esker.node.consensus import Consensus
-from esker.node.database_work import DatabaseWork
-from esker.node.histograms import Histogram, Histograms
-from esker.node.quota import Quota
-from esker.node.replica import Replica
-from esker.node.space_reports import SpaceReports
-from esker.node.version import API_VERSION, CLUSTER_VERSION, STORAGE_VERSION
-from esker.node.waiting import answer_of
-from esker.node.wire.messages import (
+from esker.node.api.messages import (
     AlarmAction,
     AlarmRequest,
     AlarmResponse,
@@ -52,6 +42,16 @@ from esker.node.wire.messages import (
     SpaceResponse,
     StatusResponse,
 )
+from esker.node.api.version import API_VERSION, CLUSTER_VERSION, STORAGE_VERSION
+from esker.node.apply.requests import Caller
+from esker.node.maintenance.operations import MaintenanceOperations
+from esker.node.replication.consensus import Consensus
+from esker.node.replication.quota import Quota
+from esker.node.replication.replica import Replica
+from esker.node.replication.validate import check
+from esker.node.runtime.callbacks import wait_for_result
+from esker.node.runtime.histograms import Histogram, Histograms
+from esker.node.space.reports import SpaceReports
 
 Result = TypeVar("Result")
 
@@ -79,7 +79,7 @@ class MaintenanceService:
         self,
         consensus: Consensus,
         replica: Replica,
-        database: DatabaseWork,
+        database: MaintenanceOperations,
         histograms: Histograms,
         space_reports: SpaceReports,
         *,
@@ -92,17 +92,17 @@ class MaintenanceService:
         self._quota = quota
         self._space_reports = space_reports
 
-    async def alarm(self, request: AlarmRequest, asker: Asker) -> AlarmResponse:
+    async def alarm(self, request: AlarmRequest, caller: Caller) -> AlarmResponse:
         """Read, raise or disarm alarms. Even a request that only reads goes through the log, so
         the response has the newest alarms.
         """
         raised = len(self._replica.applier.alarms.get())
         if request.action == AlarmAction.ACTIVATE and raised >= ALARMS_MAX:
             raise InvalidArgument(f"{raised} alarms are raised already")
-        response: AlarmResponse = await self._consensus.ask(request, asker)
+        response: AlarmResponse = await self._consensus.ask(request, caller)
         return response
 
-    async def status(self, _request: EmptyMessage, _asker: Asker) -> StatusResponse:
+    async def status(self, _request: EmptyMessage, _caller: Caller) -> StatusResponse:
         """Return how this member sees itself and the cluster. It asks no other member."""
         consensus, applier = self._consensus, self._replica.applier
         size = self._database.size()
@@ -128,7 +128,7 @@ class MaintenanceService:
             downgradeInfo=DowngradeInfo(bool(target), target),
         )
 
-    async def defragment(self, _request: EmptyMessage, _asker: Asker) -> EmptyMessage:
+    async def defragment(self, _request: EmptyMessage, _caller: Caller) -> EmptyMessage:
         """Return the unused pages of this member's database to the disk.
 
         A client usually compacts first, perhaps through another member. If this member had not
@@ -139,43 +139,45 @@ class MaintenanceService:
         if self._consensus.leader:
             with suppress(TimeoutError, ApplyError):
                 async with asyncio.timeout(CATCH_UP_SECONDS):
-                    await answer_of(self._consensus.linearizable)
+                    await wait_for_result(self._consensus.linearizable)
         await _timed(self._histograms.defragment, self._database.defragment())
         return EmptyMessage()
 
-    async def hash(self, _request: EmptyMessage, _asker: Asker) -> HashResponse:
+    async def hash(self, _request: EmptyMessage, _caller: Caller) -> HashResponse:
         value = await _timed(self._histograms.hash, self._database.hash())
         return HashResponse(self._replica.store.current_rev, value)
 
-    async def hash_kv(self, request: HashKVRequest, _asker: Asker) -> HashKVResponse:
+    async def hash_kv(self, request: HashKVRequest, _caller: Caller) -> HashKVResponse:
         value, hash_revision, compact_revision, current = await _timed(
             self._histograms.hash_rev, self._database.hash_kv(request.revision)
         )
         return HashKVResponse(current, value, compact_revision, hash_revision)
 
-    async def downgrade(self, request: DowngradeRequest, asker: Asker) -> DowngradeResponse:
+    async def downgrade(self, request: DowngradeRequest, caller: Caller) -> DowngradeResponse:
         """Check, announce or cancel a downgrade of the cluster to the previous release."""
         if request.action != DowngradeAction.CANCEL:
             request = DowngradeRequest(request.action, downgrade_target(request.version))
-        response: DowngradeResponse = await self._consensus.ask(request, asker)
+        response: DowngradeResponse = await self._consensus.ask(request, caller)
         response.version = CLUSTER_VERSION.removesuffix(".0")
         return response
 
-    async def quota(self, request: QuotaRequest, asker: Asker) -> QuotaResponse:
+    async def quota(self, request: QuotaRequest, caller: Caller) -> QuotaResponse:
         """Read or change the quota. A read asks no other member. A change goes through the log, and
         needs the role root.
         """
         check(request)
         if request.action != QuotaAction.GET:
-            await self._consensus.ask(request, asker)
+            await self._consensus.ask(request, caller)
         revision = self._replica.store.current_rev
         return QuotaResponse(revision, self._quota.bytes, self._quota.replicated)
 
-    async def transfer_leadership(self, request: MoveLeaderRequest, _asker: Asker) -> EmptyMessage:
+    async def transfer_leadership(
+        self, request: MoveLeaderRequest, _caller: Caller
+    ) -> EmptyMessage:
         await self._consensus.transfer_leadership(request.targetID)
         return EmptyMessage()
 
-    async def space(self, request: SpaceRequest, _asker: Asker) -> SpaceResponse:
+    async def space(self, request: SpaceRequest, _caller: Caller) -> SpaceResponse:
         """Return the report that says what fills this member's database, or the progress of the
         analysis.
         """
@@ -185,7 +187,7 @@ class MaintenanceService:
         return SpaceResponse(self._replica.store.current_rev, percent, report)
 
     async def snapshot(
-        self, _request: EmptyMessage, _asker: Asker
+        self, _request: EmptyMessage, _caller: Caller
     ) -> AsyncIterator[SnapshotResponse]:
         """Yield a consistent copy of the database, and then the SHA-256 of its bytes."""
         copy = await _timed(self._histograms.snapshot, self._database.open_copy())

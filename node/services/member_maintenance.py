@@ -9,12 +9,12 @@ from __future__ import annotations
 
 from functools import partial
 
-from esker.node.apply.requests import Asker
-from esker.node.consensus import Consensus
-from esker.node.other_members import OtherMembers
-from esker.node.peer_calls import PeerCall
+from esker.node.api.messages import EmptyMessage, MemberRequest, StatusResponse
+from esker.node.apply.requests import Caller
+from esker.node.membership.forward import MemberForwarder
+from esker.node.net.peer_rpc import PeerMethod
+from esker.node.replication.consensus import Consensus
 from esker.node.services.maintenance import MaintenanceService
-from esker.node.wire.messages import EmptyMessage, MemberRequest, StatusResponse
 
 STATUS_SECONDS = 2.0
 """How long a member may take to describe itself. It answers from memory."""
@@ -26,27 +26,29 @@ DEFRAGMENT_SECONDS = 3600.0
 class MemberMaintenance:
     """Each method asks the member that the request names.
 
-    It raises MemberNotFound if the cluster has no such member, and MemberSilent if the member does
-    not answer.
+    It raises MemberNotFound if the cluster has no such member, and MemberUnreachable if the member
+    does not answer.
     """
 
-    def __init__(self, consensus: Consensus, own: MaintenanceService, others: OtherMembers) -> None:
+    def __init__(
+        self, consensus: Consensus, own: MaintenanceService, others: MemberForwarder
+    ) -> None:
         self._consensus = consensus
         self._own = own
         self._others = others
-        others.answer(PeerCall.STATUS, partial(own.status, EmptyMessage(), None))
-        others.answer(PeerCall.DEFRAGMENT, partial(own.defragment, EmptyMessage(), None))
+        others.answer(PeerMethod.STATUS, partial(own.status, EmptyMessage(), None))
+        others.answer(PeerMethod.DEFRAGMENT, partial(own.defragment, EmptyMessage(), None))
 
-    async def status(self, request: MemberRequest, asker: Asker) -> StatusResponse:
+    async def status(self, request: MemberRequest, caller: Caller) -> StatusResponse:
         """Return how the member sees itself and the cluster."""
         if self._consensus.member_id == request.ID:
-            return await self._own.status(EmptyMessage(), asker)
-        return await self._others.ask(request.ID, PeerCall.STATUS, StatusResponse, STATUS_SECONDS)
+            return await self._own.status(EmptyMessage(), caller)
+        return await self._others.ask(request.ID, PeerMethod.STATUS, StatusResponse, STATUS_SECONDS)
 
-    async def defragment(self, request: MemberRequest, asker: Asker) -> EmptyMessage:
+    async def defragment(self, request: MemberRequest, caller: Caller) -> EmptyMessage:
         """Defragment the database of the member, and return when that is done."""
         if self._consensus.member_id == request.ID:
-            return await self._own.defragment(EmptyMessage(), asker)
+            return await self._own.defragment(EmptyMessage(), caller)
         return await self._others.ask(
-            request.ID, PeerCall.DEFRAGMENT, EmptyMessage, DEFRAGMENT_SECONDS
+            request.ID, PeerMethod.DEFRAGMENT, EmptyMessage, DEFRAGMENT_SECONDS
         )

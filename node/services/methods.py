@@ -1,10 +1,10 @@
 """The three kinds of methods that the API consists of, without any transport.
 
-    Unary           one request, one response              handler(request, asker, done)
-    ServerStream    one request, a stream of responses     handler(request, asker) -> async iterator
+    Unary           one request, one response              handler(request, caller, done)
+    ServerStream    one request, a stream of responses     handler(request, caller) -> async iter
     Duplex          a stream of requests and responses     handler(sink, credentials) -> session
 
-- `asker`: the user that a request comes from, or None while authentication is off.
+- `caller`: the user that a request comes from, or None while authentication is off.
 - `done`: a function that the handler calls with the response or an error.
 - `session`: the object that receives the requests of one stream.
 - `sink`: the object that sends the responses of a session to the client.
@@ -20,13 +20,13 @@ from dataclasses import dataclass, field
 from enum import Enum, auto
 from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple, Protocol
 
-from esker.node.histograms import Histogram
-from esker.node.wire.errors import OK, Refusal, refusal
+from esker.node.api.status import OK, ErrorStatus, refusal
+from esker.node.runtime.histograms import Histogram
 
 if TYPE_CHECKING:
     from esker.mvcc.kv import Notice
-    from esker.node.apply.requests import Asker
-    from esker.node.proposals import Done, GiveUp
+    from esker.node.apply.requests import Caller
+    from esker.node.runtime.callbacks import Cancel, Done
 
 
 class Access(Enum):
@@ -85,7 +85,7 @@ class Method:
     handler: Callable[..., Any]
     on_learner: bool = False
     check: Callable[[Any], None] = lambda request: None
-    refusal: Callable[[BaseException], Refusal] = refusal
+    refusal: Callable[[BaseException], ErrorStatus] = refusal
     started: int = 0
     handled: dict[int, int] = field(default_factory=lambda: {OK: 0})
     seconds: Histogram | None = None
@@ -98,27 +98,27 @@ class Method:
 class Unary(Method):
     """A method with one request and one response.
 
-    `handler(request, asker, done)` either raises an error or calls `done` exactly once, with the
+    `handler(request, caller, done)` either raises an error or calls `done` exactly once, with the
     response or with an error. It may return a function that gives up the call. The connection calls
     this function if the client disconnects before it has its answer.
 
-    A service may also provide a coroutine function `method(request, asker)`. `node.services.table`
+    A service may also provide a coroutine function `method(request, caller)`. `node.services.table`
     then makes a handler from it.
     """
 
     __slots__ = ()
     kind = "unary"
-    handler: Callable[[Any, Asker, Done], GiveUp | None]
+    handler: Callable[[Any, Caller, Done], Cancel | None]
 
 
 class ServerStream(Method):
-    """A method with one request and a stream of responses. `handler(request, asker)` yields the
+    """A method with one request and a stream of responses. `handler(request, caller)` yields the
     responses.
     """
 
     __slots__ = ()
     kind = "server_stream"
-    handler: Callable[[Any, Asker], AsyncGenerator[Any, None]]
+    handler: Callable[[Any, Caller], AsyncGenerator[Any, None]]
 
 
 class Duplex(Method):

@@ -10,11 +10,11 @@ import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any
 
-from esker.node.apply.requests import Asker
-from esker.node.proposals import Done, GiveUp
-from esker.node.scheduler import Scheduler
+from esker.node.apply.requests import Caller
+from esker.node.runtime.callbacks import Cancel, Done
+from esker.node.runtime.scheduler import Scheduler
 
-Spawn = Callable[[Coroutine[Any, Any, Any], Done], GiveUp]
+Spawn = Callable[[Coroutine[Any, Any, Any], Done], Cancel]
 """The type of the function `RequestTasks.run`."""
 NextTurn = Callable[[], Awaitable[None]]
 """The type of the function `RequestTasks.next_turn`."""
@@ -30,7 +30,7 @@ class RequestTasks:
         self._scheduler = scheduler
         self._tasks: dict[asyncio.Task[Any], object] = {}
 
-    def run(self, work: Coroutine[Any, Any, Any], done: Done) -> GiveUp:
+    def run(self, work: Coroutine[Any, Any, Any], done: Done) -> Cancel:
         """Run `work`, and call `done` with its result or its error.
 
         Return a function that cancels the task. After it was called, `done` is not called any more.
@@ -65,13 +65,13 @@ class RequestTasks:
         await self._scheduler.turn_of(self._tasks.get(task))
 
     def handler(
-        self, method: Callable[[Any, Asker], Coroutine[Any, Any, Any]]
-    ) -> Callable[[Any, Asker, Done], GiveUp]:
+        self, method: Callable[[Any, Caller], Coroutine[Any, Any, Any]]
+    ) -> Callable[[Any, Caller, Done], Cancel]:
         """Return a handler for `Unary` (`node.services.methods`) that runs the coroutine
         function `method`. The second argument of a method is the user who sent the request, or None
         while authentication is off.
         """
-        return lambda request, asker, done: self.run(method(request, asker), done)
+        return lambda request, caller, done: self.run(method(request, caller), done)
 
     async def stop(self) -> None:
         """Cancel all tasks and wait until they have ended."""

@@ -1,5 +1,5 @@
 """The table of all methods of the API. For each method, it holds the name, the clients that may
-call it, the types of its messages, and the handler. `node.client_port` creates the services.
+call it, the types of its messages, and the handler. `node.member.client_port` creates the services.
 """
 
 from __future__ import annotations
@@ -12,12 +12,15 @@ from inspect import iscoroutinefunction
 from typing import Any
 
 from esker.mvcc.kv import WatchMessage
-from esker.node.apply.errors import LearnerRefused, NoSpace
-from esker.node.apply.requests import Asker
-from esker.node.checks import check
-from esker.node.consensus import Consensus
-from esker.node.histograms import Histogram, call_seconds
-from esker.node.proposals import Done, GiveUp
+from esker.node.api import messages as m
+from esker.node.api.errors import NoSpace, UnsupportedForLearner
+from esker.node.api.status import ErrorInfo, ErrorStatus, opaque_status
+from esker.node.apply.requests import Caller
+from esker.node.replication.consensus import Consensus
+from esker.node.replication.validate import check
+from esker.node.replication.validate_txn import check_txn
+from esker.node.runtime.callbacks import Cancel, Done
+from esker.node.runtime.histograms import Histogram, call_seconds
 from esker.node.services.auth import AuthService
 from esker.node.services.cluster import ClusterService
 from esker.node.services.election import ElectionService
@@ -29,9 +32,6 @@ from esker.node.services.member_maintenance import MemberMaintenance
 from esker.node.services.methods import Access, Duplex, Method, ServerStream, Unary
 from esker.node.services.request_tasks import RequestTasks
 from esker.node.services.watch import WatchSession
-from esker.node.txn_checks import check_txn
-from esker.node.wire import messages as m
-from esker.node.wire.errors import ErrorInfo, Refusal, opaque_refusal
 
 PUBLIC, USER, ROOT = Access.PUBLIC, Access.USER, Access.ROOT
 
@@ -61,13 +61,13 @@ def completed(
 
 
 def _explained(
-    refusal: Callable[[BaseException], Refusal], facts: Callable[[], dict[str, str]]
-) -> Callable[[BaseException], Refusal]:
+    refusal: Callable[[BaseException], ErrorStatus], facts: Callable[[], dict[str, str]]
+) -> Callable[[BaseException], ErrorStatus]:
     """Return a function that adds the facts about the database to the refusal of a request for
     which there is no space.
     """
 
-    def explained(error: BaseException) -> Refusal:
+    def explained(error: BaseException) -> ErrorStatus:
         found = refusal(error)
         if isinstance(error, NoSpace) and (why := facts()):
             return found._replace(info=ErrorInfo("DATABASE_SPACE_EXCEEDED", why))
@@ -79,25 +79,25 @@ def _explained(
 def _timed(seconds: Histogram, handler: Callable[..., Any]) -> Callable[..., Any]:
     """Return a handler of a unary method that adds the duration of each call to `seconds`."""
 
-    def handle(request: Any, asker: Asker, done: Done) -> GiveUp | None:
+    def handle(request: Any, caller: Caller, done: Done) -> Cancel | None:
         started = time.monotonic()
 
         def ended(result: object) -> None:
             seconds.observe(time.monotonic() - started)
             done(result)
 
-        result: GiveUp | None = handler(request, asker, ended)
+        result: Cancel | None = handler(request, caller, ended)
         return result
 
     return handle
 
 
 def _with_vote(consensus: Consensus, handler: Callable[..., Any]) -> Callable[..., Any]:
-    """Return a handler that raises LearnerRefused while this member has no vote."""
+    """Return a handler that raises UnsupportedForLearner while this member has no vote."""
 
     def handle(*arguments: Any) -> Any:
         if consensus.is_learner:
-            raise LearnerRefused
+            raise UnsupportedForLearner
         return handler(*arguments)
 
     return handle
@@ -225,4 +225,4 @@ def _opaque(
     """Return a method of locks or elections. Its errors keep their text but lose their code.
     This is so in etcd, which serves these methods through a client of its own.
     """
-    return kind(name, USER, request, response, handler, refusal=opaque_refusal)
+    return kind(name, USER, request, response, handler, refusal=opaque_status)

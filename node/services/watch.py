@@ -1,7 +1,7 @@
 """The watch service: a session receives the requests of one client's stream, and sends events.
 
 A watcher asks for all changes of a range of keys. A stream can have several watchers. The session
-sends its responses to a sink, which is the connection of the client. `node.watches` collects the
+sends its responses to a sink, which is the connection of the client. `node.kv.watches` collects the
 events, and calls `flush` when there are responses to send.
 """
 
@@ -11,13 +11,13 @@ from collections.abc import Callable, Iterator
 from itertools import islice
 
 from esker.mvcc.kv import WatchOptions
-from esker.node.access import AccessControl
-from esker.node.apply.errors import ApplyError, InvalidAuthToken
-from esker.node.apply.requests import Asker, Identity
+from esker.node.api.errors import ApplyError, InvalidAuthToken
+from esker.node.api.messages import FilterType, WatchCreateRequest, WatchRequest
+from esker.node.api.status import CODE_NAMES, refusal
+from esker.node.apply.requests import Caller, Identity
+from esker.node.auth.access import AccessControl
+from esker.node.kv.watches import Watches
 from esker.node.services.methods import Credentials, Sink
-from esker.node.watches import Watches
-from esker.node.wire.errors import CODE_NAMES, refusal
-from esker.node.wire.messages import FilterType, WatchCreateRequest, WatchRequest
 
 ENCODED_BYTES = 1 << 20
 """The size that counts for a slice of events that was encoded in advance."""
@@ -36,7 +36,7 @@ class WatchSession:
     The session checks the client's permissions for each new watcher. When users or roles change, it
     checks them again for all watchers of the stream.
 
-    - `_asker`: the user who began the newest watcher; None while authentication was off.
+    - `_caller`: the user who began the newest watcher; None while authentication was off.
     - `_rights`: the auth revision at which the permissions were last checked; -1 while
       authentication is off. This revision grows with each change of users, roles or permissions.
     - `_unchecked`: the watchers whose permissions must still be checked for `_rights`, or None. No
@@ -49,7 +49,7 @@ class WatchSession:
         self._access = access
         self._sink = sink
         self._credentials = credentials
-        self._asker: Asker = None
+        self._caller: Caller = None
         self._rights = self._present_rights()
         self._unchecked: Iterator[int] | None = None
         self._subscription = watches.subscribe(self)
@@ -144,8 +144,8 @@ class WatchSession:
 
     def _identify(self) -> Identity:
         """Return the user who begins a watcher, and remember this user for later checks."""
-        self._asker = self._access.identify(*self._credentials[:2])
-        return self._asker
+        self._caller = self._access.identify(*self._credentials[:2])
+        return self._caller
 
     def _identify_again(self) -> Identity:
         """Return the user of the existing watchers.
@@ -153,11 +153,11 @@ class WatchSession:
         A watcher may go on after its token has expired. But it must end when the user is deleted or
         gets another password.
         """
-        if self._asker is None:
+        if self._caller is None:
             return self._identify()
-        if not self._access.store.login_holds(*self._asker):
+        if not self._access.store.is_login_valid(*self._caller):
             raise InvalidAuthToken
-        return self._asker._replace(revision=self._rights)
+        return self._caller._replace(revision=self._rights)
 
     def _denial(self, identify: Callable[[], Identity], key: bytes, range_end: bytes) -> str:
         """Return the reason why the user may not watch this range, or an empty text if the user

@@ -14,7 +14,7 @@ from enum import IntEnum
 
 import msgspec
 
-from esker.raft.core.errors import ConfChangeRefused
+from esker.raft.core.errors import ConfChangeRejected
 from esker.raft.core.progress import Progress
 from esker.raft.core.tracker import Tracker, ascending, check_conf_state, members_of
 from esker.raft.core.types import NONE, ConfState
@@ -78,14 +78,14 @@ def encode_conf_change(change: ConfChange) -> bytes:
 def decode_conf_change(data: bytes) -> ConfChange:
     """Decode a change. Empty `data` means a change with an empty list of `changes`.
 
-    Raises ConfChangeRefused if `data` cannot be decoded.
+    Raises ConfChangeRejected if `data` cannot be decoded.
     """
     if not data:
         return ConfChange()
     try:
         return _decoder.decode(data)
     except (msgspec.DecodeError, RecursionError) as error:
-        raise ConfChangeRefused(f"not a configuration change: {error}") from error
+        raise ConfChangeRejected(f"not a configuration change: {error}") from error
 
 
 class Changer:
@@ -111,7 +111,7 @@ class Changer:
     def change(self, change: ConfChange) -> tuple[ConfState, dict[int, Progress]]:
         """Return the configuration after `change`, and the Progress of each member.
 
-        Raises ConfChangeRefused if `change` is not possible in the present configuration.
+        Raises ConfChangeRejected if `change` is not possible in the present configuration.
         """
         if change.leaves_joint():
             self._leave_joint()
@@ -131,23 +131,23 @@ class Changer:
 
     def _simple(self, change: ConfChange) -> None:
         if self._outgoing:
-            raise ConfChangeRefused("a simple change while joint")
+            raise ConfChangeRejected("a simple change while joint")
         before = set(self._voters)
         self._apply(change)
         if len(before ^ self._voters) > 1:
-            raise ConfChangeRefused("more than one voter changed without a joint configuration")
+            raise ConfChangeRejected("more than one voter changed without a joint configuration")
 
     def _enter_joint(self, change: ConfChange) -> None:
         if self._outgoing:
-            raise ConfChangeRefused("the configuration is joint already")
+            raise ConfChangeRejected("the configuration is joint already")
         if not self._voters:
-            raise ConfChangeRefused("there are no voters to be joined with")
+            raise ConfChangeRejected("there are no voters to be joined with")
         self._outgoing = set(self._voters)
         self._apply(change)
 
     def _leave_joint(self) -> None:
         if not self._outgoing:
-            raise ConfChangeRefused("the configuration is not joint")
+            raise ConfChangeRejected("the configuration is not joint")
         self._learners |= self._learners_next
         self._learners_next.clear()
         self._outgoing.clear()
@@ -156,7 +156,7 @@ class Changer:
         for single in change.changes:
             member = single.member
             if member == NONE:
-                raise ConfChangeRefused("a change of member 0")
+                raise ConfChangeRejected("a change of member 0")
             for ids in (self._voters, self._learners, self._learners_next):
                 ids.discard(member)
             if single.type == ConfChangeType.ADD_VOTER:
@@ -171,7 +171,7 @@ class Changer:
                 # ends. Any other removed member loses its Progress now.
                 self._progress.pop(member, None)
         if not self._voters:
-            raise ConfChangeRefused("no voter would be left")
+            raise ConfChangeRejected("no voter would be left")
 
     def _progress_of(self, member: int) -> Progress:
         progress = self._progress.get(member)

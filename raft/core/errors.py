@@ -27,11 +27,11 @@ class SnapshotTemporarilyUnavailable(RaftError):
     """Raised when there is no snapshot yet. The caller can ask again later."""
 
 
-class StepRefused(RaftError):
+class StepRejected(RaftError):
     """Raised for a message that no correct peer sends to this member. The message was ignored."""
 
 
-class ConfChangeRefused(RaftError):
+class ConfChangeRejected(RaftError):
     """Raised when a configuration change cannot be decoded, or is not possible in the present
     configuration. Nothing was changed.
     """

@@ -16,11 +16,11 @@ from collections.abc import Callable, Sequence
 from esker.raft.core import read_index
 from esker.raft.core.conf_change import ConfChange, decode_conf_change
 from esker.raft.core.errors import (
-    ConfChangeRefused,
+    ConfChangeRejected,
     EntriesCompacted,
     ProposalDropped,
     SnapshotTemporarilyUnavailable,
-    StepRefused,
+    StepRejected,
 )
 from esker.raft.core.message import Message, MessageType
 from esker.raft.core.progress import Progress, ProgressState
@@ -72,7 +72,7 @@ def propose_entries(raft: Raft, entries: list[Entry]) -> None:
 def _decode_or_drop(data: bytes) -> ConfChange:
     try:
         return decode_conf_change(data)
-    except ConfChangeRefused as error:
+    except ConfChangeRejected as error:
         raise ProposalDropped(str(error)) from error
 
 
@@ -368,7 +368,7 @@ def on_transfer_leader(raft: Raft, message: Message) -> None:
 
 
 def on_second_leader(raft: Raft, message: Message) -> None:
-    raise StepRefused(f"{message.sender} claims to lead in term {raft.term}, as this member does")
+    raise StepRejected(f"{message.sender} claims to lead in term {raft.term}, as this member does")
 
 
 def on_append_response(raft: Raft, message: Message) -> None:
@@ -376,7 +376,7 @@ def on_append_response(raft: Raft, message: Message) -> None:
     if progress is None:
         return
     if not message.reject and message.index > raft.log.last_index():
-        raise StepRefused(
+        raise StepRejected(
             f"{message.sender} acknowledges {message.index}, the last is {raft.log.last_index()}"
         )
     progress.heard(message.commit)

@@ -67,7 +67,7 @@ class Message(msgspec.Struct, array_like=True, kw_only=True):
                  over.  TRANSFER_LEADER: the new leader.
     eager        APPEND_RESPONSE, HEARTBEAT_RESPONSE: clients of the responder wait for writes of
                  other clients, so it needs each new commit index at once. The core does not use
-                 this field; the driver does (`raft/outbox.py`).
+                 this field; the driver does (`raft/driver/outbox.py`).
     """
 
     type: int

@@ -1,7 +1,7 @@
 """RawNode: the interface of the core, which is the state machine of the protocol (`raft/core`).
 
-The caller is the driver (`raft/driver.py`). The docstring of the package `raft` says what the
-caller must do with each Ready.
+The caller is the driver (`raft/driver/driver.py`). The docstring of the package `raft` says what
+the caller must do with each Ready.
 """
 
 from __future__ import annotations
@@ -92,7 +92,7 @@ class RawNode:
     def step(self, message: Message) -> None:
         """Process a message of a peer.
 
-        Raises StepRefused or ProposalDropped if the message is refused. Then nothing has changed.
+        Raises StepRejected or ProposalDropped if the message is refused. Then nothing has changed.
         """
         step.step(self.raft, message)
 
@@ -133,8 +133,8 @@ class RawNode:
         """Change the configuration. Call this while the entry with `change` is being applied,
         before any later entry.
 
-        Raises ConfChangeRefused if `change` is not possible. Then the configuration stays as it is,
-        and the entry has no effect.
+        Raises ConfChangeRejected if `change` is not possible. Then the configuration stays as it
+        is, and the entry has no effect.
         """
         return step.apply_conf_change(self.raft, change)
 

@@ -11,7 +11,7 @@ from collections.abc import Callable
 
 from esker.raft.core import election, follower, leader, read_index
 from esker.raft.core.conf_change import Changer, ConfChange
-from esker.raft.core.errors import StepRefused
+from esker.raft.core.errors import StepRejected
 from esker.raft.core.message import Message, MessageType
 from esker.raft.core.raft import Raft
 from esker.raft.core.types import NONE, ConfState, Role
@@ -66,7 +66,7 @@ missing here was late or sent by mistake, and the role ignores it.
 def step(raft: Raft, message: Message) -> None:
     """Process a message of a peer.
 
-    Raises StepRefused or ProposalDropped if the message is refused. Then nothing has changed.
+    Raises StepRejected or ProposalDropped if the message is refused. Then nothing has changed.
     """
     check_message(message, raft.id)
     if message.term > raft.term:
@@ -130,15 +130,15 @@ def _answer_lower_term(raft: Raft, message: Message) -> None:
 def check_message(message: Message, own: int) -> None:
     """Check that a correct peer could send `message` to the member `own`.
 
-    Raises StepRefused if this is not so. The code that runs later relies on these checks.
+    Raises StepRejected if this is not so. The code that runs later relies on these checks.
     """
     kind = message.type
     if message.to != own:
-        raise StepRefused(f"a message for {message.to} came to {own}")
+        raise StepRejected(f"a message for {message.to} came to {own}")
     if message.sender in (NONE, own):
-        raise StepRefused(f"a message from {message.sender} came to {own}")
+        raise StepRejected(f"a message from {message.sender} came to {own}")
     if (message.term == 0) != (kind in TERMLESS):
-        raise StepRefused(f"message type {kind} of term {message.term}")
+        raise StepRejected(f"message type {kind} of term {message.term}")
     if kind == MessageType.APPEND:
         entries = message.entries
         if entries and (
@@ -146,17 +146,17 @@ def check_message(message: Message, own: int) -> None:
             or entries[-1].index != message.index + len(entries)
             or not 0 < entries[0].term <= entries[-1].term <= message.term
         ):
-            raise StepRefused(f"entries after {message.index} do not follow one another")
+            raise StepRejected(f"entries after {message.index} do not follow one another")
         if message.index < 0 or message.log_term > message.term:
-            raise StepRefused(f"append after {message.index} of term {message.log_term}")
+            raise StepRejected(f"append after {message.index} of term {message.log_term}")
     elif kind == MessageType.SNAPSHOT:
         if message.snapshot is None or message.snapshot.index < 1:
-            raise StepRefused("a snapshot message without a snapshot")
+            raise StepRejected("a snapshot message without a snapshot")
     elif kind == MessageType.PROPOSE:
         if not message.entries:
-            raise StepRefused("a proposal without entries")
+            raise StepRejected("a proposal without entries")
     elif not MessageType.PROPOSE <= kind <= MessageType.TIMEOUT_NOW:
-        raise StepRefused(f"unknown message type {kind}")
+        raise StepRejected(f"unknown message type {kind}")
 
 
 # --- a tick
@@ -197,7 +197,7 @@ def apply_conf_change(raft: Raft, change: ConfChange) -> ConfState:
     """Switch to the configuration that results from `change`. The entry with `change` is being
     applied.
 
-    Raises ConfChangeRefused if `change` is not possible. Then nothing has changed.
+    Raises ConfChangeRejected if `change` is not possible. Then nothing has changed.
     """
     tracker = raft.tracker
     conf, progress = Changer(tracker, raft.log.last_index()).change(change)

@@ -23,7 +23,7 @@ from esker.raft.net.handshake import (
     read_confirmation,
     read_hello,
 )
-from esker.raft.net.rare_warnings import RareWarnings
+from esker.raft.net.rare_warnings import ThrottledWarnings
 
 log = logging.getLogger("esker.peer")
 
@@ -52,7 +52,7 @@ class Acceptor:
     ) -> None:
         self.identity = identity
         self._accepted = accepted
-        self.warnings = RareWarnings(log, asyncio.get_running_loop().time)
+        self.warnings = ThrottledWarnings(log, asyncio.get_running_loop().time)
         self._handshakes: dict[IncomingHandshake, None] = {}
         self._open: dict[tuple[int, int], Any] = {}
 

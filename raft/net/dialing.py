@@ -17,7 +17,7 @@ from esker.raft.net.handshake import (
     StreamKind,
     Verdict,
     explain,
-    read_answer,
+    read_response,
 )
 from esker.raft.net.sockets import PeerUrl, Sockets, enable_keepalive
 
@@ -55,7 +55,7 @@ class _Greeting(asyncio.Protocol):
             return
         self._received += data
         try:
-            answer = read_answer(self._received)
+            answer = read_response(self._received)
         except NotAPeer as error:
             self.answer.set_exception(Refused(str(error)))
         else:

@@ -180,7 +180,7 @@ def read_hello(data: bytes) -> Hello | None:
     return Hello(*_HELLO.unpack_from(data)[1:]) if len(data) >= HELLO_BYTES else None
 
 
-def read_answer(data: bytes) -> Answer | None:
+def read_response(data: bytes) -> Answer | None:
     """Return the Answer in `data`, or None while bytes are missing.
 
     Raises NotAPeer if the other side does not use this protocol.

@@ -13,7 +13,7 @@ from collections.abc import Callable, Coroutine
 from typing import Any
 
 from esker.raft.codec import decode_message
-from esker.raft.core.errors import StepRefused
+from esker.raft.core.errors import StepRejected
 from esker.raft.net.framing import FRAME_BYTES_MAX, FrameError, FrameParser, FrameType, pack_frame
 from esker.raft.net.outgoing_stream import CALL_BYTES_MAX, CALL_HEAD, REPLY_HEAD
 from esker.raft.net.transport import CallFailed, Membership, MessageReceiver, PeerCounters
@@ -63,7 +63,7 @@ class IncomingStream(asyncio.Protocol):
                 self._take(kind, body)
                 if self._transport.is_closing():
                     return
-        except (StepRefused, FrameError, ValueError, struct.error) as error:
+        except (StepRejected, FrameError, ValueError, struct.error) as error:
             log.warning("closing the connection of member %x: %s", self._member, error)
             self._transport.abort()
 

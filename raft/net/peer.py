@@ -13,7 +13,7 @@ from esker.raft.core.message import Message
 from esker.raft.net.dialing import Refused
 from esker.raft.net.framing import FRAME_BYTES_MAX, FrameType, pack_frame
 from esker.raft.net.outgoing_stream import OutgoingStream
-from esker.raft.net.rare_warnings import RareWarnings
+from esker.raft.net.rare_warnings import ThrottledWarnings
 from esker.raft.net.sockets import PeerUrl
 from esker.raft.net.transport import PeerCounters, PeerUnavailable
 
@@ -69,7 +69,7 @@ class Peer:
         self._messages_lost = messages_lost
         self._gone = gone
         self._loop = asyncio.get_running_loop()
-        self._warnings = RareWarnings(log, self._loop.time)
+        self._warnings = ThrottledWarnings(log, self._loop.time)
         self._attempts = 0
         self._refusals = 0
         self._report_at = 0.0

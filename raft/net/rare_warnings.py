@@ -1,5 +1,5 @@
-"""RareWarnings: limits the warnings that other machines can cause, so that they do not fill the
-log.
+"""ThrottledWarnings: limits the warnings that other machines can cause, so that they do not fill
+the log.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ SAME_TEXT_SECONDS = 30.0
 OTHER_TEXT_SECONDS = 1.0
 
 
-class RareWarnings:
+class ThrottledWarnings:
     """Logs a warning once, and repeats the same text only after SAME_TEXT_SECONDS.
 
     A different text is logged if the previous warning is at least OTHER_TEXT_SECONDS old.

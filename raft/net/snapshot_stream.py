@@ -38,7 +38,7 @@ _HEADER_BYTES_MAX = 1024 * 1024
 _SIZE = struct.Struct(">Q")
 
 
-class SnapshotRefused(Exception):
+class SnapshotRejected(Exception):
     """Raised when the receiver could not take the snapshot. The text is the reason that it
     gives.
     """
@@ -85,7 +85,7 @@ async def stream_snapshot(
     """Send all of `source` over a connection after its handshake, and close the connection.
 
     Returns when the snapshot is durable on the receiver. Otherwise raises OSError (also for a
-    timeout), EOFError, FrameError or SnapshotRefused.
+    timeout), EOFError, FrameError or SnapshotRejected.
     """
     reader, writer = as_streams(transport)
     digest = hashlib.sha256()
@@ -105,7 +105,7 @@ async def stream_snapshot(
         if kind != FrameType.SNAPSHOT_RESULT or not body:
             raise FrameError(f"an unexpected frame of type {kind}")
         if not body[0]:
-            raise SnapshotRefused(body[1:].decode(errors="replace"))
+            raise SnapshotRejected(body[1:].decode(errors="replace"))
     finally:
         transport.abort()
 

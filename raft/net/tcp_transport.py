@@ -19,7 +19,7 @@ from esker.raft.net.incoming_stream import IncomingStream
 from esker.raft.net.outgoing_stream import OutgoingStream
 from esker.raft.net.peer import Peer
 from esker.raft.net.snapshot_stream import (
-    SnapshotRefused,
+    SnapshotRejected,
     as_streams,
     receive_snapshot,
     stream_snapshot,
@@ -238,7 +238,7 @@ class TcpTransport:
             transport = await dial(self._sockets, url, self._identity, kind, member)
             await stream_snapshot(transport, message, source)
             ok = True
-        except (OSError, EOFError, Refused, FrameError, SnapshotRefused) as error:
+        except (OSError, EOFError, Refused, FrameError, SnapshotRejected) as error:
             why = str(error) or type(error).__name__
             log.warning("snapshot to member %x failed: %s", member, why)
         finally:

@@ -1,4 +1,4 @@
-"""Transport: the interface between the driver (`raft/driver.py`) and the network.
+"""Transport: the interface between the driver (`raft/driver/driver.py`) and the network.
 
 This module also has the interfaces that a transport needs: a receiver for messages, the membership,
 and the files of snapshots.

@@ -16,14 +16,14 @@ import tempfile
 from contextlib import ExitStack
 from pathlib import Path
 
-from esker.node.serve.http2.frames import PREFACE, Kind, frame
-from esker.node.wire.messages import WatchCreateRequest, WatchRequest
+from esker.node.api.messages import WatchCreateRequest, WatchRequest
+from esker.node.server.grpc.http2.frames import PREFACE, Kind, frame
 from tests.bench.bench_beside_etcd import memory
 from tests.bench.bench_cluster import environment
 from tests.cluster.certificates import Authority
 from tests.cluster.harness import Cluster, Member, free_port
 from tests.cluster.test_tls import context_of
-from tests.unit.node.serve.grpc_wire import END_HEADERS, WATCH_PATH, block, data, head, settings
+from tests.unit.node.server.grpc_wire import END_HEADERS, WATCH_PATH, block, data, head, settings
 
 WARM_UP = 50
 """The connections that are not measured. The first ones load code and fill caches."""

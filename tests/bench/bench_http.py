@@ -21,7 +21,7 @@ from typing import Any
 
 import uvloop
 
-from esker.node.client_port import ClientPort
+from esker.node.member.client_port import ClientPort
 from tests.unit.node.fake_server import FakeServer
 
 CONNECTIONS = 64

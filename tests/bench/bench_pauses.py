@@ -38,10 +38,10 @@ from esker.mvcc.kv import RangeOptions, SortOrder, SortTarget
 from esker.mvcc.lmdb.backend import LmdbBackend
 from esker.mvcc.steps import LongWork, Steps, T
 from esker.mvcc.store import Store
-from esker.node.compactor import Compactor
-from esker.node.interpreter import GC_THRESHOLDS, settle
-from esker.node.wire.json_codec import JsonCodec
-from esker.node.wire.messages import RangeResponse
+from esker.node.api.messages import RangeResponse
+from esker.node.codec.json_codec import JsonCodec
+from esker.node.runtime.interpreter import GC_THRESHOLDS, settle
+from esker.node.storage.compactor import Compactor
 from tests.bench.bench_store import environment, names
 
 KEYS = 200_000

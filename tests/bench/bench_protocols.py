@@ -20,9 +20,9 @@ import tempfile
 from pathlib import Path
 from statistics import median
 
-from esker.node.wire.messages import PutRequest, RangeRequest
-from esker.node.wire.protobuf import writer
-from esker.node.wire.protobuf_codec import prefix
+from esker.node.api.messages import PutRequest, RangeRequest
+from esker.node.codec.protobuf import writer
+from esker.node.codec.protobuf_codec import prefix
 from tests.bench.bench_cluster import cpu_seconds, environment
 from tests.cluster.client import b64
 from tests.cluster.harness import Cluster

@@ -30,13 +30,13 @@ from typing import Any, NamedTuple
 
 import uvloop
 
+from esker.node.api.messages import LeaseGrantRequest, PutRequest, RequestOp, TxnRequest
 from esker.node.apply.requests import Request
-from esker.node.ending import Ending
-from esker.node.interpreter import settle
-from esker.node.loading import load
-from esker.node.opening import open_member
-from esker.node.seams import Seams
-from esker.node.wire.messages import LeaseGrantRequest, PutRequest, RequestOp, TxnRequest
+from esker.node.config.load import load
+from esker.node.member.build import open_member
+from esker.node.member.seams import Seams
+from esker.node.member.shutdown import Shutdown
+from esker.node.runtime.interpreter import settle
 from tests.bench.bench_pauses import Heart
 from tests.bench.bench_store import environment
 
@@ -145,7 +145,7 @@ class Bench:
         self._config = load(urls, {})
 
     async def run(self, keys: int, wanted: str) -> None:
-        ending = Ending()
+        ending = Shutdown()
         self.member = await open_member(self._config, Seams(hit=lambda name: None), ending)
         running = asyncio.create_task(self.member.run())
         while not await asyncio.to_thread(self._is_up):  # noqa: ASYNC110 (another port tells)

@@ -30,9 +30,9 @@ from pathlib import Path
 from statistics import median
 from typing import NamedTuple
 
-from esker.mvcc.bbolt.writer import BboltWriter
+from esker.bbolt.writer import BboltWriter
 from esker.mvcc.revision import row_key, tombstone_key
-from esker.node.etcd_files.convert import to_esker
+from esker.node.storage.etcd_files.convert import to_esker
 from tests.bench.bench_cluster import environment, measure
 from tests.cluster.harness import ROOT, Cluster
 
@@ -139,11 +139,11 @@ def effect_on_puts(esker: Path, directory: Path) -> None:
             *("--initial-cluster", member.flags["initial-cluster"]),
             *("--initial-advertise-peer-urls", member.peer_url),
         )
-        command = [sys.executable, "-m", "esker.node.ctl", *arguments]
+        command = [sys.executable, "-m", "esker.ctl", *arguments]
         subprocess.run(command, cwd=ROOT, check=True, stdout=subprocess.DEVNULL)
         member.start()
         member.wait_healthy(seconds=600)
-        command = [sys.executable, "-m", "esker.node.space", str(member.data_dir), ""]
+        command = [sys.executable, "-m", "esker.analyzer", str(member.data_dir), ""]
         for connections in CONNECTIONS:
             with subprocess.Popen(command, cwd=ROOT, stdout=subprocess.DEVNULL) as analysis:
                 try:
@@ -176,7 +176,7 @@ def main() -> None:
         directory = Path(sys.argv[3] if len(sys.argv) > 3 else temporary)
         files = write_databases(directory, revisions, value_bytes)
         for path in files:
-            cost = run("esker.node.ctl", "space", "--from", str(path))
+            cost = run("esker.ctl", "space", "--from", str(path))
             print(
                 f"{path.suffix[1:]}: {path.stat().st_size / 1e9:.2f} GB, {cost.seconds:.1f} s,"
                 f" {cost.cpu:.1f} s of CPU, {revisions / cost.seconds:,.0f} revisions/s,"

@@ -21,10 +21,8 @@ from collections.abc import Iterator
 import grpc
 import uvloop
 
-from esker.node.apply.auth_store import PERMISSIONS_MAX, AuthRole, User
-from esker.node.tokens import digest_of, new_letters
-from esker.node.wire.log_messages import AuthTokenRequest
-from esker.node.wire.messages import (
+from esker.node.api.log_messages import AuthTokenRequest
+from esker.node.api.messages import (
     AuthEnableRequest,
     AuthRoleGrantPermissionRequest,
     AuthRoleRevokePermissionRequest,
@@ -32,7 +30,9 @@ from esker.node.wire.messages import (
     Permission,
     PermissionType,
 )
-from esker.node.wire.protobuf import writer
+from esker.node.apply.auth_store import PERMISSIONS_MAX, AuthRole, User
+from esker.node.auth.tokens import digest_of, new_token_secret
+from esker.node.codec.protobuf import writer
 from tests.bench.bench_pauses import Heart
 from tests.bench.bench_requests import EVERYTHING, LEASE, Bench, Case, b64, case, read_all
 from tests.bench.bench_store import environment
@@ -139,7 +139,7 @@ class TablesBench(Bench):
         replica.backend.end_entries(*replica.backend.applied())
 
     async def _log_in(self, user: str) -> None:
-        letters = new_letters()
+        letters = new_token_secret()
         request = AuthTokenRequest(user, digest_of(letters), self.member.parts.access.revision)
         response = await self.member.parts.consensus.ask(request)
         self.token = f"{letters}.{response.index}"

@@ -17,9 +17,9 @@ from time import perf_counter
 
 from esker.mvcc.kv import WatchOptions
 from esker.mvcc.store import Store
-from esker.mvcc.watch_stream import WatchStream
-from esker.mvcc.watchable_store import WatchableStore
-from esker.mvcc.watcher_group import prefix_end
+from esker.mvcc.watch.watch_stream import WatchStream
+from esker.mvcc.watch.watchable_store import WatchableStore
+from esker.mvcc.watch.watcher_group import prefix_end
 from tests.bench.bench_store import VALUE, environment, row
 from tests.memory_backend import MemoryBackend
 

@@ -26,7 +26,7 @@ def environment(**extra: str) -> dict[str, str]:
 def run(*arguments: str, at: str = "", stdin: str = "", program: tuple[str, ...] = ()) -> Done:
     """Run one command, with `at` as its endpoints."""
     done = subprocess.run(
-        [*(program or (sys.executable, "-m", "esker.node.ctl")), *arguments],
+        [*(program or (sys.executable, "-m", "esker.ctl")), *arguments],
         cwd=ROOT,
         input=stdin.encode(),
         capture_output=True,
@@ -54,7 +54,7 @@ class Background:
     def __init__(self, *arguments: str, at: str) -> None:
         self.lines: list[str] = []
         self._process = subprocess.Popen(
-            [sys.executable, "-m", "esker.node.ctl", *arguments],
+            [sys.executable, "-m", "esker.ctl", *arguments],
             cwd=ROOT,
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,

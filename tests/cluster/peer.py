@@ -39,7 +39,7 @@ from esker.raft.net.handshake import (
     Hello,
     StreamKind,
     Verdict,
-    read_answer,
+    read_response,
 )
 
 __all__ = [
@@ -173,7 +173,7 @@ class Impostor:
 
     def _read_answer(self) -> Answer:
         data = b""
-        while (answer := read_answer(data)) is None:
+        while (answer := read_response(data)) is None:
             data += self._read(1)
         return answer
 

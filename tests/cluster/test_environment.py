@@ -140,7 +140,7 @@ def test_without_the_interfaces_of_linux(new_cluster: NewCluster) -> None:
         member.command = after(WITHOUT_LINUX)
     member = cluster.start()[0]
     synced = member.log().count("F_FULLFSYNC")
-    eskerctl = after(WITHOUT_LINUX, "esker.node.ctl")
+    eskerctl = after(WITHOUT_LINUX, "esker.ctl")
     for words in (("put", "a", "b"), ("defrag",), ("space",), ("doctor",)):
         done = run("--endpoints", member.client_url, *words, program=eskerctl)
         assert done.out, done.err

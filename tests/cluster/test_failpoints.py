@@ -11,7 +11,7 @@ import contextlib
 
 import pytest
 
-from esker.node.failpoint import EXIT_CODE, FAILPOINTS
+from esker.node.runtime.failpoint import EXIT_CODE, FAILPOINTS
 from tests.cluster.client import NO_ANSWER, ApiError, b64
 from tests.cluster.harness import Cluster, Member, wait_until
 

@@ -166,7 +166,7 @@ def test_waiting_clients_survive_the_death_of_the_leader(cluster: Cluster) -> No
     assert base64.b64decode(waiting.wait()["key"]) == key_of(next_one)
 
 
-REFUSALS: list[tuple[str, dict[str, Any], int, str]] = [
+STATUSES: list[tuple[str, dict[str, Any], int, str]] = [
     ("lock/lock", {"name": b64(b"m"), "lease": 999}, 500, "etcdserver: requested lease not found"),
     ("lock/unlock", {}, 500, "etcdserver: key is not provided"),
     ("lock/lock", {"name": "%"}, 400, "bad base64 in name: Only base64 data is allowed"),
@@ -185,7 +185,7 @@ REFUSALS: list[tuple[str, dict[str, Any], int, str]] = [
 def test_refusals(cluster: Cluster) -> None:
     client = cluster[1].client
     before = client.revision()
-    for path, body, status, message in REFUSALS:
+    for path, body, status, message in STATUSES:
         with pytest.raises(ApiError) as caught:
             client.call(path, body)
         assert (caught.value.status, caught.value.message) == (status, message)

@@ -100,7 +100,7 @@ def test_recovery_with_every_step_by_eskerctl(new_cluster) -> None:
     endpoints = ",".join(member.client_url for member in cluster)
 
     def ctl(*words: str, ok: bool = True) -> str:
-        command = [sys.executable, "-m", "esker.node.ctl", "--endpoints", endpoints, *words]
+        command = [sys.executable, "-m", "esker.ctl", "--endpoints", endpoints, *words]
         done = subprocess.run(
             command, cwd=ROOT, capture_output=True, text=True, timeout=60, check=False
         )

@@ -34,7 +34,7 @@ def request(connection, method, path, *rest):
         signal.raise_signal(signal.SIGINT)
 
 http.client.HTTPConnection.request = request
-runpy.run_module("esker.node.ctl", run_name="__main__")
+runpy.run_module("esker.ctl", run_name="__main__")
 """
 """An eskerctl that gets SIGINT between a request and its answer. The first argument is the path of
 the request. A signal from the test's process would arrive at another step in each run.

@@ -280,7 +280,7 @@ def eskerctl(member: SecureMember, authority: Authority, *arguments: str) -> tup
         [
             sys.executable,
             "-m",
-            "esker.node.ctl",
+            "esker.ctl",
             *flags,
             "--cert",
             certificate,

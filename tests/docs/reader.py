@@ -47,7 +47,7 @@ export ETCD_LISTEN_PEER_URLS="${ETCD_LISTEN_PEER_URLS:-http://$PEER}"
 export ETCD_INITIAL_ADVERTISE_PEER_URLS="${ETCD_INITIAL_ADVERTISE_PEER_URLS:-http://$PEER}"
 exec "$PYTHON" -P -m esker "$@"
 """,
-    "eskerctl": 'exec "$PYTHON" -P -m esker.node.ctl "$@"\n',
+    "eskerctl": 'exec "$PYTHON" -P -m esker.ctl "$@"\n',
     "python": 'exec "$PYTHON" "$@"\n',
     "pytest": 'exec "$PYTHON" -m pytest "$@"\n',
 }

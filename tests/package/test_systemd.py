@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from esker.node.loading import load
+from esker.node.config.load import load
 from tests.cluster.harness import wait_until
 from tests.docs.pages import Step, pattern, steps
 from tests.tidy.source import ROOT

@@ -21,7 +21,7 @@ from esker.raft.core.conf_change import (
     encode_conf_change,
 )
 from esker.raft.core.config import Config
-from esker.raft.core.errors import ConfChangeRefused, ProposalDropped
+from esker.raft.core.errors import ConfChangeRejected, ProposalDropped
 from esker.raft.core.message import Message, MessageType
 from esker.raft.core.raw_node import RawNode, Ready
 from esker.raft.core.storage import MemoryStorage
@@ -191,7 +191,7 @@ class Member:
                 try:
                     change = decode_conf_change(item.data)
                     self.conf = self.core.apply_conf_change(change)
-                except ConfChangeRefused:
+                except ConfChangeRejected:
                     assert self.conf == status_of(self.core).conf_state
         self.core.applied(self.applied)
 

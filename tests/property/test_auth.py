@@ -11,11 +11,9 @@ from typing import NamedTuple, get_args
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from esker.node.apply import errors
-from esker.node.apply.key_ranges import KeyRanges, end_of
-from esker.node.apply.requests import CLUSTER, Asker, AuthRequest, Identity, Request, encode
-from esker.node.wire.log_messages import AuthTokenRequest, UserAddRequest, UserChangePasswordRequest
-from esker.node.wire.messages import (
+from esker.node.api import errors
+from esker.node.api.log_messages import AuthTokenRequest, UserAddRequest, UserChangePasswordRequest
+from esker.node.api.messages import (
     AlarmRequest,
     AuthDisableRequest,
     AuthEnableRequest,
@@ -37,6 +35,8 @@ from esker.node.wire.messages import (
     RequestOp,
     TxnRequest,
 )
+from esker.node.apply.key_ranges import KeyRanges, end_of
+from esker.node.apply.requests import CLUSTER, AuthRequest, Caller, Identity, Request, encode
 from tests.examples import examples
 from tests.memory_backend import MemoryBackend
 from tests.unit.node.apply_fixture import Machine
@@ -174,33 +174,33 @@ class Model:
         self.hashes: dict[str, bytes] = {}
         self.roles: dict[str, dict[tuple[bytes, bytes], int]] = {}
 
-    def asker(self, step: Step) -> Asker:
+    def caller(self, step: Step) -> Caller:
         if step.user is None:
             return None
         return Identity(step.user, self.revision - step.lag) if step.user else CLUSTER
 
     # -- decisions
 
-    def refusal(self, asker: Asker, request: object, machine: Machine) -> type[Exception] | None:
+    def refusal(self, caller: Caller, request: object, machine: Machine) -> type[Exception] | None:
         """The reason why authentication refuses `request`, or None."""
-        if not self.enabled or (asker is not None and not asker.user):
+        if not self.enabled or (caller is not None and not caller.user):
             return None
-        if asker is None:
+        if caller is None:
             return errors.UserEmpty
-        if asker.revision < self.revision:
+        if caller.revision < self.revision:
             return errors.AuthOldRevision
-        if asker.user not in self.users:
+        if caller.user not in self.users:
             return errors.PermissionDenied
-        root = "root" in self.users[asker.user]
+        root = "root" in self.users[caller.user]
         match request:
             case AuthTokenRequest():
                 permitted = False
             case LeaseGrantRequest() | AlarmRequest(action=0):
                 permitted = True
             case PutRequest() | RangeRequest() | DeleteRangeRequest() | TxnRequest():
-                permitted = root or self.may_all(asker.user, self.needs(request, machine))
+                permitted = root or self.may_all(caller.user, self.needs(request, machine))
             case LeaseRevokeRequest():
-                permitted = root or self.may_all(asker.user, on_lease(request.ID, machine))
+                permitted = root or self.may_all(caller.user, on_lease(request.ID, machine))
             case _:
                 permitted = root
         return None if permitted else errors.PermissionDenied
@@ -374,9 +374,9 @@ def same_views(machine: Machine, model: Model) -> None:
 def test_users_and_permissions_agree_with_the_model(log: list[Step], decoded: bool) -> None:
     machine, model = Machine(), Model()
     for step in log:
-        asker = model.asker(step)
-        refusal = model.refusal(asker, step.request, machine)
-        result = machine.apply(step.request, asker, decoded=decoded)
+        caller = model.caller(step)
+        refusal = model.refusal(caller, step.request, machine)
+        result = machine.apply(step.request, caller, decoded=decoded)
         if refusal is None and type(step.request) in AUTH_TYPES:
             refusal = model.change(step.request)
             assert type(result) is refusal or (
@@ -397,19 +397,19 @@ def test_reads_outside_the_log_get_the_same_decision(
 ) -> None:
     machine, model = Machine(), Model()
     for step in log:
-        asker = model.asker(step)
-        if model.refusal(asker, step.request, machine) is None:
-            machine.apply(step.request, asker)
+        caller = model.caller(step)
+        if model.refusal(caller, step.request, machine) is None:
+            machine.apply(step.request, caller)
             if type(step.request) in AUTH_TYPES:
                 model.change(step.request)
-    asker = model.asker(Step(PutRequest(), user, 0))
+    caller = model.caller(Step(PutRequest(), user, 0))
     for request in requests:
         try:
-            machine.auth.check(asker, request)
+            machine.auth.check(caller, request)
             refusal = None
         except errors.RequestError as error:
             refusal = type(error)
-        assert refusal is model.refusal(asker, request, machine)
+        assert refusal is model.refusal(caller, request, machine)
 
 
 @settings(max_examples=examples(200), deadline=None)
@@ -441,7 +441,10 @@ def tables_of(machine: Machine) -> list[object]:
     rights = [
         (may(key), may(key, b"\0"))
         for user in (*machine.auth.users(), "nobody")
-        for may in (machine.auth.rights_of(user).may_read, machine.auth.rights_of(user).may_write)
+        for may in (
+            machine.auth.permission_set_of(user).may_read,
+            machine.auth.permission_set_of(user).may_write,
+        )
         for key in UNIVERSE
     ]
     return [rows, rights, machine.auth.revision, machine.hash_kv()]
@@ -457,11 +460,11 @@ def test_members_that_crash_and_replay_decide_alike(
     """
     steady, model, entries, results = Machine(), Model(), [], []
     for index, step in enumerate(log, 1):
-        asker = model.asker(step)
-        refusal = model.refusal(asker, step.request, steady)
+        caller = model.caller(step)
+        refusal = model.refusal(caller, step.request, steady)
         if refusal is None and type(step.request) in AUTH_TYPES:
             model.change(step.request)
-        entries.append(encode(index, step.request, asker))
+        entries.append(encode(index, step.request, caller))
         results.append(outcome(steady.entry(index, entries[-1], step.request)))
     backend = MemoryBackend(hold=True)
     other = Machine(backend)

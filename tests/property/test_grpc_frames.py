@@ -12,8 +12,10 @@ from typing import NamedTuple
 from hypothesis import given
 from hypothesis import strategies as st
 
-from esker.node.serve.connection import HttpConnection
-from esker.node.serve.http2.frames import (
+from esker.node.api import messages as m
+from esker.node.codec.protobuf import writer
+from esker.node.codec.protobuf_codec import prefix
+from esker.node.server.grpc.http2.frames import (
     END_HEADERS,
     END_STREAM,
     PREFACE,
@@ -23,13 +25,11 @@ from esker.node.serve.http2.frames import (
     number,
     settings,
 )
-from esker.node.wire import messages as m
-from esker.node.wire.protobuf import writer
-from esker.node.wire.protobuf_codec import prefix
+from esker.node.server.http.connection import HttpConnection
 from tests.grpc_client import End, GrpcClient, request_head
 from tests.simulation.sim_loop import SimLoop
 from tests.unit.node.lone_member import LoneMember
-from tests.unit.node.serve.connection_fixture import FakeTransport
+from tests.unit.node.server.connection_fixture import FakeTransport
 
 BUFFER_BYTES = 64 << 10
 """asyncio's limit for unsent data. Above this limit, a protocol must stop writing."""

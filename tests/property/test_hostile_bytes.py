@@ -17,28 +17,29 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from esker.mvcc.bbolt.writer import BboltWriter
+from esker.bbolt.writer import BboltWriter
 from esker.mvcc.revision import row_key
-from esker.node.apply.errors import AuthOldRevision, InvalidAuthToken, RequestError
+from esker.node.api.errors import AuthOldRevision, InvalidAuthToken, RequestError
+from esker.node.api.messages import TxnRequest
+from esker.node.api.status import MalformedMessage
 from esker.node.apply.requests import KINDS, decode, encode, identity_of
-from esker.node.checks import check
-from esker.node.corruption_check import HashQuestion
-from esker.node.etcd_files.convert import ConversionError, check_etcd_file
-from esker.node.etcd_files.rows import BUCKETS
-from esker.node.leases import Renewal
-from esker.node.member_changes import ChangeQuestion
-from esker.node.peer_calls import PeerCall, PeerCalls
-from esker.node.signed_tokens import SignedTokens, Signing
-from esker.node.txn_checks import check_txn
-from esker.node.wire.errors import MalformedMessage
-from esker.node.wire.json_codec import decoder
-from esker.node.wire.messages import TxnRequest
+from esker.node.auth.jwt import SignedTokens
+from esker.node.codec.json_codec import decoder
+from esker.node.config.jwt_option import Signing
+from esker.node.lease.renewal import Renewal
+from esker.node.maintenance.corruption_check import HashRequest
+from esker.node.membership.reconfigure import ChangeRequest
+from esker.node.net.peer_rpc import PeerMethod, PeerRpc
+from esker.node.replication.validate import check
+from esker.node.replication.validate_txn import check_txn
+from esker.node.storage.etcd_files.convert import ConversionError, check_etcd_file
+from esker.node.storage.etcd_files.rows import BUCKETS
 from esker.raft import codec
-from esker.raft.core.errors import RaftError, StepRefused
+from esker.raft.core.errors import RaftError, StepRejected
 from esker.raft.core.message import Message, MessageType
 from esker.raft.core.types import Entry, Snapshot
 from esker.raft.net.framing import FrameError, FrameParser, FrameType, pack_frame
-from esker.raft.net.handshake import HELLO_BYTES, NotAPeer, read_answer, read_hello
+from esker.raft.net.handshake import HELLO_BYTES, NotAPeer, read_hello, read_response
 from esker.raft.net.snapshot_stream import receive_snapshot
 from esker.raft.net.transport import CallFailed
 from tests.unit.node.apply_fixture import Machine
@@ -138,7 +139,7 @@ MESSAGES = st.builds(
 def test_messages(data: bytes) -> None:
     try:
         message = codec.decode_message(data)
-    except StepRefused:
+    except StepRejected:
         return
     assert message.type in set(MessageType)
     assert codec.decode_message(codec.encode_message(message)) == message
@@ -163,7 +164,7 @@ def test_durable_state(read: Callable[[bytes], Any], data: bytes) -> None:
 @example(b"\xff" * HELLO_BYTES, b"ESKR")
 def test_handshakes(rest: bytes, start: bytes) -> None:
     data = start + rest
-    for read in (read_hello, read_answer):
+    for read in (read_hello, read_response):
         try:
             message = read(data)
         except NotAPeer:
@@ -277,9 +278,9 @@ def test_snapshot_streams(data: bytes) -> None:
 
 
 QUESTIONS = {
-    PeerCall.LEASE_RENEW: Renewal,
-    PeerCall.HASH_KV: HashQuestion,
-    PeerCall.CHANGE_MEMBERS: ChangeQuestion,
+    PeerMethod.LEASE_RENEW: Renewal,
+    PeerMethod.HASH_KV: HashRequest,
+    PeerMethod.CHANGE_MEMBERS: ChangeRequest,
 }
 
 
@@ -289,7 +290,7 @@ QUESTIONS = {
         lambda k: st.tuples(st.just(k), spoiled(named(QUESTIONS[k])))
     )
 )
-def test_calls(case: tuple[PeerCall, bytes]) -> None:
+def test_calls(case: tuple[PeerMethod, bytes]) -> None:
     kind, body = case
     asked: list[Any] = []
 
@@ -297,7 +298,7 @@ def test_calls(case: tuple[PeerCall, bytes]) -> None:
         asked.append(question)
         return question
 
-    calls = PeerCalls(None)  # type: ignore[arg-type]
+    calls = PeerRpc(None)  # type: ignore[arg-type]
     calls.answer(kind, QUESTIONS[kind], answer)
     try:
         asyncio.run(calls.serve(1, kind, body))

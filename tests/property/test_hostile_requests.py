@@ -21,9 +21,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from esker.node.wire import log_messages as log
-from esker.node.wire import messages as m
-from esker.node.wire.errors import HTTP_STATUS
+from esker.node.api import log_messages as log
+from esker.node.api import messages as m
+from esker.node.api.status import HTTP_STATUS
 from tests.property.test_json_codec import texts
 from tests.unit.node.lone_member import LoneMember
 

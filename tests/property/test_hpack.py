@@ -9,7 +9,12 @@ from hpack.huffman_constants import REQUEST_CODES, REQUEST_CODES_LENGTH
 from hypothesis import given
 from hypothesis import strategies as st
 
-from esker.node.serve.http2.hpack import STATIC_TABLE, HpackDecoder, HpackError, decode_huffman
+from esker.node.server.grpc.http2.hpack import (
+    STATIC_TABLE,
+    HpackDecoder,
+    HpackError,
+    decode_huffman,
+)
 
 NAMES = st.sampled_from([name for name, _ in STATIC_TABLE]) | st.binary(min_size=1, max_size=20)
 HEADERS = st.lists(st.tuples(NAMES, st.binary(max_size=40), st.booleans()), max_size=8)

@@ -11,9 +11,9 @@ import h2.settings
 from hypothesis import given
 from hypothesis import strategies as st
 
-from esker.node.serve.http2.connection import Connection, Data, Headers, Reset
-from esker.node.serve.http2.frames import PREFACE
-from esker.node.serve.http2.heads import HeadCache
+from esker.node.server.grpc.http2.connection import Connection, Data, Headers, Reset
+from esker.node.server.grpc.http2.frames import PREFACE
+from esker.node.server.grpc.http2.heads import HeadCache
 
 HEAD = b"\x88"  # :status 200
 TRAILERS = b"\x00\x0bgrpc-status\x010"

@@ -13,11 +13,9 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from esker.mvcc.kv import KeyValue
-from esker.node.wire import json_reader, messages
-from esker.node.wire.errors import MalformedMessage
-from esker.node.wire.fields import FieldKind, camel_case, fields_of
-from esker.node.wire.json_codec import JsonCodec, decoder
-from esker.node.wire.messages import (
+from esker.node.api import messages
+from esker.node.api.fields import FieldKind, camel_case, fields_of
+from esker.node.api.messages import (
     AlarmRequest,
     DeleteRangeResponse,
     PutRequest,
@@ -27,6 +25,9 @@ from esker.node.wire.messages import (
     TxnRequest,
     TxnResponse,
 )
+from esker.node.api.status import MalformedMessage
+from esker.node.codec import json_reader
+from esker.node.codec.json_codec import JsonCodec, decoder
 from tests.examples import examples
 
 INTS = st.one_of(

@@ -10,9 +10,9 @@ from contextlib import suppress
 from hypothesis import given
 from hypothesis import strategies as st
 
-from esker.node.apply import errors
-from esker.node.leases import Renewed
-from esker.node.wire.log_messages import LeaseCheckpointRequest, LeaseExpireRequest
+from esker.node.api import errors
+from esker.node.api.log_messages import LeaseCheckpointRequest, LeaseExpireRequest
+from esker.node.lease.renewal import Renewed
 from tests.unit.node.lease_fixture import FakeServer, turns
 
 TTL, LONG_TTL = 2, 15
@@ -83,7 +83,7 @@ class Race:
                     server.apply(errors.RequestTimedOut())
             case "depose":
                 # The next leader does not know the leases.
-                server.peer_calls.answers = [Renewed([0])] * 99
+                server.peer_rpc.answers = [Renewed([0])] * 99
                 server.follow(term=self.term)
             case "lead":
                 if not server.leases.clock.term:

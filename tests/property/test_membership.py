@@ -1,7 +1,7 @@
 """The membership under faults: the table of members and raft's configuration agree at every index
 on every member, whichever member crashes, and no accepted change loses the quorum.
 
-The leader uses the checks of `node.member_changes` before it proposes a change. The code
+The leader uses the checks of `node.membership.reconfigure` before it proposes a change. The code
 of `node.apply` executes the change on a store that loses what was not durable.
 """
 
@@ -15,17 +15,17 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from esker.mvcc.backend import META
+from esker.node.api.errors import ApplyError, LearnerNotReady, MemberExists, PeerUrlExists
+from esker.node.api.log_messages import MemberAttributesRequest
+from esker.node.api.messages import Member as Row
+from esker.node.api.messages import MemberUpdateRequest
 from esker.node.apply.alarm import Alarms
 from esker.node.apply.applier import Applier
-from esker.node.apply.errors import ApplyError, LearnerNotReady, MemberExists, PeerUrlExists
 from esker.node.apply.members import ChangeKind, MemberChange, Members, decode_change, encode_change
 from esker.node.apply.requests import decode, encode
 from esker.node.apply.schema import CLUSTER, END, MEMBERS, MEMBERS_REMOVED
 from esker.node.apply.schema import FIRST as LOWEST
-from esker.node.member_changes import Voter, check_adding, check_promoting, check_quorum
-from esker.node.wire.log_messages import MemberAttributesRequest
-from esker.node.wire.messages import Member as Row
-from esker.node.wire.messages import MemberUpdateRequest
+from esker.node.membership.reconfigure import Voter, check_adding, check_promoting, check_quorum
 from esker.raft.core.conf_change import (
     ConfChange,
     ConfChangeSingle,
@@ -33,7 +33,7 @@ from esker.raft.core.conf_change import (
     decode_conf_change,
     encode_conf_change,
 )
-from esker.raft.core.errors import ConfChangeRefused, ProposalDropped
+from esker.raft.core.errors import ConfChangeRejected, ProposalDropped
 from esker.raft.core.types import Entry, EntryType, Role, Snapshot
 from tests.examples import examples
 from tests.memory_backend import MemoryBackend
@@ -125,7 +125,7 @@ class Replica(Member):
 
         try:
             result = Applier.apply_conf_change(applier, asked, advance)
-        except ConfChangeRefused as error:
+        except ConfChangeRejected as error:
             result = error
         self.conf = self.table.conf_state
         if asked is not None:

@@ -17,7 +17,7 @@ from esker.raft.core.message import Message, MessageType
 from esker.raft.core.types import Entry
 from esker.raft.net.accepting import Acceptor, IncomingHandshake
 from esker.raft.net.framing import FrameType, pack_frame
-from esker.raft.net.handshake import Confirmation, Hello, PeerIdentity, StreamKind, read_answer
+from esker.raft.net.handshake import Confirmation, Hello, PeerIdentity, StreamKind, read_response
 from esker.raft.net.incoming_stream import IncomingStream
 from esker.raft.net.transport import PeerCounters
 from tests.unit.raft.transport_fixture import Recorder, Roster
@@ -121,7 +121,7 @@ async def shake_hands(
     for piece in cut(hello, edges):
         handshake.data_received(piece)
     if transport.written and not transport.closed:
-        answer = read_answer(transport.written)
+        answer = read_response(transport.written)
         assert answer is not None
         for piece in cut(confirmation(answer.challenge), edges):
             if not accepted:

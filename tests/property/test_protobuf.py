@@ -9,9 +9,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from esker.node.wire import messages, protobuf
-from esker.node.wire.errors import MalformedMessage
-from esker.node.wire.fields import Field, FieldKind, fields_of
+from esker.node.api import messages
+from esker.node.api.fields import Field, FieldKind, fields_of
+from esker.node.api.status import MalformedMessage
+from esker.node.codec import protobuf
 from tests.protobuf_messages import google
 
 REQUESTS = [

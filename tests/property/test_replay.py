@@ -9,9 +9,7 @@ from typing import Any
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from esker.node.apply.requests import CLUSTER, KINDS, Identity, encode
-from esker.node.apply.schema import TABLES
-from esker.node.wire.log_messages import (
+from esker.node.api.log_messages import (
     AuthTokenRequest,
     LeaseCheckpoint,
     LeaseCheckpointRequest,
@@ -20,7 +18,7 @@ from esker.node.wire.log_messages import (
     UserAddRequest,
     UserChangePasswordRequest,
 )
-from esker.node.wire.messages import (
+from esker.node.api.messages import (
     AlarmRequest,
     AuthDisableRequest,
     AuthEnableRequest,
@@ -45,6 +43,8 @@ from esker.node.wire.messages import (
     RequestOp,
     TxnRequest,
 )
+from esker.node.apply.requests import CLUSTER, KINDS, Identity, encode
+from esker.node.apply.schema import TABLES
 from tests.examples import examples
 from tests.memory_backend import MemoryBackend
 from tests.unit.node.apply_fixture import Machine

@@ -19,9 +19,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from esker.node.services.methods import Duplex, ServerStream, Unary
-from esker.node.wire.log_messages import UserAddRequest
-from esker.node.wire.messages import (
+from esker.node.api.log_messages import UserAddRequest
+from esker.node.api.messages import (
     AuthEnableRequest,
     AuthRoleAddRequest,
     AuthRoleGrantPermissionRequest,
@@ -29,6 +28,7 @@ from esker.node.wire.messages import (
     Permission,
     PermissionType,
 )
+from esker.node.services.methods import Duplex, ServerStream, Unary
 from tests.examples import examples
 from tests.unit.node.auth_fixture import HASH
 from tests.unit.node.lone_member import LoneMember
@@ -147,7 +147,7 @@ def test_any_requests(calls: list[tuple[str, Any, bool, str]], auth: bool) -> No
         tokens = {"": "", "bogus": "bogus.7"}
         if auth:
             await member.change(*USERS)
-            tokens |= {user: await member.let_in(user) for user in ("root", "ann")}
+            tokens |= {user: await member.record_login(user) for user in ("root", "ann")}
         for path, body, simple, who in calls:
             await heard(member, path, body, simple=simple, token=tokens.get(who, ""))
         await asyncio.sleep(0.01)

@@ -24,12 +24,8 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 from wsproto import ConnectionType, WSConnection, events
 
-from esker.node.serve.connection import HttpConnection
-from esker.node.serve.grpc_request import grpc_path
-from esker.node.services.methods import Duplex, Method, Unary
-from esker.node.wire.errors import HTTP_STATUS
-from esker.node.wire.fields import Field, FieldKind, fields_of
-from esker.node.wire.messages import (
+from esker.node.api.fields import Field, FieldKind, fields_of
+from esker.node.api.messages import (
     CompactionRequest,
     DeleteRangeRequest,
     EmptyMessage,
@@ -46,7 +42,11 @@ from esker.node.wire.messages import (
     WatchRequest,
     WatchResponse,
 )
-from esker.node.wire.protobuf import writer
+from esker.node.api.status import HTTP_STATUS
+from esker.node.codec.protobuf import writer
+from esker.node.server.grpc.request import grpc_path
+from esker.node.server.http.connection import HttpConnection
+from esker.node.services.methods import Duplex, Method, Unary
 from tests.examples import examples
 from tests.grpc_client import End, GrpcClient, Message
 from tests.property.test_protobuf import any_message
@@ -54,8 +54,8 @@ from tests.property.test_requests import USERS
 from tests.protobuf_messages import google
 from tests.simulation.sim_loop import SimLoop
 from tests.unit.node.lone_member import LoneMember
-from tests.unit.node.serve.connection_fixture import FakeTransport
-from tests.unit.node.serve.test_websocket import until
+from tests.unit.node.server.connection_fixture import FakeTransport
+from tests.unit.node.server.test_websocket import until
 
 WAITING_SECONDS = 0.3
 """The simulated time after which a call for a lock or an election counts as waiting."""
@@ -332,7 +332,9 @@ def plain(message: Any, answer: dict[str, Any]) -> dict[str, Any]:
 async def log_in(member: LoneMember) -> dict[str, str]:
     """Turn authentication on, and return the token of each user."""
     await member.change(*USERS)
-    return {user: await member.let_in(user) for user in ("root", "ann")} | {"bogus": "bogus.7"}
+    return {user: await member.record_login(user) for user in ("root", "ann")} | {
+        "bogus": "bogus.7"
+    }
 
 
 async def answers(calls: list[Call], *, auth: bool) -> list[tuple[Any, Any]]:

@@ -15,13 +15,8 @@ from msgspec.structs import replace
 from esker.mvcc.errors import Compacted, FutureRevision
 from esker.mvcc.kv import KeyValue
 from esker.mvcc.steps import finish as finish_steps
-from esker.node.admission import PUT_OVERHEAD_BYTES, added_bytes
-from esker.node.apply import errors
-from esker.node.apply.alarm import puts_something
-from esker.node.apply.requests import Request, encode
-from esker.node.apply.txn import range_steps, read_key
-from esker.node.txn_checks import check_txn
-from esker.node.wire.messages import (
+from esker.node.api import errors
+from esker.node.api.messages import (
     AlarmRequest,
     CompactionRequest,
     Compare,
@@ -38,6 +33,11 @@ from esker.node.wire.messages import (
     TxnRequest,
     TxnResponse,
 )
+from esker.node.apply.alarm import puts_something
+from esker.node.apply.requests import Request, encode
+from esker.node.apply.txn import range_steps, read_key
+from esker.node.replication.admission import PUT_OVERHEAD_BYTES, added_bytes
+from esker.node.replication.validate_txn import check_txn
 from tests.examples import examples
 from tests.memory_backend import MemoryBackend
 from tests.unit.node.apply_fixture import Crash, Machine

@@ -15,9 +15,9 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 from esker.mvcc.compaction import Compaction
 from esker.mvcc.kv import Event, EventType, KeyValue, WatchMessage, WatchOptions, event_bytes
 from esker.mvcc.store import Store
-from esker.mvcc.watch_stream import WatchStream
-from esker.mvcc.watchable_store import WatchableStore
-from esker.mvcc.watcher import Limits
+from esker.mvcc.watch.watch_stream import WatchStream
+from esker.mvcc.watch.watchable_store import WatchableStore
+from esker.mvcc.watch.watcher import Limits
 from tests.examples import examples
 from tests.memory_backend import MemoryBackend
 

@@ -9,10 +9,8 @@ from copy import deepcopy
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
-from esker.node.apply.requests import CLUSTER, Asker
-from esker.node.apply.txn import the_request
-from esker.node.wire.log_messages import AuthTokenRequest, UserAddRequest, UserChangePasswordRequest
-from esker.node.wire.messages import (
+from esker.node.api.log_messages import AuthTokenRequest, UserAddRequest, UserChangePasswordRequest
+from esker.node.api.messages import (
     AuthDisableRequest,
     AuthEnableRequest,
     AuthRoleAddRequest,
@@ -32,6 +30,8 @@ from esker.node.wire.messages import (
     RequestOp,
     TxnRequest,
 )
+from esker.node.apply.requests import CLUSTER, Caller
+from esker.node.apply.txn import the_request
 
 ROOT = "root"
 PASSWORDS = {
@@ -94,15 +94,15 @@ class Accounts:
 
     # -- permissions
 
-    def check(self, asker: Asker, request: Any, keys_of: KeysOf) -> None:
+    def check(self, caller: Caller, request: Any, keys_of: KeysOf) -> None:
         """Raise Refused unless the log may execute `request` at this place."""
-        if not self.enabled or asker == CLUSTER:
+        if not self.enabled or caller == CLUSTER:
             return
-        if asker is None:
+        if caller is None:
             raise Refused("UserEmpty")
-        if asker.revision < self.revision:
+        if caller.revision < self.revision:
             raise Refused("AuthOldRevision")
-        if not self.may(asker.user, request, keys_of):
+        if not self.may(caller.user, request, keys_of):
             raise Refused("PermissionDenied")
 
     def may(self, name: str, request: Any, keys_of: KeysOf = lambda lease: []) -> bool:

@@ -8,11 +8,9 @@ from collections.abc import Callable
 from random import Random
 from typing import Any
 
-from esker.node.apply import errors
-from esker.node.apply.requests import AuthRequest
-from esker.node.services.methods import Access
-from esker.node.wire.log_messages import UserAddRequest, UserChangePasswordRequest
-from esker.node.wire.messages import (
+from esker.node.api import errors
+from esker.node.api.log_messages import UserAddRequest, UserChangePasswordRequest
+from esker.node.api.messages import (
     AuthDisableRequest,
     AuthEnableRequest,
     AuthRoleAddRequest,
@@ -25,6 +23,8 @@ from esker.node.wire.messages import (
     Permission,
     RevisionResponse,
 )
+from esker.node.apply.requests import AuthRequest
+from esker.node.services.methods import Access
 from tests.simulation.accounts import PASSWORDS, ROOT
 from tests.simulation.history import History, Violation
 from tests.simulation.sim_cluster import SimCluster
@@ -40,7 +40,7 @@ _TRY_AGAIN = (
     errors.UserEmpty,
     errors.InvalidAuthToken,
     errors.AuthOldRevision,
-    errors.LearnerRefused,
+    errors.UnsupportedForLearner,
 )
 """Refusals that have nothing to do with the request itself."""
 
@@ -97,7 +97,7 @@ class Administrator(Client):
             self.pick(),
             "administer",
             request,
-            lambda parts, asker, done: auth_of(parts).change(request, asker, done),
+            lambda parts, caller, done: auth_of(parts).change(request, caller, done),
             Access.ROOT,
         )
 

@@ -12,11 +12,9 @@ import msgspec
 from esker.mvcc.errors import Compacted, FutureRevision
 from esker.mvcc.kv import Event, EventType
 from esker.mvcc.revision import decode_row_key, row_key, tombstone_key
-from esker.node.apply.errors import PermissionDenied
-from esker.node.apply.requests import decode, identity_of
-from esker.node.tokens import digest_of
-from esker.node.wire.log_messages import LeaseExpireRequest
-from esker.node.wire.messages import (
+from esker.node.api.errors import PermissionDenied
+from esker.node.api.log_messages import LeaseExpireRequest
+from esker.node.api.messages import (
     CompactionRequest,
     LeaseGrantRequest,
     LeaseRevokeRequest,
@@ -26,6 +24,8 @@ from esker.node.wire.messages import (
     TxnRequest,
     TxnResponse,
 )
+from esker.node.apply.requests import decode, identity_of
+from esker.node.auth.tokens import digest_of
 from esker.raft.core.types import EntryType
 from tests.simulation.accounts import PASSWORDS, ROOT, Accounts
 from tests.simulation.history import Applied, History, Operation, Violation
@@ -429,11 +429,15 @@ def _check_writer(story: Story, operation: Operation) -> None:
         accounts, entry = story.accounts_at(index), story.history.entries[index]
         if not accounts.enabled or isinstance(entry.result, Exception):
             continue
-        asker = identity_of(entry.data)
+        caller = identity_of(entry.data)
         login = _login(operation.token)
-        if asker is None or asker.user != operation.user or not accounts.holds(asker.user, login):
+        if (
+            caller is None
+            or caller.user != operation.user
+            or not accounts.holds(caller.user, login)
+        ):
             raise Violation(
-                f"rights: {_told(operation)} was done for {asker}, logged in at {login}"
+                f"rights: {_told(operation)} was done for {caller}, logged in at {login}"
             )
 
 

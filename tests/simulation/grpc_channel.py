@@ -12,10 +12,10 @@ from random import Random
 from typing import Any
 
 from esker.mvcc.errors import Compacted, FutureRevision
-from esker.node.apply.errors import ApplyError, NotNow, OutcomeUnknown, RequestError
-from esker.node.wire import messages as m
-from esker.node.wire.errors import INTERNAL, UNAVAILABLE, refusal
-from esker.node.wire.protobuf import writer
+from esker.node.api import messages as m
+from esker.node.api.errors import ApplyError, OutcomeUnknown, RequestError, Retryable
+from esker.node.api.status import INTERNAL, UNAVAILABLE, refusal
+from esker.node.codec.protobuf import writer
 from tests.grpc_client import End, GrpcClient, Message
 from tests.protobuf_messages import read
 from tests.simulation.history import Violation
@@ -261,7 +261,7 @@ def _errors(of: type[ApplyError]) -> Iterator[tuple[str, Exception]]:
 _ERRORS: dict[str, Exception] = {
     refusal(error).text: error for error in (Compacted(0, 0), FutureRevision(0, 0))
 }
-for _kind in (RequestError, NotNow, OutcomeUnknown):
+for _kind in (RequestError, Retryable, OutcomeUnknown):
     # Two errors can have the same text, although one of them says that nothing has changed. The
     # client must then assume that its request may still be applied. So these errors come last.
     _ERRORS |= dict(_errors(_kind))

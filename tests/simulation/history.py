@@ -14,9 +14,9 @@ from typing import Any, NoReturn
 
 from esker.node.apply.applier import UNFINISHED
 from esker.node.apply.requests import decode
-from esker.node.parts import Parts
+from esker.node.member.parts import Parts
 from esker.raft.core.types import ConfState, EntryType, Role, SoftState
-from esker.raft.state_machine import CommittedEntry
+from esker.raft.driver.state_machine import CommittedEntry
 from tests.simulation.journal import Journal
 from tests.simulation.promises import Promises
 from tests.simulation.sim_cluster import SimMember

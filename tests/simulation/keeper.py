@@ -11,11 +11,11 @@ from collections.abc import Awaitable, Callable
 from random import Random
 from typing import Any
 
-from esker.node.apply.errors import NotNow, RequestError
+from esker.node.api.errors import RequestError, Retryable
+from esker.node.api.messages import AlarmAction, AlarmRequest, AlarmType
 from esker.node.apply.requests import CLUSTER
-from esker.node.bootstrap import BootstrapError
-from esker.node.parts import Parts
-from esker.node.wire.messages import AlarmAction, AlarmRequest, AlarmType
+from esker.node.member.parts import Parts
+from esker.node.storage.bootstrap import BootstrapError
 from esker.raft.wal.replay import WalError
 from tests.simulation.history import History, Violation
 from tests.simulation.sim_cluster import SimCluster, SimMember, peer_url
@@ -90,7 +90,7 @@ class Keeper:
         result = await self.at(
             member, "remove", lambda parts: parts.member_changes.remove(victim.number)
         )
-        if isinstance(result, RequestError | NotNow):
+        if isinstance(result, RequestError | Retryable):
             self.to_be_removed.pop(name, None)
         return not isinstance(result, Exception) and result is not LOST
 
@@ -207,7 +207,7 @@ class Keeper:
         """Stop the member for good."""
         self.asked_to_stop[member.name] = None
         self._retired[member.name] = None
-        member.call(member.ending.stop)
+        member.call(member.shutdown.stop)
 
     async def clear_alarms(self) -> None:
         """Free space, then lift the alarm, as an operator would."""

@@ -10,14 +10,12 @@ from collections.abc import Iterator
 from typing import Any, NamedTuple
 
 from esker.mvcc.kv import Event, EventType, KeyValue
-from esker.node.apply.requests import decode, identity_of
-from esker.node.apply.responses import AuthTokenResponse
-from esker.node.wire.log_messages import (
+from esker.node.api.log_messages import (
     AuthTokenRequest,
     LeaseCheckpointRequest,
     LeaseExpireRequest,
 )
-from esker.node.wire.messages import (
+from esker.node.api.messages import (
     AlarmAction,
     AlarmRequest,
     AlarmType,
@@ -39,6 +37,8 @@ from esker.node.wire.messages import (
     TxnRequest,
     TxnResponse,
 )
+from esker.node.apply.requests import decode, identity_of
+from esker.node.apply.responses import AuthTokenResponse
 from tests.simulation import accounts
 from tests.simulation.accounts import Accounts, Refused
 

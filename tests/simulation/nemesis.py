@@ -13,8 +13,8 @@ from collections.abc import Awaitable, Callable
 from random import Random
 from typing import Any
 
-from esker.node.failpoint import FAILPOINTS
-from esker.node.wire.messages import RangeRequest
+from esker.node.api.messages import RangeRequest
+from esker.node.runtime.failpoint import FAILPOINTS
 from tests.simulation.history import History
 from tests.simulation.keeper import ROOM, Keeper
 from tests.simulation.sim_cluster import SimCluster, SimMember
@@ -113,7 +113,7 @@ class Nemesis:
         if member is None or member.state is None:
             return False
         self.keeper.asked_to_stop[member.name] = None
-        member.call(member.ending.stop)
+        member.call(member.shutdown.stop)
         return None
 
     # -- the network

@@ -47,7 +47,7 @@ RAFT = (
         "vote-forgotten",
         "a vote is never written to the log",
         (
-            "raft.ready_handler:ReadyHandler._write",
+            "raft.driver.ready_handler:ReadyHandler._write",
             "job = WalJob(ready.hard_state, ",
             "job = WalJob(ready.hard_state and ready.hard_state._replace(vote=0), ",
         ),
@@ -125,7 +125,7 @@ RAFT = (
         "log-not-synced",
         "the log is written but never synced",
         (
-            "raft.ready_handler:ReadyHandler._write",
+            "raft.driver.ready_handler:ReadyHandler._write",
             "sync=ready.must_sync",
             "sync=False",
         ),
@@ -217,7 +217,7 @@ RAFT = (
         "log-cut-too-early",
         "the log is cut at the applied index, although the database on disk is behind it",
         (
-            "raft.driver:RaftDriver._tick",
+            "raft.driver.driver:RaftDriver._tick",
             "self._checkpoints.shorten(self._machine.durable_index())",
             "self._checkpoints.shorten(self._applying.applied)",
         ),
@@ -265,7 +265,7 @@ READS = (
         "read-token-ignored",
         "an answer to an earlier round of reads confirms the present round",
         (
-            "node.reads:LinearizableReads.ready",
+            "node.replication.read_index:LinearizableReads.ready",
             "if asking is None or token not in asking.tokens:",
             "if asking is None:",
         ),
@@ -276,7 +276,7 @@ READS = (
         "read-before-apply",
         "a read does not wait until this member has applied its index",
         (
-            "node.reads:LinearizableReads.ready",
+            "node.replication.read_index:LinearizableReads.ready",
             "if index <= self._applied():",
             "if True:",
         ),
@@ -287,7 +287,7 @@ READS = (
         "newcomers-join-round",
         "a read that arrives during a round is confirmed by that round",
         (
-            "node.reads:LinearizableReads.ready",
+            "node.replication.read_index:LinearizableReads.ready",
             "asking.index = index",
             "asking.index = index\n    asking.readers += self._gathering\n    self._gathering = []",
         ),
@@ -301,7 +301,7 @@ APPLY = (
         "applied-twice",
         "the applied index reaches the database later than the effects of the entry",
         (
-            "node.replica:Replica.apply",
+            "node.replication.replica:Replica.apply",
             "self.backend.end_entries(entries[-1].index",
             "self._loop.call_later(0.02, self.backend.end_entries, entries[-1].index",
         ),
@@ -313,7 +313,7 @@ APPLY = (
         "applied-index-ahead",
         "the applied index in the database is one too high",
         (
-            "node.replica:Replica.apply",
+            "node.replication.replica:Replica.apply",
             "self.backend.end_entries(entries[-1].index",
             "self.backend.end_entries(entries[-1].index + 1",
         ),
@@ -324,7 +324,7 @@ APPLY = (
         "request-ids-reused",
         "request ids start at the same number in every process",
         (
-            "node.proposals:Proposals.__init__",
+            "node.replication.proposals:Proposals.__init__",
             "COUNTER_BITS | first_id",
             "COUNTER_BITS",
         ),
@@ -368,7 +368,7 @@ APPLY = (
         "snapshot-half-taken",
         "a snapshot replaces the keys, but not the leases, alarms and members",
         (
-            "node.replica:Replica.install_snapshot",
+            "node.replication.replica:Replica.install_snapshot",
             "self.applier.restore(store)",
             "self.applier.store = store",
         ),
@@ -379,7 +379,7 @@ APPLY = (
         "snapshot-without-index",
         "a snapshot replaces the rows, but not the index of keys",
         (
-            "node.replica:Replica.install_snapshot",
+            "node.replication.replica:Replica.install_snapshot",
             "for _ in store.restore():",
             "for _ in ():",
         ),
@@ -390,7 +390,7 @@ APPLY = (
         "snapshot-old-index",
         "a snapshot is installed under the previous applied index",
         (
-            "raft.applying:Applying.installed",
+            "raft.driver.applying:Applying.installed",
             "self.applied = snapshot.index",
             "pass",
         ),
@@ -440,7 +440,7 @@ HISTORY = (
         "compaction-not-resumed",
         "a compaction that a crash interrupted is not resumed",
         (
-            "node.replica:Replica._resume_compaction",
+            "node.replication.replica:Replica._resume_compaction",
             "if pending is not None:",
             "if False:",
         ),
@@ -493,7 +493,7 @@ WATCHES = (
         "victim-gap",
         "a watcher with a full queue is treated as if it had received the events",
         (
-            "mvcc.watchable_store:WatchableStore._deliver",
+            "mvcc.watch.watchable_store:WatchableStore._deliver",
             "self._place(watcher, reached)",
             "self._place(watcher, reached + 1)",
         ),
@@ -505,7 +505,7 @@ WATCHES = (
         "slow-watcher-skipped",
         "a watcher whose queue fills up while it reads history loses that slice",
         (
-            "mvcc.watchable_store:WatchableStore._replay",
+            "mvcc.watch.watchable_store:WatchableStore._replay",
             "self._place(watcher, reached)",
             "self._place(watcher, batch.end)",
         ),
@@ -516,7 +516,7 @@ WATCHES = (
         "event-twice",
         "a watch starts one revision too early when it reads history",
         (
-            "mvcc.watchable_store:WatchableStore.begin",
+            "mvcc.watch.watchable_store:WatchableStore.begin",
             "options.start_rev or",
             "max(0, options.start_rev - 1) or",
         ),
@@ -527,7 +527,7 @@ WATCHES = (
         "slice-overlaps",
         "the next slice of history starts with the last revision of the previous one",
         (
-            "mvcc.watchable_store:WatchableStore._replay",
+            "mvcc.watch.watchable_store:WatchableStore._replay",
             "self._place(watcher, reached)",
             "self._place(watcher, max(watcher.min_rev + 1, reached - (reached == batch.end)))",
         ),
@@ -538,12 +538,12 @@ WATCHES = (
         "progress-too-early",
         "a watcher gets a progress notice before earlier events",
         (
-            "mvcc.watchable_store:WatchableStore.answer_progress",
+            "mvcc.watch.watchable_store:WatchableStore.answer_progress",
             "if queue.progress_due and self.up_to_date and not queue.lagging and not queue.full:",
             "if queue.progress_due:",
         ),
         (
-            "mvcc.watch_stream:WatchStream.notify_progress",
+            "mvcc.watch.watch_stream:WatchStream.notify_progress",
             "if watcher.progress_notify and watcher.state == State.SYNCED and not self.full:",
             "if watcher.progress_notify:",
         ),
@@ -555,7 +555,7 @@ WATCHES = (
         "progress-goes-back",
         "a member that is behind a watcher reports its own revision as progress",
         (
-            "mvcc.watcher:Watcher.is_ahead_of",
+            "mvcc.watch.watcher:Watcher.is_ahead_of",
             "return revision < self.start_rev or revision < self.min_rev - 1",
             "return False",
         ),
@@ -566,7 +566,7 @@ WATCHES = (
         "watch-starts-late",
         "a watch from the newest revision on misses that revision",
         (
-            "mvcc.watchable_store:WatchableStore.begin",
+            "mvcc.watch.watchable_store:WatchableStore.begin",
             "options.start_rev or self.store.current_rev + 1",
             "(options.start_rev or self.store.current_rev + 1)"
             " + (options.start_rev == self.store.current_rev)",
@@ -578,7 +578,7 @@ WATCHES = (
         "snapshot-forgets-watchers",
         "watchers do not receive the events that a snapshot contained",
         (
-            "mvcc.watchable_store:WatchableStore.attach",
+            "mvcc.watch.watchable_store:WatchableStore.attach",
             "if older or not self.watched:",
             "self._synced_rev = store.current_rev\n    if older or not self.watched:",
         ),
@@ -636,12 +636,12 @@ LEASES = (
         "lease-ended-by-deposed",
         "a former leader goes on ending leases, and members apply that without checking its term",
         (
-            "node.lease_clock:LeaseClock._revoke_expired",
+            "node.lease.expiry:LeaseClock._revoke_expired",
             "self._consensus.linearizable(proved)",
             "proved(None)",
         ),
         (
-            "node.lease_clock:LeaseClock.role_changed",
+            "node.lease.expiry:LeaseClock.role_changed",
             "if self.term and not (leads and term == self.term):",
             "if False:",
         ),
@@ -657,7 +657,7 @@ LEASES = (
         "renewed-by-deposed",
         "a leader that was paused renews leases without confirming that it still leads",
         (
-            "node.lease_clock:LeaseClock.renew_now",
+            "node.lease.expiry:LeaseClock.renew_now",
             "ttl = None if self._doubtful else self.expiry.renew(number, now)",
             "ttl = self.expiry.renew(number, now)",
         ),

@@ -9,7 +9,7 @@ _GRPC = (
         "grpc-window-ignored",
         "a member sends more data than the client allows",
         (
-            "node.serve.http2.sender:Sender.send",
+            "node.server.grpc.http2.sender:Sender.send",
             "size <= FRAME_BYTES and size <= stream.window and size <= self._window",
             "size <= FRAME_BYTES",
         ),
@@ -20,7 +20,7 @@ _GRPC = (
         "grpc-short-answer-too-early",
         "a member sends a short answer although the client does not allow its data yet",
         (
-            "node.serve.http2.sender:Sender.send_whole",
+            "node.server.grpc.http2.sender:Sender.send_whole",
             "size <= FRAME_BYTES and size <= stream.window and size <= self._window",
             "size <= FRAME_BYTES",
         ),
@@ -31,7 +31,7 @@ _GRPC = (
         "grpc-end-overtakes",
         "the end of an answer is sent before the data that wait for the client's permission",
         (
-            "node.serve.http2.sender:Sender.send",
+            "node.server.grpc.http2.sender:Sender.send",
             "if stream.waiting:",
             "if stream.waiting and not trailers:",
         ),

@@ -11,9 +11,9 @@ _RIGHTS = (
         "rights-at-proposal",
         "permissions are checked when a write is proposed, not at its place in the log",
         (
-            "node.consensus:Consensus.propose",
+            "node.replication.consensus:Consensus.propose",
             "request_id = self._proposals.next_id()",
-            "request_id = self._access.store.check(self._access.current(asker), request)"
+            "request_id = self._access.store.check(self._access.current(caller), request)"
             " or self._proposals.next_id()",
         ),
         (
@@ -39,12 +39,12 @@ _RIGHTS = (
         "rights-before-reading",
         "the permissions of a linearizable read are checked before it waits, and not again",
         (
-            "node.reader:Reader.read",
+            "node.kv.reader:Reader.read",
             "self._consensus.linearizable(",
-            "self._access.check_read(asker, request) or self._consensus.linearizable(",
+            "self._access.check_read(caller, request) or self._consensus.linearizable(",
         ),
         (
-            "node.reader:Reader._read_now",
+            "node.kv.reader:Reader._read_now",
             "if self._access.enabled:",
             "if self._access.enabled and getattr(request, 'serializable', False):",
         ),
@@ -66,7 +66,7 @@ _RIGHTS = (
         "login-overtaken",
         "a login succeeds with a password that was changed while the login waited for the log",
         (
-            "node.apply.auth_store:AuthStore.let_in",
+            "node.apply.auth_store:AuthStore.record_login",
             "if request.revision != self.revision:",
             "if False:",
         ),
@@ -88,7 +88,7 @@ _RIGHTS = (
         "silent-watch-goes-on",
         "a watch without events does not end when its user's permissions change",
         (
-            "node.watches:Watches.sweep",
+            "node.kv.watches:Watches.sweep",
             "if stamp != self._stamp:",
             "if False:",
         ),

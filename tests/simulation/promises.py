@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-from esker.node.parts import Parts
+from esker.node.member.parts import Parts
 from esker.raft.core.message import Message, MessageType
 from esker.raft.core.raft import Raft
 from esker.raft.core.types import Role

@@ -1,4 +1,6 @@
-"""The members of one simulated cluster: the real `node.member.RunningMember` on simulated seams."""
+"""The members of one simulated cluster: the real `node.member.run.RunningMember` on simulated
+seams.
+"""
 
 from __future__ import annotations
 
@@ -9,18 +11,18 @@ from random import Random
 from types import SimpleNamespace
 from typing import Any, Protocol
 
-from esker.mvcc.watcher import Limits
+from esker.mvcc.watch.watcher import Limits
 from esker.node.apply.members import Members
-from esker.node.bootstrap import BootstrapError, MemberIdentity
-from esker.node.client_port import ClientPort
-from esker.node.config import NodeConfig
-from esker.node.ending import Ending
-from esker.node.loading import load
-from esker.node.member import RunningMember
-from esker.node.opening import open_member
-from esker.node.parts import Parts
-from esker.node.seams import Seams
-from esker.node.serve.connection import HttpConnection
+from esker.node.config.load import load
+from esker.node.config.settings import NodeConfig
+from esker.node.member.build import open_member
+from esker.node.member.client_port import ClientPort
+from esker.node.member.parts import Parts
+from esker.node.member.run import RunningMember
+from esker.node.member.seams import Seams
+from esker.node.member.shutdown import Shutdown
+from esker.node.server.http.connection import HttpConnection
+from esker.node.storage.bootstrap import BootstrapError, MemberIdentity
 from esker.raft.wal.wal import Wal
 from tests.simulation.journal import Journal
 from tests.simulation.sim_backend import Platter, SimBackend, SimStateCopy, faults_in
@@ -113,7 +115,7 @@ class SimMember:
         self.down = True
         self.listening = False
         self.member: RunningMember | None = None
-        self.ending = Ending()
+        self.shutdown = Shutdown()
         self.state: Parts | None = None
         """The parts of the newest process that has started raft."""
         self.failure: BaseException | None = None
@@ -155,7 +157,7 @@ class SimMember:
         self.life = Life(self.name)
         self.lives += 1
         self.member = self.state = self.failure = self.kill_at = None
-        self.ending = Ending()
+        self.shutdown = Shutdown()
         self.calls = {}
         self.server = None
         loop = self.cluster.loop
@@ -165,7 +167,7 @@ class SimMember:
     async def _run(self) -> None:
         life = self.life
         try:
-            self.member = await open_member(self._config(), self._seams(), self.ending)
+            self.member = await open_member(self._config(), self._seams(), self.shutdown)
             await self.member.run()
         except Exception as error:
             self.failure = error
@@ -304,7 +306,7 @@ class SimMember:
             transport=transport,
             copy_state=SimStateCopy,
             faults=faults_in(disk),
-            find_place=self._find_place,
+            find_cluster=self._find_cluster,
             port=partial(_Port, self),
             guard_files=lambda opened, fail: asyncio.sleep(0),
             settle=lambda: None,
@@ -327,8 +329,8 @@ class SimMember:
             self._die(power=self.kill_with_power)
             raise Killed(name)
 
-    async def _find_place(self, config: NodeConfig, _tls: Any) -> MemberIdentity | None:
-        """Replaces the one of `node.joining`: reads the members' lists directly."""
+    async def _find_cluster(self, config: NodeConfig, _tls: Any) -> MemberIdentity | None:
+        """Replaces the one of `node.membership.join`: reads the members' lists directly."""
         if config.initial_cluster_state != "existing" or self.disk.exists(f"/{self.name}/member"):
             return None
         own = sorted(config.initial_cluster[config.name])

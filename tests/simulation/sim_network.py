@@ -364,16 +364,16 @@ class SimTransport:
         self._loop.call_soon(lambda: peer._spawn(served()), context=peer._context)
 
     def _reply(
-        self, asker: SimTransport, answer: asyncio.Future[bytes], result: bytes | CallFailed
+        self, caller: SimTransport, answer: asyncio.Future[bytes], result: bytes | CallFailed
     ) -> None:
-        network, sender = self._network, asker._member
+        network, sender = self._network, caller._member
         if answer.done():
             return
         if not network.reaches(self._member, sender):
-            self._loop.call_later(_RESEND_SECONDS, self._reply, asker, answer, result)
+            self._loop.call_later(_RESEND_SECONDS, self._reply, caller, answer, result)
             return
         seconds = network.latency(self._member, sender)
-        self._loop.call_later(seconds, self._answered, answer, result, context=asker._context)
+        self._loop.call_later(seconds, self._answered, answer, result, context=caller._context)
 
     def _spawn(self, coroutine: Coroutine[Any, Any, None]) -> None:
         task = self._loop.create_task(coroutine)

@@ -9,7 +9,7 @@ from esker.raft.wal.wal import Wal, WalJob
 
 
 class SimWal:
-    """Implements `raft.state_machine.WalWriter`. `seconds()` gives the duration of the
+    """Implements `raft.driver.state_machine.WalWriter`. `seconds()` gives the duration of the
     next write.
     """
 

@@ -30,11 +30,11 @@ from pathlib import Path
 from random import Random
 
 from esker.mvcc import steps
-from esker.node import scheduler
-from esker.node.parts import Parts
-from esker.node.serve import grpc_stream
+from esker.node.member.parts import Parts
+from esker.node.runtime import scheduler
+from esker.node.server.grpc import stream as grpc_stream
 from esker.node.services import auth
-from esker.raft import checkpoints
+from esker.raft.driver import checkpoints
 from tests.simulation import checkers
 from tests.simulation.accounts import ROOT
 from tests.simulation.administering import USERS, Administrator
@@ -119,8 +119,8 @@ class Simulation:
         scheduler.TURN_SECONDS = options.turn_seconds
         self._outbox_bytes = grpc_stream.OUTBOX_BYTES
         grpc_stream.OUTBOX_BYTES = _OUTBOX_BYTES
-        self._new_letters = auth.new_letters
-        auth.new_letters = lambda: "".join(random.choices(string.ascii_letters, k=16))
+        self._new_letters = auth.new_token_secret
+        auth.new_token_secret = lambda: "".join(random.choices(string.ascii_letters, k=16))
         cluster.sync_seconds = lambda: random.uniform(*options.sync_seconds)
         cluster.commit_seconds = lambda: random.uniform(*options.commit_seconds)
         self.cluster = cluster
@@ -180,7 +180,7 @@ class Simulation:
         steps.SLICE_BYTES = self._slice_bytes
         scheduler.TURN_SECONDS = self._turn_seconds
         grpc_stream.OUTBOX_BYTES = self._outbox_bytes
-        auth.new_letters = self._new_letters
+        auth.new_token_secret = self._new_letters
 
     async def _main(self) -> None:
         cluster, options, loop = self.cluster, self.options, self.loop

@@ -14,7 +14,7 @@ import pytest
 
 from esker.node.apply.responses import MembersResponse
 from esker.node.apply.schema import CLUSTER, ORIGIN
-from esker.node.parts import Parts
+from esker.node.member.parts import Parts
 from tests.simulation.journal import Journal
 from tests.simulation.sim_cluster import SimCluster, SimMember, peer_url
 from tests.simulation.sim_loop import SimLoop
@@ -166,7 +166,7 @@ async def removal_survives_power_cut(cluster: SimCluster, *, leads: bool) -> Non
     (other,) = (each for each in cluster.members.values() if each is not leader)
     gone, left = (leader, other) if leads else (other, leader)
     leader.spawn(lambda: leader.parts.member_changes.remove(gone.number), lambda _: None)
-    await until(gone.ending.begun.is_set, 0.0001)
+    await until(gone.shutdown.begun.is_set, 0.0001)
     left.crash(power=True)
     await until(lambda: left.down and gone.down)
     left.start()

@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable
 from random import Random
 from typing import Any
 
-from esker.node.apply.errors import (
+from esker.node.api.errors import (
     ApplyError,
     AuthFailed,
     InvalidAuthToken,
@@ -21,19 +21,7 @@ from esker.node.apply.errors import (
     RequestError,
     UserEmpty,
 )
-from esker.node.apply.requests import Asker
-from esker.node.apply.txn import is_read_only, is_serializable
-from esker.node.parts import Parts
-from esker.node.services.auth import AuthService
-from esker.node.services.claims import Claims
-from esker.node.services.gate import Gate
-from esker.node.services.kv import Kv
-from esker.node.services.lease import LeaseService
-from esker.node.services.lock import LockService
-from esker.node.services.methods import Access, Credentials
-from esker.node.services.request_tasks import RequestTasks
-from esker.node.txn_checks import check_txn
-from esker.node.wire.messages import (
+from esker.node.api.messages import (
     CompactionRequest,
     Compare,
     DeleteRangeRequest,
@@ -48,6 +36,18 @@ from esker.node.wire.messages import (
     TxnRequest,
     UnlockRequest,
 )
+from esker.node.apply.requests import Caller
+from esker.node.apply.txn import is_read_only, is_serializable
+from esker.node.member.parts import Parts
+from esker.node.replication.validate_txn import check_txn
+from esker.node.services.auth import AuthService
+from esker.node.services.claims import Claims
+from esker.node.services.gate import Gate
+from esker.node.services.kv import Kv
+from esker.node.services.lease import LeaseService
+from esker.node.services.lock import LockService
+from esker.node.services.methods import Access, Credentials
+from esker.node.services.request_tasks import RequestTasks
 from tests.grpc_client import End
 from tests.simulation.accounts import PASSWORDS, ROOT
 from tests.simulation.grpc_channel import METHODS, Channel
@@ -60,7 +60,7 @@ _REST_SECONDS = 0.1
 
 Done = Callable[[Any], None]
 Method = Callable[[Parts, Done], Any]
-Service = Callable[[Parts, Asker, Done], Any]
+Service = Callable[[Parts, Caller, Done], Any]
 """A method of a service, called after the gate has identified the user."""
 
 
@@ -262,7 +262,7 @@ class KvClient(Client):
     def _put(self, member: SimMember) -> Awaitable[Any]:
         request = self._a_put(self._key())
         return self.ask(
-            member, "put", request, lambda s, asker, done: _kv(s).put(request, asker, done)
+            member, "put", request, lambda s, caller, done: _kv(s).put(request, caller, done)
         )
 
     def _get(self, member: SimMember) -> Awaitable[Any]:
@@ -274,7 +274,7 @@ class KvClient(Client):
     def _read(self, member: SimMember, request: RangeRequest) -> Awaitable[Any]:
         name = "serializable" if request.serializable else "range"
         return self.ask(
-            member, name, request, lambda s, asker, done: _kv(s).range(request, asker, done)
+            member, name, request, lambda s, caller, done: _kv(s).range(request, caller, done)
         )
 
     def _delete(self, member: SimMember) -> Awaitable[Any]:
@@ -283,7 +283,7 @@ class KvClient(Client):
             member,
             "delete",
             request,
-            lambda s, asker, done: _kv(s).delete_range(request, asker, done),
+            lambda s, caller, done: _kv(s).delete_range(request, caller, done),
         )
 
     def _txn(self, member: SimMember) -> Awaitable[Any]:
@@ -292,7 +292,7 @@ class KvClient(Client):
         if is_read_only(request):
             name = "serializable txn" if is_serializable(request) else "read txn"
         return self.ask(
-            member, name, request, lambda s, asker, done: _kv(s).txn(request, asker, done)
+            member, name, request, lambda s, caller, done: _kv(s).txn(request, caller, done)
         )
 
     def _read_txn(self, member: SimMember) -> Awaitable[Any]:
@@ -305,7 +305,7 @@ class KvClient(Client):
         request = TxnRequest(compare, *branches)
         name = "serializable txn" if serializable else "read txn"
         return self.ask(
-            member, name, request, lambda s, asker, done: _kv(s).txn(request, asker, done)
+            member, name, request, lambda s, caller, done: _kv(s).txn(request, caller, done)
         )
 
     async def compact(self, member: SimMember, *, physical: bool) -> Any:
@@ -316,7 +316,7 @@ class KvClient(Client):
             member,
             "compact",
             request,
-            lambda s, asker, done: _kv(s).compact(request, asker, done),
+            lambda s, caller, done: _kv(s).compact(request, caller, done),
             Access.ROOT,
         )
 
@@ -453,7 +453,7 @@ class Lessee(Client):
         number = (int.from_bytes(self.name.encode()) << 20) + self._made
         request = LeaseGrantRequest(ttl, number)
         return await self.ask(
-            member, "grant", request, lambda s, asker, done: _lease(s).grant(request, asker, done)
+            member, "grant", request, lambda s, caller, done: _lease(s).grant(request, caller, done)
         )
 
     async def _use(self, lease: LeaseGrantResponse) -> None:
@@ -466,7 +466,7 @@ class Lessee(Client):
                 # This keeps the lease that the key has, if the key exists.
                 put = PutRequest(key, value, ignore_lease=True)
             await self.ask(
-                self.pick(), "put", put, lambda s, asker, done, p=put: _kv(s).put(p, asker, done)
+                self.pick(), "put", put, lambda s, caller, done, p=put: _kv(s).put(p, caller, done)
             )
         renewals = random.choice((0, 1, 3, 6))
         for _ in range(renewals):
@@ -481,7 +481,7 @@ class Lessee(Client):
                 self.pick(),
                 "revoke",
                 revoke,
-                lambda s, asker, done: _lease(s).revoke(revoke, asker, done),
+                lambda s, caller, done: _lease(s).revoke(revoke, caller, done),
             )
 
     async def renew(self, member: SimMember, number: int) -> Any:
@@ -521,7 +521,7 @@ class Locker(Lessee):
     async def _use(self, lease: LeaseGrantResponse) -> None:
         lock = LockRequest(b"lock", lease.ID)
         held = await self._spawned(
-            self.pick(), "lock", lock, lambda parts, asker: _lock(parts).lock(lock, asker)
+            self.pick(), "lock", lock, lambda parts, caller: _lock(parts).lock(lock, caller)
         )
         key = getattr(held, "key", None)
         if key is None:
@@ -529,7 +529,7 @@ class Locker(Lessee):
         await self.rest(_REST_SECONDS)
         unlock = UnlockRequest(key)
         await self._spawned(
-            self.pick(), "unlock", unlock, lambda parts, asker: _lock(parts).unlock(unlock, asker)
+            self.pick(), "unlock", unlock, lambda parts, caller: _lock(parts).unlock(unlock, caller)
         )
 
     def _spawned(self, member: SimMember, name: str, request: Any, method: Any) -> Awaitable[Any]:
@@ -537,7 +537,7 @@ class Locker(Lessee):
             member,
             name,
             request,
-            lambda parts, asker, done: member.spawn(lambda: method(parts, asker), done),
+            lambda parts, caller, done: member.spawn(lambda: method(parts, caller), done),
         )
 
 

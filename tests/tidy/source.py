@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).resolve().parents[2]
-PACKAGES = ("raft", "mvcc", "node")
+PACKAGES = ("raft", "mvcc", "node", "esker")
 IN_ONE_PROCESS = pytest.mark.xdist_group("tidy")
 """The mark of the tests that share the parsed files."""
 
@@ -58,7 +58,7 @@ def module(path: Path) -> Module:
     """The module in the file `path`, which is relative to the root."""
     parts = path.with_suffix("").parts
     name = ".".join(parts[:-1] if parts[-1] == "__init__" else parts)
-    return Module(name, path, ast.parse((ROOT / path).read_text(), str(path)))
+    return Module(short(name), path, ast.parse((ROOT / path).read_text(), str(path)))
 
 
 @cache
@@ -69,7 +69,7 @@ def modules(*roots: str) -> list[Module]:
 
 def all_modules() -> list[Module]:
     """The modules of the source and of the tests."""
-    return modules(*PACKAGES, "esker", "examples", "tests")
+    return modules(*PACKAGES, "examples", "tests")
 
 
 def below(name: str, prefix: str) -> bool:

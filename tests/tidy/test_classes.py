@@ -64,5 +64,6 @@ def test_only_the_listed_classes_are_large() -> None:
 def test_no_class_name_has_two_meanings() -> None:
     places = defaultdict(set)
     for module, node in classes():
-        places[node.name].add(module.name)
+        if module.name != "testing":  # A public API with its own namespace.
+            places[node.name].add(module.name)
     assert {name: found for name, found in places.items() if len(found) > 1} == {}

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import ast
 
-from esker.node.failpoint import FAILPOINTS
+from esker.node.runtime.failpoint import FAILPOINTS
 from tests.tidy.source import IN_ONE_PROCESS, PACKAGES, modules
 
 pytestmark = IN_ONE_PROCESS

@@ -12,7 +12,7 @@ from tests.tidy.source import IN_ONE_PROCESS, PACKAGES, modules
 
 pytestmark = IN_ONE_PROCESS
 
-FUNCTION_TYPE = re.compile(r"(Callable|Done|GiveUp)\b")
+FUNCTION_TYPE = re.compile(r"(Callable|Done|Cancel)\b")
 
 
 def is_function(annotation: ast.expr | None) -> bool:

@@ -19,7 +19,7 @@ from esker.raft.core.conf_change import (
     encode_conf_change,
 )
 from esker.raft.core.config import Config
-from esker.raft.core.errors import ConfChangeRefused, RaftError
+from esker.raft.core.errors import ConfChangeRejected, RaftError
 from esker.raft.core.message import Message, MessageType
 from esker.raft.core.raw_node import AppendMark, RawNode, Ready
 from esker.raft.core.storage import MemoryStorage
@@ -348,7 +348,7 @@ class RaftEnv:
                 try:
                     node.conf_state = node.core.apply_conf_change(decode_conf_change(entry.data))
                     self.out.append(f"{member} is in {describe_conf(node.conf_state)}")
-                except ConfChangeRefused as error:
+                except ConfChangeRejected as error:
                     self.out.append(f"{member} refused {entry.index}: {error}")
             node.applied = entry.index
         node.core.applied(node.applied)

@@ -6,17 +6,9 @@ import doctest
 
 import pytest
 
-from esker.mvcc import (
-    key_index,
-    range_tree,
-    record,
-    revision,
-    schema,
-    store,
-    tree_index,
-    watcher_group,
-)
-from esker.mvcc.bbolt import layout, reader
+from esker.bbolt import layout, reader
+from esker.mvcc import key_index, record, revision, schema, store, tree_index
+from esker.mvcc.watch import range_tree, watcher_group
 
 MODULES = [
     key_index,

@@ -6,9 +6,9 @@ from collections.abc import Callable
 
 from esker.mvcc.kv import Event, WatchMessage, WatchOptions
 from esker.mvcc.store import Store
-from esker.mvcc.watch_stream import WatchStream
-from esker.mvcc.watchable_store import WatchableStore
-from esker.mvcc.watcher import Limits
+from esker.mvcc.watch.watch_stream import WatchStream
+from esker.mvcc.watch.watchable_store import WatchableStore
+from esker.mvcc.watch.watcher import Limits
 from tests.memory_backend import MemoryBackend
 
 A = WatchOptions(b"a")

@@ -7,14 +7,14 @@ from collections.abc import Callable
 from esker.mvcc.compaction import Compaction
 from esker.mvcc.errors import MvccError
 from esker.mvcc.store import Store
+from esker.node.api.errors import ApplyError
+from esker.node.api.messages import PutRequest, RequestOp, TxnRequest
 from esker.node.apply.alarm import Alarms
 from esker.node.apply.applier import UNFINISHED, Applier
 from esker.node.apply.auth_store import AuthStore
-from esker.node.apply.errors import ApplyError
 from esker.node.apply.lessor import Lessor
 from esker.node.apply.members import Members
-from esker.node.apply.requests import Asker, Request, encode
-from esker.node.wire.messages import PutRequest, RequestOp, TxnRequest
+from esker.node.apply.requests import Caller, Request, encode
 from tests.memory_backend import MemoryBackend
 
 
@@ -62,12 +62,12 @@ class Machine:
             again.jobs.append(pending)
         return again
 
-    def apply(self, request: Request, asker: Asker = None, *, decoded: bool = True) -> object:
+    def apply(self, request: Request, caller: Caller = None, *, decoded: bool = True) -> object:
         """Execute `request` as the next entry of the log; its response, or the exception returned.
 
         `decoded` False: as a member that did not propose it.
         """
-        data = encode(self.index + 1, request, asker)
+        data = encode(self.index + 1, request, caller)
         return self.entry(self.index + 1, data, request if decoded else None)
 
     def entry(self, index: int, data: bytes, request: Request | None = None) -> object:

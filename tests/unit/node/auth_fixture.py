@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from esker.node.apply.requests import Identity, Request
-from esker.node.wire.log_messages import UserAddRequest
-from esker.node.wire.messages import (
+from esker.node.api.log_messages import UserAddRequest
+from esker.node.api.messages import (
     AuthEnableRequest,
     AuthRoleAddRequest,
     AuthRoleGrantPermissionRequest,
@@ -13,6 +12,7 @@ from esker.node.wire.messages import (
     PermissionType,
     RevisionResponse,
 )
+from esker.node.apply.requests import Identity, Request
 from tests.unit.node.apply_fixture import Machine
 
 READ, WRITE, READWRITE = PermissionType

@@ -5,9 +5,9 @@ from __future__ import annotations
 import json
 from typing import Any
 
-from esker.node.serve.routes import Route
+from esker.node.api.status import MalformedMessage
+from esker.node.server.routes import Route
 from esker.node.services.methods import Access, Credentials, Duplex, Sink
-from esker.node.wire.errors import MalformedMessage
 
 
 class Echo:

@@ -16,8 +16,8 @@ from esker.mvcc.errors import Compacted, FutureRevision
 from esker.mvcc.kv import KeyValue
 from esker.mvcc.state import Counts
 from esker.mvcc.steps import Steps, Work
-from esker.mvcc.watchable_store import WatchStatus
-from esker.node.apply.errors import (
+from esker.mvcc.watch.watchable_store import WatchStatus
+from esker.node.api.errors import (
     LeaseExists,
     LeaseNotFound,
     MemberNotFound,
@@ -25,17 +25,7 @@ from esker.node.apply.errors import (
     NoSpace,
     RequestError,
 )
-from esker.node.apply.responses import MembersResponse
-from esker.node.checks import check
-from esker.node.histograms import Histograms
-from esker.node.large_answers import LargeAnswers
-from esker.node.leases import TimeLeft
-from esker.node.peer_calls import PeerCall
-from esker.node.scheduler import Scheduler
-from esker.node.space_samples import SpaceSamples
-from esker.node.txn_checks import check_txn
-from esker.node.waiting import answer_of
-from esker.node.wire.messages import (
+from esker.node.api.messages import (
     AlarmAction,
     AlarmMember,
     AlarmRequest,
@@ -56,6 +46,16 @@ from esker.node.wire.messages import (
     TxnRequest,
     TxnResponse,
 )
+from esker.node.apply.responses import MembersResponse
+from esker.node.kv.memory_budget import LargeAnswers
+from esker.node.lease.renewal import TimeToLiveReply
+from esker.node.net.peer_rpc import PeerMethod
+from esker.node.replication.validate import check
+from esker.node.replication.validate_txn import check_txn
+from esker.node.runtime.callbacks import wait_for_result
+from esker.node.runtime.histograms import Histograms
+from esker.node.runtime.scheduler import Scheduler
+from esker.node.space.samples import SpaceSamples
 from esker.raft.net.transport import PeerCounters
 
 
@@ -127,9 +127,9 @@ class FakeLeases:
         self.asked: list[list[int]] = []
         self.answer: asyncio.Future[list[int]] | None = None
 
-    async def time_left(self, number: int) -> TimeLeft:
+    async def time_left(self, number: int) -> TimeToLiveReply:
         granted = self._lessor.granted.get(number)
-        return TimeLeft(-1) if granted is None else TimeLeft(granted - 1, granted)
+        return TimeToLiveReply(-1) if granted is None else TimeToLiveReply(granted - 1, granted)
 
     def soonest_first(self) -> Steps[list[int]]:
         yield Work(1)
@@ -157,13 +157,13 @@ class FakeOtherMembers:
     """Answers for one other member, whose id is 5."""
 
     def __init__(self) -> None:
-        self.handlers: dict[PeerCall, Callable[[], Awaitable[Any]]] = {}
-        self.asked: list[tuple[int, PeerCall]] = []
+        self.handlers: dict[PeerMethod, Callable[[], Awaitable[Any]]] = {}
+        self.asked: list[tuple[int, PeerMethod]] = []
 
-    def answer(self, kind: PeerCall, handler: Callable[[], Awaitable[Any]]) -> None:
+    def answer(self, kind: PeerMethod, handler: Callable[[], Awaitable[Any]]) -> None:
         self.handlers[kind] = handler
 
-    async def ask(self, member: int, kind: PeerCall, _answer: type, _seconds: float) -> Any:
+    async def ask(self, member: int, kind: PeerMethod, _answer: type, _seconds: float) -> Any:
         self.asked.append((member, kind))
         if member != 5:
             raise MemberNotFound
@@ -171,7 +171,7 @@ class FakeOtherMembers:
 
 
 class FakeDatabase:
-    """Answers like `node.database_work`, at once or with `failure`."""
+    """Answers like `node.maintenance.operations`, at once or with `failure`."""
 
     def __init__(self) -> None:
         self.path = Path()
@@ -212,7 +212,7 @@ class FakeMemberChanges:
 
     def __init__(self) -> None:
         self.promoted_total = 0
-        self.promotions_refused: dict[type[Exception], int] = {}
+        self.promotions_rejected: dict[type[Exception], int] = {}
 
     async def add(self, peer_urls: list[str], *, is_learner: bool) -> MembersResponse:
         if not peer_urls:
@@ -291,7 +291,7 @@ class FakeServer:
         self.quota = SimpleNamespace(bytes=self.config.quota_backend_bytes, replicated=False)
         self.histograms = Histograms()
         self.other_members = FakeOtherMembers()
-        self.space_keeper = SimpleNamespace(samples=SpaceSamples())
+        self.auto_defrag = SimpleNamespace(samples=SpaceSamples())
         self.log_bytes = lambda: 777
         self.proposals = FakeProposals()
         self.passwords: Any = SimpleNamespace()
@@ -299,11 +299,11 @@ class FakeServer:
         none = WatchStatus(0, 0, 0, 0, 0)
         self.watches: Any = SimpleNamespace(store=SimpleNamespace(status=lambda: none))
         self.auth: Any = SimpleNamespace(
-            enabled=False, revision=1, store=None, check_keys=lambda asker, keys: None
+            enabled=False, revision=1, store=None, check_keys=lambda caller, keys: None
         )
         self.member_changes = FakeMemberChanges()
         self.space_reports: Any = SimpleNamespace()
-        self.space_explanation = SimpleNamespace(facts=lambda: {"quota": "100", "in_use": "99"})
+        self.space_diagnosis = SimpleNamespace(facts=lambda: {"quota": "100", "in_use": "99"})
         self.held: list[tuple[Any, Any, Any]] = []
         self.asked: list[Any] = []
 
@@ -313,22 +313,22 @@ class FakeServer:
 
     # -- for the API
 
-    def propose(self, request: Any, done: Any, _asker: Any = None) -> None:
+    def propose(self, request: Any, done: Any, _caller: Any = None) -> None:
         self._answer(self._apply, request, done)
 
     def linearizable(self, done: Any) -> None:
         self._answer(lambda _: self.unreadable, None, done)
 
-    async def call(self, method: Any, request: Any, asker: Any = None) -> Any:
-        return await answer_of(lambda done: method(request, done, asker))
+    async def call(self, method: Any, request: Any, caller: Any = None) -> Any:
+        return await wait_for_result(lambda done: method(request, done, caller))
 
-    def read(self, request: RangeRequest | TxnRequest, done: Any, _asker: Any = None) -> None:
+    def read(self, request: RangeRequest | TxnRequest, done: Any, _caller: Any = None) -> None:
         self._answer(
             self._range if isinstance(request, RangeRequest) else self._apply, request, done
         )
 
-    async def ask(self, request: Any, asker: Any = None) -> Any:
-        return await self.call(self.propose, request, asker)
+    async def ask(self, request: Any, caller: Any = None) -> Any:
+        return await self.call(self.propose, request, caller)
 
     async def transfer_leadership(self, target: int) -> None:
         if self.failure is not None:

@@ -9,12 +9,12 @@ from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any
 
+from esker.node.api.log_messages import LeaseCheckpointRequest, LeaseExpireRequest
 from esker.node.apply.lessor import Lessor
 from esker.node.apply.requests import CLUSTER
-from esker.node.leases import Leases
-from esker.node.peer_calls import PeerCall
-from esker.node.waiting import answer_of
-from esker.node.wire.log_messages import LeaseCheckpointRequest, LeaseExpireRequest
+from esker.node.lease.renewal import Leases
+from esker.node.net.peer_rpc import PeerMethod
+from esker.node.runtime.callbacks import wait_for_result
 from tests.memory_backend import MemoryBackend
 
 OWN, OTHER = 1, 2
@@ -24,15 +24,15 @@ class FakePeers:
     """The other members. They give `answers` in this order."""
 
     def __init__(self) -> None:
-        self.handlers: dict[PeerCall, Callable[[Any], Any]] = {}
-        self.asked: list[tuple[int, PeerCall, Any]] = []
+        self.handlers: dict[PeerMethod, Callable[[Any], Any]] = {}
+        self.asked: list[tuple[int, PeerMethod, Any]] = []
         self.answers: list[Any] = []
 
-    def answer(self, kind: PeerCall, question: type, handler: Callable[[Any], Any]) -> None:
+    def answer(self, kind: PeerMethod, question: type, handler: Callable[[Any], Any]) -> None:
         self.handlers[kind] = handler
 
     async def ask(
-        self, member: int, kind: PeerCall, question: Any, answer: type, seconds: float
+        self, member: int, kind: PeerMethod, question: Any, answer: type, seconds: float
     ) -> Any:
         self.asked.append((member, kind, question))
         result = self.answers.pop(0)
@@ -46,7 +46,7 @@ class FakeServer:
 
     def __init__(self, election_ms: int = 1000) -> None:
         self.lessor = Lessor(MemoryBackend())
-        self.peer_calls = FakePeers()
+        self.peer_rpc = FakePeers()
         self.request_timeout = 7.0
         self.member_id = OWN
         self.leader = 0
@@ -60,18 +60,18 @@ class FakeServer:
         replica: Any = SimpleNamespace(
             applier=SimpleNamespace(lessor=self.lessor), role_observers=[], term_observers=[]
         )
-        peers: Any = self.peer_calls
+        peers: Any = self.peer_rpc
         self.leases = Leases(config, consensus, replica, peers, seconds=lambda: self.now)
 
-    def propose(self, request: Any, done: Any, asker: Any) -> None:
-        assert asker is CLUSTER
+    def propose(self, request: Any, done: Any, caller: Any) -> None:
+        assert caller is CLUSTER
         self.proposed.append((request, done))
 
     def linearizable(self, done: Any) -> None:
         self.reads.append(done)
 
     async def ask(self, request: Any) -> Any:
-        return await answer_of(lambda done: self.propose(request, done, CLUSTER))
+        return await wait_for_result(lambda done: self.propose(request, done, CLUSTER))
 
     # -- called by tests
 

@@ -13,22 +13,22 @@ from types import SimpleNamespace
 from typing import Any
 
 from esker.mvcc.backend import BackendSize
-from esker.node.apply.errors import MemberNotFound, NotLeader
+from esker.node.api.errors import MemberNotFound, NotLeader
+from esker.node.api.log_messages import AuthTokenRequest
 from esker.node.apply.requests import CLUSTER, Identity, Request
-from esker.node.bootstrap import MemberIdentity
-from esker.node.client_port import ClientPort
-from esker.node.compactor import Compactor
-from esker.node.config import NodeConfig
-from esker.node.histograms import Histograms
-from esker.node.parts import compose
-from esker.node.peer_calls import PeerCalls
-from esker.node.proposals import Proposals
-from esker.node.replica import Replica
-from esker.node.tokens import digest_of, new_letters
-from esker.node.watches import Watches
-from esker.node.wire.log_messages import AuthTokenRequest
+from esker.node.auth.tokens import digest_of, new_token_secret
+from esker.node.config.settings import NodeConfig
+from esker.node.kv.watches import Watches
+from esker.node.member.client_port import ClientPort
+from esker.node.member.parts import compose
+from esker.node.net.peer_rpc import PeerRpc
+from esker.node.replication.proposals import Proposals
+from esker.node.replication.replica import Replica
+from esker.node.runtime.histograms import Histograms
+from esker.node.storage.bootstrap import MemberIdentity
+from esker.node.storage.compactor import Compactor
 from esker.raft.core.types import Role, SoftState
-from esker.raft.state_machine import CommittedEntry
+from esker.raft.driver.state_machine import CommittedEntry
 from tests.unit.node.apply_fixture import Machine
 
 MEMBER = 5
@@ -113,7 +113,7 @@ class LoneMember:
             watches=Watches(replica, call_soon=asyncio.get_running_loop().call_soon),
             driver=self.driver,
             transport=transport,
-            peer_calls=PeerCalls(transport),
+            peer_rpc=PeerRpc(transport),
             histograms=histograms,
             log_bytes=lambda: 0,
             first_token=1,
@@ -131,14 +131,14 @@ class LoneMember:
         await self.client_port.stop(0.0)
         assert self.driver.failed == []
 
-    async def change(self, *requests: Request, asker: Identity = CLUSTER) -> None:
+    async def change(self, *requests: Request, caller: Identity = CLUSTER) -> None:
         """Apply requests that are not refused."""
         for request in requests:
-            await self.parts.consensus.ask(request, asker)
+            await self.parts.consensus.ask(request, caller)
 
-    async def let_in(self, user: str) -> str:
+    async def record_login(self, user: str) -> str:
         """A token of `user`, without their password."""
-        letters = new_letters()
+        letters = new_token_secret()
         request = AuthTokenRequest(user, digest_of(letters), self.auth.revision)
         response = await self.parts.consensus.ask(request)
         return f"{letters}.{response.index}"

@@ -8,16 +8,16 @@ from typing import Any
 
 from esker.mvcc.kv import Notice, WatchMessage
 from esker.mvcc.store import Store
-from esker.mvcc.watcher import Limits
-from esker.node.apply.errors import PermissionDenied, UserEmpty
+from esker.mvcc.watch.watcher import Limits
+from esker.node.api.errors import PermissionDenied, UserEmpty
 from esker.node.apply.requests import Identity
+from esker.node.codec.json_codec import JsonCodec
+from esker.node.kv.watches import Watches
 from esker.node.services.methods import Credentials
 from esker.node.services.watch import WatchSession
-from esker.node.watches import Watches
-from esker.node.wire.json_codec import JsonCodec
 from tests.memory_backend import MemoryBackend
 from tests.unit.node.fake_server import FakeServer
-from tests.unit.node.serve.connection_fixture import FakeLoop
+from tests.unit.node.server.connection_fixture import FakeLoop
 
 
 class FakeAuth:
@@ -30,7 +30,7 @@ class FakeAuth:
         self.logins_from = 0
         self.revision = 1
         self.store = SimpleNamespace(
-            login_holds=lambda user, revision: revision >= self.logins_from
+            is_login_valid=lambda user, revision: revision >= self.logins_from
         )
         self.may: dict[str, set[bytes]] = {}
 

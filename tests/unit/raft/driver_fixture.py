@@ -7,14 +7,14 @@ import random
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
-from esker.raft.config import DriverConfig
 from esker.raft.core.config import Config
-from esker.raft.core.errors import ConfChangeRefused
+from esker.raft.core.errors import ConfChangeRejected
 from esker.raft.core.message import Message, MessageType
 from esker.raft.core.types import ConfState, HardState, Snapshot, SoftState
-from esker.raft.driver import RaftDriver
+from esker.raft.driver.config import DriverConfig
+from esker.raft.driver.driver import RaftDriver
+from esker.raft.driver.state_machine import CommittedEntry
 from esker.raft.net.transport import CallFailed, MessageReceiver, SnapshotSource
-from esker.raft.state_machine import CommittedEntry
 from esker.raft.wal.disk import OsDisk
 from esker.raft.wal.replay import WalState
 from esker.raft.wal.snapshotter import Snapshotter
@@ -178,7 +178,7 @@ class Machine:
         self.batches.append([entry.index])
         try:
             self.conf_state = configure(True)
-        except ConfChangeRefused:
+        except ConfChangeRejected:
             self.lines.append(b"refused")
             assert configure(False) == self.conf_state
         self._applied(entry)

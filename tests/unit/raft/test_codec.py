@@ -8,7 +8,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from esker.raft import codec
-from esker.raft.core.errors import StepRefused
+from esker.raft.core.errors import StepRejected
 from esker.raft.core.message import Message, MessageType
 from esker.raft.core.types import ConfState, Entry, HardState, Snapshot
 from tests.examples import examples
@@ -71,7 +71,7 @@ def test_append_survives() -> None:
     ],
 )
 def test_impossible_message_is_refused(message: Message) -> None:
-    with pytest.raises(StepRefused):
+    with pytest.raises(StepRejected):
         codec.decode_message(codec.encode_message(message))
 
 
@@ -80,7 +80,7 @@ def test_impossible_message_is_refused(message: Message) -> None:
 def test_random_bytes_are_refused_or_decode_to_a_message(data: bytes) -> None:
     try:
         message = codec.decode_message(data)
-    except StepRefused:
+    except StepRejected:
         return
     assert isinstance(message, Message)
 
@@ -90,14 +90,14 @@ def test_deeply_nested_bytes_are_refused() -> None:
     fields = msgspec.msgpack.encode([2] + [0] * 5 + [[], 0, None, False, 0, 0, False])
     deep = b"\xdc\x00\x0e" + fields[1:] + b"\x91" * 50_000 + b"\x90"
     assert codec.decode_message(fields) == Message(type=2)
-    with pytest.raises(StepRefused, match="recursion"):
+    with pytest.raises(StepRejected, match="recursion"):
         codec.decode_message(deep)
 
 
 def test_every_prefix_of_a_message_is_refused() -> None:
     data = codec.encode_message(append([Entry(3, 11, 0, b"value")]))
     for size in range(len(data)):
-        with pytest.raises(StepRefused):
+        with pytest.raises(StepRejected):
             codec.decode_message(data[:size])
 
 

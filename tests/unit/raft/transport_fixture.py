@@ -16,7 +16,7 @@ from esker.raft.net.handshake import (
     PeerIdentity,
     StreamKind,
     Verdict,
-    read_answer,
+    read_response,
 )
 from esker.raft.net.outgoing_stream import CALL_BYTES_MAX
 from esker.raft.net.sockets import PlainSockets, Sockets
@@ -265,7 +265,7 @@ def hello(sender: int = 1, to: int = 2, **fields: int) -> Hello:
 
 async def read_whole_answer(reader: asyncio.StreamReader) -> Answer:
     data = b""
-    while (answer := read_answer(data)) is None:
+    while (answer := read_response(data)) is None:
         piece = await reader.read(1)
         assert piece, f"the connection ended after {data!r}"
         data += piece

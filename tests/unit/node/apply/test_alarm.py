@@ -6,11 +6,9 @@ from typing import Any
 
 import pytest
 
-from esker.node.apply.alarm import Alarms, grows
-from esker.node.apply.errors import ApplyError, Corrupt, NoSpace
-from esker.node.apply.requests import KINDS
-from esker.node.wire.log_messages import LeaseExpireRequest
-from esker.node.wire.messages import (
+from esker.node.api.errors import ApplyError, Corrupt, NoSpace
+from esker.node.api.log_messages import LeaseExpireRequest
+from esker.node.api.messages import (
     AlarmMember,
     AlarmType,
     CompactionRequest,
@@ -22,6 +20,8 @@ from esker.node.wire.messages import (
     RequestOp,
     TxnRequest,
 )
+from esker.node.apply.alarm import Alarms, grows
+from esker.node.apply.requests import KINDS
 from tests.memory_backend import MemoryBackend
 from tests.unit.node.apply_fixture import put_op, txn_op
 

@@ -6,12 +6,9 @@ import pytest
 
 from esker.mvcc.errors import Compacted, CorruptionError, FutureRevision
 from esker.mvcc.kv import KeyValue
-from esker.node.apply import errors
-from esker.node.apply.members import ChangeKind, MemberChange, first_members
-from esker.node.apply.requests import Request, encode
-from esker.node.apply.responses import MembersResponse
-from esker.node.wire.log_messages import MemberAttributesRequest
-from esker.node.wire.messages import (
+from esker.node.api import errors
+from esker.node.api.log_messages import MemberAttributesRequest
+from esker.node.api.messages import (
     AlarmAction,
     AlarmMember,
     AlarmRequest,
@@ -34,7 +31,10 @@ from esker.node.wire.messages import (
     TxnRequest,
     TxnResponse,
 )
-from esker.raft.core.errors import ConfChangeRefused
+from esker.node.apply.members import ChangeKind, MemberChange, first_members
+from esker.node.apply.requests import Request, encode
+from esker.node.apply.responses import MembersResponse
+from esker.raft.core.errors import ConfChangeRejected
 from esker.raft.core.types import ConfState
 from tests.memory_backend import MemoryBackend
 from tests.unit.mvcc.history import events_between
@@ -345,12 +345,12 @@ def test_a_removed_member_leaves_no_alarm_for_a_full_database(machine: Machine) 
 
 def test_a_refused_change_reaches_raft_as_one_that_changes_nothing(machine: Machine) -> None:
     a_cluster(machine)
-    unmoved = machine.members.conf_state
+    fail_if_auth_changed = machine.members.conf_state
     asked: list[bool] = []
 
     def advance(accepted: bool) -> ConfState:
         asked.append(accepted)
-        return unmoved
+        return fail_if_auth_changed
 
     change = MemberChange(1, ChangeKind.REMOVE, Member(77))
     assert refused(machine.applier.apply_conf_change(change, advance)) is errors.MemberNotFound
@@ -369,10 +369,10 @@ def test_a_change_that_raft_refuses_leaves_the_rows_as_they_were(machine: Machin
     _, second = a_cluster(machine)
 
     def advance(accepted: bool) -> ConfState:
-        raise ConfChangeRefused("a joint configuration is not left yet")
+        raise ConfChangeRejected("a joint configuration is not left yet")
 
     change = MemberChange(1, ChangeKind.REMOVE, second)
-    with pytest.raises(ConfChangeRefused):
+    with pytest.raises(ConfChangeRejected):
         machine.applier.apply_conf_change(change, advance)
     assert machine.members.get(second.ID) == second
 

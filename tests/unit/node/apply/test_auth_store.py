@@ -7,12 +7,9 @@ from unittest.mock import Mock
 import pytest
 
 from esker.mvcc.steps import keys_in_slice
-from esker.node.apply import auth_store, errors
-from esker.node.apply.auth_store import EVERYTHING
-from esker.node.apply.requests import CLUSTER, Request
-from esker.node.apply.responses import AuthTokenResponse
-from esker.node.wire.log_messages import AuthTokenRequest, UserAddRequest, UserChangePasswordRequest
-from esker.node.wire.messages import (
+from esker.node.api import errors
+from esker.node.api.log_messages import AuthTokenRequest, UserAddRequest, UserChangePasswordRequest
+from esker.node.api.messages import (
     AuthDisableRequest,
     AuthEnableRequest,
     AuthRoleAddRequest,
@@ -26,6 +23,10 @@ from esker.node.wire.messages import (
     PutResponse,
     RevisionResponse,
 )
+from esker.node.apply import auth_store
+from esker.node.apply.auth_store import EVERYTHING
+from esker.node.apply.requests import CLUSTER, Request
+from esker.node.apply.responses import AuthTokenResponse
 from tests.memory_backend import MemoryBackend
 from tests.unit.node.apply_fixture import Machine, refused
 from tests.unit.node.auth_fixture import (
@@ -238,7 +239,7 @@ def test_views_of_unknown_users_and_roles(machine: Machine) -> None:
         auth.hashed_password_of("bob")
     with pytest.raises(errors.RoleNotFound):
         auth.permissions_of("root")
-    assert not auth.rights_of("bob").may_read(b"a")
+    assert not auth.permission_set_of("bob").may_read(b"a")
     assert not auth.is_root("bob")
 
 
@@ -268,7 +269,7 @@ def test_a_deleted_role_leaves_its_users(machine: Machine) -> None:
     done(machine, AuthRoleDeleteRequest("editor"))
     assert machine.auth.roles_of("alice") == machine.auth.roles_of("bob") == []
     done(machine, AuthRoleAddRequest("editor"))
-    assert not machine.auth.rights_of("alice").may_write(b"a")
+    assert not machine.auth.permission_set_of("alice").may_write(b"a")
     machine.check()
 
 
@@ -281,14 +282,16 @@ def test_a_role_with_very_many_users_is_deleted_in_slices(machine: Machine) -> N
 
     def look() -> None:
         users = (names[0], names[-1], "alice")
-        rights.append(all(machine.auth.rights_of(user).may_write(b"a", b"c") for user in users))
+        rights.append(
+            all(machine.auth.permission_set_of(user).may_write(b"a", b"c") for user in users)
+        )
 
     machine.between_slices = look
     done(machine, AuthRoleDeleteRequest("editor"))
     assert len(rights) >= 3
     assert all(rights)
     assert not any(machine.auth.roles_of(name) for name in (*names, "alice"))
-    assert not machine.auth.rights_of(names[0]).may_write(b"a")
+    assert not machine.auth.permission_set_of(names[0]).may_write(b"a")
     machine.check()
 
 
@@ -333,11 +336,13 @@ def test_a_grant_checks_very_many_users_in_slices(
         name = f"user{number}"
         done(machine, UserAddRequest(name), AuthUserGrantRoleRequest(name, "editor"))
     granted: list[bool] = []
-    machine.between_slices = lambda: granted.append(machine.auth.rights_of("alice").may_read(b"x"))
+    machine.between_slices = lambda: granted.append(
+        machine.auth.permission_set_of("alice").may_read(b"x")
+    )
     done(machine, AuthRoleGrantPermissionRequest("editor", Permission(READ, b"x")))
     assert len(granted) >= 3
     assert not any(granted)
-    assert machine.auth.rights_of("alice").may_read(b"x")
+    assert machine.auth.permission_set_of("alice").may_read(b"x")
 
 
 def test_a_user_without_a_password_does_not_get_one(machine: Machine) -> None:
@@ -376,9 +381,9 @@ def test_a_token_is_refused_after_a_change_and_without_a_password(
     ]:
         request = AuthTokenRequest(name, DIGEST, revision)
         assert refused(machine.apply(request, CLUSTER)) is error
-    for asker in (None, as_user(machine, "alice"), as_user(machine, "root")):
+    for caller in (None, as_user(machine, "alice"), as_user(machine, "root")):
         request = AuthTokenRequest("alice", DIGEST, now)
-        assert refused(machine.apply(request, asker)) in (
+        assert refused(machine.apply(request, caller)) in (
             errors.UserEmpty,
             errors.PermissionDenied,
         )
@@ -406,10 +411,10 @@ def test_a_login_ends_with_its_user_password_or_authentication(
     switch_on(machine)
     revision = machine.auth.revision
     done(machine, *requests)
-    assert machine.auth.login_holds("alice", revision) == holds
-    assert Machine(machine.backend).auth.login_holds("alice", revision) == holds
+    assert machine.auth.is_login_valid("alice", revision) == holds
+    assert Machine(machine.backend).auth.is_login_valid("alice", revision) == holds
     if machine.auth.enabled and machine.auth.has_user("alice"):
-        assert machine.auth.login_holds("alice", machine.auth.revision)
+        assert machine.auth.is_login_valid("alice", machine.auth.revision)
 
 
 # -- restarts and snapshots
@@ -421,7 +426,7 @@ def test_everything_survives_a_restart(machine: Machine) -> None:
     again.check()
     assert (again.auth.enabled, again.auth.revision) == (True, machine.auth.revision)
     assert again.auth.hashed_password_of("alice") == HASH
-    assert again.auth.rights_of("alice").may_write(b"a", b"c")
+    assert again.auth.permission_set_of("alice").may_write(b"a", b"c")
     assert again.auth.is_root("root")
     assert refused(again.put(b"a")) is errors.UserEmpty
 
@@ -454,15 +459,15 @@ def test_a_snapshot_replaces_the_rights_that_were_added_up(machine: Machine) -> 
     behind = Machine()
     copy_rows(machine.backend, behind.backend)
     behind.applier.restore(behind.store)
-    assert behind.auth.rights_of("alice").may_write(b"a")
+    assert behind.auth.permission_set_of("alice").may_write(b"a")
     done(machine, AuthRoleRevokePermissionRequest("editor", b"a", b"c"))
     done(machine, AuthRoleGrantPermissionRequest("editor", Permission(READ, b"x", b"\0")))
     copy_rows(machine.backend, behind.backend)
     behind.applier.restore(behind.store)
     behind.check()
     assert behind.auth.revision == machine.auth.revision
-    assert not behind.auth.rights_of("alice").may_write(b"a")
-    assert behind.auth.rights_of("alice").may_read(b"y", b"\0")
+    assert not behind.auth.permission_set_of("alice").may_write(b"a")
+    assert behind.auth.permission_set_of("alice").may_read(b"y", b"\0")
 
 
 def test_deleting_a_role_writes_its_users_in_the_order_of_their_names(

@@ -4,16 +4,16 @@ from __future__ import annotations
 
 import pytest
 
-from esker.node.apply.errors import InvalidArgument
-from esker.node.apply.requests import decode, encode
-from esker.node.checks import check
-from esker.node.wire.messages import (
+from esker.node.api.errors import InvalidArgument
+from esker.node.api.messages import (
     AlarmAction,
     AlarmRequest,
     AlarmType,
     QuotaAction,
     QuotaRequest,
 )
+from esker.node.apply.requests import decode, encode
+from esker.node.replication.validate import check
 from tests.unit.node.apply_fixture import Machine
 
 MIB, GIB = 1 << 20, 1 << 30

@@ -4,18 +4,18 @@ from __future__ import annotations
 
 import pytest
 
-from esker.node.apply.downgrade import Downgrade
-from esker.node.apply.errors import (
-    DowngradeUnderWay,
+from esker.node.api.errors import (
+    DowngradeInProgress,
     DowngradeVersionFormat,
     DowngradeVersionInvalid,
     InvalidArgument,
     NoDowngrade,
 )
+from esker.node.api.messages import DowngradeAction, DowngradeRequest
+from esker.node.apply.downgrade import Downgrade
 from esker.node.apply.requests import decode, encode
-from esker.node.checks import check
+from esker.node.replication.validate import check
 from esker.node.services.maintenance import downgrade_target
-from esker.node.wire.messages import DowngradeAction, DowngradeRequest
 from tests.memory_backend import MemoryBackend
 
 VALIDATE, ENABLE, CANCEL = DowngradeAction
@@ -47,7 +47,7 @@ def test_announced_once_until_it_is_cancelled() -> None:
     assert downgrade.target == ""
     downgrade.apply(DowngradeRequest(ENABLE, "3.5.0"))
     for action in (VALIDATE, ENABLE):
-        with pytest.raises(DowngradeUnderWay):
+        with pytest.raises(DowngradeInProgress):
             downgrade.apply(DowngradeRequest(action, "3.5.0"))
     again = Downgrade(backend)
     again.restore()

@@ -6,8 +6,8 @@ import operator
 
 import pytest
 
+from esker.node.api.messages import Permission
 from esker.node.apply.key_ranges import NO_END, KeyRanges, end_of
-from esker.node.wire.messages import Permission
 
 Span = tuple[bytes, bytes]
 

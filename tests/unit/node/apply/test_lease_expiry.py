@@ -9,9 +9,9 @@ from bisect import bisect_left
 import pytest
 
 from esker.mvcc.steps import LongWork, finish, keys_in_slice
+from esker.node.api.log_messages import LeaseCheckpoint
 from esker.node.apply.lease_expiry import SECOND, LeaseExpiry, Standing
 from esker.node.apply.lessor import Lease
-from esker.node.wire.log_messages import LeaseCheckpoint
 
 INTERVAL = 300 * SECOND
 RETRY = 7 * SECOND

@@ -6,11 +6,9 @@ import pytest
 
 from esker.mvcc.steps import finish
 from esker.mvcc.txn import LeaseChange
-from esker.node.apply import errors
-from esker.node.apply.lessor import Lease, Lessor
-from esker.node.apply.requests import Request
-from esker.node.wire.log_messages import LeaseCheckpoint, LeaseCheckpointRequest, LeaseExpireRequest
-from esker.node.wire.messages import (
+from esker.node.api import errors
+from esker.node.api.log_messages import LeaseCheckpoint, LeaseCheckpointRequest, LeaseExpireRequest
+from esker.node.api.messages import (
     AlarmAction,
     AlarmRequest,
     AlarmType,
@@ -18,6 +16,8 @@ from esker.node.wire.messages import (
     LeaseRevokeResponse,
     RevisionResponse,
 )
+from esker.node.apply.lessor import Lease, Lessor
+from esker.node.apply.requests import Request
 from tests.memory_backend import MemoryBackend
 from tests.unit.mvcc.history import events_between
 from tests.unit.node.apply_fixture import Machine, refused

@@ -6,7 +6,9 @@ import itertools
 
 import pytest
 
-from esker.node.apply import errors
+from esker.node.api import errors
+from esker.node.api.log_messages import MemberAttributesRequest
+from esker.node.api.messages import Member, MemberUpdateRequest
 from esker.node.apply.members import (
     ChangeKind,
     MemberChange,
@@ -18,8 +20,6 @@ from esker.node.apply.members import (
     new_id,
 )
 from esker.node.apply.responses import MembersResponse
-from esker.node.wire.log_messages import MemberAttributesRequest
-from esker.node.wire.messages import Member, MemberUpdateRequest
 from esker.raft.core.types import ConfState
 from tests.memory_backend import MemoryBackend
 

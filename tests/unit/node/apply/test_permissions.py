@@ -7,17 +7,14 @@ from typing import Any
 import msgspec
 import pytest
 
-from esker.node.apply import errors
-from esker.node.apply.lessor import Lessor
-from esker.node.apply.permissions import RULES, Rights, permits
-from esker.node.apply.requests import CLUSTER, KINDS, Identity, Request
-from esker.node.wire.log_messages import (
+from esker.node.api import errors
+from esker.node.api.log_messages import (
     AuthTokenRequest,
     LeaseCheckpointRequest,
     MemberAttributesRequest,
     UserChangePasswordRequest,
 )
-from esker.node.wire.messages import (
+from esker.node.api.messages import (
     AlarmAction,
     AlarmRequest,
     AuthDisableRequest,
@@ -38,6 +35,9 @@ from esker.node.wire.messages import (
     RequestOp,
     TxnRequest,
 )
+from esker.node.apply.lessor import Lessor
+from esker.node.apply.permissions import RULES, PermissionSet, permits
+from esker.node.apply.requests import CLUSTER, KINDS, Identity, Request
 from tests.unit.node.apply_fixture import Machine, put_op, refused, txn_op
 from tests.unit.node.auth_fixture import (
     HASH,
@@ -207,8 +207,8 @@ def test_most_requests_are_for_root_alone(kind: int) -> None:
     of_members = ("LeaseCheckpointRequest", "LeaseExpireRequest", "AuthTokenRequest")
     of_anybody = ("TxnRequest", "LeaseGrantRequest", "LeaseRevokeRequest", "AlarmRequest")
     name = type(request).__name__
-    assert permits(Rights(root=True), request, lessor) == (name not in of_members)
-    assert permits(Rights(), request, lessor) == (name in of_anybody)
+    assert permits(PermissionSet(root=True), request, lessor) == (name not in of_members)
+    assert permits(PermissionSet(), request, lessor) == (name in of_anybody)
 
 
 def test_a_request_type_without_a_rule_is_refused_to_everybody() -> None:
@@ -216,7 +216,7 @@ def test_a_request_type_without_a_rule_is_refused_to_everybody() -> None:
         key: bytes = b"a"
 
     new: Any = NewRequest()
-    assert not permits(Rights(root=True), new, Lessor(Machine().backend))
+    assert not permits(PermissionSet(root=True), new, Lessor(Machine().backend))
 
 
 def test_requests_of_members_are_refused_to_root(machine: Machine) -> None:
@@ -300,9 +300,9 @@ def test_a_lease_that_a_txn_names_often_is_judged_once(
     )
     puts = [put_op(b"w%d" % number, lease=20) for number in range(100)]
     request = TxnRequest([], [RequestOp(request_txn=TxnRequest([], puts)), put_op(b"w", lease=20)])
-    assert permits(machine.auth.rights_of("carol"), request, machine.lessor)
+    assert permits(machine.auth.permission_set_of("carol"), request, machine.lessor)
     assert judged == [20]
     machine.apply(PutRequest(b"z", b"another's", lease=20), as_user(machine, "root"))
-    assert not permits(machine.auth.rights_of("carol"), request, machine.lessor)
+    assert not permits(machine.auth.permission_set_of("carol"), request, machine.lessor)
     machine.apply(PutRequest(b"z", b"another's"), as_user(machine, "root"))
-    assert permits(machine.auth.rights_of("carol"), request, machine.lessor)
+    assert permits(machine.auth.permission_set_of("carol"), request, machine.lessor)

@@ -5,8 +5,8 @@ from __future__ import annotations
 import msgspec
 import pytest
 
+from esker.node.api.messages import PutRequest
 from esker.node.apply.requests import decode, encode
-from esker.node.wire.messages import PutRequest
 
 
 @pytest.mark.parametrize(

@@ -9,9 +9,8 @@ import pytest
 from esker.mvcc.errors import Compacted, FutureRevision
 from esker.mvcc.kv import KeyValue
 from esker.mvcc.steps import PAIR_BYTES, finish
-from esker.node.apply import errors
-from esker.node.apply.txn import is_read_only, is_serializable, read_txn_steps
-from esker.node.wire.messages import (
+from esker.node.api import errors
+from esker.node.api.messages import (
     CompactionRequest,
     Compare,
     CompareResult,
@@ -26,6 +25,7 @@ from esker.node.wire.messages import (
     TxnRequest,
     TxnResponse,
 )
+from esker.node.apply.txn import is_read_only, is_serializable, read_txn_steps
 from tests.unit.mvcc.history import events_between
 from tests.unit.node.apply_fixture import Crash, Machine, put_op, refused, txn_op
 

@@ -13,8 +13,8 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from esker.node.wire.log_messages import UserAddRequest
-from esker.node.wire.messages import (
+from esker.node.api.log_messages import UserAddRequest
+from esker.node.api.messages import (
     AuthDisableRequest,
     AuthEnableRequest,
     AuthRoleAddRequest,
@@ -256,7 +256,7 @@ async def test_permitted_requests_pass(member: LoneMember, row: Row) -> None:
     if row.need is Need.NOTHING:
         expected = dict.fromkeys(expected, "")
     for user, rights in RIGHTS.items():
-        token = await member.let_in(user)
+        token = await member.record_login(user)
         outcomes[user] = told(await member.ask(row.path, asked_by(row, user), token))
         expected[user] = "" if row.need in rights else DENIED
     assert outcomes == expected
@@ -278,7 +278,9 @@ async def test_refused_requests_change_nothing(member: LoneMember, row: Row) -> 
     for user, rights in RIGHTS.items():
         if row.need in rights:
             continue
-        assert told(await member.ask(row.path, asked_by(row, user), await member.let_in(user)))
+        assert told(
+            await member.ask(row.path, asked_by(row, user), await member.record_login(user))
+        )
         assert told(await member.ask(row.path, row.body)) or row.need is Need.NOTHING
         assert state() == before
     assert state() == before

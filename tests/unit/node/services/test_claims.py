@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from esker.node.apply.errors import (
+from esker.node.api.errors import (
     AuthOldRevision,
     ClaimFailed,
     KeyNotProvided,
@@ -17,13 +17,8 @@ from esker.node.apply.errors import (
     StoppedWaiting,
     UserEmpty,
 )
-from esker.node.apply.requests import CLUSTER, Asker, Identity, Request
-from esker.node.services.claims import Claims
-from esker.node.services.election import ElectionService
-from esker.node.services.kv import Kv
-from esker.node.services.lock import LockService
-from esker.node.wire.log_messages import UserAddRequest, UserChangePasswordRequest
-from esker.node.wire.messages import (
+from esker.node.api.log_messages import UserAddRequest, UserChangePasswordRequest
+from esker.node.api.messages import (
     AuthDisableRequest,
     AuthEnableRequest,
     AuthRoleAddRequest,
@@ -46,6 +41,11 @@ from esker.node.wire.messages import (
     RevisionResponse,
     UnlockRequest,
 )
+from esker.node.apply.requests import CLUSTER, Caller, Identity, Request
+from esker.node.services.claims import Claims
+from esker.node.services.election import ElectionService
+from esker.node.services.kv import Kv
+from esker.node.services.lock import LockService
 from tests.unit.node.auth_fixture import HASH
 from tests.unit.node.lone_member import LoneMember
 
@@ -73,22 +73,22 @@ class Clients:
         self.locks = LockService(kv, claims)
         self.elections = ElectionService(parts.access, claims, parts.watches)
 
-    async def lock(self, lease: int, asker: Asker = None) -> LockResponse:
-        return await self.locks.lock(LockRequest(b"m", lease), asker)
+    async def lock(self, lease: int, caller: Caller = None) -> LockResponse:
+        return await self.locks.lock(LockRequest(b"m", lease), caller)
 
-    async def unlock(self, key: bytes, asker: Asker = None) -> RevisionResponse:
-        return await self.locks.unlock(UnlockRequest(key), asker)
+    async def unlock(self, key: bytes, caller: Caller = None) -> RevisionResponse:
+        return await self.locks.unlock(UnlockRequest(key), caller)
 
-    async def campaign(self, value: bytes, asker: Asker = None) -> LeaderKey:
-        won = await self.elections.campaign(CampaignRequest(b"m", 7, value), asker)
+    async def campaign(self, value: bytes, caller: Caller = None) -> LeaderKey:
+        won = await self.elections.campaign(CampaignRequest(b"m", 7, value), caller)
         assert won.leader is not None
         return won.leader
 
-    async def proclaim(self, leader: LeaderKey, value: bytes, asker: Asker = None) -> None:
-        await self.elections.proclaim(ProclaimRequest(leader, value), asker)
+    async def proclaim(self, leader: LeaderKey, value: bytes, caller: Caller = None) -> None:
+        await self.elections.proclaim(ProclaimRequest(leader, value), caller)
 
-    def observe(self, asker: Asker = None) -> AsyncIterator[LeaderResponse]:
-        return self.elections.observe(LeaderRequest(b"m"), asker)
+    def observe(self, caller: Caller = None) -> AsyncIterator[LeaderResponse]:
+        return self.elections.observe(LeaderRequest(b"m"), caller)
 
 
 async def holder_and_waiter() -> tuple[LoneMember, LockResponse, asyncio.Task[LockResponse]]:

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
+from esker.node.api.messages import CompactionRequest, EmptyMessage, PutRequest
 from esker.node.services.maintenance import MaintenanceService
-from esker.node.wire.messages import CompactionRequest, EmptyMessage, PutRequest
 from tests.unit.node.lone_member import LoneMember
 
 

@@ -12,10 +12,10 @@ from typing import Any
 import aiohttp
 import pytest
 
+from esker.node.api.log_messages import AuthTokenRequest, UserAddRequest
+from esker.node.api.messages import AuthEnableRequest, AuthUserGrantRoleRequest, PutRequest
 from esker.node.apply.requests import CLUSTER
-from esker.node.tokens import digest_of, new_letters
-from esker.node.wire.log_messages import AuthTokenRequest, UserAddRequest
-from esker.node.wire.messages import AuthEnableRequest, AuthUserGrantRoleRequest, PutRequest
+from esker.node.auth.tokens import digest_of, new_token_secret
 from tests.unit.node.auth_fixture import HASH
 from tests.unit.node.lone_member import LoneMember
 
@@ -49,7 +49,7 @@ class Lagging(LoneMember):
         self.driver.applies = False
 
     def fresh_token(self) -> str:
-        letters = new_letters()
+        letters = new_token_secret()
         request = AuthTokenRequest("root", digest_of(letters), self.auth.revision)
         self.parts.consensus.propose(request, lambda result: None, CLUSTER)
         return f"{letters}.{self.driver.commit_index}"
@@ -103,7 +103,7 @@ async def test_a_websocket_waits_for_its_token(member: Lagging) -> None:
 async def test_a_forged_token_is_refused_once_leadership_is_confirmed(
     member: Lagging, index: int, headers: dict[str, str]
 ) -> None:
-    forged = f"{new_letters()}.{member.driver.commit_index + index}"
+    forged = f"{new_token_secret()}.{member.driver.commit_index + index}"
     status, answer = await member.ask("/kv/range", RANGE, forged, **headers)
     assert (status, answer["code"]) == (401, 16)
 

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from esker.node.apply import errors
+from esker.node.api import errors
 from esker.node.apply.requests import Identity
 from esker.node.services.gate import Gate
 from esker.node.services.methods import Access, Credentials

@@ -11,12 +11,8 @@ from typing import Any
 import pytest
 
 from esker.mvcc.steps import keys_in_slice
-from esker.node.apply import errors
-from esker.node.apply.requests import Identity
-from esker.node.services.lease import KeepAliveStream, LeaseService
-from esker.node.services.methods import ANONYMOUS
-from esker.node.services.request_tasks import RequestTasks
-from esker.node.wire.messages import (
+from esker.node.api import errors
+from esker.node.api.messages import (
     EmptyMessage,
     LeaseGrantRequest,
     LeaseKeepAliveRequest,
@@ -24,6 +20,10 @@ from esker.node.wire.messages import (
     LeaseStatus,
     LeaseTimeToLiveRequest,
 )
+from esker.node.apply.requests import Identity
+from esker.node.services.lease import KeepAliveStream, LeaseService
+from esker.node.services.methods import ANONYMOUS
+from esker.node.services.request_tasks import RequestTasks
 from tests.unit.node.fake_server import FakeServer
 
 ALICE = Identity("alice", 1)
@@ -81,10 +81,10 @@ def service(server: FakeServer) -> LeaseService:
     )
 
 
-def ask(serve: Any, request: Any, asker: Identity | None = None) -> Any:
+def ask(serve: Any, request: Any, caller: Identity | None = None) -> Any:
     """Return the answer of a call that is answered at once."""
     answers: list[Any] = []
-    serve(request, asker, answers.append)
+    serve(request, caller, answers.append)
     (answer,) = answers
     return answer
 
@@ -268,5 +268,5 @@ def test_a_learner_renews_nothing() -> None:
     server.is_learner = True
     session, sink = stream(server, 7)
     tell(session, 7, end=False)
-    assert sink.errors == [errors.LearnerRefused]
+    assert sink.errors == [errors.UnsupportedForLearner]
     assert sink.responses == []

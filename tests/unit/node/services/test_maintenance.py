@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from esker.node.api.messages import AlarmAction, AlarmRequest, AlarmType
 from esker.node.services.maintenance import ALARMS_MAX
-from esker.node.wire.messages import AlarmAction, AlarmRequest, AlarmType
 from tests.unit.node.lone_member import LoneMember
 
 

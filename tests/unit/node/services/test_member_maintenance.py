@@ -6,11 +6,11 @@ from typing import Any
 
 import pytest
 
-from esker.node.apply.errors import MemberNotFound
-from esker.node.peer_calls import PeerCall
+from esker.node.api.errors import MemberNotFound
+from esker.node.api.messages import EmptyMessage, MemberRequest
+from esker.node.net.peer_rpc import PeerMethod
 from esker.node.services.maintenance import MaintenanceService
 from esker.node.services.member_maintenance import MemberMaintenance
-from esker.node.wire.messages import EmptyMessage, MemberRequest
 from tests.unit.node.fake_server import FakeServer
 
 
@@ -43,7 +43,7 @@ async def test_another_member_is_asked(server: Any) -> None:
     members = service(server)
     assert (await members.status(MemberRequest(5), None)).dbSizeQuota == server.quota.bytes
     assert await members.defragment(MemberRequest(5), None) == EmptyMessage()
-    assert server.other_members.asked == [(5, PeerCall.STATUS), (5, PeerCall.DEFRAGMENT)]
+    assert server.other_members.asked == [(5, PeerMethod.STATUS), (5, PeerMethod.DEFRAGMENT)]
 
 
 async def test_an_unknown_member(server: Any) -> None:

@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator, Callable
 import pytest
 
 from esker.mvcc.backend import BackendSize
-from esker.node.quota import Quota
+from esker.node.replication.quota import Quota
 from tests.unit.node.lone_member import LoneMember
 
 MIB, GIB = 1 << 20, 1 << 30

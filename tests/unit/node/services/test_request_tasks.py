@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from inspect import CORO_CLOSED, getcoroutinestate
 
-from esker.node.scheduler import Scheduler
+from esker.node.runtime.scheduler import Scheduler
 from esker.node.services.request_tasks import RequestTasks
 
 

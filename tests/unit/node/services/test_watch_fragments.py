@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from esker.mvcc.watcher import Limits
+from esker.mvcc.watch.watcher import Limits
 from tests.unit.node.raw_http import b64
 from tests.unit.node.services.test_watch_session import create, request
 from tests.unit.node.watch_fixture import FakeSink, WatchBench

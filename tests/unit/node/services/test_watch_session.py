@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
-from esker.mvcc.watcher import Limits
-from esker.node.wire.errors import MalformedMessage
-from esker.node.wire.json_codec import decoder
-from esker.node.wire.messages import WatchRequest
+from esker.mvcc.watch.watcher import Limits
+from esker.node.api.messages import WatchRequest
+from esker.node.api.status import MalformedMessage
+from esker.node.codec.json_codec import decoder
 from tests.unit.node.raw_http import HEADER, b64
 from tests.unit.node.watch_fixture import FakeSink, WatchBench
 

@@ -13,7 +13,7 @@ from esker.raft.core.conf_change import (
     encode_conf_change,
 )
 from esker.raft.core.config import Config
-from esker.raft.core.errors import ConfChangeRefused, ProposalDropped, StepRefused
+from esker.raft.core.errors import ConfChangeRejected, ProposalDropped, StepRejected
 from esker.raft.core.message import Message, MessageType
 from esker.raft.core.types import ConfState, Entry, HardState, Role, Snapshot
 from tests.raft_status import status_of
@@ -57,7 +57,7 @@ def append(term: int, index: int, log_term: int, entries: list[Entry], commit: i
 def test_an_impossible_message_is_refused_and_changes_nothing(message: Message) -> None:
     core = Core()
     before = status_of(core.node)
-    with pytest.raises(StepRefused):
+    with pytest.raises(StepRejected):
         core.node.step(message)
     assert status_of(core.node) == before
     assert not core.node.has_ready()
@@ -66,7 +66,7 @@ def test_an_impossible_message_is_refused_and_changes_nothing(message: Message) 
 def test_a_second_leader_in_a_term_is_refused() -> None:
     core = Core()
     core.lead()
-    with pytest.raises(StepRefused):
+    with pytest.raises(StepRejected):
         core.step(MessageType.HEARTBEAT, 2, 1)
     assert core.role == Role.LEADER
 
@@ -74,7 +74,7 @@ def test_a_second_leader_in_a_term_is_refused() -> None:
 def test_an_acknowledgement_past_the_end_is_refused() -> None:
     core = Core()
     core.lead()
-    with pytest.raises(StepRefused):
+    with pytest.raises(StepRejected):
         core.step(MessageType.APPEND_RESPONSE, 2, 1, index=50)
     assert status_of(core.node).commit == 0
 
@@ -188,7 +188,7 @@ def test_a_change_of_configuration_round_trips() -> None:
     )
     assert decode_conf_change(encode_conf_change(change)) == change
     assert decode_conf_change(b"") == ConfChange()
-    with pytest.raises(ConfChangeRefused):
+    with pytest.raises(ConfChangeRejected):
         decode_conf_change(b"\x93\x91\x92\x09\x04\x00\xa0")
 
 
@@ -228,7 +228,7 @@ def test_configurations(
 )
 def test_a_refused_change_leaves_the_configuration(change: ConfChange) -> None:
     core = Core()
-    with pytest.raises(ConfChangeRefused):
+    with pytest.raises(ConfChangeRejected):
         core.node.apply_conf_change(change)
     assert status_of(core.node).conf_state == ConfState((1, 2, 3))
     core.node.check_invariants()

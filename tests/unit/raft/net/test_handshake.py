@@ -18,9 +18,9 @@ from esker.raft.net.handshake import (
     Verdict,
     explain,
     judge,
-    read_answer,
     read_confirmation,
     read_hello,
+    read_response,
 )
 from tests.unit.raft.transport_fixture import Roster
 
@@ -46,7 +46,7 @@ def test_layout() -> None:
     data = answer.pack()
     ids = b"".join(n.to_bytes(8, "big") for n in (0xC, 2))
     assert data == b"ESKR\x00\x02\x00\x00" + ids + RESPONSE + CHALLENGE + b"\0\0\0\x02us"
-    assert read_answer(data) == answer
+    assert read_response(data) == answer
     confirmation = Confirmation(RESPONSE, b"them")
     assert confirmation.pack() == RESPONSE + b"\0\0\0\x04them"
     assert read_confirmation(confirmation.pack() + b"more") == (confirmation, b"more")
@@ -55,7 +55,7 @@ def test_layout() -> None:
 def test_incomplete_messages_are_waited_for() -> None:
     for data, read in (
         (GOOD._replace(challenge=CHALLENGE).pack(), read_hello),
-        (Answer(2, 0, 0xC, 2, RESPONSE, CHALLENGE, b"us").pack(), read_answer),
+        (Answer(2, 0, 0xC, 2, RESPONSE, CHALLENGE, b"us").pack(), read_response),
         (Confirmation(RESPONSE, b"them").pack(), read_confirmation),
     ):
         assert [read(data[:size]) for size in range(len(data))] == [None] * len(data)
@@ -64,7 +64,7 @@ def test_incomplete_messages_are_waited_for() -> None:
 
 @pytest.mark.parametrize("data", [b"GET / HTTP/1.1\r\n", b"HTTP/1.1 400 \r\n", b"\x16\x03", b"ESX"])
 def test_other_protocols(data: bytes) -> None:
-    for read in (read_hello, read_answer):
+    for read in (read_hello, read_response):
         with pytest.raises(NotAPeer):
             read(data)
 

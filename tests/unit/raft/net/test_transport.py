@@ -18,12 +18,12 @@ from esker.raft.net.handshake import (
     Hello,
     StreamKind,
     Verdict,
-    read_answer,
+    read_response,
 )
 from esker.raft.net.outgoing_stream import CALL_BYTES_MAX
 from esker.raft.net.sockets import PeerUrl
 from esker.raft.net.transport import CallFailed, PeerUnavailable
-from tests.unit.node.serve.connection_fixture import FakeTransport
+from tests.unit.node.server.connection_fixture import FakeTransport
 from tests.unit.raft.transport_fixture import (
     CHALLENGE,
     CLUSTER,
@@ -473,7 +473,7 @@ async def test_discovery_is_answered_without_ids(start_member: StartMember) -> N
     two.roster.description = b"the members"
     reader, writer = await open_raw(two)
     writer.write(Hello.discover().pack())
-    answer = read_answer(await ends(reader))
+    answer = read_response(await ends(reader))
     assert answer is not None
     assert (answer.verdict, answer.cluster, answer.member) == (Verdict.ACCEPTED, CLUSTER, 2)
     assert answer.description == b"the members"
@@ -510,7 +510,7 @@ async def test_handshakes_that_close_slowly_are_bounded_too(
         if unknown_member:
             hello = Hello(VERSION, StreamKind.MESSAGES, CLUSTER, 99, 2, CHALLENGE)
             handshake.data_received(hello.pack())
-            answer = read_answer(transport.written)
+            answer = read_response(transport.written)
             handshake.data_received(Confirmation(answer.challenge, b"").pack())
         else:
             handshake.data_received(Hello.discover().pack())

@@ -1,0 +1,259 @@
+"""Opens a database, so that its history can be read: a file of etcd, a snapshot of esker, or the
+database of an esker member, also while this member runs.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import struct
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+from enum import Enum
+from itertools import islice
+from typing import Any, Protocol
+
+import lmdb
+import msgspec
+
+from esker.analyzer.changes import (
+    VARINT,
+    BadRow,
+    Change,
+    Row,
+    esker_changes,
+    etcd_changes,
+    main_of,
+    varint,
+)
+from esker.bbolt.reader import BboltFile, DamagedFile, FileBytes, is_bbolt
+from esker.mvcc.schema import FINISHED_COMPACTED_REV, decode_int
+
+ROWS_PER_READ = 100
+"""The number of rows that are read at once. Few rows stay in the cache of the processor until they
+are analysed, and rows with large values need less memory. For LMDB, each read is a transaction.
+While it is open, a running member cannot use freed pages again, so it must be short.
+"""
+MEMBER_ROWS_PER_READ = 20
+"""The same for the database of a member. The analysis can give its core to the member only between
+two reads. With 100 rows, the slowest puts take one and a half times as long.
+"""
+
+_HEAD_BYTES = 512
+_READ: dict[str, Any] = {"readonly": True, "create": False, "max_dbs": 32, "map_size": 0}
+"""With `map_size` 0, LMDB maps as much as the member that writes. With the default, reading fails
+when the file grows meanwhile.
+"""
+_MAIN = struct.Struct(">Q")
+_LEASE_TTL = re.compile(rb"\x08" + VARINT + rb"\x10(" + VARINT + rb")", re.DOTALL).match
+"""The fields ID and TTL of etcd's message `leasepb.Lease`."""
+
+
+class SourceError(Exception):
+    """Raised when a file is not a database, or is damaged. The text names the file and the
+    reason.
+    """
+
+
+class Half(Enum):
+    """One half of the revisions of a file. The file must not change while it is read."""
+
+    OLDER = 0
+    NEWER = 1
+
+
+class Source(Protocol):
+    """An open database, or a half of it.
+
+    - `compact_revision`: the revision of the last compaction; 0 if there was none.
+    - `leases`: the TTL of each lease in seconds.
+    - `other_tables`: the bytes of the pages in use outside the table of keys.
+    """
+
+    compact_revision: int
+    leases: dict[int, int]
+    other_tables: int
+
+    @property
+    def size(self) -> int:
+        """The bytes of the pages in use, about. The free pages of an etcd file count, too."""
+
+    def changes(self) -> Iterator[list[Change]]:
+        """Yield the changes in the order of their revisions."""
+
+    def sizes(self) -> tuple[int, int]:
+        """Return the bytes of the file, and of its pages in use. Call this after `changes`. For
+        two halves, the sum of the second numbers is that of the whole file.
+        """
+
+
+class EtcdFile:
+    """A snapshot of etcd, or the file `member/snap/db` of a member that was stopped."""
+
+    def __init__(self, data: FileBytes, half: Half | None) -> None:
+        self._file = file = BboltFile(data)
+        meta = dict(row for leaf in file.leaves(b"meta") for row in leaf.rows)
+        self.compact_revision = int(_MAIN.unpack_from(meta.get(b"finishedCompactRev", bytes(8)))[0])
+        self.leases = {
+            int.from_bytes(key, "big", signed=True): varint(found[1])
+            for leaf in file.leaves(b"lease")
+            for key, value in leaf.rows
+            if (found := _LEASE_TTL(value))
+        }
+        for bucket in file.buckets:
+            if bucket not in (b"key", b"meta", b"lease"):
+                list(file.leaves(bucket))  # This counts their pages.
+        self.other_tables = file.pages_read * file.page_size
+        self._leaves = file.leaves(b"key") if half is None else file.halves(b"key")[half.value]
+        self._pages_of_older = file.pages_read if half is Half.NEWER else 0
+
+    @property
+    def size(self) -> int:
+        return self._file.page_count * self._file.page_size
+
+    def changes(self) -> Iterator[list[Change]]:
+        rows: list[Row] = []
+        for leaf in self._leaves:
+            rows += leaf.rows
+            if len(rows) >= ROWS_PER_READ:
+                yield etcd_changes(rows)
+                rows.clear()
+        yield etcd_changes(rows)
+
+    def sizes(self) -> tuple[int, int]:
+        return self.size, (self._file.pages_read - self._pages_of_older) * self._file.page_size
+
+
+class EskerFile:
+    """A snapshot of esker, or the database of a member."""
+
+    def __init__(self, environment: lmdb.Environment, half: Half | None, rows: int) -> None:
+        """Each read takes `rows` rows."""
+        self._rows = rows
+        self._half = half
+        self._environment = environment
+        with environment.begin() as txn:
+            names = set(txn.cursor().iternext(keys=True, values=False))
+        # If one of these three is missing, `open_db` raises an error.
+        names |= {b"key", b"meta", b"lease"}
+        self._tables = {name: environment.open_db(name, create=False) for name in names}
+        with environment.begin() as txn:
+            compacted = txn.get(FINISHED_COMPACTED_REV, db=self._tables[b"meta"])
+            self.compact_revision = decode_int(compacted) if compacted else 0
+            self.leases = {
+                int.from_bytes(key, "big", signed=True): msgspec.msgpack.decode(value)["TTL"]
+                for key, value in txn.cursor(self._tables[b"lease"])
+            }
+            self.other_tables = self._used(txn, names - {b"key"})
+
+    @property
+    def size(self) -> int:
+        return self.sizes()[1]
+
+    def changes(self) -> Iterator[list[Change]]:
+        start = self._middle() if self._half is Half.NEWER else b"\0"
+        end = self._middle() if self._half is Half.OLDER else b"\xff"
+        while (rows := self._read(start)) and rows[-1][0] < end:
+            yield esker_changes(rows)
+            start = rows[-1][0] + b"\0"
+        yield esker_changes([row for row in rows if row[0] < end])
+
+    def _middle(self) -> bytes:
+        """Return a revision that has about half of the rows before it. A compaction leaves few rows
+        of the old revisions, so count back from the newest revision.
+        """
+        table = self._tables[b"key"]
+        with self._environment.begin(db=table) as txn:
+            cursor = txn.cursor()
+            first = main_of(cursor.key()) if cursor.first() else 0
+            last = main_of(cursor.key()) if cursor.last() else 0
+            return _MAIN.pack(last - min(last - first, txn.stat(table)["entries"]) // 2)
+
+    def _read(self, start: bytes) -> list[Row]:
+        with self._environment.begin(db=self._tables[b"key"]) as txn:
+            cursor = txn.cursor()
+            return list(islice(cursor, self._rows)) if cursor.set_range(start) else []
+
+    def sizes(self) -> tuple[int, int]:
+        with self._environment.begin() as txn:
+            used, page_bytes = self._used(txn, self._tables), txn.stat()["psize"]
+        pages = self._environment.info()["last_pgno"] + 1
+        return pages * page_bytes, 0 if self._half is Half.NEWER else used
+
+    def _used(self, txn: lmdb.Transaction, names: Iterable[bytes]) -> int:
+        """Return the bytes of these tables, of the list of tables, and of the two meta pages."""
+        stats = [txn.stat(), *(txn.stat(self._tables[name]) for name in names)]
+        pages = sum(s["branch_pages"] + s["leaf_pages"] + s["overflow_pages"] for s in stats)
+        return int((2 + pages) * stats[0]["psize"])
+
+
+@contextmanager
+def open_source(path: str, half: Half | None = None) -> Iterator[Source]:
+    """Open a file, or the data directory of an esker member.
+
+    Raises SourceError if it is not a database. An error of a damaged database that occurs within
+    the `with` block becomes a SourceError, too.
+    """
+    try:
+        if os.path.isdir(path):
+            with _open_member(path) as environment:
+                yield EskerFile(environment, half, MEMBER_ROWS_PER_READ)
+            return
+        with open(path, "rb", buffering=0) as file:
+            if is_bbolt(file.read(_HEAD_BYTES)):
+                yield EtcdFile(FileBytes(file), half)
+                return
+        with _open_lmdb(path, subdir=False, lock=False) as environment:
+            yield EskerFile(environment, half, ROWS_PER_READ)
+    except OSError as error:
+        raise SourceError(f"{path}: {error.strerror}") from error
+    except (BadRow, DamagedFile) as error:
+        raise SourceError(f"{path} is damaged: {error}") from error
+    except lmdb.CorruptedError as error:
+        raise SourceError(f"{path} is damaged: {error}") from error
+    except lmdb.Error as error:
+        raise SourceError(f"{path} is neither a database of etcd nor of esker: {error}") from error
+
+
+def _open_member(data_dir: str) -> lmdb.Environment:
+    """Open the database in a data directory. The lock file of LMDB protects the pages that are
+    being read from a member that writes at the same time.
+    """
+    backend = os.path.join(data_dir, "member", "backend")
+    etcd = os.path.join(data_dir, "member", "snap", "db")
+    if os.path.exists(etcd):
+        raise SourceError(f"{data_dir} belongs to etcd. Stop this etcd, and use the file {etcd}")
+    if not os.path.exists(os.path.join(backend, "CURRENT")):
+        raise SourceError(f"{data_dir} is not the data directory of a member")
+    while True:
+        generation = _current(backend)
+        try:
+            return _open_lmdb(os.path.join(backend, generation))
+        except lmdb.Error:
+            # A defragmentation may have replaced the directory after its name was read.
+            if _current(backend) == generation:
+                raise
+
+
+def _open_lmdb(path: str, *, subdir: bool = True, lock: bool = True) -> lmdb.Environment:
+    """Open a file or a directory of LMDB. Raises SourceError if the end of the file is missing.
+
+    LMDB maps the file into memory. A read behind the end of the file would end this process
+    without a message.
+    """
+    environment = lmdb.open(path, subdir=subdir, lock=lock, **_READ)
+    needed = (environment.info()["last_pgno"] + 1) * environment.stat()["psize"]
+    size = os.path.getsize(os.path.join(path, "data.mdb") if subdir else path)
+    if size < needed:
+        environment.close()
+        raise SourceError(
+            f"{path} is damaged: the file ends after {size} bytes; its last transaction needs"
+            f" {needed}"
+        )
+    return environment
+
+
+def _current(backend: str) -> str:
+    """Return the name of the directory that a member uses now."""
+    with open(os.path.join(backend, "CURRENT")) as file:
+        return file.read().strip()

@@ -1,0 +1,249 @@
+"""BboltFile: reads the buckets of a bbolt file.
+
+>>> from io import BytesIO
+>>> from esker.bbolt.writer import BboltWriter
+>>> file = BytesIO()
+>>> writer = BboltWriter(file)
+>>> writer.add_bucket(b"fruit", [(b"apple", b"red"), (b"pear", b"green")])
+>>> writer.finish()
+>>> opened = BboltFile(file.getvalue())
+>>> opened.buckets
+[b'fruit']
+>>> list(opened.leaves(b"fruit"))
+[Leaf(page=3, rows=[(b'apple', b'red'), (b'pear', b'green')])]
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Iterable, Iterator
+from typing import BinaryIO, Protocol
+
+import msgspec
+
+from esker.bbolt.layout import (
+    BRANCH,
+    BRANCH_ELEMENT,
+    BUCKET,
+    BUCKET_FLAG,
+    CHECKSUM,
+    HEADER,
+    LEAF,
+    LEAF_ELEMENT,
+    MAGIC,
+    META_FIELDS,
+    VERSION,
+    Row,
+    fnv_1a,
+)
+
+PAGE_SIZES = tuple(1024 << shift for shift in range(7))
+_SUBTREES = 64
+"""A tree is divided at the first level with so many pages, so that the halves differ little."""
+DEPTH_MAX = 32
+"""A deeper tree is damaged: a page is among its own children. A real tree with three levels has
+millions of rows.
+"""
+
+
+class DamagedFile(Exception):
+    """The file is not a complete, undamaged bbolt file. The text names the page and the reason."""
+
+
+class Bytes(Protocol):
+    """The bytes of a file: `bytes`, a file that is mapped into memory, or FileBytes."""
+
+    def __len__(self) -> int: ...
+    def __getitem__(self, part: slice, /) -> bytes: ...
+
+
+class FileBytes:
+    """The bytes of an open file without a buffer. They stay on the disk, so the size of the file
+    does not matter.
+    """
+
+    def __init__(self, file: BinaryIO) -> None:
+        self._file = file
+        self._size = file.seek(0, 2)
+
+    def __len__(self) -> int:
+        return self._size
+
+    def __getitem__(self, part: slice, /) -> bytes:
+        self._file.seek(part.start)
+        return self._file.read(part.stop - part.start)
+
+
+class TreePage(msgspec.Struct, frozen=True, gc=False):
+    """A branch or a leaf. `data` includes the header and the overflow pages."""
+
+    number: int
+    kind: int
+    elements: int
+    data: bytes
+
+
+class Leaf(msgspec.Struct, frozen=True, gc=False):
+    """The keys and values of one leaf. `page` is 0 for an inline page."""
+
+    page: int
+    rows: list[Row]
+
+
+def is_bbolt(head: bytes) -> bool:
+    """Return whether a file with these first bytes is a bbolt file. 20 bytes are enough."""
+    return head[HEADER.size : HEADER.size + 4] == MAGIC.to_bytes(4, "little")
+
+
+class BboltFile:
+    """An open file, which must not change. All methods raise DamagedFile if a page is damaged.
+
+    - `page_size`: in bytes.
+    - `page_count`: the number of pages that belong to the last transaction.
+    - `buckets`: the names of the buckets, ascending.
+    - `pages_read`: the number of pages that were read so far. After all buckets were read, the
+      other pages are free.
+    """
+
+    def __init__(self, data: Bytes) -> None:
+        self._data = data
+        self.pages_read = 2
+        metas = [meta for number in (0, 1) for meta in self._metas(number)]
+        if not metas:
+            raise DamagedFile("page 0: neither of the two meta pages is valid")
+        self._txid, self.page_size, self.page_count, root = max(metas)
+        needed = self.page_size * self.page_count
+        if len(data) < needed:
+            raise DamagedFile(
+                f"page {len(data) // self.page_size}: the file ends here, after {len(data)} bytes;"
+                f" its last transaction needs {needed}"
+            )
+        self._headers = dict(
+            row
+            for leaf in _leaves(self._pages([self.page(root)]), BUCKET_FLAG)
+            for row in leaf.rows
+        )
+        self.buckets = list(self._headers)
+
+    def _metas(self, number: int) -> Iterator[tuple[int, int, int, int]]:
+        """Yield the fields of meta page `number` that are needed, if the page is valid."""
+        for page_size in PAGE_SIZES:
+            start = number * page_size
+            head = self._data[start : start + HEADER.size + META_FIELDS.size + CHECKSUM.size]
+            if len(head) < HEADER.size + META_FIELDS.size + CHECKSUM.size:
+                return
+            fields = head[HEADER.size : -CHECKSUM.size]
+            magic, version, size, _, root, _, _, count, txid = META_FIELDS.unpack(fields)
+            if (magic, version, size) == (MAGIC, VERSION, page_size) and (
+                CHECKSUM.unpack(head[-CHECKSUM.size :])[0] == fnv_1a(fields)
+            ):
+                yield txid, size, count, root
+
+    def leaves(self, bucket: bytes) -> Iterator[Leaf]:
+        """Yield the leaves of a bucket. Their rows are ascending by key. A bucket that does not
+        exist has no leaves.
+        """
+        header = self._headers.get(bucket)
+        if header is None:
+            return iter(())
+        if len(header) < BUCKET.size:
+            raise DamagedFile(f"page 0: the header of bucket {bucket!r} is damaged")
+        root = BUCKET.unpack_from(header)[0]
+        if root:
+            return _leaves(self._pages([self.page(root)]), 0)
+        inline = header[BUCKET.size :]
+        if len(inline) < HEADER.size:
+            raise DamagedFile(f"page 0: the bucket {bucket!r} has no root")
+        _, kind, count, _ = HEADER.unpack_from(inline)
+        return iter([Leaf(0, read_leaf(TreePage(0, kind, count, inline), 0))])
+
+    def halves(self, bucket: bytes) -> tuple[Iterator[Leaf], Iterator[Leaf]]:
+        """Return the leaves of a bucket in two parts of about the same size, the lower keys first.
+        This reads only the upper levels of the tree.
+        """
+        header = self._headers.get(bucket, b"")
+        root = BUCKET.unpack_from(header)[0] if len(header) >= BUCKET.size else 0
+        if not root:
+            return self.leaves(bucket), iter(())
+        level, depth = [self.page(root)], 0
+        while len(level) < _SUBTREES and level[0].kind != LEAF:
+            level = [self.page(child) for page in level for child in _children(page, depth)]
+            depth += 1
+        middle = len(level) // 2
+        return (
+            _leaves(self._pages(level[:middle], depth), 0),
+            _leaves(self._pages(level[middle:], depth), 0),
+        )
+
+    def page(self, number: int) -> TreePage:
+        """Return a page together with its overflow pages."""
+        size = self.page_size
+        if not 1 < number < self.page_count:
+            raise DamagedFile(f"page {number}: another page refers to it, but it does not exist")
+        start = number * size
+        data = self._data[start : start + size]
+        self.pages_read += 1
+        own, kind, count, overflow = HEADER.unpack_from(data)
+        if own != number or number + overflow >= self.page_count:
+            raise DamagedFile(f"page {number}: its header is damaged ({data[: HEADER.size].hex()})")
+        if overflow:
+            self.pages_read += overflow
+            data = self._data[start : start + (overflow + 1) * size]
+        return TreePage(number, kind, count, data)
+
+    def _pages(self, roots: Iterable[TreePage], depth: int = 0) -> Iterator[TreePage]:
+        """Yield the leaves of the trees below these pages, in the order of their keys."""
+        for page in roots:
+            if page.kind == LEAF and (page.elements or not depth):
+                yield page
+            else:
+                yield from self._pages(map(self.page, _children(page, depth)), depth + 1)
+
+
+def _children(page: TreePage, depth: int) -> list[int]:
+    if depth == DEPTH_MAX:
+        raise DamagedFile(f"page {page.number}: it is one of its own children")
+    end = HEADER.size + page.elements * BRANCH_ELEMENT.size
+    if page.kind != BRANCH or not page.elements or end > len(page.data):
+        raise DamagedFile(f"page {page.number}: it is neither a branch nor a leaf with elements")
+    return [child for _, _, child in BRANCH_ELEMENT.iter_unpack(page.data[HEADER.size : end])]
+
+
+def _leaves(pages: Iterable[TreePage], flags: int) -> Iterator[Leaf]:
+    last = b""
+    for page in pages:
+        rows = read_leaf(page, flags)
+        if rows:
+            if rows[0][0] <= last:
+                raise DamagedFile(f"page {page.number}: its keys belong before another page")
+            last = rows[-1][0]
+            yield Leaf(page.number, rows)
+
+
+def read_leaf(page: TreePage, flags: int) -> list[Row]:
+    """Return the keys and values of a leaf. All elements must have these flags.
+
+    This runs for every page of files with gigabytes, so the loop does as little as possible.
+    """
+    kind, count, data = page.kind, page.elements, page.data
+    at, size, last = HEADER.size, len(data), b""
+    rows: list[Row] = []
+    try:
+        elements = LEAF_ELEMENT.iter_unpack(data[at : at + count * LEAF_ELEMENT.size])
+        for found, distance, key_bytes, value_bytes in elements:
+            start = at + distance
+            middle = start + key_bytes
+            end = middle + value_bytes
+            key = data[start:middle]
+            if end > size or found != flags:
+                raise DamagedFile(f"page {page.number}: element {len(rows)} of {count} is damaged")
+            if key <= last:
+                raise DamagedFile(f"page {page.number}: its keys are not in order")
+            rows.append((key, data[middle:end]))
+            last = key
+            at += 16
+    except struct.error:
+        kind = 0
+    if kind != LEAF or len(rows) != count:
+        raise DamagedFile(f"page {page.number}: it is not a leaf with {count} elements")
+    return rows

@@ -1,0 +1,141 @@
+"""Runs the command line of eskerctl, and turns each error into a line of text and an exit code.
+
+The installed command calls `main`.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Sequence
+from importlib.metadata import PackageNotFoundError, version
+
+import click
+
+from esker.ctl import (
+    auth,
+    check,
+    completion,
+    doctor,
+    endpoint,
+    kv,
+    lease,
+    lock,
+    maintenance,
+    member,
+    mirror,
+    quota,
+    role,
+    snapshot,
+    space,
+    txn,
+    user,
+    watch,
+)
+from esker.ctl.client import AuthenticationFailed, CallError
+from esker.ctl.discovery import LookupFailed
+from esker.ctl.options import BAD_ARGUMENTS, BAD_CONNECTION, ERROR, WORDS, Command, Group
+from esker.ctl.tls import BadFile
+
+API_VERSION = "3.6"
+
+
+@click.group("eskerctl", cls=Group, context_settings={"help_option_names": ["-h", "--help"]})
+def cli() -> None:
+    """Control an esker cluster, or any other server with etcd's v3 HTTP/JSON API."""
+
+
+@cli.command("version", cls=Command)
+def show_version() -> None:
+    """Show the versions of this program and of its API."""
+    try:
+        number = version("esker")
+    except PackageNotFoundError:  # The program runs from a source tree and is not installed.
+        number = "not installed"
+    click.echo(f"eskerctl version: {number}")
+    click.echo(f"API version: {API_VERSION}")
+
+
+@cli.command("help", cls=Command)
+@WORDS
+def show_help(words: Sequence[str]) -> None:
+    """Show the help of a command: help <command>."""
+    cli.main([*words, "--help"], prog_name="eskerctl", standalone_mode=False)
+
+
+for command in (
+    kv.put,
+    kv.get,
+    kv.delete,
+    kv.compaction,
+    txn.txn,
+    lease.lease,
+    lock.lock,
+    lock.elect,
+    auth.auth,
+    user.user,
+    role.role,
+    mirror.make_mirror,
+    check.check,
+    completion.completion,
+    doctor.doctor,
+    watch.watch,
+    endpoint.endpoint,
+    maintenance.defrag,
+    maintenance.alarm,
+    maintenance.move_leader,
+    member.member,
+    quota.quota,
+    snapshot.snapshot,
+    space.space,
+):
+    cli.add_command(command)
+cli.add_command(kv.compaction, "compact")
+
+
+def main(arguments: Sequence[str] | None = None) -> None:
+    """Run one command, and exit with the exit code that etcdctl would use."""
+    sys.exit(run(arguments))
+
+
+def run(arguments: Sequence[str] | None = None) -> int:
+    """Run one command, and return its exit code. Errors are printed to stderr as one line,
+    `Error: ...`.
+    """
+    try:
+        code = cli.main(arguments, prog_name="eskerctl", standalone_mode=False)
+    except click.exceptions.Abort:
+        return _complain("interrupted", ERROR)
+    except click.exceptions.NoArgsIsHelpError as error:
+        click.echo(error.format_message())
+        return 0
+    except click.UsageError as error:
+        return _complain(error.format_message(), ERROR)
+    except click.ClickException as error:
+        return _complain(error.format_message(), error.exit_code)
+    except BadFile as error:
+        return _complain(str(error), BAD_ARGUMENTS)
+    except LookupFailed as error:
+        return _complain(str(error), ERROR)
+    except AuthenticationFailed as error:
+        return _complain(str(error), BAD_CONNECTION)
+    except CallError as error:
+        _complain(str(error), ERROR)
+        if "quota" in error.facts:
+            click.echo(quota.explanation(error.facts), err=True)
+        if error.message.endswith("user name is empty"):
+            click.echo("Authentication is on: log in with --user NAME:PASSWORD.", err=True)
+        return ERROR
+    except BrokenPipeError:
+        # The program that reads the output has closed it, as in `eskerctl get ... | head`.
+        sys.stderr.close()
+        return ERROR
+    return code if isinstance(code, int) else 0
+
+
+def _complain(message: str, code: int) -> int:
+    click.echo(f"Error: {message}", err=True)
+    return code
+
+
+if __name__ == "__main__":
+    main()

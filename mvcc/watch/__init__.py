@@ -1,0 +1,1 @@
+"""Watches: every matching event reaches each watcher once, in revision order."""

@@ -1,0 +1,157 @@
+"""WatchStream: the watchers of one client connection. It accepts the client's requests, and returns
+the responses that must be sent.
+
+A watcher is one watch of a client: a range of keys and a start revision. One stream can have many
+watchers.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+
+from esker.mvcc.kv import Notice, WatchMessage, WatchOptions
+from esker.mvcc.tree_index import Span
+from esker.mvcc.watch.watchable_store import WatchableStore
+from esker.mvcc.watch.watcher import State
+
+EMPTY_RANGE = "mvcc: watcher range is empty"
+DUPLICATE_ID = "mvcc: duplicate watch ID provided on the WatchStream"
+COMPACTED = "etcdserver: mvcc: required revision has been compacted"
+
+
+class WatchStream:
+    """The watchers of one client's stream. Each request gets a response in the queue.
+
+    `on_ready()` is called when the queue has responses to send. The call comes from inside the
+    write or the request that caused them. So it must not do the sending itself, but only note that
+    it is needed.
+    """
+
+    def __init__(self, watches: WatchableStore, on_ready: Callable[[], None]) -> None:
+        self._watches = watches
+        self._queue = watches.open(on_ready)
+        self._next_id = 0
+
+    def __len__(self) -> int:
+        """Return the number of watchers that have not ended."""
+        return len(self._queue.watchers)
+
+    @property
+    def pending(self) -> bool:
+        """Whether the queue has responses to send."""
+        return len(self._queue) > 0
+
+    @property
+    def full(self) -> bool:
+        """Whether the queue accepts no more events until `take` is called."""
+        return self._queue.full
+
+    def watch_ids(self) -> list[int]:
+        """Return the ids of the watchers that have not ended."""
+        return list(self._queue.watchers)
+
+    def watched(self, watch_ids: Iterable[int]) -> list[tuple[int, bytes, bytes]]:
+        """Return (watch id, key, range_end) for each of these watchers that has not ended."""
+        found = [self._queue.watchers.get(watch_id) for watch_id in watch_ids]
+        return [(each.watch_id, each.key, each.range_end) for each in found if each is not None]
+
+    def watch(self, options: WatchOptions) -> int:
+        """Begin a watcher and return its id, or -1 if the request is refused.
+
+        The client gets a `created` response before any event. If the request is refused, that
+        response is also `canceled` and has the reason: an empty range, an id that is in use, or a
+        negative start revision.
+        """
+        reason = self._refusal(options)
+        if reason:
+            self.refuse(reason)
+            return -1
+        watch_id = options.watch_id or self._free_id()
+        revision = self._watches.store.current_rev
+        self._queue.push(WatchMessage(watch_id, revision, created=True))
+        self._watches.begin(self._queue, watch_id, options)
+        return watch_id
+
+    def refuse(self, reason: str) -> None:
+        """Refuse a request for a watcher, with a response that is both `created` and `canceled`."""
+        revision = self._watches.store.current_rev
+        self._queue.push(WatchMessage(-1, revision, None, True, True, 0, reason))
+
+    def _refusal(self, options: WatchOptions) -> str:
+        if options.start_rev < 0:
+            return COMPACTED
+        if Span(options.key or b"\x00", options.range_end).empty:
+            return EMPTY_RANGE
+        if options.watch_id in self._queue.watchers and options.watch_id:
+            return DUPLICATE_ID
+        return ""
+
+    def _free_id(self) -> int:
+        while self._next_id in self._queue.watchers:
+            self._next_id += 1
+        self._next_id += 1
+        return self._next_id - 1
+
+    def cancel(self, watch_id: int, reason: str = "") -> bool:
+        """End a watcher and queue a `canceled` response. Return False if the id is unknown."""
+        watcher = self._queue.watchers.get(watch_id)
+        if watcher is None:
+            return False
+        revision = self._watches.store.current_rev
+        canceled = WatchMessage(watch_id, revision, canceled=True, cancel_reason=reason)
+        self._watches.end(watcher, canceled)
+        return True
+
+    def revoke(self, reasons: Mapping[int, str]) -> None:
+        """Cancel watchers that the client is no longer allowed to have, each with its reason.
+        Their events that are still in the queue are not sent.
+        """
+        self._queue.drop_events(reasons.keys())
+        for watch_id, reason in reasons.items():
+            self.cancel(watch_id, reason)
+        self._watches.resume(self._queue)
+
+    def request_progress(self) -> None:
+        """Report the progress of the whole stream to the client, with a response that has the id
+        -1.
+
+        The response is queued as soon as all watchers of this stream have all events up to its
+        revision, and the queue has room. Several requests before that get one response together.
+        There is no response if a watcher starts at a revision that the store has not reached.
+        """
+        self._queue.progress_due = True
+        self._watches.answer_progress(self._queue)
+
+    def notify_progress(self) -> None:
+        """Queue a progress response for each synced watcher that asked for such responses and had
+        no events since the last call, unless it is ahead of the store.
+
+        Nothing is queued while the queue is full, or while the events of a large write are still
+        being read.
+        """
+        revision = self._watches.store.current_rev
+        for watcher in self._queue.watchers.values() if self._watches.up_to_date else ():
+            if watcher.progress_notify and watcher.state == State.SYNCED and not self.full:
+                if watcher.quiet and not watcher.is_ahead_of(revision):
+                    self._queue.push(WatchMessage(watcher.watch_id, revision))
+                watcher.quiet = True
+
+    def large_notices(self) -> list[Notice]:
+        """Return the notices with very many events that `take` will return as a whole. The caller
+        may encode them in slices first.
+        """
+        return self._queue.large_notices()
+
+    def take(self) -> list[WatchMessage]:
+        """Remove and return the next responses, with about 1 MiB of events. Afterwards `pending`
+        says whether more responses follow.
+        """
+        taken = self._queue.take()
+        self._watches.resume(self._queue)
+        return taken
+
+    def close(self) -> bool:
+        """End the watchers and free the stream. Return False if watchers are left, because there
+        are very many. Then call this again in a later turn of the event loop.
+        """
+        return self._watches.close(self._queue)

@@ -1,0 +1,1 @@
+"""Authentication: passwords, tokens, and identifying the user behind a request."""

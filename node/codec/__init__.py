@@ -1,0 +1,1 @@
+"""Encodes and decodes the API's messages as JSON and as protobuf."""

@@ -1,0 +1,130 @@
+"""Parses `--auth-token=jwt,...` and loads the keys that it names."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any
+
+import jwt
+from cryptography.hazmat.primitives.asymmetric.ec import EllipticCurvePublicKey
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
+from cryptography.hazmat.primitives.asymmetric.rsa import RSAPublicKey
+from cryptography.hazmat.primitives.serialization import load_pem_private_key, load_pem_public_key
+from cryptography.x509 import load_pem_x509_certificate
+
+from esker.node.config import values as flags
+
+if TYPE_CHECKING:
+    pass
+
+TTL_SECONDS = 300.0
+
+_RSA = ("RS256", "RS384", "RS512", "PS256", "PS384", "PS512")
+_CURVES = {"ES256": "secp256r1", "ES384": "secp384r1", "ES512": "secp521r1"}
+HMAC_METHODS = ("HS256", "HS384", "HS512")
+METHODS = (*_RSA, *_CURVES, *HMAC_METHODS, "EdDSA")
+
+
+@dataclass(frozen=True)
+class Signing:
+    """A signing method and its keys. If `private` is None, this member can check tokens, but
+    cannot create them.
+    """
+
+    method: str
+    public: Any
+    private: Any
+    ttl_seconds: float = TTL_SECONDS
+
+    @property
+    def guessable(self) -> bool:
+        """Whether the secret is shorter than the method's hash, and so too easy to guess (RFC
+        7518, 3.2).
+        """
+        return self.method in HMAC_METHODS and 8 * len(self.private) < int(self.method[2:])
+
+
+def read_signing(text: str) -> Signing:
+    """Read the value of --auth-token and the files that it names. Raises ValueError, whose text
+    describes the fault.
+    """
+    kind, *words = text.split(",")
+    assert kind == "jwt", kind
+    options: dict[str, str] = {}
+    for word in words:
+        name, equals, value = word.partition("=")
+        if name not in ("sign-method", "pub-key", "priv-key", "ttl") or not equals:
+            raise ValueError(f"{word!r} is none of sign-method=, pub-key=, priv-key=, ttl=")
+        if name in options:
+            raise ValueError(f"{name} is given twice")
+        options[name] = value
+    method = options.get("sign-method", "")
+    if method not in METHODS:
+        raise ValueError(f"sign-method {method!r} is not one of {', '.join(METHODS)}")
+    ttl_seconds = flags.duration_ms(options["ttl"]) / 1e3 if "ttl" in options else TTL_SECONDS
+    if ttl_seconds <= 0:
+        raise ValueError(f"ttl {options['ttl']} must be longer than 0")
+    private, public = (_read(name, options.get(name, "")) for name in ("priv-key", "pub-key"))
+    if method in HMAC_METHODS:
+        if not private:
+            raise ValueError(f"{method} needs priv-key, a file with the secret")
+        return Signing(method, private, private, ttl_seconds)
+    return Signing(method, *_pair(method, private, public), ttl_seconds)
+
+
+def _read(name: str, path: str) -> bytes:
+    if not path:
+        return b""
+    try:
+        with open(path, "rb") as file:
+            return file.read()
+    except OSError as error:
+        raise ValueError(f"{name}: cannot read {path}: {error.strerror}") from None
+
+
+def _pair(method: str, private: bytes, public: bytes) -> tuple[Any, Any]:
+    """Return the keys as (public, private). Raises ValueError unless they fit the method and
+    belong together.
+    """
+    secret = _private_key(method, private) if private else None
+    known = _public_key(method, public) if public else None
+    if secret is None and known is None:
+        raise ValueError(f"{method} needs priv-key, or pub-key to recognise tokens only")
+    if secret is not None:
+        if known is not None and known != secret.public_key():
+            raise ValueError("pub-key and priv-key do not belong together")
+        known = secret.public_key()
+    return known, secret
+
+
+def _private_key(method: str, text: bytes) -> Any:
+    try:
+        key = load_pem_private_key(text, None)
+    except (ValueError, TypeError, jwt.PyJWTError):
+        raise ValueError("priv-key holds no private key in PEM (without a password)") from None
+    _require(method, key.public_key())
+    return key
+
+
+def _public_key(method: str, text: bytes) -> Any:
+    try:
+        if b"BEGIN CERTIFICATE" in text:
+            key: Any = load_pem_x509_certificate(text).public_key()
+        else:
+            key = load_pem_public_key(text)
+    except ValueError:
+        raise ValueError("pub-key holds no public key in PEM") from None
+    _require(method, key)
+    return key
+
+
+def _require(method: str, key: Any) -> None:
+    """Raise ValueError unless the method can use a public key of this kind."""
+    if method in _RSA:
+        fits = isinstance(key, RSAPublicKey)
+    elif method in _CURVES:
+        fits = isinstance(key, EllipticCurvePublicKey) and key.curve.name == _CURVES[method]
+    else:
+        fits = isinstance(key, Ed25519PublicKey)
+    if not fits:
+        raise ValueError(f"{method} does not go with a key of this kind")

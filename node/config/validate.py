@@ -1,0 +1,176 @@
+"""Checks of the settings of a member: finds the faults that show only when settings are compared
+with each other, with files, or with the addresses of hosts.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+
+from esker.node.config import values as flags
+from esker.node.config.ciphers import OPENSSL_NAMES, TLS13_NAMES
+from esker.node.config.peer_urls import same_addresses
+from esker.node.config.settings import NodeConfig
+from esker.node.runtime.logs import STREAMS
+
+SMALL_QUOTA_BYTES = 1 << 20
+
+
+def find_errors(config: NodeConfig) -> Iterator[str]:
+    """Yield a sentence for each setting that does not fit the others."""
+    yield from _timing_faults(config)
+    yield from _auth_token_faults(config)
+    yield from _address_faults(config)
+    yield from _log_faults(config)
+    for prefix in ("", "peer-"):
+        yield from _certificate_faults(config, prefix)
+    yield from _tls_choice_faults(config)
+    if not config.has_data:
+        yield from _bootstrap_faults(config)
+
+
+def find_warnings(config: NodeConfig) -> Iterator[str]:
+    """Yield a sentence for each setting that is possible, but is probably a mistake: a tiny
+    quota, or a demand for certificates on a member that does not listen with TLS.
+    """
+    if config.quota_backend_bytes < SMALL_QUOTA_BYTES:
+        yield (
+            f"--quota-backend-bytes: {config.quota_backend_bytes} bytes have room for hardly any"
+            " data; the number is in bytes"
+        )
+    for prefix, urls in (("", config.client_urls), ("peer-", config.listen_peer_urls)):
+        name = f"{prefix}client-cert-auth"
+        if getattr(config, name.replace("-", "_")) and not any(map(flags.uses_tls, urls)):
+            yield f"--{name} has no effect: no URL to listen on begins with https://"
+
+
+def _timing_faults(config: NodeConfig) -> Iterator[str]:
+    heartbeat, election = config.heartbeat_interval, config.election_timeout
+    if election < 5 * heartbeat:
+        yield (
+            f"--election-timeout: {election} ms must be at least five times"
+            f" --heartbeat-interval ({heartbeat} ms)"
+        )
+    try:
+        _ = config.compaction
+    except ValueError as error:
+        yield f"--auto-compaction-retention: {error}"
+    if config.compact_hash_check_enabled and config.compact_hash_check_time == 0:
+        yield "--compact-hash-check-time: must be greater than 0"
+
+
+def _auth_token_faults(config: NodeConfig) -> Iterator[str]:
+    kind = config.auth_token.partition(",")[0]
+    if kind == "jwt":
+        from esker.node.config.jwt_option import read_signing
+
+        try:
+            read_signing(config.auth_token)
+        except ValueError as error:
+            yield f"--auth-token: {error}"
+    elif config.auth_token != "simple":
+        yield f"--auth-token: {config.auth_token!r} is neither simple nor jwt,..."
+
+
+def _address_faults(config: NodeConfig) -> Iterator[str]:
+    if not config.name or "=" in config.name or "," in config.name:
+        yield f"--name: {config.name!r} must be a word without = and ,"
+    listened: tuple[str, ...] = ()
+    for flag in (
+        "listen-client-urls",
+        "listen-client-http-urls",
+        "listen-peer-urls",
+        "listen-metrics-urls",
+    ):
+        urls: tuple[str, ...] = getattr(config, flag.replace("-", "_"))
+        listened += urls
+        if not urls and flag in ("listen-client-urls", "listen-peer-urls"):
+            yield f"--{flag}: needs at least one URL"
+        for url in urls:
+            if not flags.binds(url):
+                yield f"--{flag}: {url} must have an IP address or localhost as its host"
+    for flag in ("advertise-client-urls", "initial-advertise-peer-urls"):
+        if not getattr(config, flag.replace("-", "_")):
+            yield f"--{flag}: needs at least one URL"
+    for url in flags.duplicates(listened):
+        yield f"{url} is listened on twice"
+
+
+def _log_faults(config: NodeConfig) -> Iterator[str]:
+    files = [output for output in config.log_outputs if output not in STREAMS]
+    if config.enable_log_rotation and len(files) != 1:
+        yield "--enable-log-rotation: needs exactly one file in --log-outputs"
+
+
+def _certificate_faults(config: NodeConfig, prefix: str) -> Iterator[str]:
+    """The faults of the files for clients (`prefix` is empty) or for peers (`peer-`)."""
+
+    def setting(name: str) -> str:
+        value: str = getattr(config, (prefix + name).replace("-", "_"))
+        return value
+
+    certificate, key = setting("cert-file"), setting("key-file")
+    authority = setting("trusted-ca-file")
+    urls = config.listen_peer_urls if prefix else config.client_urls + config.listen_metrics_urls
+    if bool(certificate) != bool(key):
+        yield f"--{prefix}cert-file and --{prefix}key-file must be given together"
+    if not any(map(flags.uses_tls, urls)) and not certificate:
+        # No connection uses TLS, so the other settings have no effect. etcd accepts them, too.
+        return
+    if not certificate and not setting("auto-tls"):
+        yield (
+            f"--{prefix}cert-file and --{prefix}key-file are needed to listen on https"
+            f" (or --{prefix}auto-tls)"
+        )
+    if setting("client-cert-auth") and not authority:
+        yield f"--{prefix}client-cert-auth: needs --{prefix}trusted-ca-file"
+    revocations = f"{prefix or 'client-'}crl-file"
+    revoked: str = getattr(config, revocations.replace("-", "_"))
+    if revoked and not authority:
+        yield f"--{revocations}: needs --{prefix}trusted-ca-file"
+    files = {f"{prefix}{name}": setting(name) for name in ("cert-file", "key-file")}
+    files |= {f"{prefix}trusted-ca-file": authority, revocations: revoked}
+    if prefix:
+        files |= {
+            "peer-client-cert-file": config.peer_client_cert_file,
+            "peer-client-key-file": config.peer_client_key_file,
+        }
+        if bool(config.peer_client_cert_file) != bool(config.peer_client_key_file):
+            yield "--peer-client-cert-file and --peer-client-key-file must be given together"
+    for flag, path in files.items():
+        if path and not os.path.isfile(path):
+            yield f"--{flag}: there is no file {path}"
+    for name in (f"{prefix or 'client-'}cert-allowed-{part}" for part in ("cn", "hostname")):
+        if getattr(config, name.replace("-", "_")) and not authority:
+            yield f"--{name}: needs --{prefix}trusted-ca-file, or every client could claim the name"
+
+
+def _tls_choice_faults(config: NodeConfig) -> Iterator[str]:
+    """The faults of the settings for the versions and the cipher suites of TLS."""
+    if config.peer_cert_allowed_cn and config.peer_cert_allowed_hostname:
+        yield "--peer-cert-allowed-cn and --peer-cert-allowed-hostname exclude one another"
+    if config.tls_max_version and config.tls_min_version > config.tls_max_version:
+        yield (
+            f"--tls-min-version: {config.tls_min_version} is above"
+            f" --tls-max-version ({config.tls_max_version})"
+        )
+    for name in config.cipher_suites:
+        if name not in OPENSSL_NAMES and name not in TLS13_NAMES:
+            yield f"--cipher-suites: there is no suite {name!r} of TLS 1.2"
+    if config.cipher_suites and config.tls_min_version == "TLS1.3":
+        yield "--cipher-suites: those of TLS 1.3 cannot be chosen"
+
+
+def _bootstrap_faults(config: NodeConfig) -> Iterator[str]:
+    cluster, own = config.initial_cluster, config.initial_advertise_peer_urls
+    if config.name not in cluster:
+        known = ", ".join(sorted(cluster)) or "no member"
+        yield f"--initial-cluster: does not name this member {config.name!r}; it names {known}"
+    elif not same_addresses(cluster[config.name], own):
+        yield (
+            f"--initial-cluster: gives {config.name} {', '.join(cluster[config.name])}, but"
+            f" --initial-advertise-peer-urls is {', '.join(own)}"
+        )
+    for url in flags.duplicates([url for urls in cluster.values() for url in urls]):
+        owners = [name for name, urls in cluster.items() if url in urls]
+        yield f"--initial-cluster: {url} is given twice ({', '.join(owners)})"

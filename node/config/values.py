@@ -1,0 +1,191 @@
+"""The values of flags: functions that read a value from its text.
+
+Each function takes a text and returns its value, or raises ValueError with a sentence for the
+operator. `node.config.settings` names the function of each flag.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+import json
+import re
+from collections.abc import Callable, Collection
+from urllib.parse import urlsplit
+
+from esker.node.runtime.log_rotation import Rotation
+from esker.raft.net.sockets import check_brackets
+
+BOOLEANS = {
+    **dict.fromkeys(("1", "t", "T", "true", "TRUE", "True"), True),
+    **dict.fromkeys(("0", "f", "F", "false", "FALSE", "False"), False),
+}
+
+_IPV4_IN_BRACKETS = re.compile(r"//\[([0-9.]+)\]")
+
+UNIX_SCHEMES = ("unix", "unixs")
+"""The schemes of URLs whose clients connect to a Unix socket, without and with TLS."""
+
+
+def text(value: str) -> str:
+    return value
+
+
+def name(value: str) -> str:
+    """A text that members send to each other, so it must be UTF-8. A path may have any bytes."""
+    try:
+        value.encode()
+    except UnicodeEncodeError:
+        raise ValueError(f"{value!r} is not UTF-8") from None
+    return value
+
+
+def boolean(value: str) -> bool:
+    if value not in BOOLEANS:
+        raise ValueError(f"{value!r} is neither true nor false")
+    return BOOLEANS[value]
+
+
+def integer(low: int, high: int = 2**63 - 1) -> Callable[[str], int]:
+    """A whole number in [low, high]."""
+
+    def read(value: str) -> int:
+        if not re.fullmatch(r"[+-]?\d{1,100}", value, re.ASCII):
+            raise ValueError(f"{value!r} is not a whole number")
+        if not low <= int(value) <= high:
+            open_end = f"at least {low}" if int(value) < low else f"at most {high}"
+            bounds = open_end if high == 2**63 - 1 else f"between {low} and {high}"
+            raise ValueError(f"{value} is out of range: it must be {bounds}")
+        return int(value)
+
+    return read
+
+
+def choice(*words: str) -> Callable[[str], str]:
+    def read(value: str) -> str:
+        if value not in words:
+            raise ValueError(f"{value!r} is not one of {', '.join(words)}")
+        return value
+
+    return read
+
+
+_DURATION_PART = re.compile(r"(\d+(?:\.\d*)?|\.\d+)(ns|us|µs|ms|s|m|h)", re.ASCII)
+DURATION_MAX_MS = (2**63 - 1) // 1_000_000
+"""The longest duration that Go can represent, 292 years."""
+_UNIT_MS = {"ns": 1e-6, "us": 1e-3, "µs": 1e-3, "ms": 1.0, "s": 1e3, "m": 60e3, "h": 3600e3}
+
+
+def duration_ms(value: str) -> int:
+    """Read a duration as Go writes it (`100ms`, `1h30m`) in whole milliseconds. 0 needs no unit."""
+    if value == "0":
+        return 0
+    position, total = 0, 0.0
+    while part := _DURATION_PART.match(value, position):
+        total += float(part[1]) * _UNIT_MS[part[2]]
+        position = part.end()
+    if not value or position != len(value):
+        raise ValueError(f"{value!r} is not a duration such as 100ms, 10m or 1h30m")
+    if total > DURATION_MAX_MS:
+        raise ValueError(f"{value!r} is longer than 292 years")
+    return round(total)
+
+
+def duration_text(milliseconds: int) -> str:
+    """Return a duration as `duration_ms` reads it, in the largest unit that needs no fraction."""
+    for unit in ("h", "m", "s"):
+        count, rest = divmod(milliseconds, round(_UNIT_MS[unit]))
+        if count and not rest:
+            return f"{count}{unit}"
+    return f"{milliseconds}ms" if milliseconds else "0"
+
+
+def words(value: str) -> tuple[str, ...]:
+    """A comma-separated list."""
+    return tuple(word.strip() for word in value.split(",") if word.strip())
+
+
+def urls(value: str) -> tuple[str, ...]:
+    """Read comma-separated URLs of the form scheme://host:port, and sort them as etcd does."""
+    return tuple(sorted(_url(word) for word in words(value)))
+
+
+def client_urls(value: str) -> tuple[str, ...]:
+    """Read URLs as `urls` does. In addition, a URL such as unix:///run/esker.sock may name a Unix
+    socket.
+    """
+    return tuple(sorted(word if unix_path(word) else _url(word) for word in words(value)))
+
+
+def unix_path(url: str) -> str:
+    """Return the path of the Unix socket that a URL names. As in etcd, unix://name:1 is the file
+    `name:1` in the working directory. Return an empty text for any other URL.
+    """
+    scheme, _, path = url.partition("://")
+    return path if scheme in UNIX_SCHEMES else ""
+
+
+def uses_tls(url: str) -> bool:
+    return url.startswith(("https:", "unixs:"))
+
+
+def _url(word: str) -> str:
+    # Some charts put each address into brackets, also those of IPv4, and programs in Go accept it.
+    word = _IPV4_IN_BRACKETS.sub(r"//\1", word)
+    try:
+        parts = urlsplit(word)
+        check_brackets(parts.netloc)
+        host, port = parts.hostname, parts.port
+        (host or "").encode("idna")
+    except ValueError as error:
+        raise ValueError(f"{word!r} is not a URL: {error}") from error
+    if parts.scheme not in ("http", "https"):
+        raise ValueError(f"URL {word!r} must begin with http:// or https://")
+    if not host or port is None or parts.username is not None:
+        raise ValueError(f"URL {word!r} does not have the form scheme://host:port")
+    if parts.path or parts.query or parts.fragment:
+        raise ValueError(f"URL {word!r} must not contain a path")
+    return word
+
+
+def binds(url: str) -> bool:
+    """Whether a member can listen on a URL: its host must be an address or localhost, unless it
+    names a Unix socket.
+    """
+    if unix_path(url):
+        return True
+    host = urlsplit(url).hostname or ""
+    if host == "localhost":
+        return True
+    try:
+        ipaddress.ip_address(host)
+    except ValueError:
+        return False
+    return True
+
+
+def cluster(value: str) -> dict[str, tuple[str, ...]]:
+    """Read `n1=url,n2=url,n2=url`, and return the sorted peer URLs of each member."""
+    members: dict[str, list[str]] = {}
+    for word in words(value):
+        name, equals, url = word.partition("=")
+        if not equals or not name:
+            raise ValueError(f"{word!r} does not have the form name=url")
+        members.setdefault(name.strip(), []).append(_url(url.strip()))
+    return {name: tuple(sorted(found)) for name, found in members.items()}
+
+
+def duplicates(items: Collection[str]) -> list[str]:
+    return sorted({item for item in items if list(items).count(item) > 1})
+
+
+def read_rotation(text: str) -> Rotation:
+    """Read the JSON text of `--log-rotation-config-json`."""
+    try:
+        found = json.loads(text)
+    except ValueError as error:
+        raise ValueError(f"{text!r} is not JSON: {error}") from error
+    defaults = Rotation()._asdict()
+    for name, value in found.items() if isinstance(found, dict) else [("", found)]:
+        if name not in defaults or type(value) is not type(defaults[name]) or value < 0:
+            raise ValueError(f"{name or value!r} is none of the settings {', '.join(defaults)}")
+    return Rotation(**found)

@@ -1,0 +1,1 @@
+"""Serves reads and watches from the local store."""

@@ -1,0 +1,1 @@
+"""Lease timing, which only the leader tracks: renewal and expiry."""

@@ -1,0 +1,1 @@
+"""Long operations on the database: defragmentation, hashes, snapshots, corruption checks."""

@@ -1,0 +1,1 @@
+"""Builds a member from its parts, runs it, and shuts it down."""

@@ -1,0 +1,262 @@
+"""Opening: reads the disk of a member, and creates the member from its parts.
+
+This module exists because the order matters: settings and certificates, disk, store and apply
+module, network, raft, services. When `open_member` returns, the member has not sent anything yet,
+and serves no clients.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import resource
+from functools import partial
+from typing import Any
+
+from esker.mvcc.lmdb.backend import BatchLimits, LmdbBackend
+from esker.mvcc.store import Store
+from esker.node.apply.alarm import Alarms
+from esker.node.apply.applier import Applier
+from esker.node.apply.auth_store import AuthStore
+from esker.node.apply.lessor import Lessor
+from esker.node.apply.members import Members
+from esker.node.apply.schema import TABLES
+from esker.node.config.settings import NO_QUOTA_BYTES, NodeConfig
+from esker.node.kv.watches import Watches
+from esker.node.member.parts import Parts, compose
+from esker.node.member.run import RunningMember
+from esker.node.member.seams import Seams
+from esker.node.member.shutdown import Shutdown
+from esker.node.member.step_down import StepDown
+from esker.node.membership.peers import Peers
+from esker.node.net.auto_tls import with_auto_tls
+from esker.node.net.peer_rpc import PeerRpc
+from esker.node.net.peer_sockets import peer_sockets
+from esker.node.net.tls import client_listener
+from esker.node.replication.proposals import COUNTER_BITS, Proposals
+from esker.node.replication.replica import Replica
+from esker.node.runtime.histograms import Histograms
+from esker.node.runtime.process import soft_limit
+from esker.node.storage.bootstrap import Opened, Opener, open_data
+from esker.node.storage.compactor import Compactor
+from esker.raft.core.config import Config
+from esker.raft.driver.config import DriverConfig
+from esker.raft.driver.driver import RaftDriver
+from esker.raft.net.handshake import PeerIdentity
+from esker.raft.net.tcp_transport import TcpTransport
+from esker.raft.wal.thread import WalThread
+
+_MAP_BYTES_MIN = 128 << 30
+"""The smallest limit for the size of the database, whatever the quota is.
+
+A member applies committed writes even if they exceed its quota. If a write from the log did not fit
+into the database, this member would stop, and would stop again after every start. The limit uses
+addresses, but no disk space and no memory. During a defragmentation the member needs these
+addresses twice. They still fit into the 39 bits of address that small machines have.
+"""
+_MAP_BYTES_MAX = 16 << 40
+"""The largest limit for the size of the database. Some operators write "no quota" as a very
+large number, but a process has only 128 TiB of addresses.
+"""
+
+
+async def open_member(config: NodeConfig, seams: Seams, shutdown: Shutdown) -> RunningMember:
+    """Open the member that `config` describes, or create it.
+
+    Raises OSError, BootstrapError, CorruptWal or another error when that is not possible.
+    """
+    asyncio.get_running_loop().set_exception_handler(partial(_unhandled, shutdown))
+    config = with_auto_tls(config)
+    return await _Opening(config, seams, shutdown).member()
+
+
+def _unhandled(
+    shutdown: Shutdown, loop: asyncio.AbstractEventLoop, context: dict[str, Any]
+) -> None:
+    """Handle an error of a callback that no task waits for. An AssertionError means that the
+    state of the member is wrong, so it stops the member. Other errors are only logged.
+    """
+    error = context.get("exception")
+    if isinstance(error, AssertionError):
+        shutdown.fail(error)
+    else:
+        loop.default_exception_handler(context)
+
+
+class _Opening:
+    """The steps that create a member."""
+
+    def __init__(self, config: NodeConfig, seams: Seams, shutdown: Shutdown) -> None:
+        self._config = config
+        self._seams = seams
+        self._shutdown = shutdown
+        self._histograms = Histograms()
+        self._loop = asyncio.get_running_loop()
+        self._first_id = seams.jitter(1 << COUNTER_BITS) // 2
+
+    async def member(self) -> RunningMember:
+        config, seams = self._config, self._seams
+        # Read the certificates first. If they cannot be read, the start fails before it has written
+        # anything.
+        tls, sockets = client_listener(config), peer_sockets(config)
+        opener = Opener(
+            seams.disk,
+            self._open_backend,
+            seams.wal,
+            seams.faults,
+            hit=seams.hit,
+            observe_snapshot=self._histograms.observe_snapshot,
+        )
+        opened = await open_data(config, opener, joining=await seams.find_cluster(config, sockets))
+        replica = await self._restore(opened)
+        step_down = StepDown(config, self._shutdown)
+        peers = Peers(
+            replica.applier.members,
+            opened.identity,
+            lambda: replica.applied_index,
+            removed_by_log=step_down.removed_by_log,
+            removed_by_peer=step_down.removed_by_peer,
+        )
+        transport = seams.transport(
+            PeerIdentity(opened.identity.cluster_id, opened.identity.member_id, peers),
+            config.listen_peer_urls,
+            sockets,
+            observe=self._histograms.observe_round_trip,
+        )
+        parts, wal = self._join_raft(opened, replica, transport)
+        seams.settle()
+        return RunningMember(
+            parts,
+            wal=wal,
+            port=seams.port(parts),
+            tls=tls,
+            shutdown=self._shutdown,
+            step_down=step_down,
+            jitter=seams.jitter,
+            guard_files=partial(seams.guard_files, opened, self._shutdown.fail),
+        )
+
+    def _open_backend(self, path: str) -> LmdbBackend:
+        config, loop = self._config, self._loop
+        unlimited = config.quota_backend_bytes == NO_QUOTA_BYTES
+        wanted = 0 if unlimited else 4 * config.quota_backend_bytes
+        # Under `ulimit -v`, leave room for a second generation and for the rest of the process.
+        allowed = min(_MAP_BYTES_MAX, soft_limit(resource.RLIMIT_AS) // 4)
+        backend: LmdbBackend = self._seams.backend(
+            path,
+            tables=TABLES,
+            map_size=min(max(_MAP_BYTES_MIN, wanted), allowed),
+            post=loop.call_soon_threadsafe,
+            clock=loop.time,
+            limits=BatchLimits(
+                seconds=config.backend_batch_interval / 1e3, ops=config.backend_batch_limit
+            ),
+            on_commit=lambda stats: self._histograms.backend_commit.observe(stats.seconds),
+            on_fatal=self._shutdown.fail,
+            hit=self._seams.hit,
+        )
+        return backend
+
+    async def _restore(self, opened: Opened) -> Replica:
+        """Read the state from the database. Other tasks can run meanwhile."""
+        backend, hit = opened.backend, self._seams.hit
+        store = Store(backend, hit=hit)
+        for _ in store.restore():
+            await asyncio.sleep(0)
+        lessor = Lessor(backend)
+        users = AuthStore(backend, lessor)
+        applier = Applier(
+            store,
+            backend,
+            lessor,
+            Alarms(backend),
+            Members(backend),
+            auth=users,
+            hit=hit,
+            hash_all_compactions=self._config.compact_hash_check_enabled,
+        )
+        applier.restore(store)
+        proposals = Proposals(opened.identity.member_id, first_id=self._first_id)
+        return Replica(
+            backend=backend,
+            applier=applier,
+            proposals=proposals,
+            compactor=Compactor(
+                backend,
+                batch_rows=self._config.compaction_batch_limit,
+                pause_seconds=self._config.compaction_sleep_interval / 1e3,
+                histograms=self._histograms,
+                hit=hit,
+            ),
+            copy_state=self._seams.copy_state,
+            hit=hit,
+        )
+
+    def _join_raft(
+        self, opened: Opened, replica: Replica, transport: TcpTransport
+    ) -> tuple[Parts, WalThread]:
+        """Connect raft's driver with the replica, the log and the transport, and create the
+        other parts.
+        """
+        config, seams, histograms = self._config, self._seams, self._histograms
+        identity, loop = opened.identity, self._loop
+
+        def wal_failed(error: BaseException) -> None:
+            # Stop the driver before anything else: it must not acknowledge entries that are not on
+            # disk.
+            driver.fail(error)
+
+        wal: WalThread = seams.wal_thread(
+            opened.wal, loop, failed=wal_failed, observe=histograms.wal_fsync.observe
+        )
+        watches = Watches(
+            replica,
+            call_soon=loop.call_soon,
+            progress_ms=config.watch_progress_notify_interval,
+            jitter=identity.member_id % 1000 / 1000,
+            limits=seams.watch_limits,
+        )
+        peer_rpc = PeerRpc(transport)
+        driver = RaftDriver(
+            self._driver_config(identity.member_id),
+            state=opened.wal_state,
+            applied=replica.applied_index,
+            conf_state=replica.applier.members.conf_state,
+            wal=wal,
+            transport=transport,
+            snapshots=opened.snapshotter,
+            state_machine=replica,
+            on_fatal=self._shutdown.fail,
+            serve=peer_rpc.serve,
+            clients_watch=lambda: watches.store.watched,
+            hit=seams.hit,
+            observe_marker=histograms.marker_fsync.observe,
+        )
+        parts = compose(
+            config,
+            identity,
+            replica=replica,
+            watches=watches,
+            driver=driver,
+            transport=transport,
+            peer_rpc=peer_rpc,
+            histograms=histograms,
+            log_bytes=lambda: opened.wal.written_bytes,
+            first_token=self._first_id,
+        )
+        return parts, wal
+
+    def _driver_config(self, member_id: int) -> DriverConfig:
+        config, heartbeat = self._config, self._config.heartbeat_interval
+        core = Config(
+            id=member_id,
+            election_ticks=max(2, config.election_timeout // heartbeat),
+            heartbeat_ticks=1,
+            jitter=self._seams.jitter,
+        )
+        return DriverConfig(
+            core=core,
+            tick_seconds=heartbeat / 1e3,
+            snapshot_count=config.snapshot_count,
+            catch_up_entries=config.snapshot_catchup_entries,
+            hasten_first_election=config.initial_election_tick_advance,
+        )

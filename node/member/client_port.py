@@ -1,0 +1,168 @@
+"""The client port of a member: creates the services of its API, and the HTTP server in front of
+them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+import time
+from collections.abc import Mapping, Sequence
+from functools import partial
+from math import inf
+
+from esker.node.codec.json_codec import JsonCodec
+from esker.node.codec.protobuf_codec import ProtobufCodec
+from esker.node.member.metrics import render
+from esker.node.member.parts import Parts
+from esker.node.net.tls import Tls
+from esker.node.server.calls import Calls
+from esker.node.server.connections import Connections
+from esker.node.server.counters import ApiCounters
+from esker.node.server.grpc.request import GrpcRules
+from esker.node.server.health import Health
+from esker.node.server.http.console import Console
+from esker.node.server.http.pages import Pages
+from esker.node.server.http.request import RequestRules
+from esker.node.server.routes import Route, routes_of
+from esker.node.server.server import HttpServer, connections_max
+from esker.node.server.site import Site
+from esker.node.services import table
+from esker.node.services.auth import AuthService
+from esker.node.services.claims import Claims
+from esker.node.services.cluster import ClusterService
+from esker.node.services.election import ElectionService
+from esker.node.services.gate import Gate
+from esker.node.services.health import health_methods
+from esker.node.services.kv import Kv
+from esker.node.services.lease import LeaseService
+from esker.node.services.lock import LockService
+from esker.node.services.maintenance import MaintenanceService
+from esker.node.services.member_maintenance import MemberMaintenance
+from esker.node.services.methods import Method
+from esker.node.services.request_tasks import RequestTasks
+from esker.node.services.watch import WatchSession
+
+GRPC_OVERHEAD_BYTES = 512 << 10
+"""How much larger than `--max-request-bytes` a message may be before it is refused unread."""
+
+
+def all_methods(parts: Parts, tasks: RequestTasks) -> list[Method]:
+    """Create the services of one member, and return the list of all their methods."""
+    consensus, access, replica = parts.consensus, parts.access, parts.replica
+    applier, watches = replica.applier, parts.watches
+
+    def revision() -> int:
+        return replica.store.current_rev  # A snapshot replaces the store.
+
+    kv = Kv(consensus, parts.reader, replica.compactor)
+    lease = LeaseService(
+        consensus, revision, access, applier.lessor, parts.leases, next_turn=tasks.next_turn
+    )
+    auth = AuthService(consensus, revision, access, parts.passwords, tasks.next_turn)
+    claims = Claims(consensus, kv, watches)
+    maintenance = MaintenanceService(
+        consensus,
+        replica,
+        parts.database,
+        parts.histograms,
+        parts.space_reports,
+        quota=parts.quota,
+    )
+    others = MemberMaintenance(consensus, maintenance, parts.other_members)
+    methods = [
+        *table.kv_methods(kv, parts.config.max_txn_ops),
+        *table.lease_methods(lease, tasks),
+        *table.cluster_methods(ClusterService(consensus, applier.members, parts.member_changes)),
+        *table.maintenance_methods(maintenance),
+        *table.member_maintenance_methods(others),
+        *table.auth_methods(auth),
+        *table.lock_methods(LockService(kv, claims)),
+        *table.election_methods(ElectionService(access, claims, watches)),
+        *table.watch_methods(partial(WatchSession, access, watches)),
+    ]
+    facts, timed = parts.space_diagnosis.facts, parts.config.metrics == "extensive"
+    return [table.completed(each, consensus, tasks, facts=facts, timed=timed) for each in methods]
+
+
+class ClientPort:
+    """Everything that serves the clients of one member."""
+
+    def __init__(self, parts: Parts) -> None:
+        loop, config, consensus = asyncio.get_running_loop(), parts.config, parts.consensus
+        self._parts = parts
+        self._loop = loop
+        self._tasks = RequestTasks(parts.scheduler)
+        self.counters = ApiCounters(all_methods(parts, self._tasks))
+        codec = JsonCodec(parts.cluster_id, consensus.member_id, lambda: consensus.term)
+        self.routes = routes_of(self.counters.methods, codec)
+        calls = Calls(
+            Gate(consensus, parts.access),
+            loop,
+            self.counters,
+            scheduler=parts.scheduler,
+            spawn=self._tasks.run,
+            memory=parts.reader.answers,
+            message_bytes_max=config.max_request_bytes + GRPC_OVERHEAD_BYTES,
+        )
+        health = Health(consensus, parts.reader, parts.replica.applier.alarms, self.counters)
+        now = loop.time()
+        self.http = HttpServer(
+            Site(
+                Connections(connections_max(), now),
+                calls,
+                RequestRules(self.routes, config.host_whitelist, config.cors),
+                Pages(health, self._metrics, self._values, Console().get),
+                self._grpc_rules(),
+            ),
+            Site(
+                Connections(sys.maxsize, now),
+                calls,
+                RequestRules({}, ("*",), ()),
+                Pages(health, self._metrics),
+            ),
+        )
+
+    def _grpc_rules(self) -> GrpcRules:
+        config, consensus = self._parts.config, self._parts.consensus
+        codec = ProtobufCodec(
+            self._parts.cluster_id, consensus.member_id, lambda: consensus.term, config.max_txn_ops
+        )
+        streams_max = config.max_concurrent_streams
+        # As in etcd, 0 in either setting switches the pings off.
+        pings = config.grpc_keepalive_interval and config.grpc_keepalive_timeout
+        return GrpcRules(
+            [Route(method, codec) for method in (*self.counters.methods, *health_methods())],
+            streams_max=0 if streams_max >= 2**32 - 1 else streams_max,
+            ping_seconds=config.grpc_keepalive_interval / 1000 if pings else inf,
+            pong_seconds=config.grpc_keepalive_timeout / 1000,
+        )
+
+    def _metrics(self) -> bytes:
+        return render(self._parts, self.counters)
+
+    def _values(self) -> Mapping[str, object]:
+        """The values that /debug/vars shows."""
+        consensus, store = self._parts.consensus, self._parts.replica.store
+        return {
+            "raft.term": consensus.term,
+            "raft.leader": f"{consensus.leader:x}",
+            "mvcc.revision": store.current_rev,
+            "mvcc.compact_revision": store.compact_rev,
+            "api.connections": len(self.http.clients.connections.open),
+            "time": int(time.time()),
+            "space.samples": self._parts.auto_defrag.samples.ages(self._loop.time()),
+        }
+
+    async def start(
+        self, urls: Sequence[str], tls: Tls | None = None, *, metrics_only: bool = False
+    ) -> list[tuple[str, int]]:
+        return await self.http.start(urls, tls, metrics_only=metrics_only)
+
+    def sweep(self) -> None:
+        """End the streams that have lacked a leader for too long. Call this every 50 ms."""
+        self.http.clients.calls.sweep()
+
+    async def stop(self, grace: float = 5.0) -> None:
+        await self.http.stop(grace)
+        await self._tasks.stop()

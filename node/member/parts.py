@@ -1,0 +1,172 @@
+"""Parts: the objects of one member that serve requests, and the function that creates them.
+
+Each object gets only the few other objects that it uses, in its constructor. `compose` is the only
+function that knows all of them. `node.member.build` opens the disk and the network for them,
+`node.member.client_port` creates the services that use them, and `node.member.run` runs them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import NamedTuple
+
+from esker.node.api import errors
+from esker.node.auth.access import AccessControl
+from esker.node.auth.passwords import Passwords
+from esker.node.config.settings import NodeConfig
+from esker.node.kv.memory_budget import LargeAnswers
+from esker.node.kv.reader import Reader
+from esker.node.kv.watches import Watches
+from esker.node.lease.renewal import Leases
+from esker.node.maintenance.corruption_check import CorruptionCheck
+from esker.node.maintenance.operations import MaintenanceOperations
+from esker.node.membership.forward import MemberForwarder
+from esker.node.membership.reconfigure import MemberChanges
+from esker.node.net.peer_rpc import PeerRpc
+from esker.node.replication.admission import Admission
+from esker.node.replication.consensus import Consensus
+from esker.node.replication.quota import Quota
+from esker.node.replication.replica import Replica
+from esker.node.runtime.histograms import Histograms
+from esker.node.runtime.scheduler import Scheduler
+from esker.node.space.alarm import SpaceAlarm
+from esker.node.space.auto_compactor import AutoCompactor, Policy, new_policy
+from esker.node.space.auto_defrag import AutoDefrag
+from esker.node.space.diagnosis import SpaceDiagnosis
+from esker.node.space.policy import BySpace
+from esker.node.space.reports import SpaceReports
+from esker.node.storage.bootstrap import MemberIdentity
+from esker.raft.driver.driver import RaftDriver
+from esker.raft.net.tcp_transport import TcpTransport
+
+
+class Parts(NamedTuple):
+    """The objects that the API, /metrics and the health checks use.
+
+    `log_bytes()` returns how many bytes this process has written to the log.
+    """
+
+    config: NodeConfig
+    cluster_id: int
+    histograms: Histograms
+    log_bytes: Callable[[], int]
+    replica: Replica
+    driver: RaftDriver
+    transport: TcpTransport
+    quota: Quota
+    consensus: Consensus
+    access: AccessControl
+    scheduler: Scheduler
+    reader: Reader
+    watches: Watches
+    leases: Leases
+    passwords: Passwords
+    member_changes: MemberChanges
+    database: MaintenanceOperations
+    corruption_check: CorruptionCheck
+    auto_compactor: AutoCompactor
+    auto_defrag: AutoDefrag
+    other_members: MemberForwarder
+    space_reports: SpaceReports
+    space_diagnosis: SpaceDiagnosis
+
+    def sweep(self) -> None:
+        """Answer or close everything whose deadline has passed. Call this every 50 ms."""
+        self.consensus.sweep()
+        self.reader.answers.sweep()
+        self.access.sweep()
+        self.watches.sweep((self.access.enabled, self.access.revision))
+        self.replica.backend.poll()
+
+    def stop(self) -> None:
+        """Refuse new requests, and answer the waiting requests with an error."""
+        self.passwords.close()
+        self.consensus.stop()
+        self.reader.answers.refuse_all(errors.Stopped())
+
+
+def compose(
+    config: NodeConfig,
+    identity: MemberIdentity,
+    *,
+    replica: Replica,
+    watches: Watches,
+    driver: RaftDriver,
+    transport: TcpTransport,
+    peer_rpc: PeerRpc,
+    histograms: Histograms,
+    log_bytes: Callable[[], int],
+    first_token: int,
+) -> Parts:
+    """Create the parts that use a replica and its driver."""
+    loop, applier, members = asyncio.get_running_loop(), replica.applier, replica.applier.members
+    access = AccessControl(config, applier.auth, lambda: replica.applied_index)
+    quota = Quota(config.quota_backend_bytes, applier.quota)
+    admission = Admission(replica, quota, txn_ops_max=config.max_txn_ops)
+    consensus = Consensus(
+        config,
+        identity.member_id,
+        driver,
+        replica,
+        access=access,
+        admission=admission,
+        first_token=first_token,
+    )
+    applier.lessor.grant_observers.append(lambda lease: histograms.lease_ttl.observe(lease.TTL))
+    database = MaintenanceOperations(replica.backend, replica)
+    alarm = SpaceAlarm(quota, consensus, applier.alarms, admission, database)
+    reports = SpaceReports(config.data_dir, replica.backend, loop.time, lambda: replica.store)
+    scheduler = Scheduler(loop.call_soon, loop.time)
+    return Parts(
+        config=config,
+        cluster_id=identity.cluster_id,
+        histograms=histograms,
+        log_bytes=log_bytes,
+        replica=replica,
+        driver=driver,
+        transport=transport,
+        quota=quota,
+        consensus=consensus,
+        access=access,
+        scheduler=scheduler,
+        reader=Reader(
+            replica,
+            consensus=consensus,
+            admission=admission,
+            access=access,
+            alarms=applier.alarms,
+            scheduler=scheduler,
+            answers=LargeAnswers(scheduler.call_soon),
+            fail=driver.fail,
+        ),
+        watches=watches,
+        leases=Leases(config, consensus, replica, peer_rpc, seconds=loop.time),
+        passwords=Passwords(config.bcrypt_cost),
+        member_changes=MemberChanges(
+            config, consensus, members, driver=driver, transport=transport, peer_rpc=peer_rpc
+        ),
+        database=database,
+        corruption_check=CorruptionCheck(config, consensus, replica, database, peer_rpc),
+        auto_compactor=AutoCompactor(_policy(config, replica, quota), consensus, replica),
+        auto_defrag=AutoDefrag(config, consensus, alarm, database),
+        other_members=MemberForwarder(members, peer_rpc),
+        space_reports=reports,
+        space_diagnosis=SpaceDiagnosis(quota, applier.alarms, database, reports, access),
+    )
+
+
+def _policy(config: NodeConfig, replica: Replica, quota: Quota) -> Policy | None:
+    """Return the policy of the automatic compaction, or None if it is off."""
+    mode, retention = config.compaction
+    if mode == "space" and retention:
+        return BySpace(
+            quota=lambda: quota.bytes,
+            share=config.auto_compaction_quota_percent / 100,
+            floor_ms=retention if config.auto_compaction_retention else None,
+            used=lambda: replica.backend.size().in_use,
+            compacted=lambda: replica.store.compact_rev,
+            idle=lambda: replica.compactor.idle,
+        )
+    now_ms = asyncio.get_running_loop().time() * 1e3
+    return new_policy(mode, retention, now_ms, replica.store.current_rev)

@@ -1,0 +1,161 @@
+"""Member: runs one member, from the start of raft to the end of its last task.
+
+A member starts raft, tells the cluster its name and client URLs, and then serves clients. To stop,
+it hands its leadership over, and then does the same steps in the reverse order. Every long-lived
+task belongs to one task group, so an error in any task stops the member. `node.member.build`
+creates the member.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from collections.abc import Callable, Coroutine, Sequence
+from typing import Any
+
+from esker.mvcc.errors import BackendFailed
+from esker.node.maintenance.corruption_check import CorruptMember
+from esker.node.member.client_port import ClientPort
+from esker.node.member.parts import Parts
+from esker.node.member.shutdown import Shutdown
+from esker.node.member.step_down import StepDown
+from esker.node.membership.publish import publish
+from esker.node.net.tls import Tls
+from esker.raft.wal.thread import WalThread
+
+log = logging.getLogger("esker.member")
+
+_SWEEP_SECONDS = 0.05
+_PUBLISH_WAIT_SECONDS = 5.0
+
+
+class RunningMember:
+    """One member of the cluster. `run` returns after `shutdown.stop()`, and raises the error after
+    `shutdown.fail(error)`.
+    """
+
+    def __init__(
+        self,
+        parts: Parts,
+        *,
+        wal: WalThread,
+        port: ClientPort,
+        tls: Tls | None,
+        shutdown: Shutdown,
+        step_down: StepDown,
+        jitter: Callable[[int], int],
+        guard_files: Callable[[], Coroutine[Any, Any, None]],
+    ) -> None:
+        """`port` accepts clients, with the certificates of `tls`. `jitter(n)` returns a random
+        number below `n`.
+        """
+        self.parts = parts
+        self._wal = wal
+        self._port = port
+        self._tls = tls
+        self._shutdown = shutdown
+        self._step_down = step_down
+        self._jitter = jitter
+        self._guard_files = guard_files
+        self._published = asyncio.Event()
+
+    async def run(self, serving: Callable[[], None] = lambda: None) -> None:
+        """Take part in the cluster and serve clients until the member has to stop. Call `serving`
+        when the member accepts clients.
+        """
+        parts, shutdown = self.parts, self._shutdown
+        self._wal.start()
+        await parts.driver.start()
+        try:
+            async with asyncio.TaskGroup() as tasks:
+                running = [tasks.create_task(work) for work in self._work(serving)]
+                await shutdown.begun.wait()
+                if shutdown.error is None:
+                    members = parts.replica.applier.members
+                    await self._step_down.hand_over(parts.consensus, members, parts.driver)
+                    # Stop the watches only now. This ends the waiting requests for locks and
+                    # elections, and each of them then proposes to delete its key. During the
+                    # transfer of the leadership the leader would drop these proposals.
+                    parts.watches.stop()
+                    await self._port.stop()
+                for task in running:
+                    task.cancel()
+        finally:
+            await self._close()
+        if shutdown.error is not None:
+            raise shutdown.error
+
+    def _work(self, serving: Callable[[], None]) -> Sequence[Coroutine[Any, Any, None]]:
+        parts = self.parts
+        return (
+            parts.replica.compactor.run(),
+            parts.auto_compactor.run(),
+            parts.auto_defrag.run(),
+            parts.space_reports.run(),
+            parts.space_diagnosis.run(),
+            parts.watches.run(),
+            parts.leases.clock.run(),
+            parts.corruption_check.run(),
+            self._guard_files(),
+            self._publish(),
+            self._serve_clients(serving),
+            self._sweep(),
+        )
+
+    async def _publish(self) -> None:
+        await publish(self.parts.config, self.parts.consensus, self.parts.replica, self._jitter)
+        self._published.set()
+
+    async def _sweep(self) -> None:
+        while True:
+            await asyncio.sleep(_SWEEP_SECONDS)
+            self.parts.sweep()
+            self._port.sweep()
+
+    async def _serve_clients(self, serving: Callable[[], None]) -> None:
+        """Accept clients as soon as the cluster knows this member's name and client URLs.
+
+        Without a quorum the cluster cannot learn them. Then the member accepts clients after a few
+        seconds, because it can still answer some requests. A member that was removed accepts no
+        clients.
+        """
+        parts, config = self.parts, self.parts.config
+        try:
+            if config.initial_corrupt_check:
+                await parts.corruption_check.check_at_start()
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(_PUBLISH_WAIT_SECONDS):
+                    await self._published.wait()
+            if self._step_down.begun:
+                return
+            await self._port.start(config.client_urls, self._tls)
+            if config.listen_metrics_urls:
+                await self._port.start(config.listen_metrics_urls, self._tls, metrics_only=True)
+        except (CorruptMember, OSError) as error:
+            self._shutdown.fail(error)
+            return
+        log.info(
+            "serving",
+            extra={
+                "member": f"{parts.consensus.member_id:x}",
+                "cluster": f"{parts.cluster_id:x}",
+                "clients": ",".join(config.client_urls),
+                "peers": ",".join(config.listen_peer_urls),
+            },
+        )
+        serving()
+
+    async def _close(self) -> None:
+        parts = self.parts
+        self._step_down.close()
+        parts.stop()
+        if self._shutdown.error is not None:
+            await self._port.stop(0.0)
+        await parts.driver.stop()
+        await self._wal.stop()
+        try:
+            parts.replica.backend.close()
+        except BackendFailed as error:
+            self._shutdown.fail(error)
+        log.info("stopped")

@@ -1,0 +1,1 @@
+"""Joining, reconfiguring, and keeping track of the other members."""

@@ -1,0 +1,1 @@
+"""Listeners, TLS, and RPCs between members."""

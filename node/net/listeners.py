@@ -1,0 +1,61 @@
+"""Listeners for clients: ports and Unix sockets, each with or without TLS."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import socket
+import stat
+from collections.abc import Callable
+from urllib.parse import urlsplit
+
+from esker.node.config import values as flags
+from esker.node.net.tls import Tls
+from esker.node.net.tls_listener import BACKLOG, TlsListener, listen_tls
+from esker.raft.net.sockets import dual_stack_socket
+
+
+async def listen(
+    url: str,
+    new_protocol: Callable[[], asyncio.Protocol],
+    tls: Tls | None,
+    *,
+    full: Callable[[], bool],
+) -> asyncio.Server | TlsListener:
+    """Accept connections at `url`. Raises OSError if this fails.
+
+    `full()` returns whether the program has reached its limit of connections (`listen_tls`).
+    """
+    loop = asyncio.get_running_loop()
+    if not flags.uses_tls(url):
+        tls = None
+    if path := flags.unix_path(url):
+        listening = _unix_socket(path)
+        if tls is not None:
+            return TlsListener(tls, new_protocol, [listening], full)
+        return await loop.create_unix_server(new_protocol, sock=listening, backlog=BACKLOG)
+    parts = urlsplit(url)
+    host, port = parts.hostname or "", parts.port or 0
+    if tls is not None:
+        return await listen_tls(tls, new_protocol, host, port, full=full)
+    both = dual_stack_socket(host, port, BACKLOG)
+    if both is not None:
+        return await loop.create_server(new_protocol, sock=both, backlog=BACKLOG)
+    return await loop.create_server(new_protocol, host, port, backlog=BACKLOG)
+
+
+def _unix_socket(path: str) -> socket.socket:
+    """Return a listening Unix socket. Replace the file of an earlier process. Its data directory is
+    locked by this process, so the earlier process has ended.
+    """
+    if os.path.exists(path) and stat.S_ISSOCK(os.stat(path).st_mode):
+        os.unlink(path)
+    listening = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+    try:
+        listening.bind(path)
+        listening.listen(BACKLOG)
+        listening.setblocking(False)
+    except OSError:
+        listening.close()
+        raise
+    return listening

@@ -1,0 +1,51 @@
+"""The sockets for connections between members. `raft.net.sockets` has only plain TCP, and this
+module adds TLS for https URLs.
+"""
+
+from __future__ import annotations
+
+import asyncio
+
+from esker.node.config.settings import NodeConfig
+from esker.node.net.tls import Tls, certificate_of, peer_dialer, peer_listener
+from esker.node.net.tls_listener import listen_tls
+from esker.raft.net.sockets import Listener, NewProtocol, PeerUrl, PlainSockets, Sockets
+
+
+def peer_sockets(config: NodeConfig) -> Sockets:
+    """Return the sockets for the peer flags of `config`. Raises OSError for certificates that
+    cannot be used.
+    """
+    listener, dialer = peer_listener(config), peer_dialer(config)
+    return PlainSockets() if listener is None or dialer is None else TlsSockets(listener, dialer)
+
+
+class TlsSockets(PlainSockets):
+    """Sockets with TLS for https URLs, and with plain TCP for http URLs. With TLS both members
+    show a certificate, and each checks the name in the other's certificate before the first byte
+    of raft's protocol.
+    """
+
+    def __init__(self, listener: Tls, dialer: Tls) -> None:
+        self._listener = listener
+        self._dialer = dialer
+
+    async def listen(self, url: PeerUrl, new_protocol: NewProtocol) -> Listener:
+        if not url.tls:
+            return await super().listen(url, new_protocol)
+        return await listen_tls(self._listener, new_protocol, url.host, url.port)
+
+    async def connect(self, url: PeerUrl, new_protocol: NewProtocol) -> asyncio.Transport:
+        if not url.tls:
+            return await super().connect(url, new_protocol)
+        transport, _ = await asyncio.get_running_loop().create_connection(
+            asyncio.Protocol, url.host, url.port, ssl=self._dialer.context()
+        )
+        why = self._dialer.refusal(certificate_of(transport))
+        if why or transport.is_closing():
+            transport.abort()
+            raise ConnectionError(why or "the connection was closed after the TLS handshake")
+        protocol = new_protocol()
+        transport.set_protocol(protocol)
+        protocol.connection_made(transport)
+        return transport

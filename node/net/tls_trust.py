@@ -1,0 +1,52 @@
+"""Certificate verification rules for every TLS context, in members and in eskerctl.
+
+The rules follow Go's, so that certificates that work with etcd work here too. The remaining
+differences are in docs/decisions.md, and tests/unit/node/net/test_tls_trust.py has the full matrix.
+"""
+
+from __future__ import annotations
+
+import re
+import ssl
+from pathlib import Path
+
+_PEM_CRL = re.compile(rb"-----BEGIN X509 CRL-----.*?-----END X509 CRL-----", re.DOTALL)
+
+
+def configure_trust(context: ssl.SSLContext, ca_file: str) -> None:
+    """Make every certificate in `ca_file` a trust anchor, whether or not it is self-signed.
+    Without a file, a client context trusts the system's CAs. Raises OSError.
+    """
+    # Assign the flags instead of adding to them: Python 3.13's default contexts have
+    # VERIFY_X509_STRICT, which rejects common CAs such as those from `openssl req -x509`.
+    context.verify_flags = ssl.VERIFY_X509_TRUSTED_FIRST | ssl.VERIFY_X509_PARTIAL_CHAIN
+    context.hostname_checks_common_name = False
+    if ca_file:
+        context.load_verify_locations(ca_file)
+    elif context.protocol == ssl.PROTOCOL_TLS_CLIENT:
+        context.load_default_certs()
+
+
+def read_revoked_serials(path: str) -> frozenset[int]:
+    """Return the serial numbers in a file with one DER CRL, or with any number of PEM CRLs.
+    Raises OSError.
+
+    As in etcd, the issuer, signature and dates of a CRL are ignored. OpenSSL's own check would
+    lock out every client once the CRL expires, and the clients of any CA that has no CRL.
+    """
+    from cryptography import x509  # Slow to import, and rarely needed.
+
+    data = Path(path).read_bytes()
+    try:
+        crls = [x509.load_pem_x509_crl(block) for block in _PEM_CRL.findall(data)]
+        crls = crls or [x509.load_der_x509_crl(data)]
+        return frozenset(entry.serial_number for crl in crls for entry in crl)
+    except (ValueError, x509.InvalidVersion) as error:
+        raise OSError("it contains no revocation list in DER or PEM format") from error
+
+
+def presented_serials(connection: ssl.SSLObject) -> list[int]:
+    """Return the serial numbers of the certificates that the other side sent, leaf first."""
+    # Python 3.13 makes this method public, but its version returns undecoded certificates.
+    chain = connection._sslobj.get_unverified_chain()  # type: ignore[attr-defined]
+    return [int(certificate.get_info()["serialNumber"], 16) for certificate in chain or ()]

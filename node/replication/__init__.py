@@ -1,0 +1,1 @@
+"""The path through the Raft log: admission, proposals, read indexes, and the replica."""

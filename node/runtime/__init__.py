@@ -1,0 +1,1 @@
+"""Support for the event loop and the process: scheduling, logging, failpoints."""

@@ -1,0 +1,144 @@
+"""Logs: formats the log output of a member, so that programs can read it. The levels have etcd's
+names. A line consists of `key=value` pairs:
+
+    time=2026-01-31T12:00:00.123Z level=info node=n1 logger=esker.raft msg="became leader" term=7
+
+With `--log-format=json` it is a JSON object, whose first keys are those of etcd's log.
+
+All modules use the standard library's logging. `extra` adds fields to a line: `log.info("became
+leader", extra={"term": 7})`.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+import re
+import sys
+import time
+from collections.abc import Sequence
+
+from esker.node.runtime.log_rotation import Rotation
+
+LEVELS = {
+    "debug": logging.DEBUG,
+    "info": logging.INFO,
+    "warn": logging.WARNING,
+    "error": logging.ERROR,
+    "panic": logging.CRITICAL,
+    "fatal": logging.CRITICAL,
+}
+_NAMES = {number: name for name, number in LEVELS.items() if name != "panic"}
+STREAMS = ("default", "stderr", "stdout", "systemd/journal")
+"""The values of --log-outputs that name no file. systemd reads the journal's lines from stderr."""
+
+_OWN_FIELDS = frozenset(vars(logging.makeLogRecord({}))) | {"message", "asctime", "taskName"}
+_BARE = re.compile(r"[^\s\"=\\\x00-\x1f]+")
+
+
+class KeyValueFormatter(logging.Formatter):
+    """Writes a log record as one line: the time in UTC, the message, the fields, and a stack
+    trace if there is one.
+    """
+
+    def __init__(self, node: str) -> None:
+        super().__init__()
+        self._node = node
+
+    def format(self, record: logging.LogRecord) -> str:
+        pairs = {
+            "time": _time(record),
+            "level": _level(record),
+            "node": self._node,
+            "logger": record.name,
+            "msg": record.getMessage(),
+            **self._fields(record),
+        }
+        return " ".join(f"{key}={quoted(value)}" for key, value in pairs.items())
+
+    def _fields(self, record: logging.LogRecord) -> dict[str, object]:
+        """Return the additional fields of a record, and its stack trace."""
+        found = {key: value for key, value in vars(record).items() if key not in _OWN_FIELDS}
+        return (
+            found | {"error": self.formatException(record.exc_info)} if record.exc_info else found
+        )
+
+
+class JsonFormatter(KeyValueFormatter):
+    """Writes a log record as a JSON object. Programs that read etcd's log find the keys `level`,
+    `ts`, `caller` and `msg`.
+    """
+
+    def format(self, record: logging.LogRecord) -> str:
+        pairs = {
+            "level": _level(record),
+            "ts": _time(record),
+            "logger": record.name,
+            "caller": f"{record.filename}:{record.lineno}",
+            "msg": record.getMessage(),
+            "node": self._node,
+            **self._fields(record),
+        }
+        return json.dumps(pairs, ensure_ascii=False, default=str)
+
+
+def _time(record: logging.LogRecord) -> str:
+    moment = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(record.created))
+    return f"{moment}.{int(record.msecs):03d}Z"
+
+
+def _level(record: logging.LogRecord) -> str:
+    return _NAMES.get(record.levelno, record.levelname.lower())
+
+
+def reason(error: BaseException) -> str:
+    """Return the text of an exception. For an error of the operating system, leave out its
+    number.
+    """
+    if isinstance(error, OSError) and error.strerror:
+        return f"{error.filename}: {error.strerror}" if error.filename else error.strerror
+    return str(error)
+
+
+def quoted(value: object) -> str:
+    """Return a value as it is written in a line: a single plain word without quotes, and any
+    other text as JSON.
+    """
+    text = str(value)
+    return text if _BARE.fullmatch(text) else json.dumps(text, ensure_ascii=False)
+
+
+def configure(
+    *,
+    level: str,
+    outputs: Sequence[str],
+    node: str,
+    json_lines: bool = False,
+    rotation: Rotation | None = None,
+) -> None:
+    """Write the lines of all loggers to `outputs`: STREAMS or file names. `rotation` limits the
+    size of the files.
+
+    Raises OSError for a file that cannot be opened. Then the loggers have not changed.
+    """
+    handlers = [_handler(output, rotation) for output in dict.fromkeys(outputs)]
+    # If a line cannot be written, for instance to a closed pipe, the member goes on without it.
+    logging.raiseExceptions = False
+    for handler in handlers:
+        handler.setFormatter(JsonFormatter(node) if json_lines else KeyValueFormatter(node))
+    logging.basicConfig(level=LEVELS[level], handlers=handlers, force=True)
+
+
+def _handler(output: str, rotation: Rotation | None) -> logging.Handler:
+    if output == "stdout":
+        return logging.StreamHandler(sys.stdout)
+    if output in STREAMS:
+        return logging.StreamHandler(sys.stderr)
+    # Most members write no log file, and these imports take 5 ms of each start.
+    from logging.handlers import WatchedFileHandler
+
+    from esker.node.runtime.log_rotation import RotatingFile
+
+    return (
+        RotatingFile(output, rotation) if rotation else WatchedFileHandler(output, encoding="utf-8")
+    )

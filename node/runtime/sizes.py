@@ -1,0 +1,15 @@
+"""Formats byte sizes for the CLI and the log. `size` in node/server/http/static/lib/format.js must
+agree.
+"""
+
+from __future__ import annotations
+
+
+def human_bytes(size: int) -> str:
+    """Return a size with a decimal unit, in etcdctl's form: `25 kB`, `2.1 MB`."""
+    if size < 10:
+        return f"{size} B"
+    units = ("B", "kB", "MB", "GB", "TB", "PB")
+    power = min((len(str(size)) - 1) // 3, len(units) - 1)
+    number = int(size / 1000**power * 10 + 0.5) / 10
+    return f"{number:.1f} {units[power]}" if number < 10 else f"{number:.0f} {units[power]}"

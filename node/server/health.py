@@ -1,0 +1,116 @@
+"""Checks whether this member is healthy, for load balancers, orchestrators and operators.
+
+The checks are plain GET requests without authentication:
+
+    /health   healthy if there is no alarm, the member knows a leader, and it can read a key
+    /livez    healthy if the process can read its own data
+    /readyz   healthy if the member is ready for requests of clients
+
+A request can exclude alarms and checks by name. /livez and /readyz can also run a single check.
+
+An alarm is a problem that the cluster has recorded: a full database or corrupt data. A serializable
+read uses only the data of this member. A linearizable read first confirms with the leader that
+these data are current. A learner is a member without a vote.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Collection
+from typing import Any, NamedTuple
+
+from esker.node.api.messages import AlarmType, RangeRequest
+from esker.node.api.status import refusal
+from esker.node.apply.alarm import Alarms
+from esker.node.apply.requests import CLUSTER
+from esker.node.kv.reader import Reader
+from esker.node.replication.consensus import Consensus
+from esker.node.server.counters import ApiCounters
+
+
+class Report(NamedTuple):
+    """The answer of /livez or /readyz. `text` is its body. The status is 200 if `ok` is true,
+    else 503.
+    """
+
+    ok: bool
+    text: str
+
+
+_CHECKS = {
+    "livez": ("serializable_read",),
+    "readyz": ("data_corruption", "serializable_read", "linearizable_read", "non_learner"),
+}
+
+
+class Health:
+    """The health checks of one member."""
+
+    def __init__(
+        self, consensus: Consensus, reader: Reader, alarms: Alarms, counters: ApiCounters
+    ) -> None:
+        self._consensus = consensus
+        self._reader = reader
+        self._alarms = alarms
+        self._counters = counters
+
+    async def health(self, exclude: Collection[str] = (), *, serializable: bool = False) -> str:
+        """Return the reason why this member is unhealthy, or an empty text if it is healthy."""
+        reason = await self._reason(exclude, serializable)
+        if reason:
+            self._counters.unhealthy += 1
+        else:
+            self._counters.healthy += 1
+        return reason
+
+    async def _reason(self, exclude: Collection[str], serializable: bool) -> str:
+        for alarm in self._alarms.get(AlarmType.NONE):
+            name = AlarmType(alarm.alarm).name
+            if name not in exclude:
+                return f"ALARM {name}"
+        if not serializable and self._consensus.leader == 0:
+            return "RAFT NO LEADER"
+        failure = await self._read(serializable=serializable)
+        return f"RANGE ERROR:{failure}" if failure else ""
+
+    async def report(
+        self, page: str, exclude: Collection[str] = (), *, only: str = "", verbose: bool = False
+    ) -> Report | None:
+        """Run the checks of the page `livez` or `readyz`. With `only`, run this single check, or
+        return None if the page has no such check.
+
+        The text has a line for each check if one has failed, or if the client wants it (`verbose`).
+        """
+        if only and only not in _CHECKS[page]:
+            return None
+        names = [only] if only else [name for name in _CHECKS[page] if name not in exclude]
+        failures = {name: await self._failure(name) for name in names}
+        ok = not any(failures.values())
+        lines = [
+            f"[-]{name} failed: {failure}\n" if failure else f"[+]{name} ok\n"
+            for name, failure in failures.items()
+        ]
+        return Report(ok, ("".join(lines) if verbose or not ok else "") + ("ok\n" if ok else "\n"))
+
+    async def _failure(self, check: str) -> str:
+        """Run one check. Return the reason why it fails, or an empty text if it succeeds."""
+        if check == "data_corruption":
+            return "alarm activated: CORRUPT" if self._alarms.get(AlarmType.CORRUPT) else ""
+        if check == "non_learner":
+            return "not supported for learner" if self._consensus.is_learner else ""
+        return await self._read(serializable=check == "serializable_read")
+
+    async def _read(self, *, serializable: bool) -> str:
+        """Read one key. Return the error text if that fails, or an empty text if it succeeds.
+        The reader limits how long this takes.
+        """
+        future: asyncio.Future[object] = asyncio.get_running_loop().create_future()
+
+        def done(result: object) -> None:
+            if not future.done():
+                future.set_result(result)
+
+        request = RangeRequest(key=b"\0", limit=1, serializable=serializable, keys_only=True)
+        self._reader.read(request, done, CLUSTER)
+        result: Any = await future
+        return refusal(result).text if isinstance(result, Exception) else ""

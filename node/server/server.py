@@ -1,0 +1,129 @@
+"""HttpServer: listens on the client URLs and the metrics URLs of a member.
+
+A site is the set of methods and pages behind one kind of URL (`node.server.site`).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import resource
+import socket
+import time
+from collections.abc import Sequence
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING
+
+from esker.node.config.values import unix_path
+from esker.node.net.listeners import listen
+from esker.node.net.tls_listener import TlsListener
+from esker.node.runtime.process import soft_limit
+from esker.node.server.http.connection import HttpConnection
+from esker.node.server.site import Site
+from esker.raft.net.sockets import enable_keepalive
+
+if TYPE_CHECKING:
+    from esker.node.net.tls import Tls
+
+log = logging.getLogger("esker.member")
+
+RESERVED_FILES = 150
+"""The number of file descriptors that clients cannot use. The log, the database and the
+connections to other members need them.
+"""
+
+SWEEP_SECONDS = 1.0
+
+KEEPALIVE_IDLE_SECONDS, KEEPALIVE_INTERVAL_SECONDS = 30, 10
+"""The system probes a silent connection after 30 s, and then every 10 s. After 3 probes without
+an answer it ends the connection. So the member notices within a minute that a client's machine
+has disappeared, even if a stream has nothing to send.
+"""
+
+
+def connections_max() -> int:
+    """Return how many clients may be connected: the limit of `ulimit -n` without the reserved
+    files.
+    """
+    return soft_limit(resource.RLIMIT_NOFILE) - RESERVED_FILES
+
+
+class HttpServer:
+    """Serves the site `clients` on client URLs, and the site `metrics` on metrics URLs."""
+
+    def __init__(self, clients: Site, metrics: Site) -> None:
+        self.clients = clients
+        self.metrics = metrics
+        self._loop = asyncio.get_running_loop()
+        self._listeners: list[asyncio.Server | TlsListener] = []
+        self._socket_files: list[str] = []
+        self._sweeper: asyncio.TimerHandle | None = None
+
+    async def start(
+        self, urls: Sequence[str], tls: Tls | None = None, *, metrics_only: bool = False
+    ) -> list[tuple[str, int]]:
+        """Listen at each URL, and return the bound addresses of those that have a port.
+
+        `tls` holds the certificates for https. Call this again to add more URLs. Raise OSError,
+        with the URL in its text, if listening fails.
+        """
+        site = self.metrics if metrics_only else self.clients
+        bound = []
+        for url in urls:
+            try:
+                listener = await self._listen(url, tls, site)
+            except OSError as error:
+                # The text of the loop's own error would name the address a second time.
+                number = error.errno or 0
+                reason = os.strerror(number) if number > 0 else error
+                raise OSError(error.errno, f"cannot listen on {url}: {reason}") from error
+            self._listeners.append(listener)
+            if path := unix_path(url):
+                self._socket_files.append(path)
+            ports = [each for each in listener.sockets if each.family != socket.AF_UNIX]
+            addresses = [listening.getsockname()[:2] for listening in ports]
+            for listening in ports:
+                # Accepted connections inherit these options.
+                enable_keepalive(
+                    listening, idle=KEEPALIVE_IDLE_SECONDS, interval=KEEPALIVE_INTERVAL_SECONDS
+                )
+            places = " ".join(f"{host}:{port}" for host, port in addresses)
+            log.info("listening for clients", extra={"url": url, "addresses": places})
+            bound += addresses
+        if self._sweeper is None:
+            self._sweep()
+        return bound
+
+    async def _listen(self, url: str, tls: Tls | None, site: Site) -> asyncio.Server | TlsListener:
+        factory = partial(HttpConnection, site)
+        if tls is not None:
+            factory = partial(HttpConnection, site, tls.user_of)
+        listener = await listen(url, factory, tls, full=site.connections.full)
+        if isinstance(listener, TlsListener):
+            site.connections.listeners.append(listener)
+        return listener
+
+    def _sweep(self) -> None:
+        """End the connections that have timed out, and update the header `Date` of later answers.
+        This runs once a second.
+        """
+        self._sweeper = self._loop.call_later(SWEEP_SECONDS, self._sweep)
+        now, memory_pressure = self._loop.time(), self.clients.calls.memory.memory_pressure
+        for site in (self.clients, self.metrics):
+            site.answers.set_date(time.time())
+            site.connections.sweep(now, memory_pressure=memory_pressure)
+
+    async def stop(self, grace: float = 5.0) -> None:
+        """Accept no more connections, and give running requests `grace` seconds to finish."""
+        for listener in self._listeners:
+            listener.close()
+        while self._socket_files:
+            with suppress(FileNotFoundError):
+                os.unlink(self._socket_files.pop())
+        if self._sweeper is not None:
+            self._sweeper.cancel()
+        await asyncio.gather(
+            *(each.connections.stop(grace) for each in (self.clients, self.metrics))
+        )

@@ -1,0 +1,199 @@
+"""Automatic compaction: deletes old history by its age or by the number of revisions. Without it
+the database would grow with every write.
+
+A policy decides when to compact, and up to which revision. There are two policies: `Periodic` and
+`ByRevision`. They read no clock. Their caller, `AutoCompactor`, gives them the newest revision and
+the time, in milliseconds of a clock that never goes back.
+
+The policy of every member records how the revisions grow, but only the leader proposes compactions.
+
+    Periodic, P = 5 s (a sample each 0.5 s, revisions a b c ...)
+
+    seconds    0    0.5  1.0  ...  5.0            5.5  ...  10.0
+    samples    a    b    c         k              l         u
+                                   proposes a (5 s old)     proposes j (of 4.5 s, 5.5 s old)
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import deque
+from typing import NamedTuple, Protocol
+
+from esker.mvcc.compaction import Compaction
+from esker.mvcc.errors import Compacted, FutureRevision
+from esker.node.api.errors import ApplyError
+from esker.node.api.messages import CompactionRequest
+from esker.node.replication.consensus import Consensus
+from esker.node.replication.replica import Replica
+
+log = logging.getLogger("esker.compaction")
+
+INTERVAL_MAX_MS = 3_600_000
+"""The longest time between two compactions, even if more history is kept. Otherwise each
+compaction would have to delete very many rows.
+"""
+SAMPLES_PER_INTERVAL = 10
+REVISION_CHECK_MS = 300_000
+
+
+class Policy(Protocol):
+    """Decides when to compact.
+
+    `AutoCompactor` calls `tick` regularly. It calls `succeeded` when the revision that `tick`
+    returned is compacted.
+    """
+
+    paused: bool
+    """True while this member is not the leader. Then `tick` returns None, but still records the
+    revision.
+    """
+
+    wait_ms: float
+    """The time between two calls of `tick`."""
+
+    def tick(self, now_ms: float, revision: int) -> int | None:
+        """Return the revision to compact now, or None. `revision` is the newest revision of the
+        store.
+        """
+
+    def succeeded(self, target: int, now_ms: float) -> None:
+        """Record that `target` is compacted, by this proposal or by an earlier one."""
+
+    def compaction_applied(self, now_ms: float) -> None:
+        """Record that a compaction was applied. Any member may have proposed it."""
+
+
+class _Sample(NamedTuple):
+    taken_ms: float
+    revision: int
+
+
+class Periodic:
+    """Keeps the history of the newest `retention_ms` milliseconds.
+
+    A sample is the newest revision at some time. The policy keeps the samples of one retention
+    period and one more, so the revision of the oldest sample may be compacted.
+
+    The first compaction comes after a whole retention period. Each later compaction comes one
+    interval after the previous compaction, even if another member proposed that. So a new leader,
+    which has its own samples, does not repeat the compaction of the old leader. After a failed
+    proposal the next tick tries again, with the oldest sample of that time.
+    """
+
+    def __init__(self, retention_ms: int, now_ms: float, revision: int) -> None:
+        assert retention_ms > 0, retention_ms
+        self.paused = True
+        self._retention_ms = retention_ms
+        self._interval_ms = min(retention_ms, INTERVAL_MAX_MS)
+        self.wait_ms = self._interval_ms / SAMPLES_PER_INTERVAL
+        window = SAMPLES_PER_INTERVAL * retention_ms // self._interval_ms + 1
+        self._samples = deque([_Sample(now_ms, revision)], maxlen=window)
+        self._last_ms = now_ms
+        self._last_target = 0
+
+    def tick(self, now_ms: float, revision: int) -> int | None:
+        target = None if self.paused else self._due(now_ms)
+        self._samples.append(_Sample(now_ms, revision))
+        return target
+
+    def _due(self, now_ms: float) -> int | None:
+        """Return the revision of the oldest sample, or None if it is too early to compact.
+
+        The age of the sample must be checked. All samples can be too young after a start, and also
+        after the machine was suspended, when many ticks follow each other at once.
+        """
+        oldest = self._samples[0]
+        if now_ms - oldest.taken_ms < self._retention_ms:
+            return None
+        if now_ms - self._last_ms < self._interval_ms or oldest.revision == self._last_target:
+            return None
+        return oldest.revision
+
+    def succeeded(self, target: int, now_ms: float) -> None:
+        self._last_target = target
+        self._last_ms = now_ms
+
+    def compaction_applied(self, now_ms: float) -> None:
+        self._last_ms = now_ms
+
+
+class ByRevision:
+    """Keeps the newest `retention` revisions. It checks their number every five minutes."""
+
+    def __init__(self, retention: int) -> None:
+        assert retention > 0, retention
+        self.paused = True
+        self.wait_ms: float = REVISION_CHECK_MS
+        self._retention = retention
+        self._last_target = 0
+
+    def tick(self, now_ms: float, revision: int) -> int | None:
+        target = revision - self._retention
+        return None if self.paused or target <= 0 or target == self._last_target else target
+
+    def succeeded(self, target: int, now_ms: float) -> None:
+        self._last_target = target
+
+    def compaction_applied(self, now_ms: float) -> None:
+        """Do nothing: this policy does not depend on the time of the previous compaction."""
+
+
+def new_policy(mode: str, retention: int, now_ms: float, revision: int) -> Policy | None:
+    """Return the policy for `mode`, or None when `retention` is 0. `retention` is in
+    milliseconds for "periodic", and a number of revisions for "revision".
+    """
+    if retention == 0:
+        return None
+    if mode == "periodic":
+        return Periodic(retention, now_ms, revision)
+    assert mode == "revision", mode
+    return ByRevision(retention)
+
+
+class AutoCompactor:
+    """Asks a policy when to compact, and proposes the compactions. Without a policy it does
+    nothing.
+    """
+
+    def __init__(self, policy: Policy | None, consensus: Consensus, replica: Replica) -> None:
+        self._policy = policy
+        self._consensus = consensus
+        self._replica = replica
+        if policy is not None:
+            replica.role_observers.append(self._role_changed)
+            replica.applier.compaction_observers.append(self._compaction_applied)
+
+    async def run(self) -> None:
+        """Compact whenever the policy asks for it, until the task is cancelled."""
+        policy = self._policy
+        while policy is not None:
+            await asyncio.sleep(policy.wait_ms / 1e3)
+            target = policy.tick(_now_ms(), self._replica.store.current_rev)
+            if target is not None and await self._compact(target):
+                policy.succeeded(target, _now_ms())
+
+    def _role_changed(self, leads: bool, _term: int) -> None:
+        assert self._policy is not None
+        self._policy.paused = not leads
+
+    def _compaction_applied(self, _job: Compaction) -> None:
+        assert self._policy is not None
+        self._policy.compaction_applied(_now_ms())
+
+    async def _compact(self, target: int) -> bool:
+        """Propose to compact `target`. Return whether `target` is compacted now."""
+        log.info("starting auto compaction", extra={"rev": target})
+        try:
+            await self._consensus.ask(CompactionRequest(target))
+        except Compacted:
+            log.info("auto compaction was not needed any more", extra={"rev": target})
+        except (ApplyError, FutureRevision) as error:
+            log.warning("auto compaction failed", extra={"rev": target, "why": repr(error)})
+            return False
+        return True
+
+
+def _now_ms() -> float:
+    return asyncio.get_running_loop().time() * 1e3

@@ -1,0 +1,1 @@
+"""The data directory: creating, opening and restoring it, and compacting the database."""

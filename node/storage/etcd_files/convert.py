@@ -1,0 +1,162 @@
+"""Converts a snapshot file of etcd to a snapshot file of esker, and back.
+
+Both functions read and write one part of the file after another, so they need little memory for any
+file. The new file has no digest yet. `append_digest` adds it.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import struct
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
+
+import lmdb
+import msgspec
+
+from esker.bbolt.reader import BboltFile, DamagedFile, FileBytes, Leaf, is_bbolt
+from esker.bbolt.writer import BboltWriter
+from esker.mvcc.errors import CorruptionError
+from esker.mvcc.lmdb.generations import new_file, open_file
+from esker.node.apply.schema import TABLES
+from esker.node.storage.etcd_files.rows import BUCKETS, EMPTY_BUCKETS, FROM_ETCD, TO_ETCD, Row
+
+SPARE_BYTES = 1 << 30
+BATCH_BYTES = 16 << 20
+"""The rows of one transaction. LMDB keeps them in memory until the commit."""
+HEAD_BYTES = 512
+
+Advance = Callable[[int, int], None]
+"""Called with the number of bytes that were converted since the last call, and the number of bytes
+that are left at most.
+"""
+
+
+class ConversionError(Exception):
+    """The file cannot be converted. The text gives the place and the reason."""
+
+
+def is_etcd_file(path: str) -> bool:
+    """Return whether the file at `path` is a database or a snapshot of etcd."""
+    with open(path, "rb") as file:
+        return is_bbolt(file.read(HEAD_BYTES))
+
+
+def to_esker(source: str, target: str, advance: Advance) -> None:
+    """Write the data of etcd's file `source` to a new file in esker's format, and sync it.
+
+    Raises ConversionError if `source` is damaged.
+    """
+    left = os.path.getsize(source)
+    with (
+        _opened(source) as opened,
+        new_file(target, 4 * left + SPARE_BYTES) as environment,
+    ):
+        for table in TABLES:
+            rows = environment.open_db(table.encode())
+            if table not in BUCKETS:
+                continue
+            for batch, done in _batches(_translated(opened, table)):
+                with environment.begin(write=True, db=rows) as txn:
+                    txn.cursor().putmulti(batch, append=True)
+                left = max(left - done, 0)
+                advance(done, left)
+        environment.sync(True)
+
+
+def check_etcd_file(path: str) -> None:
+    """Read the whole file. Raises ConversionError if it is damaged."""
+    with _opened(path) as opened:
+        for table in BUCKETS:
+            for _ in _translated(opened, table):
+                pass
+
+
+@contextmanager
+def _opened(path: str) -> Iterator[BboltFile]:
+    """Open etcd's file. A DamagedFile in the `with` block becomes a ConversionError."""
+    with open(path, "rb", buffering=0) as file:
+        try:
+            yield BboltFile(FileBytes(file))
+        except DamagedFile as error:
+            raise ConversionError(f"{path} is damaged: {error}") from error
+        except lmdb.Error as error:
+            raise ConversionError(f"{path} cannot be converted: {error}") from error
+
+
+def _translated(opened: BboltFile, table: str) -> Iterator[Row]:
+    """Yield the rows of a table. A damaged row raises DamagedFile with its page."""
+    leaf = Leaf(0, [])
+
+    def rows() -> Iterator[Row]:
+        nonlocal leaf
+        for leaf in opened.leaves(BUCKETS[table]):
+            yield from leaf.rows
+
+    try:
+        yield from FROM_ETCD[table](rows())
+    except (CorruptionError, ValueError, OverflowError, struct.error) as error:
+        reason = f"page {leaf.page}: a row of the bucket {table!r} is damaged: {error}"
+        raise DamagedFile(reason) from error
+
+
+def _batches(rows: Iterable[Row]) -> Iterator[tuple[list[Row], int]]:
+    """Yield the rows in lists, each with the size of its rows."""
+    batch: list[Row] = []
+    size = 0
+    for row in rows:
+        batch.append(row)
+        size += len(row[0]) + len(row[1])
+        if size > BATCH_BYTES:
+            yield batch, size
+            batch, size = [], 0
+    yield batch, size
+
+
+def to_etcd(source: str, target: str, advance: Advance) -> None:
+    """Write the data of esker's snapshot `source` to a new file in etcd's format, and sync it.
+
+    Raises ConversionError if `source` is damaged.
+    """
+    left = os.path.getsize(source)
+
+    def stored(table: str) -> Iterator[Row]:
+        nonlocal left
+        start, more = b"", True
+        while more:
+            # LMDB maps the file into memory. Closing it after each batch frees this memory.
+            with open_file(source) as environment:
+                rows = environment.open_db(table.encode(), create=False)
+                with environment.begin(db=rows) as txn:
+                    cursor = txn.cursor()
+                    batch, done = next(_batches(cursor)) if cursor.set_range(start) else ([], 0)
+            yield from batch
+            left = max(left - done, 0)
+            advance(done, left)
+            more = bool(batch)
+            if more:
+                start = batch[-1][0] + b"\0"
+
+    tables = {bucket: table for table, bucket in BUCKETS.items()}
+    with open(os.open(target, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
+        writer = BboltWriter(file)
+        try:
+            for bucket in sorted((*tables, *EMPTY_BUCKETS)):
+                table = tables.get(bucket)
+                writer.add_bucket(bucket, TO_ETCD[table](stored(table)) if table else ())
+        except (lmdb.Error, CorruptionError, msgspec.DecodeError) as error:
+            raise ConversionError(f"{source} is damaged: {error}") from error
+        writer.finish()
+        file.flush()
+        os.fsync(file.fileno())
+
+
+def append_digest(path: str) -> None:
+    """Append the SHA-256 of a file to it, as `snapshot save` does, and sync the file."""
+    with open(path, "r+b") as file:
+        digest = hashlib.file_digest(file, "sha256").digest()
+        file.seek(0, os.SEEK_END)
+        file.write(digest)
+        file.flush()
+        os.fsync(file.fileno())

@@ -1,0 +1,245 @@
+"""The rows of etcd's database, and the same rows in esker's database.
+
+    etcd's bucket    key                        value
+    key              revision                   KeyValue (protobuf)
+    meta             scheduledCompactRev        revision
+    meta             finishedCompactRev         revision
+    lease            lease id                   EtcdLease (protobuf)
+    alarm            EtcdAlarm (protobuf)       empty
+    auth             authEnabled, authRevision  one byte; eight bytes
+    authUsers        name                       EtcdUser (protobuf)
+    authRoles        name                       EtcdRole (protobuf)
+
+esker has the same tables with other values (`node/apply/schema.py`, `mvcc/record.py`). Both write
+revisions and lease ids in the same way.
+
+All other rows describe the members of a cluster and the position in its log. They are left out,
+because a restore creates a new cluster with a new log.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Mapping
+
+import msgspec
+
+from esker.mvcc.backend import KEY, META
+from esker.mvcc.record import as_protobuf, encode_put
+from esker.mvcc.revision import decode_row_key, is_tombstone, row_key
+from esker.mvcc.schema import (
+    FINISHED_COMPACTED_REV,
+    SCHEDULED_COMPACTED_REV,
+    decode_int,
+    encode_int,
+)
+from esker.node.api.fields import Uint64
+from esker.node.api.messages import ApiMessage, Permission
+from esker.node.apply.auth_store import AuthRole, AuthState, User
+from esker.node.apply.lessor import LeaseRecord
+from esker.node.apply.schema import (
+    ALARM,
+    AUTH,
+    AUTH_ROLES,
+    AUTH_STATE,
+    AUTH_USERS,
+    LEASE,
+    alarm_key,
+    alarm_of,
+    lease_id_of,
+)
+from esker.node.codec.protobuf import reader, writer
+
+Row = tuple[bytes, bytes]
+
+
+class EtcdKeyValue(ApiMessage, gc=False):
+    """A put. The record of a delete has only the key."""
+
+    key: bytes = b""
+    create_revision: int = 0
+    mod_revision: int = 0
+    version: int = 0
+    value: bytes = b""
+    lease: int = 0
+
+
+class EtcdLease(ApiMessage):
+    ID: int = 0
+    TTL: int = 0
+    RemainingTTL: int = 0
+
+
+class EtcdAlarm(ApiMessage):
+    memberID: Uint64 = 0
+    alarm: int = 0
+
+
+class EtcdUserOptions(ApiMessage):
+    no_password: bool = False
+
+
+class EtcdUser(ApiMessage):
+    name: bytes = b""
+    password: bytes = b""
+    roles: list[str] = []
+    options: EtcdUserOptions | None = None
+
+
+class EtcdRole(ApiMessage):
+    name: bytes = b""
+    keyPermission: list[Permission] = []
+
+
+BUCKETS = {
+    ALARM: b"alarm",
+    AUTH: b"auth",
+    AUTH_ROLES: b"authRoles",
+    AUTH_USERS: b"authUsers",
+    KEY: b"key",
+    LEASE: b"lease",
+    META: b"meta",
+}
+"""The names of etcd's buckets for the tables that are converted."""
+EMPTY_BUCKETS = (b"cluster", b"members", b"members_removed")
+"""The buckets that etcd expects, although a restore empties them."""
+
+_REVISIONS = {
+    b"finishedCompactRev": FINISHED_COMPACTED_REV,
+    b"scheduledCompactRev": SCHEDULED_COMPACTED_REV,
+}
+_ENABLED, _REVISION = b"authEnabled", b"authRevision"
+
+_pack = msgspec.msgpack.Encoder().encode
+_read_kv = reader(EtcdKeyValue)
+_read_lease, _write_lease = reader(EtcdLease), writer(EtcdLease)
+_read_alarm, _write_alarm = reader(EtcdAlarm), writer(EtcdAlarm)
+_read_user, _write_user = reader(EtcdUser), writer(EtcdUser)
+_read_role, _write_role = reader(EtcdRole), writer(EtcdRole)
+
+# From etcd
+
+
+def _keys_from_etcd(rows: Iterable[Row]) -> Iterator[Row]:
+    for key, record in rows:
+        main = decode_row_key(key).main
+        kv = _read_kv(record)
+        if is_tombstone(key):
+            yield key, kv.key
+        elif record:
+            yield key, encode_put(kv.create_revision, kv.version, kv.lease, kv.key, kv.value)
+        else:
+            # `etcdutl snapshot restore --bump-revision` writes a row without any content, so that
+            # the cluster continues at a higher revision.
+            yield key, encode_put(main, 1, 0, b"", b"")
+
+
+def _meta_from_etcd(rows: Iterable[Row]) -> Iterator[Row]:
+    for key, value in rows:
+        if key in _REVISIONS:
+            yield _REVISIONS[key], encode_int(decode_row_key(value).main)
+
+
+def _leases_from_etcd(rows: Iterable[Row]) -> Iterator[Row]:
+    for key, value in rows:
+        lease = _read_lease(value)
+        yield key, _pack(LeaseRecord(lease.TTL, lease.RemainingTTL))
+
+
+def _alarms_from_etcd(rows: Iterable[Row]) -> Iterator[Row]:
+    for alarm in sorted(alarm_key(*_alarm(key)) for key, _ in rows):
+        yield alarm, b""
+
+
+def _alarm(key: bytes) -> tuple[int, int]:
+    alarm = _read_alarm(key)
+    return alarm.memberID, alarm.alarm
+
+
+def _auth_from_etcd(rows: Iterable[Row]) -> Iterator[Row]:
+    found = dict(rows)
+    revision = int.from_bytes(found.get(_REVISION, b""), "big")
+    yield AUTH_STATE, _pack(AuthState(found.get(_ENABLED) == b"\x01", max(revision, 1)))
+
+
+def _users_from_etcd(rows: Iterable[Row]) -> Iterator[Row]:
+    for key, value in rows:
+        user = _read_user(value)
+        yield key, _pack(User(user.password, tuple(sorted(user.roles))))
+
+
+def _roles_from_etcd(rows: Iterable[Row]) -> Iterator[Row]:
+    for key, value in rows:
+        permissions = sorted(_read_role(value).keyPermission, key=lambda each: each.key)
+        yield key, _pack(AuthRole(tuple(permissions)))
+
+
+FROM_ETCD: Mapping[str, Callable[[Iterable[Row]], Iterator[Row]]] = {
+    ALARM: _alarms_from_etcd,
+    AUTH: _auth_from_etcd,
+    AUTH_ROLES: _roles_from_etcd,
+    AUTH_USERS: _users_from_etcd,
+    KEY: _keys_from_etcd,
+    LEASE: _leases_from_etcd,
+    META: _meta_from_etcd,
+}
+"""For each table the function that translates the rows of etcd's bucket. The rows must be in order,
+and so are the results. The functions raise an error if a row is damaged.
+"""
+
+# To etcd
+
+
+def _keys_to_etcd(rows: Iterable[Row]) -> Iterator[Row]:
+    for key, row in rows:
+        decode_row_key(key)  # Raises CorruptionError for a damaged key.
+        yield key, as_protobuf(key, row)
+
+
+def _meta_to_etcd(rows: Iterable[Row]) -> Iterator[Row]:
+    found = dict(rows)
+    for name, ours in _REVISIONS.items():
+        if ours in found:
+            yield name, row_key(decode_int(found[ours]), 0)
+
+
+def _leases_to_etcd(rows: Iterable[Row]) -> Iterator[Row]:
+    for key, value in rows:
+        lease = msgspec.msgpack.decode(value, type=LeaseRecord)
+        yield key, _write_lease(EtcdLease(lease_id_of(key), lease.TTL, lease.remaining_ttl))
+
+
+def _alarms_to_etcd(rows: Iterable[Row]) -> Iterator[Row]:
+    for alarm in sorted(_write_alarm(EtcdAlarm(*alarm_of(key))) for key, _ in rows):
+        yield alarm, b""
+
+
+def _auth_to_etcd(rows: Iterable[Row]) -> Iterator[Row]:
+    row = dict(rows).get(AUTH_STATE)
+    state = AuthState() if row is None else msgspec.msgpack.decode(row, type=AuthState)
+    yield _ENABLED, bytes([state.enabled])
+    yield _REVISION, state.revision.to_bytes(8, "big")
+
+
+def _users_to_etcd(rows: Iterable[Row]) -> Iterator[Row]:
+    for name, row in rows:
+        user = msgspec.msgpack.decode(row, type=User)
+        options = EtcdUserOptions(no_password=not user.hashed_password)
+        yield name, _write_user(EtcdUser(name, user.hashed_password, list(user.roles), options))
+
+
+def _roles_to_etcd(rows: Iterable[Row]) -> Iterator[Row]:
+    for name, row in rows:
+        role = msgspec.msgpack.decode(row, type=AuthRole)
+        yield name, _write_role(EtcdRole(name, list(role.permissions)))
+
+
+TO_ETCD: Mapping[str, Callable[[Iterable[Row]], Iterator[Row]]] = {
+    ALARM: _alarms_to_etcd,
+    AUTH: _auth_to_etcd,
+    AUTH_ROLES: _roles_to_etcd,
+    AUTH_USERS: _users_to_etcd,
+    KEY: _keys_to_etcd,
+    LEASE: _leases_to_etcd,
+    META: _meta_to_etcd,
+}
+"""The same for the opposite direction."""

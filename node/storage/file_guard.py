@@ -1,0 +1,48 @@
+"""Stops a member whose data files were deleted or replaced while it was running.
+
+Writes to an unlinked file still succeed. Without this check the member would keep acknowledging
+them, report itself healthy, and lose everything at its next restart.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import os
+from collections.abc import Callable
+
+from esker.node.storage.bootstrap import Opened
+
+CHECK_SECONDS = 0.1
+
+
+async def guard_files(opened: Opened, fail: Callable[[OSError], None]) -> None:
+    """Call `fail` when the path of the WAL's last segment or of the database stops leading to the
+    file that is being written. Runs until then, or until it is canceled.
+    """
+
+    def paths() -> list[str]:
+        return [opened.wal.segment_path, opened.backend.info().path]
+
+    known: dict[str, tuple[int, int] | None] = {}
+    while True:
+        found = {path: _identity(path) for path in paths()}
+        for path, identity in found.items():
+            lost = identity is None or identity != known.get(path, identity)
+            # The WAL's thread may have moved on to another segment in the meantime.
+            if lost and path in paths():
+                advice = "restore the data directory, or run `eskerctl member replace`"
+                text = f"{path} was deleted or replaced while the member was running; {advice}"
+                fail(FileNotFoundError(errno.ENOENT, text))
+                return
+        known = found
+        await asyncio.sleep(CHECK_SECONDS)
+
+
+def _identity(path: str) -> tuple[int, int] | None:
+    """Return (device, inode), or None if the path cannot be reached."""
+    try:
+        status = os.stat(path)
+    except OSError:
+        return None
+    return status.st_dev, status.st_ino

@@ -1,1 +1,0 @@
-"""The messages of the API, their JSON, and the table of errors."""

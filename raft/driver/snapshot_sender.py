@@ -1,0 +1,80 @@
+"""SnapshotSender: sends a copy of the state to a follower that needs entries which the log no
+longer has.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+
+import msgspec
+
+from esker.raft.core.message import Message
+from esker.raft.core.raw_node import RawNode
+from esker.raft.core.types import Role
+from esker.raft.driver.checkpoints import Checkpoints
+from esker.raft.driver.runner import Runner
+from esker.raft.driver.state_machine import StateMachine
+from esker.raft.net.transport import Transport
+
+log = logging.getLogger("esker.raft")
+
+
+class SnapshotSender:
+    """Opens a copy of the state for each SNAPSHOT message, and hands both to the transport.
+
+    The copy is newer than the snapshot that the core has named in the message. So the message is
+    changed to name the copy.
+    """
+
+    def __init__(
+        self,
+        machine: StateMachine,
+        transport: Transport,
+        checkpoints: Checkpoints,
+        node: RawNode,
+        runner: Runner,
+    ) -> None:
+        self._machine = machine
+        self._transport = transport
+        self._checkpoints = checkpoints
+        self._node = node
+        self._runner = runner
+
+    def send(self, message: Message) -> None:
+        """Open a copy of the state in the background, and send it with `message`."""
+        self._runner.spawn(self._send(message))
+
+    def ended(self, member: int, ok: bool) -> None:
+        """Record that the transport has sent a snapshot to `member` (`ok`), or has failed to send
+        it.
+        """
+        self._checkpoints.ended_sending(member)
+        self._report(member, ok)
+
+    def _report(self, member: int, ok: bool) -> None:
+        """Tell the core whether the snapshot for `member` was sent."""
+        if self._runner.running:
+            self._node.report_snapshot(member, ok)
+            self._runner.wake()
+
+    async def _send(self, message: Message) -> None:
+        member = message.to
+        if not self._checkpoints.begin_sending(member):
+            self._report(member, False)
+            return
+        try:
+            source = await self._machine.open_snapshot()
+        except OSError as error:
+            log.warning("no snapshot for member %x: %s", member, error)
+            self.ended(member, False)
+            return
+        raft = self._node.raft
+        if raft.role != Role.LEADER or raft.term != message.term:
+            await asyncio.get_running_loop().run_in_executor(None, source.close)
+            self.ended(member, False)
+            return
+        index, size = source.snapshot.index, source.size
+        log.info("sending a snapshot of index %d (%d bytes) to member %x", index, size, member)
+        message = msgspec.structs.replace(message, snapshot=source.snapshot)
+        self._transport.send_snapshot(message, source)

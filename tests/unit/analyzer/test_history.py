@@ -1,0 +1,119 @@
+from __future__ import annotations
+
+import pickle
+from operator import attrgetter
+from zlib import crc32
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from esker.analyzer import history
+from esker.analyzer.changes import BadRow, etcd_changes
+from esker.analyzer.history import Histories
+from esker.analyzer.prefixes import tree
+from tests.unit.analyzer.story import Story
+
+
+def test_sums_are_those_of_the_rows() -> None:
+    story = Story()
+    story.put("a", "1")
+    story.put("b", "2", lease=7)
+    story.put("a", "3")
+    story.delete("b")
+    keys = dict(story.histories().items())
+    assert (keys[b"a"].revisions, keys[b"a"].deletes, keys[b"a"].live_size) == (2, 0, 52)
+    assert (keys[b"b"].revisions, keys[b"b"].deletes, keys[b"b"].live_size) == (2, 1, 0)
+    assert sum(each.size for each in keys.values()) == story.histories().size == 52 * 3 + 51
+
+
+def test_lease_ids_of_etcd_have_64_bits_with_a_sign() -> None:
+    revision, record = bytes(8) + b"_" + bytes(8), b"\x0a\x01k\x30" + b"\xff" * 9
+    histories = Histories()
+    histories.add(etcd_changes([(revision, record + b"\x01")]))
+    assert dict(histories.items())[b"k"].lease == -1
+    with pytest.raises(BadRow):
+        etcd_changes([(revision, record + b"\x02")])
+
+
+def test_two_values_that_alternate_are_never_taken_for_equal() -> None:
+    """Python chooses the hashes anew for each process, so this tries many pairs of values."""
+    story = Story()
+    for number in range(1000):
+        for value in "ab" * 3:
+            story.put(f"key/{number}", f"{number} {value}")
+    assert [key for key, each in story.histories().items() if each.unchanged] == []
+
+
+def test_the_number_of_keys_in_memory_is_limited() -> None:
+    story = Story()
+    for number in range(1000):
+        story.put(f"/jobs/{number}/state", "x")
+    histories = Histories(keys_max=100)
+    for change in story.changes:
+        histories.add([change])
+        assert len(histories.items()) <= 100
+    assert histories.items() == [
+        item for item in story.histories().items() if crc32(item[0]) in histories.checksums
+    ]
+
+
+def test_a_waiting_value_stays_with_its_key_when_other_keys_are_dropped() -> None:
+    story = Story()
+    for turn in range(4):
+        for number in range(20):
+            story.put(f"key/{number}", f"{number} turn{turn}")
+    story.put("one key too many", "")
+    for number in range(20):
+        story.put(f"key/{number}", f"turn3 {number}")
+    histories = Histories(keys_max=20)
+    for change in story.changes:
+        histories.add([change])
+    found = [(each.compared, each.reordered) for _, each in histories.items() if each.puts > 1]
+    assert len(found) < 20
+    assert set(found) == {(1, 1)}
+
+
+def test_the_values_in_memory_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(history, "SAMPLES_BYTES_MAX", 1000)
+    story = Story()
+    for number in range(400):
+        story.put(f"key/{number // 4}", f"{number:100}")
+    assert sum(map(len, story.histories()._samples.values())) <= 1000
+
+
+@given(
+    st.lists(st.tuples(st.sampled_from("abcdef"), st.sampled_from([None, "", "1", "1 2"]))),
+    st.integers(0, 10),
+    st.integers(1, 6),
+)
+def test_two_halves_have_the_sums_of_the_whole(
+    writes: list[tuple[str, str | None]], middle: int, keys_max: int
+) -> None:
+    story = Story()
+    for number, (key, value) in enumerate(writes):
+        if value is None:
+            story.delete(key)
+        else:
+            story.put(key, value, lease=number % 3)
+    older, newer = Histories(keys_max=keys_max), Histories(keys_max=keys_max)
+    older.add(story.changes[:middle])
+    newer.add(story.changes[middle:])
+    older.merge(pickle.loads(pickle.dumps(newer)))
+    whole = Histories(older.checksums)
+    whole.add(story.changes)
+    sums = attrgetter("revisions", "size", "live_size", "deletes", "lease")
+    assert [(k, sums(h)) for k, h in older.items()] == [(k, sums(h)) for k, h in whole.items()]
+    assert older.size == whole.size
+
+
+def test_the_tree_is_divided_at_the_separator_of_each_level() -> None:
+    story = Story()
+    for number in range(30):
+        story.put(f"/registry/pods/shop/pod-{number}", "x" * 100)
+        story.put(f"app:users:{number}", "x" * 50)
+    root = tree(list(story.histories().items()))
+    assert root.keys == 60
+    assert [part.prefix for part in root.parts] == [b"/registry/pods/shop/pod-", b"app:users:"]
+    only = tree(list(story.histories().items()), b"app:")
+    assert (only.prefix, only.keys) == (b"app:users:", 30)

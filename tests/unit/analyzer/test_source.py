@@ -1,0 +1,108 @@
+"""A database is read while its member goes on writing."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from pathlib import Path
+
+import lmdb
+import pytest
+
+from esker.analyzer import analysis
+from esker.analyzer.analysis import analyse
+from esker.analyzer.source import SourceError, open_source
+from esker.bbolt.writer import BboltWriter
+from esker.mvcc.revision import row_key
+from esker.node.storage.etcd_files.convert import to_esker
+from tests.etcd_snapshots import unpack
+from tests.unit.analyzer.story import Story
+
+WRITE = """
+import sys, lmdb
+from esker.mvcc.record import encode_put
+from esker.mvcc.revision import row_key
+
+first, last = map(int, sys.argv[2:])
+with lmdb.open(sys.argv[1], map_size=64 << 20, max_dbs=8) as member:
+    rows, *_ = (member.open_db(name) for name in (b"key", b"meta", b"lease"))
+    with member.begin(write=True, db=rows) as txn:
+        for revision in range(first, last):
+            txn.put(row_key(revision, 0), encode_put(2, revision - 1, 0, b"k", bytes(1 << 20)))
+"""
+"""LMDB opens a database only once in a process, so the member needs a process of its own."""
+
+
+@pytest.mark.slow
+def test_the_file_may_grow_while_it_is_read(tmp_path: Path) -> None:
+    """LMDB's default would map 10 MiB, and then refuse a larger file."""
+    directory = tmp_path / "member" / "backend" / "g1"
+    directory.mkdir(parents=True)
+    (directory.parent / "CURRENT").write_text("g1\n")
+
+    def write(first: int, last: int) -> None:
+        command = [sys.executable, "-c", WRITE, str(directory), str(first), str(last)]
+        subprocess.run(command, check=True)
+
+    write(2, 3)
+    with open_source(str(tmp_path)) as source:
+        write(3, 14)
+        assert sum(map(len, source.changes())) == 12
+
+
+def test_a_database_of_another_program_is_refused(tmp_path: Path) -> None:
+    path = str(tmp_path / "db")
+    with lmdb.open(path, subdir=False, max_dbs=1) as other:
+        other.open_db(b"names")
+    with pytest.raises(SourceError, match="neither a database of etcd nor"), open_source(path):
+        pass
+
+
+def etcd_file(path: Path, record: bytes) -> Path:
+    """Write a file of etcd with 1000 equal records."""
+    with path.open("wb") as file:
+        writer = BboltWriter(file)
+        writer.add_bucket(b"key", [(row_key(main, 0), record) for main in range(1, 1001)])
+        writer.finish()
+    return path
+
+
+def test_all_changes_of_a_file_of_etcd_are_read(tmp_path: Path) -> None:
+    with open_source(str(etcd_file(tmp_path / "db", b"\n\x01k*\x01v"))) as source:
+        changes = [change for part in source.changes() for change in part]
+        assert changes == [(row_key(main, 0), b"k", b"v", 0, 23) for main in range(1, 1001)]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["registry-3.4", "lock-3.6", "kubernetes-3.6", "mixed-3.6"])
+@pytest.mark.parametrize("converted", [False, True])
+def test_two_processes_find_the_same_as_one(
+    name: str, converted: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    path = str(unpack(name, tmp_path))
+    if converted:
+        to_esker(path, path + ".esker", lambda *_: None)
+        path += ".esker"
+    one = analysis.analyse(path, b"", lambda *_: None)
+    monkeypatch.setattr(analysis, "SHARED_BYTES", 0)
+    assert analysis.analyse(path, b"", lambda *_: None) == one
+    assert one.findings
+
+
+def test_a_damaged_row_of_etcd_is_reported(tmp_path: Path) -> None:
+    with (
+        pytest.raises(SourceError, match="the record of revision 1 is damaged"),
+        open_source(str(etcd_file(tmp_path / "db", b"\n\x01k*\x05v"))) as source,
+    ):
+        list(source.changes())
+
+
+def test_a_defragmentation_never_returns_the_whole_file(tmp_path: Path) -> None:
+    story = Story()
+    story.leases = dict.fromkeys(range(1, 1000), 60)
+    empty = analyse(story.file(tmp_path / "empty"), b"", lambda done, total: None)
+    for number in range(100):
+        story.put(f"key{number}", bytes(1000))
+        story.delete(f"key{number}")
+    report = analyse(story.file(tmp_path / "full"), b"", lambda done, total: None)
+    assert abs(report.sums.file - report.defragmentation_frees - empty.sums.file) <= 4096

@@ -1,0 +1,55 @@
+"""Writing bbolt files: the reader finds the same rows, and bbolt's own rules hold."""
+
+from __future__ import annotations
+
+from io import BytesIO
+
+import pytest
+
+from esker.bbolt.layout import BRANCH, FREELIST, LEAF, META
+from esker.bbolt.reader import BboltFile
+from esker.bbolt.writer import BboltWriter
+
+Rows = list[tuple[bytes, bytes]]
+
+TREES: dict[str, Rows] = {
+    "empty": [],
+    "one row": [(b"a", b"")],
+    "large values": [(b"%d" % number, b"x" * number * 3000) for number in range(1, 9)],
+    "long keys": [(b"%03d" % number + b"k" * 3000, b"") for number in range(30)],
+    "three levels": [(b"%06d" % number + b"k" * 400, b"v" * 3000) for number in range(400)],
+    **{
+        f"{size} full pages": [(b"%06d" % number, b"v" * 4000) for number in range(size)]
+        for size in (1, 2, 3, 184, 185, 186, 187, 188)
+    },
+}
+
+
+def write(**buckets: Rows) -> BboltFile:
+    file = BytesIO()
+    writer = BboltWriter(file)
+    for name, rows in buckets.items():
+        writer.add_bucket(name.encode(), rows)
+    writer.finish()
+    return BboltFile(file.getvalue())
+
+
+@pytest.mark.parametrize("rows", TREES.values(), ids=TREES)
+def test_the_reader_finds_the_same_rows(rows: Rows) -> None:
+    file = write(a=[(b"first", b"bucket")], b=rows, c=[(b"last", b"bucket")])
+    assert file.buckets == [b"a", b"b", b"c"]
+    assert [row for leaf in file.leaves(b"b") for row in leaf.rows] == rows
+
+
+@pytest.mark.parametrize("rows", TREES.values(), ids=TREES)
+def test_a_branch_has_two_children(rows: Rows) -> None:
+    """bbolt panics when it deletes from a branch with only one."""
+    file = write(b=rows)
+    number, kinds = 3, []
+    while number < file.page_count:
+        page = file.page(number)
+        assert page.kind in (BRANCH, LEAF)
+        assert page.kind == LEAF or page.elements > 1
+        kinds.append(page.kind)
+        number += len(page.data) // file.page_size
+    assert not {META, FREELIST} & set(kinds)

@@ -1,0 +1,97 @@
+"""The questions of `eskerctl doctor`, to members that get a write after each answer."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+import pytest
+
+from esker.ctl.__main__ import run
+from esker.ctl.client import CallError, Client, Unreachable
+
+Captured = pytest.CaptureFixture[str]
+DOCTOR = ["doctor", "--seconds=0.1"]
+
+
+class BusyMembers:
+    """Answers like etcd 3.5, or like esker. The member with the URL `damaged` has other data."""
+
+    def __init__(self) -> None:
+        self.urls = [["a"], ["b"], ["c"]]
+        self.is_esker = False
+        self.damaged = ""
+        self.revision, self.writes, self.compacted = 10, 1, -1
+        self.quota = 1000
+
+    def call(self, path: str, body: Mapping[str, Any], url: str = "") -> Any:
+        if url == "closed":
+            raise Unreachable([url])
+        if path == "cluster/member/list":
+            return {"members": [{"clientURLs": urls} for urls in self.urls]}
+        newest = self.revision = self.revision + self.writes
+        header = {"header": {"revision": newest}}
+        if path != "maintenance/hashkv":
+            return {**header, "leader": 1, "dbSize": 300, "dbSizeInUse": 100}
+        asked = int(body.get("revision", 0))
+        if 0 < asked <= self.compacted:
+            raise CallError("etcdserver: mvcc: required revision has been compacted", 400)
+        revision = asked or newest
+        named = {"hash_revision": revision} if self.is_esker else {}
+        value = 2 * revision + (url == self.damaged)
+        return {**header, **named, "hash": value, "compact_revision": self.compacted}
+
+    def page(self, path: str, _url: str) -> bytes:
+        if path == "/version":
+            return b'{"esker":"1"}' if self.is_esker else b"{}"
+        return b"etcd_server_quota_backend_bytes %d" % self.quota
+
+
+@pytest.fixture
+def members(monkeypatch: pytest.MonkeyPatch) -> BusyMembers:
+    members = BusyMembers()
+    monkeypatch.setattr(Client, "call", members.call)
+    monkeypatch.setattr(Client, "page", members.page)
+    return members
+
+
+@pytest.mark.parametrize("is_esker", [False, True])
+def test_hashes_are_compared_while_clients_write(
+    members: BusyMembers, is_esker: bool, capsys: Captured
+) -> None:
+    members.is_esker = is_esker
+    assert run(DOCTOR) == 0
+    members.damaged = "b"
+    assert run(DOCTOR) == 1
+    assert "different data" in capsys.readouterr().out
+
+
+def test_after_a_compaction_only_hashes_of_the_same_revision_are_compared(
+    members: BusyMembers, capsys: Captured
+) -> None:
+    members.compacted = 1000
+    assert run(DOCTOR) == 0
+    members.writes, members.damaged = 0, "b"
+    assert run(DOCTOR) == 1
+    assert "different data" in capsys.readouterr().out
+
+
+def test_a_member_with_several_urls_counts_once(members: BusyMembers, capsys: Captured) -> None:
+    members.urls = [["a", "also-a"], ["closed", "b"], ["c"]]
+    assert run(DOCTOR) == 0
+    assert capsys.readouterr().out.splitlines() == [
+        *(
+            f"{url}: 700 B of the quota (1.0 kB) are left. The database does not grow."
+            for url in "acb"
+        ),
+        "3 members were examined. No problem was found.",
+    ]
+
+
+@pytest.mark.parametrize("quota", [-1, 2**63 - 1], ids=["etcd", "esker"])
+def test_a_member_without_a_quota_is_not_full(
+    members: BusyMembers, quota: int, capsys: Captured
+) -> None:
+    members.quota = quota
+    assert run(DOCTOR) == 0
+    assert "a: no quota is known." in capsys.readouterr().out

@@ -1,0 +1,161 @@
+"""`eskerctl quota`: sizes in several units, and one line for each result."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+import pytest
+
+from esker.ctl.__main__ import run
+from esker.ctl.client import CallError, Client
+from esker.ctl.quota import bytes_of
+
+Captured = pytest.CaptureFixture[str]
+HEADER = {"cluster_id": "7", "member_id": "9", "revision": "3", "raft_term": "2"}
+
+
+@pytest.fixture
+def asked(monkeypatch: pytest.MonkeyPatch) -> list[Mapping[str, Any]]:
+    """The requests. The answer repeats the requested quota, or has that of a flag."""
+    bodies: list[Mapping[str, Any]] = []
+
+    def call(_: Client, path: str, body: Mapping[str, Any]) -> Any:
+        assert path == "maintenance/quota"
+        bodies.append(body)
+        replicated = {"replicated": True} if "quota" in body else {}
+        return {"header": HEADER, "quota": body.get("quota", "2147483648"), **replicated}
+
+    monkeypatch.setattr(Client, "call", call)
+    return bodies
+
+
+@pytest.mark.parametrize(
+    ("line", "body", "printed"),
+    [
+        (
+            "quota",
+            {},
+            "2147483648 bytes (2.1 GB), from --quota-backend-bytes of the member that answered",
+        ),
+        (
+            "quota 64MiB",
+            {"action": "SET", "quota": "67108864"},
+            "67108864 bytes (67 MB), for all members",
+        ),
+        (
+            "quota --reset",
+            {"action": "RESET"},
+            "2147483648 bytes (2.1 GB), from --quota-backend-bytes of the member that answered",
+        ),
+        (
+            "quota 5MB -w json",
+            {"action": "SET", "quota": "5000000"},
+            '{"header":{"cluster_id":7,"member_id":9,"revision":3,"raft_term":2},'
+            '"quota":5000000,"replicated":true}',
+        ),
+        (
+            "quota -w fields",
+            {},
+            '"ClusterID" : 7\n"MemberID" : 9\n"Revision" : 3\n"RaftTerm" : 2\n'
+            '"Quota" : 2147483648\n"Replicated" : false',
+        ),
+    ],
+)
+def test_output(
+    asked: list[Mapping[str, Any]],
+    capsys: Captured,
+    line: str,
+    body: Mapping[str, Any],
+    printed: str,
+) -> None:
+    assert run(line.split()) == 0
+    assert asked == [body]
+    assert capsys.readouterr().out == printed + "\n"
+
+
+@pytest.mark.parametrize(
+    ("size", "count"),
+    [
+        ("4294967296", 4 << 30),
+        ("4g", 4 << 30),
+        ("4GiB", 4 << 30),
+        ("4 GB", 4 * 10**9),
+        ("0.5T", 1 << 39),
+        ("100b", 100),
+        ("999999999999999999", 10**18 - 1),
+    ],
+)
+def test_sizes(size: str, count: int) -> None:
+    assert bytes_of(size) == count
+
+
+@pytest.mark.parametrize(
+    ("arguments", "complaint"),
+    [
+        (["much"], "'much' is not a size such as 4GiB, 500MB or 4294967296"),
+        (["4PB"], "'4PB' is not a size such as 4GiB, 500MB or 4294967296"),
+        (["1e9"], "'1e9' is not a size such as 4GiB, 500MB or 4294967296"),
+        (["4,5GB"], "'4,5GB' is not a size such as 4GiB, 500MB or 4294967296"),
+        (["--", "-1"], "'-1' is not a size such as 4GiB, 500MB or 4294967296"),
+        (["4GB", "--reset"], "--reset needs no size"),
+        (["4GB", "-w", "table"], "table not supported as output format"),
+    ],
+)
+def test_bad_input_is_refused_before_anything_changes(
+    asked: list[Mapping[str, Any]], capsys: Captured, arguments: list[str], complaint: str
+) -> None:
+    assert run(["quota", *arguments]) != 0
+    assert asked == []
+    assert capsys.readouterr().err == f"Error: {complaint}\n"
+
+
+def test_a_member_without_a_quota(monkeypatch: pytest.MonkeyPatch, capsys: Captured) -> None:
+    monkeypatch.setattr(Client, "call", lambda *_: {"quota": "9223372036854775807"})
+    assert run(["quota"]) == 0
+    line = "no quota, from --quota-backend-bytes of the member that answered\n"
+    assert capsys.readouterr().out == line
+
+
+def test_etcd_has_no_such_call(monkeypatch: pytest.MonkeyPatch, capsys: Captured) -> None:
+    def call(*_: object) -> Any:
+        raise CallError("Not Found", 404, 5)
+
+    monkeypatch.setattr(Client, "call", call)
+    assert run(["quota", "4GB"]) == 1
+    assert "restart each member with --quota-backend-bytes" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("facts", "sentence"),
+    [
+        (
+            {"quota": "4000000", "in_use": "4100000"},
+            "4.1 MB of the quota of 4.0 MB are in use. See `eskerctl space` and `eskerctl space"
+            " recover`.",
+        ),
+        (
+            {
+                "quota": "4000000",
+                "in_use": "4100000",
+                "reclaimable": "3000000",
+                "largest_prefix": "/jobs/",
+                "largest_prefix_bytes": "3500000",
+            },
+            "4.1 MB of the quota of 4.0 MB are in use, of which a compaction frees 3.0 MB. The"
+            " largest prefix is /jobs/ with 3.5 MB. See `eskerctl space` and `eskerctl space"
+            " recover`.",
+        ),
+    ],
+)
+def test_a_refused_put_says_why(
+    monkeypatch: pytest.MonkeyPatch, capsys: Captured, facts: dict[str, str], sentence: str
+) -> None:
+    text = "etcdserver: mvcc: database space exceeded"
+
+    def call(*_: object) -> Any:
+        raise CallError(text, 429, 8, facts)
+
+    monkeypatch.setattr(Client, "call", call)
+    assert run(["put", "a", "b"]) == 1
+    assert capsys.readouterr().err == f"Error: {text}\n{sentence}\n"

@@ -1,0 +1,142 @@
+"""The reasons that eskerctl gives when a secure connection fails, and the check of its files."""
+
+from __future__ import annotations
+
+import ssl
+import threading
+from collections.abc import Callable, Iterator
+from http.server import BaseHTTPRequestHandler, HTTPServer
+from pathlib import Path
+
+import pytest
+
+from esker.ctl.__main__ import run
+from esker.ctl.client import Client, Settings, Unreachable
+from esker.ctl.tls import (
+    CLOSED,
+    NEEDS_CERTIFICATE,
+    REFUSES_CERTIFICATE,
+    BadFile,
+    Files,
+    make_context,
+)
+from tests.cluster.certificates import Authority
+
+Serve = Callable[..., str]
+
+
+class Handler(BaseHTTPRequestHandler):
+    def do_POST(self) -> None:
+        self.rfile.read(int(self.headers["Content-Length"]))
+        self.send_response(200)
+        self.end_headers()
+        self.wfile.write(b"{}")
+
+    def log_message(self, *_: object) -> None:
+        """Print no log."""
+
+
+class Server(HTTPServer):
+    def handle_error(self, *_: object) -> None:
+        """Print nothing about a client that has given up."""
+
+
+@pytest.fixture
+def authority(tmp_path: Path) -> Authority:
+    return Authority(tmp_path)
+
+
+@pytest.fixture
+def serve(authority: Authority) -> Iterator[Serve]:
+    """Starts an HTTPS server. With `ask`, clients need a certificate of the same authority."""
+    servers: list[tuple[HTTPServer, threading.Thread]] = []
+
+    def start(*, ask: bool = False, newest: ssl.TLSVersion = ssl.TLSVersion.TLSv1_3) -> str:
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        context.load_cert_chain(*authority.issue("server"))
+        context.maximum_version = newest
+        if ask:
+            context.verify_mode = ssl.CERT_REQUIRED
+            context.load_verify_locations(authority.certificate)
+        server = Server(("127.0.0.1", 0), Handler)
+        server.socket = context.wrap_socket(server.socket, server_side=True)
+        thread = threading.Thread(target=server.serve_forever, kwargs={"poll_interval": 0.01})
+        thread.start()
+        servers.append((server, thread))
+        return f"127.0.0.1:{server.server_port}"
+
+    yield start
+    for server, thread in servers:
+        server.shutdown()
+        thread.join()
+        server.server_close()
+
+
+def files(authority: Authority, name: str = "") -> Files:
+    pair = map(str, authority.issue(name)) if name else ()
+    return Files(str(authority.certificate), *pair)
+
+
+def failure(endpoint: str, files: Files) -> str:
+    with pytest.raises(Unreachable) as raised:
+        Client(Settings(endpoints=(endpoint,), files=files)).call("kv/range", {})
+    return str(raised.value)
+
+
+def test_a_client_with_a_certificate(serve: Serve, authority: Authority) -> None:
+    client = Client(Settings(endpoints=(serve(ask=True),), files=files(authority, "client")))
+    assert client.call("kv/range", {}) == {}
+
+
+@pytest.mark.parametrize("newest", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
+def test_the_server_wants_a_certificate(
+    serve: Serve, authority: Authority, newest: ssl.TLSVersion
+) -> None:
+    endpoint = serve(ask=True, newest=newest)
+    assert failure(endpoint, files(authority)).endswith((f"{NEEDS_CERTIFICATE})", f"{CLOSED})"))
+
+
+def test_the_certificate_of_another_authority(
+    serve: Serve, authority: Authority, tmp_path: Path
+) -> None:
+    stranger = files(Authority(tmp_path / "other", "stranger"), "client")
+    told = failure(serve(ask=True), stranger._replace(ca=str(authority.certificate)))
+    assert REFUSES_CERTIFICATE in told or CLOSED in told
+    told = failure(serve(), stranger)
+    assert "the certificate of the server is not valid" in told
+    assert "--cacert names the CA" in told
+
+
+def test_a_server_without_tls(authority: Authority) -> None:
+    with Server(("127.0.0.1", 0), Handler) as server:
+        thread = threading.Thread(target=server.handle_request)
+        thread.start()
+        told = failure(f"127.0.0.1:{server.server_port}", files(authority))
+        thread.join()
+    assert "the server does not use TLS" in told
+
+
+def test_the_files_are_checked(authority: Authority, tmp_path: Path) -> None:
+    certificate, key = map(str, authority.issue("first"))
+    other_key = str(authority.issue("second")[1])
+    nonsense = tmp_path / "nonsense"
+    nonsense.write_text("nonsense")
+    for given, problem in (
+        (Files(cert=certificate), "a client certificate needs its key"),
+        (Files(key=key), "a client certificate needs its key"),
+        (Files(ca="missing"), "open missing: no such file or directory"),
+        (Files(ca=str(tmp_path)), "is a directory"),
+        (Files(ca=str(nonsense)), "has no certificate in the PEM format"),
+        (Files(cert=certificate, key=str(nonsense)), "is not in the PEM format"),
+        (Files(cert=certificate, key=other_key), "does not belong to the certificate"),
+    ):
+        with pytest.raises(BadFile, match=problem):
+            make_context(given, skip_verify=False)
+
+
+def test_a_wrong_file_is_found_before_a_connection(
+    authority: Authority, capsys: pytest.CaptureFixture[str]
+) -> None:
+    code = run(["get", "a", "--endpoints=127.0.0.1:1", f"--cert={authority.certificate}"])
+    assert code == 128
+    assert "a client certificate needs its key" in capsys.readouterr().err

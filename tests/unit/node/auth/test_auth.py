@@ -1,0 +1,439 @@
+"""Authentication on the asked member: letting in, and what happens when users change meanwhile."""
+
+from __future__ import annotations
+
+import asyncio
+from base64 import b64encode
+from collections.abc import AsyncIterator, Callable
+from functools import partial
+from typing import Any
+
+import bcrypt
+import pytest
+
+from esker.node.api import errors
+from esker.node.api.log_messages import UserAddRequest
+from esker.node.api.messages import (
+    AuthDisableRequest,
+    AuthEnableRequest,
+    AuthenticateRequest,
+    AuthRoleAddRequest,
+    AuthRoleGrantPermissionRequest,
+    AuthRoleRevokePermissionRequest,
+    AuthUserAddRequest,
+    AuthUserDeleteRequest,
+    AuthUserGrantRoleRequest,
+    AuthUserRevokeRoleRequest,
+    LeaseGrantRequest,
+    Permission,
+    PermissionType,
+    PutRequest,
+    RangeRequest,
+    RequestOp,
+    TxnRequest,
+)
+from esker.node.apply.requests import CLUSTER, Identity
+from esker.node.server.http.connection import HttpConnection
+from tests.unit.node.auth_fixture import HASH
+from tests.unit.node.lone_member import LoneMember
+
+ROOT_PASSWORD, ALICE_PASSWORD = "r00t-secret", "alice-secret"
+
+
+@pytest.fixture
+async def member() -> AsyncIterator[LoneMember]:
+    """Authentication is on; alice may read and write `a`, bob has no password."""
+    member = LoneMember()
+    await member.start()
+    for path, body in (
+        ("user/add", {"name": "root", "password": ROOT_PASSWORD}),
+        ("user/grant", {"user": "root", "role": "root"}),
+        ("user/add", {"name": "alice", "password": ALICE_PASSWORD}),
+        ("user/add", {"name": "bob", "options": {"no_password": True}}),
+        ("role/add", {"name": "a"}),
+        ("role/grant", {"name": "a", "perm": {"permType": "READWRITE", "key": "YQ=="}}),
+        ("user/grant", {"user": "alice", "role": "a"}),
+        ("enable", {}),
+    ):
+        assert (await member.ask("/auth/" + path, body))[0] == 200
+    yield member
+    await member.stop()
+
+
+async def authenticate(member: LoneMember, name: str, password: str) -> tuple[int, str]:
+    """(status, token or the error's text)."""
+    status, body = await member.ask("/auth/authenticate", {"name": name, "password": password})
+    return status, body.get("token") or body["message"]
+
+
+FAILED = (400, "etcdserver: authentication failed, invalid user ID or password")
+
+
+async def test_a_password_is_worth_a_token(member: LoneMember) -> None:
+    status, token = await authenticate(member, "alice", ALICE_PASSWORD)
+    assert status == 200
+    for text in (token, "Bearer " + token):
+        assert (await member.ask("/kv/put", {"key": "YQ==", "value": ""}, text))[0] == 200
+    assert await member.ask("/auth/user/get", {"name": "alice"}, token) == (
+        200,
+        {
+            "header": {"cluster_id": "17", "member_id": "5", "revision": "3", "raft_term": "2"},
+            "roles": ["a"],
+        },
+    )
+
+
+@pytest.mark.parametrize(
+    ("name", "password", "answer"),
+    [
+        ("alice", "wrong", FAILED),
+        ("alice", "", FAILED),
+        ("nobody", "", FAILED),
+        ("", "", FAILED),
+        ("alice", ALICE_PASSWORD + "x" * 100, FAILED),
+        ("n" * 300, "x", FAILED),
+        ("bob", "", (500, "auth: authentication failed, password was given for no password user")),
+    ],
+)
+async def test_wrong_names_and_passwords(
+    member: LoneMember, name: str, password: str, answer: tuple[int, str]
+) -> None:
+    assert await authenticate(member, name, password) == answer
+
+
+async def test_authenticating_fails_while_authentication_is_off(member: LoneMember) -> None:
+    await member.change(AuthDisableRequest())
+    answer = (400, "etcdserver: authentication is not enabled")
+    assert await authenticate(member, "alice", ALICE_PASSWORD) == answer
+
+
+def changing_meanwhile(member: LoneMember, *changes: Any) -> None:
+    """The next passwords are compared while these changes are applied, one by each."""
+    matches = member.parts.passwords.matches
+    left = list(changes)
+
+    async def slow(password: str, hashed: bytes) -> bool:
+        same = await matches(password, hashed)
+        if left:
+            await member.change(left.pop(0))
+        return same
+
+    member.parts.passwords.matches = slow  # type: ignore[method-assign]
+
+
+async def test_users_that_change_meanwhile_are_looked_at_again(member: LoneMember) -> None:
+    changing_meanwhile(member, AuthRoleAddRequest("b"), AuthRoleAddRequest("c"))
+    assert (await authenticate(member, "alice", ALICE_PASSWORD))[0] == 200
+
+
+async def test_a_user_that_is_deleted_meanwhile_is_not_let_in(member: LoneMember) -> None:
+    changing_meanwhile(member, AuthUserDeleteRequest("alice"))
+    assert await authenticate(member, "alice", ALICE_PASSWORD) == FAILED
+
+
+async def test_a_change_between_password_and_log_is_seen(member: LoneMember) -> None:
+    """The entry that lets in was written before the change, and comes after it."""
+    propose = member.driver.propose
+    changes = [AuthRoleAddRequest("b")]
+    running = []
+
+    def later(data: bytes, request_id: int) -> None:
+        if changes and data[0] & 0x7F == 13:
+            running.append(asyncio.ensure_future(member.change(changes.pop())))
+            asyncio.get_running_loop().call_later(0.02, propose, data, request_id)
+        else:
+            propose(data, request_id)
+
+    member.driver.propose = later  # type: ignore[method-assign]
+    status, token = await authenticate(member, "alice", ALICE_PASSWORD)
+    assert status == 200
+    assert changes == []
+    assert member.auth.identify(token, "").user == "alice"
+
+
+async def test_an_empty_new_password_locks_the_user_out(member: LoneMember) -> None:
+    token = await member.record_login("root")
+    for password, answer in (("", FAILED[0]), ("new", 200)):
+        body = {"name": "alice", "password": password}
+        assert (await member.ask("/auth/user/changepw", body, token))[0] == 200
+        assert (await authenticate(member, "alice", password))[0] == answer
+
+
+async def test_a_hash_may_be_brought_along(member: LoneMember) -> None:
+    token = await member.record_login("root")
+    hashed = b64encode(bcrypt.hashpw(b"brought", bcrypt.gensalt(4))).decode()
+    body = {"name": "carol", "hashedPassword": hashed}
+    assert (await member.ask("/auth/user/add", body, token))[0] == 200
+    assert (await authenticate(member, "carol", "brought"))[0] == 200
+    costly = b64encode(b"$2b$31$" + b"a" * 53).decode()
+    for text in ("%%%", "YQ==", "é", costly, hashed[:-4]):
+        body = {"name": "dave", "hashedPassword": text}
+        assert (await member.ask("/auth/user/add", body, token))[0] == 400
+
+
+@pytest.mark.parametrize(
+    ("path", "body", "text"),
+    [
+        ("user/add", {"name": "x", "password": "p" * 73}, "a password has at most 72 bytes"),
+        ("user/add", {"name": "x" * 256, "password": "p"}, "a name of more than 255 bytes"),
+        ("user/add", {"name": "", "password": "p"}, "user name is empty"),
+        ("user/add", {"name": "alice", "password": "p"}, "user name already exists"),
+        ("user/changepw", {"name": "x", "password": "p"}, "user name not found"),
+        ("user/changepw", {"name": "alice", "password": "é" * 37}, "at most 72 bytes"),
+        ("user/get", {"name": "x"}, "user name not found"),
+        ("role/get", {"role": "x"}, "role name not found"),
+        ("role/grant", {"name": "a"}, "permission not given"),
+        ("role/grant", {"name": "a", "perm": {}}, "invalid auth management"),
+        ("role/grant", {"name": "a", "perm": {"key": "Yg==", "range_end": "YQ=="}}, "management"),
+        ("role/grant", {"name": "a", "perm": {"key": "YQ==", "permType": 7}}, "7"),
+        ("role/grant", {"name": "a", "perm": {"key": "YQ==", "permType": "ALL"}}, "ALL"),
+    ],
+)
+async def test_a_refused_change_has_no_effect(
+    member: LoneMember, path: str, body: dict[str, Any], text: str
+) -> None:
+    token = await member.record_login("root")
+    before = member.auth.revision
+    status, answer = await member.ask("/auth/" + path, body, token)
+    assert status == 400
+    assert text in answer["message"]
+    assert member.auth.revision == before
+
+
+async def test_half_a_character_is_malformed(member: LoneMember) -> None:
+    for body in ({"name": "\ud800"}, {"name": "alice", "password": "\udfff"}):
+        status, answer = await member.ask("/auth/authenticate", body)
+        assert (status, answer["code"]) == (400, 3)
+
+
+async def test_status_and_lists(member: LoneMember) -> None:
+    _, status = await member.ask("/auth/status")
+    assert (status["enabled"], status["authRevision"]) == (True, str(member.auth.revision))
+    token = await member.record_login("root")
+    assert (await member.ask("/auth/user/list", {}, token))[1]["users"] == ["alice", "bob", "root"]
+    assert (await member.ask("/auth/role/list", {}, token))[1]["roles"] == ["a"]
+    _, role = await member.ask("/auth/role/get", {"role": "a"}, await member.record_login("alice"))
+    assert role["perm"] == [{"permType": "READWRITE", "key": "YQ=="}]
+    await member.change(AuthDisableRequest())
+    assert "enabled" not in (await member.ask("/auth/status"))[1]
+
+
+# -- the identity of a client
+
+
+@pytest.mark.parametrize("header", ["Authorization", "Grpc_Metadata_Token", "grpc_metadata_token"])
+@pytest.mark.parametrize("scheme", ["", "Bearer "])
+async def test_headers_that_carry_a_token(member: LoneMember, header: str, scheme: str) -> None:
+    token = await member.record_login("root")
+    status, users = await member.ask("/auth/user/list", {}, **{header: scheme + token})
+    assert (status, users["users"]) == (200, ["alice", "bob", "root"])
+    assert (await member.ask("/auth/user/list", {}, **{header: scheme + "bogus.1"}))[0] == 401
+
+
+async def test_a_certificate_stands_for_its_user(member: LoneMember) -> None:
+    auth = member.auth
+    assert auth.identify("", "bob") == Identity("bob", auth.revision)
+    with pytest.raises(errors.PermissionDenied):
+        auth.identify("", "mallory")
+    with pytest.raises(errors.PermissionDenied):
+        auth.identify("", "x" * 1000)
+    with pytest.raises(errors.InvalidAuthToken):
+        auth.identify("bogus", "bob")
+    with pytest.raises(errors.UserEmpty):
+        auth.identify("", "")
+
+
+@pytest.mark.parametrize(
+    ("origin", "status"),
+    [({}, 200), ({"Origin": "http://console"}, 200), ({"Origin": "http://evil"}, 400)],
+)
+async def test_a_web_page_has_no_use_of_its_readers_certificate(
+    origin: dict[str, str], status: int
+) -> None:
+    member = LoneMember(cors=("*", "http://console"))
+    connect = partial(HttpConnection, member.client_port.http.clients, lambda _: "root")
+    listener = await asyncio.get_running_loop().create_server(connect, "127.0.0.1", 0)
+    member.address = listener.sockets[0].getsockname()
+    await member.change(
+        UserAddRequest("root"), AuthUserGrantRoleRequest("root", "root"), AuthEnableRequest()
+    )
+    assert (await member.ask("/kv/put", {"key": "aw=="}, **origin))[0] == status
+    assert (await member.ask("/auth/user/list", {}, **origin))[0] == status
+    assert len(member.parts.replica.store.range(b"k").kvs) == (status == 200)
+    listener.close()
+    await member.stop()
+
+
+async def test_an_asker_is_who_they_were_after_a_role_change(member: LoneMember) -> None:
+    auth = member.auth
+    token = await member.record_login("alice")
+    caller = auth.identify(token, "")
+    assert auth.current(caller) is caller
+    assert auth.current(None) is None
+    await member.change(AuthRoleAddRequest("b"))
+    assert auth.current(caller) == caller._replace(revision=caller.revision + 1)
+    assert auth.current(CLUSTER) is CLUSTER
+    await member.change(AuthUserDeleteRequest("alice"), UserAddRequest("alice", HASH))
+    with pytest.raises(errors.AuthOldRevision):
+        auth.current(caller)
+
+
+async def test_checked_keys(member: LoneMember) -> None:
+    auth = member.auth
+    caller = auth.identify(await member.record_login("alice"), "")
+    auth.check_keys(caller, [b"a", b"a"])
+    auth.check_keys(CLUSTER, [b"z"])
+    with pytest.raises(errors.PermissionDenied):
+        auth.check_keys(caller, [b"a", b"z"])
+    with pytest.raises(errors.UserEmpty):
+        auth.check_keys(None, [])
+    with pytest.raises(errors.AuthOldRevision):
+        auth.check_keys(caller._replace(revision=1), [b"a"])
+    await member.change(AuthDisableRequest())
+    auth.check_keys(None, [b"z"])
+
+
+async def test_checked_leases(member: LoneMember) -> None:
+    auth = member.auth
+    caller = auth.identify(await member.record_login("alice"), "")
+    await member.change(LeaseGrantRequest(60, 7), LeaseGrantRequest(60, 8))
+    await member.change(PutRequest(b"a", lease=7), PutRequest(b"z", lease=8))
+    for lease in (7, 9):
+        auth.check_lease(caller, lease)
+    with pytest.raises(errors.PermissionDenied):
+        auth.check_lease(caller, 8)
+    with pytest.raises(errors.AuthOldRevision):
+        auth.check_lease(caller._replace(revision=1), 7)
+
+
+async def test_many_renewals_look_at_the_keys_of_a_lease_once(
+    member: LoneMember, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    auth, lessor = member.auth, member.parts.replica.applier.lessor
+    caller = auth.identify(await member.record_login("alice"), "")
+    await member.change(LeaseGrantRequest(60, 7), PutRequest(b"a", lease=7))
+    attached, looks = lessor.attached, list[int]()
+    monkeypatch.setattr(lessor, "attached", lambda lease: looks.append(lease) or attached(lease))
+    for _ in range(200):
+        auth.check_lease(caller, 7)
+    assert looks == [7]
+
+
+# -- reads that no log sees
+
+
+async def wait_for_result(ask: Callable[..., None], request: Any, caller: Identity | None) -> Any:
+    future: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
+    ask(request, future.set_result, caller)
+    return await future
+
+
+READS = [
+    RangeRequest(b"a"),
+    RangeRequest(b"a", serializable=True),
+    TxnRequest(success=[RequestOp(request_range=RangeRequest(b"a"))]),
+    TxnRequest(success=[RequestOp(request_range=RangeRequest(b"a", serializable=True))]),
+]
+
+
+@pytest.mark.parametrize("request_", READS)
+async def test_a_read_is_judged_when_it_is_done(member: LoneMember, request_: Any) -> None:
+    parts = member.parts
+    ask = parts.reader.read
+    caller = member.auth.identify(await member.record_login("alice"), "")
+    assert (await wait_for_result(ask, request_, caller)).revision == 1
+    assert isinstance(await wait_for_result(ask, request_, None), errors.UserEmpty)
+    await member.change(AuthRoleAddRequest("b"))
+    assert (await wait_for_result(ask, request_, caller)).revision == 1, "the token outlives it"
+    await member.change(AuthUserRevokeRoleRequest("alice", "a"))
+    assert isinstance(await wait_for_result(ask, request_, caller), errors.PermissionDenied)
+    await member.change(AuthUserDeleteRequest("alice"))
+    assert isinstance(await wait_for_result(ask, request_, caller), errors.AuthOldRevision)
+
+
+async def test_a_long_read_during_which_rights_change_is_no_answer(member: LoneMember) -> None:
+    everything = Permission(PermissionType.READ, b"a", b"\0")
+    await member.change(
+        AuthRoleGrantPermissionRequest("a", everything),
+        *(PutRequest(b"b%05d" % number, b"x" * 100) for number in range(3000)),
+    )
+    caller = member.auth.identify(await member.record_login("alice"), "")
+    request = RangeRequest(b"a", b"\0", serializable=True)
+    whole = await wait_for_result(member.parts.reader.read, request, caller)
+    assert whole.count == 3000
+    reading = asyncio.ensure_future(wait_for_result(member.parts.reader.read, request, caller))
+    await asyncio.sleep(0)
+    await member.change(AuthRoleRevokePermissionRequest("a", b"a", b"\0"))
+    assert isinstance(await reading, errors.AuthOldRevision)
+
+
+async def test_a_long_read_during_which_it_is_switched_on_is_no_answer(member: LoneMember) -> None:
+    """The client has no user, and may read nothing from then on."""
+    await member.change(
+        AuthDisableRequest(),
+        *(PutRequest(b"b%05d" % number, b"x" * 100) for number in range(3000)),
+    )
+    request = RangeRequest(b"a", b"\0", serializable=True)
+    reading = asyncio.ensure_future(wait_for_result(member.parts.reader.read, request, None))
+    await asyncio.sleep(0)
+    await member.change(AuthEnableRequest())
+    assert isinstance(await reading, errors.AuthOldRevision)
+
+
+async def test_a_read_begun_before_it_was_switched_on_is_refused(member: LoneMember) -> None:
+    await member.change(AuthDisableRequest())
+    member.driver.confirms = False
+    reading = asyncio.ensure_future(
+        wait_for_result(member.parts.reader.read, RangeRequest(b"a"), None)
+    )
+    await asyncio.sleep(0)
+    await member.change(AuthEnableRequest())
+    member.driver.confirm()
+    assert isinstance(await reading, errors.UserEmpty)
+
+
+# -- changes
+
+
+async def test_a_put_that_a_role_change_overtakes_is_proposed_again(member: LoneMember) -> None:
+    parts = member.parts
+    caller = member.auth.identify(await member.record_login("alice"), "")
+    await member.change(AuthRoleAddRequest("b"))
+    answer = await parts.consensus.ask(PutRequest(b"a", b"1"), caller)
+    assert answer.revision == 2
+    with pytest.raises(errors.PermissionDenied):
+        await parts.consensus.ask(PutRequest(b"z", b"1"), caller)
+    await member.change(AuthUserDeleteRequest("alice"))
+    with pytest.raises(errors.AuthOldRevision):
+        await parts.consensus.ask(PutRequest(b"a", b"2"), caller)
+    assert parts.replica.store.current_rev == 2
+
+
+async def test_roles_change_under_ten_writers(member: LoneMember) -> None:
+    """Each token outlives the changes, so nobody hears of them; and no right lasts longer."""
+    token, root = await member.record_login("alice"), await member.record_login("root")
+
+    async def write(number: int) -> set[int]:
+        body = {"key": "YQ==", "value": ""}
+        return {(await member.ask("/kv/put", body, token))[0] for _ in range(4)}
+
+    async def administer() -> set[int]:
+        return {
+            (await member.ask("/auth/role/add", {"name": f"r{number}"}, root))[0]
+            for number in range(8)
+        }
+
+    statuses = await asyncio.gather(administer(), administer(), *map(write, range(10)))
+    assert set().union(*statuses[2:]) == {200}
+    assert set().union(*statuses[:2]) <= {200, 400}, "only that the name exists"
+    await member.change(AuthUserGrantRoleRequest("bob", "a"))
+    assert member.parts.replica.store.current_rev == 41
+
+
+def test_messages_with_passwords_show_none() -> None:
+    for message in (
+        AuthenticateRequest("alice", ALICE_PASSWORD),
+        AuthUserAddRequest("alice", ALICE_PASSWORD, None, "hash-secret"),
+    ):
+        assert "secret" not in repr(message)
+        assert "alice" in repr(message)

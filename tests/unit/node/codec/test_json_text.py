@@ -1,0 +1,98 @@
+"""JSON that is refused before it is decoded, and messages that follow each other in one text."""
+
+from __future__ import annotations
+
+import json
+from base64 import b64encode
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from esker.node.api.messages import Compare, PutRequest, TxnRequest, WatchRequest
+from esker.node.api.status import MalformedMessage
+from esker.node.codec.json_codec import decoder
+from esker.node.codec.json_text import VALUES_MAX, split_messages
+
+READ = {"request_range": {"key": "YQ=="}}
+
+
+def nested(width: int, depth: int) -> dict[str, Any]:
+    """A transaction of transactions of reads."""
+    inner = READ if depth == 1 else {"request_txn": nested(width, depth - 1)}
+    return {"success": [inner] * width}
+
+
+COSTLY = {
+    "unknown fields": b"{%b}" % b",".join(b'"%d":1' % number for number in range(100_000)),
+    "the same field": b"{%b}" % b",".join([b'"key":"YQ=="'] * 100_000),
+    "nested objects": b'{"a":' * 100_000,
+    "nested reads": json.dumps(nested(40, 3)).encode(),
+}
+
+
+@pytest.mark.parametrize("text", COSTLY.values(), ids=COSTLY)
+@pytest.mark.parametrize(
+    "read",
+    [decoder(PutRequest), decoder(TxnRequest), lambda text: list(split_messages(text))],
+    ids=["put", "txn", "stream"],
+)
+def test_a_text_with_too_many_values_is_refused(read: Callable[[bytes], Any], text: bytes) -> None:
+    with pytest.raises(MalformedMessage, match="more than 16000 values"):
+        read(text)
+
+
+@pytest.mark.parametrize("encode", [str, lambda text: text.replace("/", "\\/")])
+def test_a_put_of_the_largest_size_is_accepted(encode: Callable[[str], str]) -> None:
+    """PHP writes "/" as "\\/", which makes base64 longer."""
+    value = b"\xff" * (1_572_864 - 100)
+    text = b'{"key":"YQ==","value":"%b"}' % encode(b64encode(value).decode()).encode()
+    assert decoder(PutRequest)(text) == PutRequest(b"a", value)
+
+
+def test_a_transaction_with_all_fields_128_times_is_accepted() -> None:
+    number = {"version": "1"}
+    compare = {"result": "LESS", "target": "VERSION", "key": "YQ==", "range_end": "YQ==", **number}
+    flags = {"prev_kv": True, "ignore_value": True, "ignore_lease": True}
+    put = {"request_put": {"key": "YQ==", "value": "YQ==", "lease": "7", **flags}}
+    text = json.dumps({"compare": [compare] * 128, "success": [put] * 128, "failure": [put] * 128})
+    request = decoder(TxnRequest)(text.encode())
+    assert request.compare == [Compare(2, 0, b"a", version=1, range_end=b"a")] * 128
+    assert len(request.success) == len(request.failure) == 128
+
+
+def test_transactions_of_64_by_64_operations_are_accepted() -> None:
+    assert decoder(TxnRequest)(json.dumps(nested(64, 2)).encode()).success
+
+
+@pytest.mark.parametrize(
+    ("text", "messages"),
+    [
+        (b"", []),
+        (b" \n", []),
+        (b"{}", [b"{}"]),
+        (b'{"a":[{}]}\n{"b":"}"} {"c":"\\"}"}', [b'{"a":[{}]}', b'{"b":"}"}', b'{"c":"\\"}"}']),
+        (b"{}{\xff}{}", [b"{}", b"{\xff}", b"{}"]),
+        # The decoder refuses a value that is no object, so its end does not matter.
+        (b'5 {"a":1}', [b'5 {"a":1}']),
+    ],
+)
+def test_split_messages(text: bytes, messages: list[bytes]) -> None:
+    assert list(split_messages(text)) == messages
+
+
+@pytest.mark.parametrize("text", [b"{", b'{"a', b'{"a\\"}', b"[[]"])
+def test_messages_before_one_without_end_are_given(text: bytes) -> None:
+    messages = split_messages(b'{"a":1}' + text)
+    assert next(messages) == b'{"a":1}'
+    with pytest.raises(MalformedMessage, match="unexpected end"):
+        next(messages)
+    assert next(messages, None) is None
+
+
+def test_a_stream_may_have_more_values_than_one_message() -> None:
+    message = b'{"progress_request":{}}'
+    read = decoder(WatchRequest)
+    texts = list(split_messages(message * VALUES_MAX))
+    assert len(texts) == VALUES_MAX
+    assert read(texts[-1]) == read(message)

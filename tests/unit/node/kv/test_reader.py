@@ -1,0 +1,117 @@
+"""Reader: a read in slices is answered once, with the state of one revision, although writes,
+compactions and errors come between the slices.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any
+
+import pytest
+
+from esker.mvcc.errors import BackendFailed, Compacted
+from esker.node.api.messages import RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse
+from esker.node.runtime.callbacks import Cancel
+from tests.unit.node.lone_member import LoneMember
+
+KEYS = 2000
+EVERYTHING = RangeRequest(b"\0", b"\0", serializable=True)
+
+
+class Caller:
+    """Asks a member with many keys, and collects its answers."""
+
+    def __init__(self) -> None:
+        self.member = LoneMember()
+        self.store = self.member.parts.replica.store
+        self.answers: list[Any] = []
+        for number in range(KEYS):
+            self.put(b"%04d" % number, b"old")
+
+    def put(self, key: bytes, value: bytes) -> None:
+        writing = self.store.write()
+        writing.put(key, value)
+        writing.end()
+
+    def ask(self, request: RangeRequest | TxnRequest) -> Cancel:
+        """Begin a read that takes more than one slice."""
+        give_up = self.member.parts.reader.read(request, self.answers.append)
+        assert self.answers == []
+        return give_up
+
+    async def answer(self) -> Any:
+        for _ in range(100):
+            await asyncio.sleep(0)
+        [answer] = self.answers
+        return answer
+
+
+@pytest.fixture
+async def caller() -> Caller:
+    return Caller()
+
+
+def both() -> TxnRequest:
+    """Everything twice, with one key between."""
+    ranges = (EVERYTHING, RangeRequest(b"1999", serializable=True), EVERYTHING)
+    return TxnRequest(success=[RequestOp(request_range=each) for each in ranges])
+
+
+async def test_a_txn_reads_one_revision_however_long_it_takes(caller: Caller) -> None:
+    revision = caller.store.current_rev
+    caller.ask(both())
+    caller.put(b"1999", b"new")
+    caller.put(b"2000", b"new")
+    response = await caller.answer()
+    assert isinstance(response, TxnResponse)
+    assert response.revision == revision
+    first, second, third = response.responses
+    assert isinstance(first, RangeResponse)
+    assert isinstance(second, RangeResponse)
+    assert isinstance(third, RangeResponse)
+    assert first == third
+    assert (first.count, first.revision, second.revision) == (KEYS, revision, revision)
+    assert {kv.value for kv in first.kvs + second.kvs} == {b"old"}
+
+
+@pytest.mark.parametrize("request_", [EVERYTHING, both()], ids=["range", "txn"])
+async def test_a_compaction_between_makes_it_begin_anew(
+    caller: Caller, request_: RangeRequest | TxnRequest
+) -> None:
+    """A client that asks for the present is never told that it is compacted."""
+    caller.ask(request_)
+    caller.put(b"1999", b"new")
+    caller.store.compact(caller.store.current_rev)
+    response = await caller.answer()
+    last = response if isinstance(response, RangeResponse) else response.responses[-1]
+    assert last.kvs[-1].value == b"new"
+    assert (last.revision, last.count) == (caller.store.current_rev, KEYS)
+
+
+async def test_a_revision_that_is_compacted_meanwhile_is_gone(caller: Caller) -> None:
+    caller.ask(RangeRequest(b"\0", b"\0", revision=caller.store.current_rev, serializable=True))
+    caller.put(b"1999", b"new")
+    caller.store.compact(caller.store.current_rev)
+    assert isinstance(await caller.answer(), Compacted)
+
+
+async def test_a_client_that_has_left_gets_no_answer(caller: Caller) -> None:
+    give_up = caller.ask(both())
+    give_up()
+    for _ in range(100):
+        await asyncio.sleep(0)
+    assert caller.answers == []
+
+
+async def test_a_damaged_page_is_answered_and_ends_the_member(
+    caller: Caller, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    caller.ask(EVERYTHING)
+    damage = BackendFailed("db", "a damaged page")
+
+    def get_many(table: str, keys: object) -> None:
+        raise damage
+
+    monkeypatch.setattr(caller.store.backend, "get_many", get_many)
+    assert await caller.answer() is damage
+    assert caller.member.driver.failed == [damage]

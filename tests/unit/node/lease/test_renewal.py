@@ -1,0 +1,320 @@
+"""The leases of one member: when the leader revokes them, how clients renew them through any
+member, and how a change of the leader affects both.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any
+
+import pytest
+
+from esker.mvcc.steps import finish
+from esker.node.api import errors
+from esker.node.api.log_messages import LeaseCheckpoint, LeaseCheckpointRequest, LeaseExpireRequest
+from esker.node.lease.renewal import Renewal, Renewed, TimeToLiveReply, TimeToLiveRequest
+from esker.node.net.peer_rpc import PeerMethod
+from esker.raft.net.transport import CallFailed, PeerUnavailable
+from tests.unit.node.lease_fixture import OTHER, OWN, FakeServer, turns
+
+
+@pytest.fixture
+async def server() -> FakeServer:
+    return FakeServer()
+
+
+# -- expiry
+
+
+async def test_a_lease_is_revoked_once_leadership_is_proved_after_it_expired(
+    server: FakeServer,
+) -> None:
+    server.lead(term=5)
+    server.lessor.grant(7, 2)
+    server.pass_time(1.9)
+    assert (server.reads, server.proposed) == ([], [])
+    server.pass_time(0.7)
+    assert len(server.reads) == 1
+    assert server.proposed == []
+    server.confirm()
+    assert server.apply() == LeaseExpireRequest(7, 5)
+    assert not server.lessor.exists(7)
+    assert server.leases.clock.expired_total == 1
+
+
+async def test_without_proof_nothing_is_revoked(server: FakeServer) -> None:
+    server.lead()
+    server.lessor.grant(7, 2)
+    server.pass_time(2.6)
+    server.confirm(errors.RequestTimedOut())
+    assert server.proposed == []
+    server.pass_time(7.5)
+    server.confirm()
+    assert [request.ID for request, _ in server.proposed] == [7]
+
+
+async def test_a_proof_of_another_term_does_not_count(server: FakeServer) -> None:
+    """A leader was paused. Another member is elected, and confirms the read of the first one."""
+    server.lead()
+    server.lessor.grant(7, 2)
+    server.pass_time(2.6)
+    server.follow()
+    server.confirm()
+    assert server.proposed == []
+    server.pass_time(2.6)
+    server.lead(term=3)
+    server.confirm()
+    assert server.proposed == []
+    assert server.leases.clock.expiry.remaining(7, int(server.now * 1000)) == 3
+
+
+async def test_fifty_revokes_at_most_wait_for_their_answer(server: FakeServer) -> None:
+    server.lead()
+    for number in range(1, 121):
+        server.lessor.grant(number, 2)
+    server.pass_time(2.6)
+    revoked = []
+    while len(revoked) < 120:
+        server.confirm()
+        server.pass_time(0.5)
+        server.confirm()
+        assert len(server.proposed) == min(50, 120 - len(revoked))
+        revoked += [server.apply().ID for _ in server.proposed[:]]
+    assert revoked == list(range(1, 121))
+
+
+async def test_refused_revokes_are_tried_again(server: FakeServer) -> None:
+    def refuse(request: Any, done: Any, caller: Any) -> None:
+        done(errors.TooManyRequests())
+
+    server.lead()
+    for number in range(1, 501):
+        server.lessor.grant(number, 2)
+    server.pass_time(2.6)
+    kept, server.propose = server.propose, refuse  # type: ignore[method-assign]
+    server.confirm()
+    assert server.leases.clock.expired_total == 0
+    server.propose = kept  # type: ignore[method-assign]
+    server.pass_time(7.5)
+    server.confirm()
+    assert len(server.proposed) == 50
+
+
+async def test_a_leader_counts_only_when_its_term_is_applied(server: FakeServer) -> None:
+    server.lessor.grant(7, 10)
+    server.leases.clock.term_applied(1)
+    server.leader = OWN
+    server.leases.clock.role_changed(True, 2)
+    server.leases.clock.term_applied(1)
+    assert server.leases.clock.renew_now(7) is None
+    server.leases.clock.term_applied(2)
+    assert server.leases.clock.renew_now(7) == 10
+
+
+async def test_a_new_leader_enters_very_many_leases_in_slices(server: FakeServer) -> None:
+    """The time that this takes does not count."""
+    for number in range(1, 3001):
+        server.lessor.grant(number, 10)
+    server.lead()
+    clock, slices = server.leases.clock, 1
+    while not clock.expiry.leading:
+        server.pass_time(0.1)
+        await asyncio.sleep(0)
+        slices += 1
+    assert slices > 3
+    assert clock.expiry.remaining(1, clock.now()) == 11
+
+
+# -- pauses
+
+
+async def test_after_a_pause_a_renewal_waits_for_a_proof_of_leadership(
+    server: FakeServer,
+) -> None:
+    server.lead()
+    server.lessor.grant(7, 5)
+    server.pass_time(1.0)
+    server.now += 60
+    assert server.leases.clock.renew_now(7) is None
+    renewal = asyncio.create_task(server.leases.renew([7]))
+    await turns()
+    assert len(server.reads) == 1
+    assert not renewal.done()
+    server.confirm()
+    assert await renewal == [5]
+    server.pass_time(4.0)
+    assert (server.reads, server.proposed) == ([], [])
+
+
+async def test_a_leader_that_was_replaced_during_a_pause_renews_no_lease(
+    server: FakeServer,
+) -> None:
+    server.lead()
+    server.lessor.grant(7, 5)
+    server.pass_time(1.0)
+    server.now += 60
+    renewal = asyncio.create_task(server.leases.renew([7]))
+    await turns()
+    server.peer_rpc.answers = [Renewed([5])]
+    server.follow()
+    server.confirm()
+    assert await renewal == [5]
+    assert server.peer_rpc.asked == [(OTHER, PeerMethod.LEASE_RENEW, Renewal([7]))]
+    assert server.leases.clock.renewed_total == 0
+
+
+# -- renewals
+
+
+async def test_a_renewal_of_an_expired_lease_waits_until_it_is_revoked(server: FakeServer) -> None:
+    server.lead()
+    server.lessor.grant(7, 2)
+    server.pass_time(2.6)
+    renewal = asyncio.create_task(server.leases.renew([7]))
+    await turns()
+    server.confirm()
+    await turns()
+    assert not renewal.done()
+    server.apply()
+    await turns()
+    server.confirm()
+    assert await renewal == [0]
+
+
+async def test_a_renewal_of_an_unknown_lease_waits_for_all_committed_entries(
+    server: FakeServer,
+) -> None:
+    server.lead()
+    renewal = asyncio.create_task(server.leases.renew([7, 8]))
+    await turns()
+    server.lessor.grant(7, 30)
+    server.confirm()
+    await turns()
+    server.confirm()
+    assert await renewal == [30, 0]
+
+
+async def test_a_renewal_that_waits_when_the_leader_changes_asks_the_next_leader(
+    server: FakeServer,
+) -> None:
+    server.lead()
+    server.lessor.grant(7, 2)
+    server.pass_time(2.6)
+    renewal = asyncio.create_task(server.leases.renew([7]))
+    await turns()
+    server.peer_rpc.answers = [Renewed([2])]
+    server.follow()
+    assert await renewal == [2]
+    assert server.lessor.exists(7)
+
+
+async def test_a_follower_asks_again_until_a_leader_answers(server: FakeServer) -> None:
+    server.follow()
+    server.peer_rpc.answers = [PeerUnavailable("gone"), CallFailed("NotLeader()"), Renewed([9])]
+    renewal = asyncio.create_task(server.leases.renew([7]))
+    for _ in range(3):
+        await turns()
+        server.follow(OTHER)
+    assert await renewal == [9]
+    assert len(server.peer_rpc.asked) == 3
+
+
+async def test_without_a_leader_a_renewal_ends_after_the_request_timeout(
+    server: FakeServer,
+) -> None:
+    server.request_timeout = 0.02
+    server.follow(leader=0)
+    with pytest.raises(errors.NoLeader):
+        await server.leases.renew([7])
+    server.leader = OTHER
+    server.peer_rpc.answers = [PeerUnavailable("gone")]
+    with pytest.raises(errors.RequestTimedOut):
+        await server.leases.time_left(7)
+
+
+async def test_a_renewal_waits_until_the_new_leader_counts_the_time(server: FakeServer) -> None:
+    server.lessor.grant(7, 10)
+    server.leader = OWN
+    server.leases.clock.role_changed(True, 2)
+    renewal = asyncio.create_task(server.leases.renew([7]))
+    await turns()
+    assert not renewal.done()
+    server.leases.clock.term_applied(2)
+    assert await renewal == [10]
+
+
+# -- checkpoints
+
+
+async def test_a_checkpointed_lease_is_renewed_through_the_log(server: FakeServer) -> None:
+    server.lead(term=4)
+    server.lessor.grant(7, 60)
+    server.pass_time(10.6)
+    assert server.apply() == LeaseCheckpointRequest([LeaseCheckpoint(7, 50)], 4)
+    assert server.leases.clock.renew_now(7) is None
+    renewal = asyncio.create_task(server.leases.renew([7]))
+    await turns()
+    assert not renewal.done()
+    assert server.apply() == LeaseCheckpointRequest([LeaseCheckpoint(7)], 4)
+    assert await renewal == [60]
+    assert server.lessor.get(7).remaining_ttl == 0
+
+
+async def test_a_checkpoint_under_way_is_taken_back_too(server: FakeServer) -> None:
+    """The log first gets the checkpoint and then the entry that takes it back. Without the second
+    entry the next leader would give the lease less than its TTL.
+    """
+    server.lead()
+    server.lessor.grant(7, 60)
+    server.pass_time(10.6)
+    renewal = asyncio.create_task(server.leases.renew([7]))
+    await turns()
+    kinds = [request.checkpoints[0].remaining_ttl for request, _ in server.proposed]
+    assert kinds == [50, 0]
+    server.apply()
+    server.apply()
+    assert await renewal == [60]
+
+
+# -- questions of other members
+
+
+async def test_a_leader_answers_other_members_and_a_follower_refuses(server: FakeServer) -> None:
+    renew = server.peer_rpc.handlers[PeerMethod.LEASE_RENEW]
+    left = server.peer_rpc.handlers[PeerMethod.LEASE_TIME_TO_LIVE]
+    with pytest.raises(CallFailed, match="NotLeader"):
+        await renew(Renewal([7]))
+    with pytest.raises(CallFailed):
+        await left(TimeToLiveRequest(7))
+    server.lead()
+    server.lessor.grant(7, 10)
+    assert await renew(Renewal([7, 7])) == Renewed([10, 10])
+    asked = asyncio.create_task(left(TimeToLiveRequest(7)))
+    await turns()
+    server.confirm()
+    assert await asked == TimeToLiveReply(10, 10)
+
+
+async def test_the_time_that_is_left_by_the_clock_of_the_leader(server: FakeServer) -> None:
+    async def left(number: int) -> TimeToLiveReply:
+        asked = asyncio.create_task(server.leases.time_left(number))
+        await turns()
+        server.confirm()
+        return await asked
+
+    server.lead()
+    assert await left(7) == TimeToLiveReply(-1)
+    server.lessor.grant(7, 10)
+    server.lessor.grant(8, 5)
+    server.pass_time(2.0)
+    assert await left(7) == TimeToLiveReply(8, 10)
+    assert finish(server.leases.soonest_first()) == [8, 7]
+    server.pass_time(8.1)
+    assert await left(7) == TimeToLiveReply(0, 10)
+    server.follow()
+    assert finish(server.leases.soonest_first()) == [8, 7]
+
+
+def test_the_shortest_ttl_is_one_and_a_half_elections() -> None:
+    found = [FakeServer(election).leases.ttl_min for election in (1000, 200, 667, 668)]
+    assert found == [2, 1, 2, 2]

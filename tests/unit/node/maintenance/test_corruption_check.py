@@ -1,0 +1,208 @@
+"""Corruption checks: which member is suspected, and which answers may be compared."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+from typing import Any
+
+import msgspec
+import pytest
+
+from esker.mvcc.errors import Compacted, FutureRevision
+from esker.mvcc.hash_kv import HashKV
+from esker.node.api.messages import AlarmAction, AlarmRequest, AlarmType
+from esker.node.maintenance.corruption_check import (
+    CorruptionCheck,
+    CorruptMember,
+    HashReply,
+    HashRequest,
+    differing,
+)
+from esker.node.net.peer_rpc import PeerMethod, PeerRpc
+from esker.raft.net.transport import CallFailed, PeerUnavailable
+
+OWN, B, C = 1, 2, 3
+
+
+@pytest.mark.parametrize(
+    ("hashes", "members", "suspects"),
+    [
+        ({1: 5}, 1, []),
+        ({1: 5}, 3, []),
+        ({1: 5, 2: 5}, 3, []),
+        ({1: 5, 2: 5, 3: 5}, 3, []),
+        ({1: 5, 2: 5, 3: 6}, 3, [3]),
+        ({1: 6, 2: 5, 3: 5}, 3, [1]),
+        ({1: 5, 2: 6}, 2, [0]),
+        ({1: 5, 2: 6}, 3, [0]),
+        ({1: 5, 2: 6, 3: 7}, 3, [0]),
+        ({1: 5, 2: 5, 3: 6, 4: 7}, 5, [0]),
+        ({1: 5, 2: 5, 3: 5, 4: 6, 5: 7}, 5, [4, 5]),
+        ({1: 5, 2: 5, 3: 6, 4: 6}, 4, [0]),
+    ],
+)
+def test_members_that_differ(hashes: dict[int, int], members: int, suspects: list[int]) -> None:
+    """A majority is one of all members, not only of those that answered."""
+    assert differing(hashes, members) == suspects
+
+
+class FakeCluster:
+    """The parts of the leader of three members, at revision 20. `answers`: those of the others."""
+
+    def __init__(self) -> None:
+        self.member_id, self.is_leader = OWN, True
+        rows = [SimpleNamespace(ID=number) for number in (OWN, B, C)]
+        self.members = SimpleNamespace(list=lambda: rows)
+        self.raised: list[AlarmRequest] = []
+        self.alarms = SimpleNamespace(raised=lambda member, alarm: member in self.old_alarms)
+        self.old_alarms: set[int] = set()
+        self.store = SimpleNamespace(current_rev=20, compact_rev=10, compaction_hashes=[])
+        self.applier = SimpleNamespace(members=self.members, alarms=self.alarms)
+        self.config = SimpleNamespace()
+        self.own: Any = [HashKV(5, 20, 10, 20)]
+        self.transport = SimpleNamespace(call=self._call)
+        self.peer_rpc = PeerRpc(self.transport)  # type: ignore[arg-type]
+        self.answers: dict[int, HashReply | Exception] = {
+            B: HashReply(5, 10, 20, 10),
+            C: HashReply(5, 10, 20, 10),
+        }
+        self.asked: list[int] = []
+
+    async def hash_kv(self, revision: int) -> HashKV:
+        value = self.own.pop(0) if len(self.own) > 1 else self.own[0]
+        if isinstance(value, Exception):
+            raise value
+        return value
+
+    async def _call(self, member: int, kind: int, body: bytes, seconds: float) -> bytes:
+        assert kind == PeerMethod.HASH_KV
+        self.asked.append(msgspec.msgpack.decode(body, type=HashRequest).revision)
+        answer = self.answers[member]
+        if isinstance(answer, Exception):
+            raise answer
+        return msgspec.msgpack.encode(answer)
+
+    def linearizable(self, done: Any) -> None:
+        done(None)
+
+    def propose(self, request: AlarmRequest, done: Any, caller: Any) -> None:
+        self.raised.append(request)
+
+    @property
+    def suspects(self) -> list[int]:
+        for request in self.raised:
+            assert (request.action, request.alarm) == (AlarmAction.ACTIVATE, AlarmType.CORRUPT)
+        return [request.memberID for request in self.raised]
+
+
+def check_of(cluster: FakeCluster) -> CorruptionCheck:
+    fake: Any = cluster
+    return CorruptionCheck(fake.config, fake, fake, fake, fake.peer_rpc)
+
+
+async def checked(cluster: FakeCluster) -> list[int]:
+    await check_of(cluster).check_now()
+    return cluster.suspects
+
+
+async def test_equal_members_raise_nothing() -> None:
+    cluster = FakeCluster()
+    assert await checked(cluster) == []
+    assert cluster.asked == [20, 20]
+
+
+@pytest.mark.parametrize(
+    ("answer", "suspects"),
+    [
+        (HashReply(6, 10, 20, 10), [C]),
+        (HashReply(6, 11, 20, 11), [C]),  # not comparable, but ahead in compactions
+        (HashReply(6, 9, 20, 9), []),
+        (HashReply(5, 10, 21, 10), [C]),
+        (HashReply(None, 0, 19, 10), []),
+        (PeerUnavailable("no"), []),
+        (CallFailed("no"), []),
+    ],
+)
+async def test_one_answer_among_good_ones(
+    answer: HashReply | Exception, suspects: list[int]
+) -> None:
+    cluster = FakeCluster()
+    cluster.answers[C] = answer
+    assert await checked(cluster) == suspects
+
+
+async def test_without_a_majority_no_member_is_named() -> None:
+    cluster = FakeCluster()
+    cluster.answers = {B: HashReply(6, 10, 20, 10), C: PeerUnavailable("no")}
+    assert await checked(cluster) == [0]
+
+
+async def test_an_alarm_is_raised_once() -> None:
+    cluster = FakeCluster()
+    cluster.answers[C] = HashReply(6, 10, 20, 10)
+    cluster.old_alarms = {C}
+    assert await checked(cluster) == []
+
+
+async def test_a_hash_that_changes_by_itself_accuses_its_member() -> None:
+    cluster = FakeCluster()
+    cluster.own = [HashKV(5, 20, 10, 20), HashKV(6, 20, 10, 20)]
+    assert await checked(cluster) == [OWN]
+
+
+@pytest.mark.parametrize("error", [Compacted(20, 21), FutureRevision(20, 19)])
+async def test_a_compaction_between_the_hashes_is_no_failure(error: Exception) -> None:
+    cluster = FakeCluster()
+    cluster.own = [HashKV(5, 20, 10, 20), error]
+    assert await checked(cluster) == []
+    cluster = FakeCluster()
+    cluster.own = [error]
+    assert await checked(cluster) == []
+
+
+async def test_only_the_leader_checks() -> None:
+    cluster = FakeCluster()
+    cluster.is_leader = False
+    assert await checked(cluster) == []
+    assert cluster.asked == []
+
+
+async def test_at_the_start_any_other_history_is_refused() -> None:
+    cluster = FakeCluster()
+    await check_of(cluster).check_at_start()
+    cluster = FakeCluster()
+    cluster.answers[B] = HashReply(6, 10, 20, 10)
+    with pytest.raises(CorruptMember, match="differ at revision 20 from those of 2"):
+        await check_of(cluster).check_at_start()
+
+
+async def test_the_newest_compaction_hash_is_compared_once() -> None:
+    cluster = FakeCluster()
+    check = check_of(cluster)
+    cluster.store.compaction_hashes += [HashKV(111, 11, 10, 20), HashKV(112, 12, 11, 20)]
+    with pytest.raises(CallFailed):
+        await cluster.peer_rpc.serve(B, PeerMethod.HASH_KV, msgspec.msgpack.encode(HashRequest(0)))
+    cluster.answers = {B: HashReply(112, 11, 20, 10), C: HashReply(7, 11, 20, 10)}
+    await check.check_compactions()
+    await check.check_compactions()
+    assert cluster.suspects == [C]
+    assert cluster.asked == [12, 12], "each compaction is compared once"
+
+
+async def test_a_compaction_may_end_while_others_are_compared() -> None:
+    """The others are asked about compactions 3 and 2, and number 4 comes between."""
+    cluster = FakeCluster()
+    check = check_of(cluster)
+    cluster.store.compaction_hashes.extend(
+        HashKV(100 + number, number, number, 20) for number in (2, 3)
+    )
+    cluster.answers = {B: HashReply(None, 0, 20, 10), C: PeerUnavailable("down")}
+    calling = cluster.transport.call
+
+    async def call(*asked: object) -> bytes:
+        cluster.store.compaction_hashes.append(HashKV(104, 4, 4, 20))
+        return await calling(*asked)
+
+    cluster.transport.call = call
+    await check.check_compactions()
+    assert (cluster.asked, cluster.suspects) == ([3, 3, 2, 2], [])

@@ -1,0 +1,177 @@
+"""Long work on the database: it leaves nothing behind when its caller goes away."""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import threading
+import time
+from collections.abc import AsyncIterator, Callable, Iterator
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from esker.mvcc.backend import META
+from esker.mvcc.errors import BackendFailed
+from esker.mvcc.lmdb.backend import LmdbBackend
+from esker.mvcc.lmdb.view import VIEWS_MAX
+from esker.mvcc.store import Store
+from esker.node.api.errors import CopyFailed
+from esker.node.api.status import UNKNOWN, ErrorStatus, refusal
+from esker.node.apply.schema import TABLES
+from esker.node.maintenance.operations import MaintenanceOperations
+from esker.node.runtime.histograms import Histograms
+from esker.node.storage.compactor import Compactor
+
+
+class Bench:
+    """The database work on a real backend. The replica is a fake."""
+
+    def __init__(self, path: Path) -> None:
+        self.path = path
+        self.copying, self.may_copy = asyncio.Event(), threading.Event()
+        self._loop = loop = asyncio.get_running_loop()
+        self.backend = LmdbBackend(
+            path,
+            tables=TABLES,
+            map_size=1 << 24,
+            post=loop.call_soon_threadsafe,
+            clock=time.monotonic,
+            hit=self._hit,
+        )
+        self.compactor = Compactor(
+            self.backend, batch_rows=100, pause_seconds=0.01, histograms=Histograms(), hit=self._hit
+        )
+        self.replica: Any = SimpleNamespace(installing=False, store=None, compactor=self.compactor)
+        self.work = MaintenanceOperations(self.backend, self.replica)
+
+    def _hit(self, name: str) -> None:
+        if name == "snapshot.before_copy":
+            self._loop.call_soon_threadsafe(self.copying.set)
+            assert self.may_copy.wait(10), "the test did not let the copy go on"
+
+    def write(self, index: int) -> None:
+        self.backend.put(META, b"row", b"%d" % index)
+        self.backend.end_entries(index, 1)
+
+    async def commit(self) -> None:
+        committed = asyncio.Event()
+        self.backend.force_commit(committed.set)
+        await committed.wait()
+
+
+@pytest.fixture
+async def bench(tmp_path: Path) -> AsyncIterator[Bench]:
+    bench = Bench(tmp_path)
+    compacting = asyncio.create_task(bench.compactor.run())
+    yield bench
+    compacting.cancel()
+    await asyncio.wait([compacting])
+    bench.backend.close()
+
+
+async def test_defragmentation_frees_the_rows_of_a_running_compaction(bench: Bench) -> None:
+    store = Store(bench.backend)
+    for index in range(1, 1001):
+        txn = store.write()
+        txn.put(b"key", bytes(1000))
+        txn.end()
+        bench.backend.end_entries(index, 1)
+    await bench.commit()
+    before = bench.work.size().size
+    bench.compactor.submit(store.compact(store.current_rev))
+    bench.backend.end_entries(1001, 1)
+    await bench.work.defragment()
+    assert bench.work.size().size < before / 5
+
+
+async def test_abandoned_hash_leaves_the_commit_to_others(bench: Bench) -> None:
+    bench.write(1)
+    asking = asyncio.create_task(bench.work.hash())
+    await asyncio.sleep(0)
+    asking.cancel()
+    await bench.commit()
+    assert bench.backend.info().readers == 0
+    assert asking.cancelled()
+
+
+async def test_hash_without_a_free_view_is_refused(bench: Bench) -> None:
+    bench.write(1)
+    views = [bench.backend.snapshot() for _ in range(VIEWS_MAX)]
+    asking = asyncio.create_task(bench.work.hash())
+    await asyncio.sleep(0)
+    await bench.commit()
+    with pytest.raises(BackendFailed):
+        await asking
+    for view in views:
+        view.close()
+
+
+async def test_copy_of_a_client_that_left_is_removed(bench: Bench) -> None:
+    bench.write(1)
+    asking = asyncio.create_task(bench.work.open_copy())
+    await bench.copying.wait()
+    asking.cancel()
+    with pytest.raises(asyncio.CancelledError):
+        await asking
+    bench.may_copy.set()
+    await asyncio.get_running_loop().shutdown_default_executor()
+    await asyncio.sleep(0)
+    assert list(bench.path.glob("*.tmp")) == []
+
+
+async def test_an_error_of_the_disk_is_told_to_the_client(
+    bench: Bench, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    bench.write(1)
+    bench.may_copy.set()
+    full = OSError(errno.ENOSPC, "No space left on device", str(bench.path))
+
+    def refuse(*_: object) -> None:
+        raise full
+
+    monkeypatch.setattr("esker.mvcc.lmdb.rebuild.copy_compact", refuse)
+    with pytest.raises(CopyFailed, match="No space left on device"):
+        await bench.work.defragment()
+    monkeypatch.setattr(bench.backend, "open_copy", refuse)
+    with pytest.raises(CopyFailed, match="No space left on device"):
+        await bench.work.open_copy()
+    assert refusal(CopyFailed("why")) == ErrorStatus(UNKNOWN, "etcdserver: why")
+
+
+class FakeStore:
+    """Its hash is a text that says which history was hashed."""
+
+    def __init__(self, name: str) -> None:
+        self.name = name
+        self.compact_rev = 1
+        self.compaction_hashes = ()
+
+    def check_revision(self, revision: int) -> int:
+        return revision
+
+    def hash_kv(self, view: object, at: int) -> Iterator[str]:
+        yield f"{self.name} at {at}"
+
+
+async def test_history_is_not_hashed_while_a_snapshot_replaces_it(bench: Bench) -> None:
+    """The rows are replaced first. Until the store follows, its compact revision is the old one."""
+    bench.write(1)
+    replica, backend = bench.replica, bench.backend
+    replica.installing, replica.store = True, FakeStore("old")
+    rounds = 0
+    force_commit = backend.force_commit
+
+    def counted(done: Callable[[], None]) -> None:
+        nonlocal rounds
+        rounds += 1
+        if rounds == 3:
+            replica.installing, replica.store = False, FakeStore("new")
+        force_commit(done)
+
+    backend.force_commit = counted  # type: ignore[method-assign]
+    found: Any = await asyncio.wait_for(bench.work.hash_kv(5), 5)
+    assert found == "new at 5"
+    assert bench.backend.info().readers == 0

@@ -1,0 +1,218 @@
+"""The text of /metrics, read back by the library that scrapes it."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+from prometheus_client.parser import text_string_to_metric_families
+
+from esker.node.api.errors import LearnerNotReady
+from esker.node.api.messages import PutRequest
+from esker.node.member.client_port import all_methods
+from esker.node.member.metrics import render
+from esker.node.runtime.histograms import Histogram, Histograms, doubling
+from esker.node.server.counters import VERSIONS_MAX, ApiCounters
+from esker.node.services.request_tasks import RequestTasks
+from tests.unit.node.fake_server import FakeConfig, FakeServer
+
+DASHBOARDS = {
+    "etcd_server_has_leader",
+    "etcd_server_is_leader",
+    "etcd_server_is_learner",
+    "etcd_server_slow_apply_total",
+    "etcd_server_leader_changes_seen_total",
+    "etcd_server_proposals_committed_total",
+    "etcd_server_proposals_applied_total",
+    "etcd_server_proposals_pending",
+    "etcd_server_proposals_failed_total",
+    "etcd_server_quota_backend_bytes",
+    "etcd_mvcc_db_total_size_in_bytes",
+    "etcd_mvcc_db_total_size_in_use_in_bytes",
+    "etcd_disk_wal_fsync_duration_seconds_bucket",
+    "etcd_disk_backend_commit_duration_seconds_bucket",
+    "etcd_debugging_mvcc_keys_total",
+    "etcd_debugging_mvcc_watcher_total",
+    "etcd_server_version",
+    "etcd_debugging_mvcc_db_compaction_pause_duration_milliseconds_bucket",
+    "etcd_network_client_grpc_received_bytes_total",
+    "etcd_network_client_grpc_sent_bytes_total",
+    "grpc_server_started_total",
+    "grpc_server_handled_total",
+    "etcd_server_health_failures",
+    "process_resident_memory_bytes",
+    "process_open_fds",
+    "process_max_fds",
+    "process_cpu_seconds_total",
+    "process_start_time_seconds",
+}
+
+
+Sample = tuple[str, tuple[tuple[str, str], ...]]
+"""The name of a sample, and its labels in alphabetical order."""
+
+
+def samples(
+    server: Any = None, api: ApiCounters | None = None
+) -> dict[tuple[str, tuple[tuple[str, str], ...]], float]:
+    server = server or FakeServer()
+    text = render(server, api or api_of(server)).decode()
+    return {
+        (name_in(text, sample.name), tuple(sorted(sample.labels.items()))): sample.value
+        for family in text_string_to_metric_families(text)
+        for sample in family.samples
+    }
+
+
+def name_in(text: str, name: str) -> str:
+    """The parser adds `_total` to the names of counters that lack it."""
+    return name if f"\n{name}" in text else name.removesuffix("_total")
+
+
+def api_of(server: Any) -> ApiCounters:
+    return ApiCounters(all_methods(server, RequestTasks(server.scheduler)))
+
+
+def test_dashboards_find_their_metrics() -> None:
+    names = {name for name, _ in samples()}
+    assert names >= DASHBOARDS
+
+
+def test_counters_without_total_in_their_names() -> None:
+    server: Any = FakeServer()
+    text = render(server, api_of(server)).decode()
+    for name in ("health_success", "health_failures", "learner_promote_successes"):
+        assert f"# TYPE etcd_server_{name} counter\n" in text
+
+
+def test_numbers_are_their_owners() -> None:
+    server: Any = FakeServer()
+    counters = api_of(server)
+    put = next(method for method in counters.methods if method.name == "KV/Put")
+    put.started, put.handled[0], put.handled[8] = 9, 7, 2
+    counters.received_bytes, counters.unhealthy = 1234, 3
+    counts = server.store.counts
+    counts.puts, counts.deletes, counts.ranges, counts.txns, counts.put_bytes = 5, 6, 7, 8, 99
+    server.lessor.granted_total, server.lessor.revoked_total = 3, 2
+    server.compactor.rows_deleted = 11
+    shown = samples(server, counters)
+    assert shown["etcd_server_proposals_committed_total", ()] == 12
+    assert shown["etcd_server_proposals_applied_total", ()] == 11
+    assert shown["etcd_server_heartbeat_send_failures_total", ()] == 4
+    assert shown["etcd_disk_wal_write_bytes_total", ()] == 777
+    assert shown["etcd_disk_defrag_inflight", ()] == 1
+    assert shown["etcd_server_quota_backend_bytes", ()] == 2 << 30
+    assert shown["etcd_debugging_mvcc_compact_revision", ()] == -1
+    for kind, value in (("put", 5), ("delete", 6), ("range", 7), ("txn", 8)):
+        assert shown[f"etcd_mvcc_{kind}_total", ()] == value
+        assert shown[f"etcd_debugging_mvcc_{kind}_total", ()] == value
+    assert shown["etcd_debugging_mvcc_total_put_size_in_bytes", ()] == 99
+    assert shown["etcd_debugging_mvcc_db_compaction_keys_total", ()] == 11
+    assert shown["etcd_debugging_lease_granted_total", ()] == 3
+    assert shown["etcd_debugging_lease_revoked_total", ()] == 2
+    assert 0 < shown["os_fd_used", ()] < shown["os_fd_limit", ()]
+    assert shown["etcd_server_id", (("server_id", "8000000000000005"),)] == 1
+    assert shown["etcd_network_client_grpc_received_bytes_total", ()] == 1234
+    assert shown["etcd_server_health_failures", ()] == 3
+    labels = [
+        ("grpc_method", "Put"),
+        ("grpc_service", "etcdserverpb.KV"),
+        ("grpc_type", "unary"),
+    ]
+    assert shown["grpc_server_started_total", tuple(labels)] == 9
+    full = tuple(sorted([*labels, ("grpc_code", "ResourceExhausted")]))
+    assert shown["grpc_server_handled_total", full] == 2
+
+
+def test_a_histogram_counts_at_or_below_its_bounds() -> None:
+    histogram = Histogram("h", "Test.", (1.0, 2.0, 4.0))
+    for value in (0.5, 1.0, 1.5, 4.0, 100.0):
+        histogram.observe(value)
+    assert histogram.buckets() == [("1.0", 2.0), ("2.0", 3.0), ("4.0", 4.0), ("+Inf", 5.0)]
+    assert histogram.sum == 107.0
+
+
+def test_a_histogram_has_a_sample_for_each_bucket() -> None:
+    server: Any = FakeServer()
+    server.histograms.wal_fsync.observe(0.003)
+    shown = samples(server)
+    name = "etcd_disk_wal_fsync_duration_seconds"
+    assert shown[name + "_count", ()] == 1
+    assert shown[name + "_sum", ()] == pytest.approx(0.003)
+    assert shown[name + "_bucket", (("le", "0.002"),)] == 0
+    assert shown[name + "_bucket", (("le", "0.004"),)] == 1
+
+
+def test_peers() -> None:
+    server: Any = FakeServer()
+    assert not [name for name, _ in samples(server) if "round_trip" in name]
+    server.histograms.observe_round_trip(0xA, 0.0003)
+    server.histograms.observe_round_trip(0xB, 9.0)
+    shown = samples(server)
+    peer = "etcd_network_peer_"
+    assert shown[peer + "sent_bytes_total", (("To", "a"),)] == 100
+    assert shown[peer + "received_bytes_total", (("From", "b"),)] == 60
+    assert shown[peer + "sent_failures_total", (("To", "b"),)] == 3
+    assert (peer + "sent_failures_total", (("To", "a"),)) not in shown
+    local = ("Local", "8000000000000005")
+    assert shown["etcd_network_active_peers", (local, ("Remote", "a"))] == 1
+    assert shown["etcd_network_active_peers", (local, ("Remote", "b"))] == 0
+    assert shown["etcd_network_disconnected_peers_total", (local, ("Remote", "b"))] == 2
+    trip = peer + "round_trip_time_seconds"
+    assert shown[trip + "_bucket", (("To", "a"), ("le", "0.0004"))] == 1
+    assert shown[trip + "_sum", (("To", "b"),)] == 9.0
+
+
+def test_bounds_as_the_dashboards_expect_them() -> None:
+    assert doubling(0.001, 14)[-1] == pytest.approx(8.192)
+    histograms = Histograms()
+    assert histograms.wal_fsync.bounds == histograms.backend_commit.bounds == doubling(0.001, 14)
+    assert histograms.compaction_pause.bounds == doubling(1, 13)
+
+
+def test_promotions_and_snapshots() -> None:
+    server: Any = FakeServer()
+    server.member_changes.promoted_total = 2
+    server.member_changes.promotions_rejected = {LearnerNotReady: 3}
+    server.histograms.observe_snapshot(0.5, 2.0)
+    server.histograms.marker_fsync.observe(0.25)
+    shown = samples(server)
+    reason = "etcdserver: can only promote a learner member which is in sync with leader"
+    assert shown["etcd_server_learner_promote_successes", ()] == 2
+    assert shown["etcd_server_learner_promote_failures", (("Reason", reason),)] == 3
+    assert shown["etcd_snap_db_fsync_duration_seconds_sum", ()] == 0.5
+    assert shown["etcd_snap_db_save_total_duration_seconds_sum", ()] == 2.0
+    assert shown["etcd_snap_fsync_duration_seconds_sum", ()] == 0.25
+
+
+def test_calls_are_counted_by_the_version_of_the_client() -> None:
+    server: Any = FakeServer()
+    api = api_of(server)
+    methods = {method.name: method for method in api.methods}
+    methods["KV/Put"].started, methods["Watch/Watch"].started = 5, 2
+    for _ in range(3):
+        api.count_version(methods["KV/Put"], "3.6")
+    api.count_version(methods["Watch/Watch"], "3.4")
+    for number in range(2 * VERSIONS_MAX):
+        api.count_version(methods["Watch/Watch"], f"invented {number}")
+    assert len(api.versions) == VERSIONS_MAX
+    shown = samples(server, api)
+    name = "etcd_server_client_requests_total"
+
+    def calls(kind: str, version: str) -> float:
+        return shown[name, (("client_api_version", version), ("type", kind))]
+
+    assert (calls("unary", "3.6"), calls("unary", "unknown")) == (3, 2)
+    assert calls("stream", "3.4") == 1
+
+
+def test_durations_of_calls_are_measured_on_request() -> None:
+    server: Any = FakeServer(FakeConfig(metrics="extensive"))
+    api = api_of(server)
+    put = next(method for method in api.methods if method.name == "KV/Put")
+    answers: list[Any] = []
+    put.handler(PutRequest(b"a", b"b"), None, answers.append)
+    assert len(answers) == 1
+    labels = (("grpc_method", "Put"), ("grpc_service", "etcdserverpb.KV"), ("grpc_type", "unary"))
+    assert samples(server, api)["grpc_server_handling_seconds_count", labels] == 1
+    assert "grpc_server_handling_seconds_count" not in {name for name, _ in samples()}

@@ -1,0 +1,73 @@
+"""The end and the opening of a member."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+from pathlib import Path
+
+import pytest
+
+from esker.node.config.load import load
+from esker.node.member.build import open_member
+from esker.node.member.seams import Seams
+from esker.node.member.shutdown import Shutdown
+
+
+def settings(path: Path, **flags: str) -> list[str]:
+    """The flags of a member that is alone in its cluster."""
+    return [
+        f"--data-dir={path}",
+        "--listen-peer-urls=http://127.0.0.2:0",
+        "--listen-client-urls=http://127.0.0.1:0",
+        "--advertise-client-urls=http://127.0.0.1:1",
+        "--initial-advertise-peer-urls=http://127.0.0.1:1",
+        "--initial-cluster=default=http://127.0.0.1:1",
+        *(f"--{name.replace('_', '-')}={value}" for name, value in flags.items()),
+    ]
+
+
+async def test_a_broken_invariant_in_a_callback_ends_the_member(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    def fail(error: Exception) -> None:
+        raise error
+
+    loop, shutdown = asyncio.get_running_loop(), Shutdown()
+    member = await open_member(load(settings(tmp_path), {}), Seams(hit=lambda name: None), shutdown)
+    running = asyncio.create_task(member.run())
+    loop.call_soon(fail, ConnectionResetError("the client has left"))
+    await asyncio.sleep(0.01)
+    assert not shutdown.begun.is_set()
+    with caplog.at_level(logging.CRITICAL, "esker"):
+        loop.call_soon(fail, AssertionError("two and two are five"))
+        with pytest.raises(AssertionError, match="five"):
+            await running
+    assert "two and two are five" in caplog.text
+
+
+@pytest.mark.parametrize("quota", ["-1", "1000000", str(10**14), str(2**63 - 2)])
+async def test_writes_of_other_members_find_room(quota: str, tmp_path: Path) -> None:
+    """Only the member that a client asks checks its quota. Every other member must have room for
+    the write, also if its own quota is lower.
+    """
+    config = load(settings(tmp_path, quota_backend_bytes=quota), {})
+    shutdown = Shutdown()
+    member = await open_member(config, Seams(hit=lambda name: None), shutdown)
+    map_size = member.parts.replica.backend._rows.generation.env.info()["map_size"]
+    shutdown.stop()
+    await member.run()
+    assert map_size >= 128 << 30
+
+
+async def test_a_wrong_peer_address_leaves_no_data(tmp_path: Path) -> None:
+    """The data directory would keep the wrong address, also after a start with the right one."""
+    flags = [
+        "--initial-advertise-peer-urls=http://203.0.113.1:1",
+        "--initial-cluster=default=http://203.0.113.1:1",
+    ]
+    wrong = load([*settings(tmp_path, listen_peer_urls="http://203.0.113.1:1"), *flags], {})
+    with pytest.raises(OSError, match=r"cannot listen for peers on 203\.0\.113\.1:1"):
+        await open_member(wrong, Seams(hit=lambda name: None), Shutdown())
+    assert os.listdir(tmp_path) == []

@@ -1,0 +1,75 @@
+"""The place that a member without data finds among the others."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import pytest
+
+from esker.node.api.messages import Member
+from esker.node.apply.members import new_id
+from esker.node.config.load import load
+from esker.node.config.settings import NodeConfig
+from esker.node.membership.join import find_cluster
+from esker.node.membership.peers import Description
+from esker.node.storage.bootstrap import BootstrapError, MemberIdentity
+from esker.raft.net.handshake import VERSION, Answer, Verdict
+from esker.raft.net.sockets import PlainSockets
+
+CLUSTER = 7
+FIRST = new_id(["http://n3:1"], NodeConfig().initial_cluster_token)
+"""The id of n3 if it has founded the cluster."""
+OTHERS = [Member(1, "n1", ["http://n1:1"]), Member(2, "n2", ["http://n2:1"])]
+
+
+def ours(number: int, name: str = "", url: str = "http://n3:1") -> Member:
+    return Member(number, name, [url])
+
+
+async def place(
+    monkeypatch: pytest.MonkeyPatch, root: Path, found: list[tuple[int, Member]]
+) -> MemberIdentity | None:
+    """The place of n3. Each of the others has a log of another length and knows n3 as another
+    member.
+    """
+
+    async def discover(_urls: Iterable[str], *_: Any, **__: Any) -> list[Answer]:
+        answer = Answer(VERSION, Verdict.ACCEPTED, CLUSTER)
+        descriptions = [Description(index, [*OTHERS, each]) for index, each in found]
+        return [answer._replace(description=msgspec.msgpack.encode(each)) for each in descriptions]
+
+    monkeypatch.setattr("esker.node.membership.join.discover", discover)
+    flags = {
+        "name": "n3",
+        "data-dir": str(root / "data"),
+        "initial-cluster": "n1=http://n1:1,n2=http://n2:1,n3=http://n3:1",
+        "initial-cluster-state": "existing",
+        "initial-advertise-peer-urls": "http://n3:1",
+        "listen-peer-urls": "http://127.0.0.1:0",
+    }
+    settings = load([f"--{name}={text}" for name, text in flags.items()], {})
+    return await find_cluster(settings, PlainSockets())
+
+
+@pytest.mark.parametrize("backwards", [False, True])
+async def test_a_member_that_was_replaced_starts_as_the_new_one(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, backwards: bool
+) -> None:
+    """Another member, whose log is old, still lists the member that was removed."""
+    found = [(10, ours(FIRST, "n3")), (12, ours(4))]
+    identity = await place(monkeypatch, tmp_path, found[::-1] if backwards else found)
+    assert identity is not None and identity.member_id == 4
+
+
+@pytest.mark.parametrize("late", [ours(FIRST, "n3"), ours(FIRST, "n3", "http://moved:1")])
+@pytest.mark.parametrize("backwards", [False, True])
+async def test_a_member_that_has_started_before_is_refused(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, late: Member, backwards: bool
+) -> None:
+    """Another member, whose log is old, does not know yet that this member has started."""
+    found = [(10, ours(FIRST)), (12, late)]
+    with pytest.raises(BootstrapError, match="has started before"):
+        await place(monkeypatch, tmp_path, found[::-1] if backwards else found)

@@ -1,0 +1,148 @@
+"""The members that a member connects to, also when its own log is old."""
+
+from __future__ import annotations
+
+import msgspec
+import pytest
+
+from esker.node.api.log_messages import MemberAttributesRequest
+from esker.node.api.messages import Member, MemberUpdateRequest
+from esker.node.apply.members import ChangeKind, MemberChange, Members
+from esker.node.membership.peers import Description, Peers, read_description
+from esker.node.storage.bootstrap import MemberIdentity
+from tests.memory_backend import MemoryBackend
+
+ORIGIN = 77
+
+
+def member(number: int, *urls: str) -> Member:
+    return Member(number, f"n{number}", list(urls or [f"http://n{number}:1"]))
+
+
+def describe(index: int, *members: Member, origin: int = 0) -> bytes:
+    return msgspec.msgpack.encode(Description(index, list(members), origin))
+
+
+class Stage:
+    """Member 1, whose log knows 2 and 3 and has been applied up to index 10."""
+
+    def __init__(self, *, origin: int = ORIGIN, joins: bool = False) -> None:
+        self.members = Members(MemoryBackend())
+        self.applied = 0
+        self.removed: list[str] = []
+        found = [(number, [f"http://n{number}:1"]) for number in (1, 2, 3)]
+        if not joins:
+            self.members.bootstrap([member(number) for number, _ in found], "token")
+            self.members.publish(MemberAttributesRequest(1, "n1", [], origin))
+            self.applied = 10
+        self.peers = Peers(
+            self.members,
+            MemberIdentity(1, 5, "token", found if joins else []),
+            lambda: self.applied,
+            removed_by_log=lambda: self.removed.append("log"),
+            removed_by_peer=lambda: self.removed.append("peer"),
+        )
+        self.changes = 0
+        self.peers.observe(self.changed)
+
+    def changed(self) -> None:
+        self.changes += 1
+
+    @property
+    def known(self) -> set[int]:
+        return set(self.peers.peers)
+
+
+ALL = tuple(member(number) for number in (1, 3, 4, 5))
+
+
+def test_a_description_counts_until_the_log_has_caught_up() -> None:
+    stage = Stage()
+    assert stage.known == {2, 3}
+    stage.peers.learn(4, describe(10, *ALL))
+    assert stage.known == {2, 3}, "it tells no more than the log"
+    stage.peers.learn(4, describe(20, *ALL))
+    assert stage.known == {2, 3, 4, 5}
+    assert stage.changes == 1
+    stage.peers.learn(3, describe(15, member(1), member(6)))
+    assert stage.known == {2, 3, 4, 5}, "a newer one is known already"
+    stage.applied = 19
+    stage.members.apply(MemberChange(1, ChangeKind.ADD, member(4)))
+    assert stage.known == {2, 3, 4, 5}
+    stage.applied = 20
+    stage.members.apply(MemberChange(1, ChangeKind.REMOVE, member(2)))
+    assert stage.known == {3, 4}
+
+
+def test_a_member_describes_its_own_log() -> None:
+    stage = Stage()
+    found = read_description(stage.peers.describe())
+    assert (found.index, found.origin) == (10, ORIGIN)
+    assert [each.ID for each in found.members] == [1, 2, 3]
+
+
+def test_removed_members_stay_removed() -> None:
+    stage = Stage()
+    stage.members.apply(MemberChange(1, ChangeKind.REMOVE, member(3)))
+    stage.peers.learn(2, describe(20, *ALL))
+    assert stage.known == {2, 4, 5}
+    assert stage.peers.is_removed(3)
+
+
+def test_a_new_cluster_without_its_origin_ignores_unknown_members() -> None:
+    """They may belong to an older cluster with the same ids, URLs and token."""
+    stage = Stage(origin=0)
+    stage.peers.learn(4, describe(20, *ALL))
+    assert stage.known == {2, 3}
+    stage.peers.learn(3, describe(20, *ALL))
+    assert stage.known == {2, 3, 4, 5}
+
+
+def test_members_of_an_older_cluster_are_refused() -> None:
+    """Until one of the two knows its origin, they cannot be told apart."""
+    stage = Stage()
+    with pytest.raises(ValueError, match="belongs to another cluster"):
+        stage.peers.learn(2, describe(20, *ALL, origin=ORIGIN + 1))
+    assert stage.known == {2, 3}
+    stage.peers.learn(2, describe(20, *ALL, origin=ORIGIN))
+    assert stage.known == {2, 3, 4, 5}
+    Stage(origin=0).peers.learn(2, describe(20, *ALL, origin=ORIGIN + 1))
+
+
+def test_a_member_that_joins_begins_with_the_members_that_it_found() -> None:
+    stage = Stage(joins=True)
+    assert stage.known == {2, 3}
+    stage.peers.learn(4, describe(20, member(1), member(2, "http://new:1"), member(4)))
+    assert stage.peers.peers == {2: ["http://new:1"], 4: ["http://n4:1"]}
+    stage.members.bootstrap([member(1), member(4)], "token")
+    stage.applied = 20
+    stage.members.restore()
+    assert stage.known == {4}
+
+
+def test_a_member_that_has_moved_is_tried_at_both_places() -> None:
+    stage = Stage()
+    stage.peers.learn(2, describe(20, member(1), member(2, "http://new:1"), member(3)))
+    assert stage.peers.peers[2] == ["http://n2:1", "http://new:1"]
+    stage.applied = 20
+    stage.members.update(MemberUpdateRequest(2, ["http://new:1"]))
+    assert stage.peers.peers == {2: ["http://new:1"], 3: ["http://n3:1"]}
+
+
+def test_a_member_learns_of_its_own_removal() -> None:
+    stage = Stage()
+    stage.members.apply(MemberChange(1, ChangeKind.REMOVE, member(3)))
+    assert stage.removed == []
+    stage.members.apply(MemberChange(2, ChangeKind.REMOVE, member(1)))
+    assert (stage.known, stage.removed) == ({2}, ["log"])
+    stage.peers.was_removed()
+    assert stage.removed == ["log", "peer"]
+
+
+def test_descriptions_that_cannot_be_read() -> None:
+    stage = Stage()
+    stage.peers.learn(2, b"")
+    assert stage.known == {2, 3}
+    for data in (b"\x80", b"\xc1", describe(20, member(2))[:-1]):
+        with pytest.raises(ValueError):
+            stage.peers.learn(2, data)

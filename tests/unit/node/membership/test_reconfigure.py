@@ -1,0 +1,328 @@
+"""Changes of the membership: which ones would cost the quorum, which member makes them, and what
+happens to a change when its caller has left before the answer comes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from types import SimpleNamespace
+from typing import Any
+
+import msgspec
+import pytest
+
+from esker.node.api import errors
+from esker.node.api.errors import (
+    LearnerNotReady,
+    MemberNotFound,
+    MemberUrlsInvalid,
+    NotEnoughStarted,
+    NotLearner,
+    PeerUrlExists,
+    RequestTimedOut,
+    Stopped,
+    TooManyLearners,
+    Unhealthy,
+)
+from esker.node.api.messages import Member
+from esker.node.apply.members import ChangeKind, decode_change
+from esker.node.apply.responses import MembersResponse
+from esker.node.config.peer_urls import check_peer_urls
+from esker.node.membership.reconfigure import (
+    ChangeReply,
+    ChangeRequest,
+    MemberChanges,
+    Voter,
+    check_adding,
+    check_promoting,
+    check_quorum,
+)
+from esker.node.net.peer_rpc import PeerRpc
+from esker.node.runtime.callbacks import Done
+from esker.raft.net.transport import PeerUnavailable
+
+URLS = ["http://b:1"]
+UP, NEW, DOWN = Voter(True, True), Voter(False, False), Voter(True, False)
+
+
+# -- changes that would cost the quorum
+
+
+@pytest.mark.parametrize(
+    ("voters", "error"),
+    [
+        ([UP], None),
+        ([NEW], NotEnoughStarted),
+        ([UP, UP], None),
+        ([UP, NEW], NotEnoughStarted),
+        ([UP, DOWN], Unhealthy),
+        ([UP, UP, UP], None),
+        ([UP, UP, DOWN], Unhealthy),
+        ([UP, UP, NEW], NotEnoughStarted),
+        ([UP, UP, UP, DOWN], None),
+        ([UP, UP, UP, NEW], None),
+        ([UP, UP, UP, UP, DOWN], None),
+        ([UP, UP, UP, UP, NEW], None),
+        ([UP, UP, UP, DOWN, DOWN], Unhealthy),
+    ],
+)
+def test_adding_a_voter(voters: list[Voter], error: type[Exception] | None) -> None:
+    """It does not run yet, and counts for the size of the quorum only."""
+    _expect(error, lambda: check_adding(voters))
+
+
+@pytest.mark.parametrize(
+    ("voters", "reachable", "error"),
+    [
+        ([UP], True, None),
+        ([UP], False, Unhealthy),
+        ([UP, NEW], True, None),
+        ([UP, DOWN], True, None),
+        ([UP, UP, DOWN], True, None),
+        ([UP, UP, NEW], True, None),
+        ([UP, DOWN, DOWN], True, Unhealthy),
+        ([UP, NEW, NEW], True, NotEnoughStarted),
+    ],
+)
+def test_promoting_a_learner(
+    voters: list[Voter], reachable: bool, error: type[Exception] | None
+) -> None:
+    """It runs, and counts for the quorum as well as for its size."""
+    _expect(error, lambda: check_promoting(voters, reachable=reachable))
+
+
+@pytest.mark.parametrize(
+    ("rest", "error"),
+    [
+        ([], NotEnoughStarted),
+        ([UP], None),
+        ([DOWN], Unhealthy),
+        ([NEW], NotEnoughStarted),
+        ([UP, UP], None),
+        ([UP, DOWN], Unhealthy),
+        ([UP, NEW], NotEnoughStarted),
+        ([UP, UP, DOWN], None),
+        ([UP, DOWN, DOWN], Unhealthy),
+        ([UP, UP, UP, DOWN], None),
+        ([UP, UP, DOWN, DOWN], Unhealthy),
+    ],
+)
+def test_removing_a_voter(rest: list[Voter], error: type[Exception] | None) -> None:
+    _expect(error, lambda: check_quorum(rest))
+
+
+def _expect(error: type[Exception] | None, check: Callable[[], None]) -> None:
+    if error is None:
+        check()
+    else:
+        with pytest.raises(error):
+            check()
+
+
+@pytest.mark.parametrize(
+    "url",
+    [
+        "",
+        "b:1",
+        "unix://b:1",
+        "http://b",
+        "http://b:1/x",
+        "http://b:1?x",
+        "http://[b:1",
+        "http://a..b:1",
+        "http://a\0b:1",
+        "http://b:0",
+    ],
+)
+def test_peer_urls(url: str) -> None:
+    with pytest.raises(MemberUrlsInvalid):
+        check_peer_urls([url])
+    check_peer_urls(["https://[::1]:1", "http://b:1"])
+    check_peer_urls(["http://b:1"] * 100)
+    with pytest.raises(errors.InvalidArgument, match="101 peer URLs"):
+        check_peer_urls(["http://b:1"] * 101)
+
+
+# -- the leader makes the change
+
+
+class FakeCluster:
+    """The consensus, driver and transport of member 1; member 2 is a learner.
+
+    `waiting`: the `done` of each proposed change.
+    """
+
+    def __init__(self, leader: int = 1) -> None:
+        self.waiting: list[Done] = []
+        self.proposed: list[Any] = []
+        self.member_id, self.leader = 1, leader
+        self.request_timeout = 1.0
+        self.applied_index = 9
+        self.table = {
+            1: Member(1, "a", peerURLs=["http://a:1"]),
+            2: Member(2, "l", peerURLs=["http://l:1"], isLearner=True),
+        }
+        self.members = SimpleNamespace(list=lambda: list(self.table.values()), get=self.table.get)
+        self.config = SimpleNamespace(
+            strict_reconfig_check=True, initial_cluster_token="t", max_learners=1
+        )
+        self.match = 100
+        self.dropping = 0
+        self.driver = SimpleNamespace(matches=lambda: {1: 100, 2: self.match})
+        self.transport = SimpleNamespace(active_since=lambda member: -100.0, call=self._call)
+        self.peer_rpc = PeerRpc(self.transport)  # type: ignore[arg-type]
+        self.called: Callable[[bytes], Awaitable[bytes]]
+
+    @property
+    def is_leader(self) -> bool:
+        return self.leader == self.member_id
+
+    def request_id(self) -> int:
+        return 7
+
+    def propose_change(self, change: Any, done: Done) -> None:
+        if self.dropping:
+            self.dropping -= 1
+            raise errors.NotLeader
+        self.proposed.append(decode_change(change(7).context))
+        self.waiting.append(done)
+
+    async def _call(self, member: int, kind: int, body: bytes, seconds: float) -> bytes:
+        return await self.called(body)
+
+
+def changes_of(cluster: FakeCluster) -> MemberChanges:
+    fake: Any = cluster
+    return MemberChanges(
+        fake.config,
+        fake,
+        fake.members,
+        driver=fake.driver,
+        transport=fake.transport,
+        peer_rpc=cluster.peer_rpc,
+    )
+
+
+async def start_adding(changes: MemberChanges) -> asyncio.Task[MembersResponse]:
+    task = asyncio.create_task(changes.add(URLS, is_learner=False))
+    await asyncio.sleep(0.001)
+    return task
+
+
+@pytest.mark.parametrize("result", [Stopped(), MembersResponse([])])
+async def test_an_answer_without_a_caller_is_dropped(result: object) -> None:
+    cluster = FakeCluster()
+    task = await start_adding(changes_of(cluster))
+    task.cancel()
+    await asyncio.wait([task])
+    cluster.waiting[0](result)
+    assert task.cancelled()
+
+
+@pytest.mark.parametrize(("number", "error"), [(1, MemberUrlsInvalid), (5, MemberNotFound)])
+async def test_an_update_asks_for_the_member_before_its_urls(
+    number: int, error: type[Exception]
+) -> None:
+    cluster = FakeCluster()
+    with pytest.raises(error):
+        await changes_of(cluster).update(number, [])
+
+
+async def test_refusals_of_a_leader() -> None:
+    cluster = FakeCluster()
+    changes = changes_of(cluster)
+    cluster.match = 89
+    with pytest.raises(LearnerNotReady):
+        await changes.promote(2)
+    cluster.match = 90
+    cluster.table[2].name = ""
+    with pytest.raises(LearnerNotReady):
+        await changes.promote(2)
+    with pytest.raises(NotLearner):
+        await changes.promote(1)
+    with pytest.raises(MemberNotFound):
+        await changes.remove(3)
+    with pytest.raises(PeerUrlExists):
+        await changes.add(["http://l:1"], is_learner=False)
+    with pytest.raises(TooManyLearners):
+        await changes.add(URLS, is_learner=True)
+    assert cluster.proposed == []
+    assert changes.promotions_rejected == {LearnerNotReady: 2, NotLearner: 1}
+
+
+async def test_changes_go_one_after_the_other() -> None:
+    cluster = FakeCluster()
+    changes = changes_of(cluster)
+    first, second = await start_adding(changes), await start_adding(changes)
+    assert len(cluster.proposed) == 1
+    cluster.waiting[0](MembersResponse([]))
+    await first
+    await asyncio.sleep(0.001)
+    assert len(cluster.proposed) == 2
+    cluster.waiting[1](MembersResponse([]))
+    await second
+
+
+async def test_a_change_that_raft_cannot_take_yet_is_proposed_again() -> None:
+    cluster = FakeCluster()
+    cluster.dropping = 1
+    changes = changes_of(cluster)
+    promoting = asyncio.create_task(changes.promote(2))
+    await asyncio.sleep(0.1)
+    cluster.waiting[0](MembersResponse([]))
+    assert await promoting == MembersResponse([])
+    assert cluster.proposed[0].kind == ChangeKind.PROMOTE
+    assert changes.promoted_total == 1
+
+
+async def test_a_leader_elsewhere_is_asked_and_its_answer_waited_for() -> None:
+    """A real leader's own answer, over the wire's bytes."""
+    leading = FakeCluster()
+    changes_of(leading)
+    asked = FakeCluster(leader=3)
+    asked.called = lambda body: leading.peer_rpc.serve(1, 4, body)
+    asked.applied_index = 8
+    adding = await start_adding(changes_of(asked))
+    added = Member(5, peerURLs=URLS)
+    leading.waiting[0](MembersResponse([added], added))
+    await asyncio.sleep(0.02)
+    assert not adding.done(), "not applied here yet"
+    asked.applied_index = 9
+    assert await adding == MembersResponse([added], added)
+
+
+@pytest.mark.parametrize("error", [NotLearner, errors.InvalidArgument, Unhealthy])
+async def test_a_refusal_elsewhere_is_the_same_refusal_here(error: type[Exception]) -> None:
+    async def refuse(_body: bytes) -> bytes:
+        return encode(ChangeReply(refusal=error.__name__, why="why"))
+
+    cluster = FakeCluster(leader=3)
+    cluster.called = refuse
+    with pytest.raises(error, match="why"):
+        await changes_of(cluster).promote(2)
+
+
+async def test_an_answer_that_does_not_come_leaves_the_outcome_open() -> None:
+    async def lose(_body: bytes) -> bytes:
+        raise PeerUnavailable
+
+    cluster = FakeCluster(leader=3)
+    cluster.called = lose
+    with pytest.raises(RequestTimedOut):
+        await changes_of(cluster).remove(2)
+
+
+async def test_no_leader_is_reported_after_the_timeout_and_a_follower_does_not_act() -> None:
+    cluster = FakeCluster(leader=0)
+    changes = changes_of(cluster)
+    with pytest.raises(errors.NoLeader):
+        await changes.remove(2)
+    question = encode(ChangeRequest(ChangeKind.REMOVE, 2))
+    answer = await cluster.peer_rpc.serve(1, 4, question)
+    assert b"NotLeader" in answer
+    assert cluster.proposed == []
+
+
+def encode(message: Any) -> bytes:
+    return msgspec.msgpack.encode(message)

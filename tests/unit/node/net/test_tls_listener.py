@@ -1,0 +1,306 @@
+"""The TLS port, on both event loops: the certificate comes first, the protocol after it. Most tests
+use the transport between members as that protocol.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+import ssl
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from esker.node.config.settings import NodeConfig
+from esker.node.net.peer_sockets import TlsSockets, peer_sockets
+from esker.node.net.tls import client_listener, peer_dialer, peer_listener
+from esker.node.net.tls_listener import listen_tls
+from esker.raft.net.sockets import Sockets
+from tests.cluster.certificates import Authority
+from tests.unit.raft.transport_fixture import (
+    Member,
+    Source,
+    ends,
+    eventually,
+    message,
+    open_raw,
+    snapshot_message,
+)
+
+try:
+    import uvloop
+except ImportError:
+    uvloop = None
+
+LOOPS = [asyncio.new_event_loop] + ([uvloop.new_event_loop] if uvloop else [])
+
+Run = Callable[..., None]
+
+
+@pytest.fixture(params=LOOPS, ids=lambda loop: loop.__module__)
+def run(request: pytest.FixtureRequest) -> Run:
+    def run(scenario: Callable[..., Any], *arguments: object) -> None:
+        with asyncio.Runner(loop_factory=request.param) as runner:
+            runner.run(asyncio.wait_for(scenario(*arguments), 20))
+
+    return run
+
+
+@pytest.fixture(scope="module")
+def ours(tmp_path_factory: pytest.TempPathFactory) -> Authority:
+    return Authority(tmp_path_factory.mktemp("ours"))
+
+
+def config_of(authority: Authority, trusted: Authority | None = None, **more: Any) -> NodeConfig:
+    """Peers with a certificate of `authority` who trust those of `trusted`, by default its own."""
+    certificate, key = authority.issue("member")
+    return NodeConfig(
+        peer_cert_file=str(certificate),
+        peer_key_file=str(key),
+        peer_trusted_ca_file=str((trusted or authority).certificate),
+        **more,
+    )
+
+
+async def started(number: int, sockets: Sockets | None, scheme: str = "https") -> Member:
+    member = Member(number, scheme=scheme, sockets=sockets)
+    await member.transport.start(member.recorder)
+    return member
+
+
+async def stopped(*members: Member) -> None:
+    for member in members:
+        await member.transport.stop()
+        assert member.recorder.errors == []
+
+
+# -- two members
+
+
+async def exchange(sockets: Sockets | None) -> None:
+    """Messages, a call and a snapshot from one member to another."""
+    scheme = "https" if sockets else "http"
+    one, two = await started(1, sockets, scheme), await started(2, sockets, scheme)
+    await one.connected(two)
+    big = bytes(100_000)
+    for index in range(30):
+        one.transport.send([message(2, index=index, data=big), message(2, index=index)])
+    await two.recorder.until(lambda: len(two.recorder.messages) == 60)
+    assert [m.index for m in two.recorder.messages] == [i for i in range(30) for _ in range(2)]
+    assert await one.transport.call(2, 1, b"hello") == b"1:hello"
+    source = Source(big * 20)
+    one.transport.send_snapshot(snapshot_message(), source)
+    await one.recorder.until(lambda: one.recorder.results)
+    assert one.recorder.results == [(2, True)]
+    assert two.recorder.sinks[0].data == source._data
+    await stopped(one, two)
+
+
+def test_exchange_without_tls(run: Run) -> None:
+    run(exchange, None)
+
+
+def test_exchange_over_tls(run: Run, ours: Authority) -> None:
+    run(exchange, peer_sockets(config_of(ours)))
+
+
+async def no_connection(one: Sockets, two: Sockets | None, scheme: str = "https") -> None:
+    """Member 1 wants TLS and cannot connect to member 2."""
+    dialing, listening = await started(1, one), await started(2, two, scheme)
+    dialing.dial(2, listening.url.replace("http:", "https:"))
+    await eventually(lambda: dialing.transport.counters[2].connect_failures)
+    dialing.transport.send([message(2)])
+    await dialing.recorder.until(lambda: dialing.recorder.lost)
+    assert dialing.transport.active_since(2) is None
+    await eventually(lambda: not listening.transport.acceptor._handshakes)
+    assert listening.recorder.messages == []
+    await stopped(dialing, listening)
+
+
+def test_certificates_of_another_authority(run: Run, ours: Authority, tmp_path: Path) -> None:
+    theirs = Authority(tmp_path)
+    members = peer_sockets(config_of(ours))
+    run(no_connection, members, peer_sockets(config_of(theirs)))
+    run(no_connection, members, None, "http")
+    # Here the dialling side trusts the listener, and only the listener refuses.
+    run(no_connection, peer_sockets(config_of(ours, theirs)), peer_sockets(config_of(theirs)))
+
+
+def test_certificate_with_a_name_that_members_do_not_have(
+    run: Run, ours: Authority, caplog: pytest.LogCaptureFixture
+) -> None:
+    usual, strict = config_of(ours), config_of(ours, peer_cert_allowed_cn=("somebody",))
+    for listener, dialer in ((strict, usual), (usual, strict)):
+        side, other = peer_listener(listener), peer_dialer(dialer)
+        assert side is not None and other is not None
+        caplog.clear()
+        run(no_connection, TlsSockets(side, other), TlsSockets(side, other))
+        assert "the common name of its certificate is 'member', not 'somebody'" in caplog.text
+
+
+async def without_certificates() -> None:
+    with pytest.raises(ValueError, match="there is no certificate"):
+        await started(1, None)
+    plain = await started(1, None, "http")
+    plain.dial(2, "https://127.0.0.1:1")
+    await eventually(lambda: plain.transport.counters[2].connect_failures)
+    await stopped(plain)
+
+
+def test_https_needs_certificates(run: Run, caplog: pytest.LogCaptureFixture) -> None:
+    run(without_certificates)
+    assert "wants TLS, which this member has no certificates for" in caplog.text
+
+
+async def plain_connection(sockets: Sockets) -> None:
+    one, two = await started(1, None, "http"), await started(2, sockets)
+    one.dial(2, two.url.replace("https:", "http:"))
+    await eventually(lambda: one.transport.counters[2].connect_failures)
+    await stopped(one, two)
+
+
+def test_both_sides_log_why_a_connection_without_tls_is_refused(
+    run: Run, ours: Authority, caplog: pytest.LogCaptureFixture
+) -> None:
+    run(plain_connection, peer_sockets(config_of(ours)))
+    assert "answers in HTTP; perhaps it wants TLS" in caplog.text
+    assert "127.0.0.1 does not use TLS, but this port wants it" in caplog.text
+
+
+# -- connections that do not finish their handshake
+
+
+async def too_many(sockets: Sockets) -> None:
+    two = await started(2, sockets)
+    oldest = await open_raw(two)
+    others = [await open_raw(two) for _ in range(3)]
+    assert await ends(oldest[0]) == b"", "the fourth connection closes the oldest"
+    one = await started(1, sockets)
+    await one.connected(two)
+    for _, writer in (oldest, *others):
+        writer.close()
+    await stopped(one, two)
+
+
+def test_connections_in_their_handshake_are_bounded(
+    run: Run, ours: Authority, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("esker.node.net.tls_listener.PENDING_MAX", 3)
+    run(too_many, peer_sockets(config_of(ours)))
+
+
+async def many_at_once(config: NodeConfig) -> None:
+    tls = peer_listener(config)
+    assert tls is not None
+    listener = await listen_tls(tls, asyncio.Protocol, "127.0.0.1", 0)
+    crowd = [socket.create_connection(listener.sockets[0].getsockname()) for _ in range(30)]
+    for connection in crowd[:-3]:
+        connection.setblocking(False)
+        assert await asyncio.get_running_loop().sock_recv(connection, 1) == b""
+        assert listener.pending <= 3
+    listener.close()
+    for connection in crowd:
+        connection.close()
+
+
+def test_the_bound_holds_when_many_connections_wait_to_be_accepted(
+    run: Run, ours: Authority, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("esker.node.net.tls_listener.PENDING_MAX", 3)
+    run(many_at_once, config_of(ours))
+
+
+async def unfinished(sockets: Sockets) -> None:
+    two = await started(2, sockets)
+    silent, half = await open_raw(two), await open_raw(two)
+    half[1].write(b"\x16\x03\x01\x02\x00")
+    for reader, writer in (silent, half):
+        assert await ends(reader) == b""
+        writer.close()
+    await stopped(two)
+
+
+def test_handshake_has_a_time_limit(
+    run: Run, ours: Authority, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("esker.node.net.tls_listener.HANDSHAKE_SECONDS", 0.05)
+    run(unfinished, peer_sockets(config_of(ours)))
+
+
+async def slow(sockets: Sockets) -> None:
+    two = await started(2, sockets)
+    others = [await open_raw(two) for _ in range(20)]
+    for _, writer in others[::2]:
+        writer.write(b"\x16\x03\x01\x02\x00")
+    one = await started(1, sockets)
+    await one.connected(two)
+    assert not any(reader.at_eof() for reader, _ in others)
+    for _, writer in others:
+        writer.close()
+    await stopped(one, two)
+
+
+def test_slow_handshakes_delay_no_other_connection(
+    run: Run, ours: Authority, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("esker.node.net.tls_listener.HANDSHAKE_SECONDS", 3600.0)
+    run(slow, peer_sockets(config_of(ours)))
+
+
+# -- alerts
+
+
+def call(port: int, context: ssl.SSLContext) -> str:
+    """The error that a client sees who shakes hands, sends a request and reads the answer."""
+    try:
+        with (
+            socket.create_connection(("127.0.0.1", port), 10) as plain,
+            context.wrap_socket(plain, server_hostname="127.0.0.1") as connection,
+        ):
+            connection.sendall(b"GET / HTTP/1.1\r\n\r\n" * 1000)
+            return f"no error, but {connection.recv(100)!r}"
+    except ssl.SSLError as error:
+        return error.reason
+
+
+async def refused(config: NodeConfig, context: ssl.SSLContext, alert: str) -> None:
+    tls = client_listener(config)
+    assert tls is not None
+    listener = await listen_tls(tls, asyncio.Protocol, "127.0.0.1", 0)
+    port = listener.sockets[0].getsockname()[1]
+    assert await asyncio.to_thread(call, port, context) == alert
+    await eventually(lambda: not listener.pending)
+    listener.close()
+
+
+ALERTS = [
+    (ssl.TLSVersion.TLSv1_2, "none", "SSLV3_ALERT_HANDSHAKE_FAILURE"),
+    (ssl.TLSVersion.TLSv1_3, "none", "TLSV13_ALERT_CERTIFICATE_REQUIRED"),
+    (ssl.TLSVersion.TLSv1_2, "another authority's", "TLSV1_ALERT_UNKNOWN_CA"),
+    (ssl.TLSVersion.TLSv1_3, "another authority's", "TLSV1_ALERT_UNKNOWN_CA"),
+    (ssl.TLSVersion.TLSv1_3, "expired", "SSLV3_ALERT_CERTIFICATE_EXPIRED"),
+]
+"""The client's TLS version, the certificate that it shows, and the alert that it receives."""
+
+
+@pytest.mark.parametrize("case", ALERTS, ids=lambda case: f"{case[0].name}, {case[1]}")
+def test_client_without_the_required_certificate_receives_an_alert(
+    run: Run, ours: Authority, tmp_path: Path, case: tuple[ssl.TLSVersion, str, str]
+) -> None:
+    version, shown, alert = case
+    certificate, key = ours.issue("server")
+    config = NodeConfig(
+        cert_file=str(certificate),
+        key_file=str(key),
+        trusted_ca_file=str(ours.certificate),
+        client_cert_auth=True,
+    )
+    context = ssl.create_default_context(cafile=str(ours.certificate))
+    context.minimum_version = context.maximum_version = version
+    if shown != "none":
+        expired = shown == "expired"
+        issuer = ours if expired else Authority(tmp_path, "other")
+        context.load_cert_chain(*issuer.issue("client", expired=expired))
+    run(refused, config, context, alert)

@@ -1,0 +1,176 @@
+"""Admission: which requests a member refuses before it proposes them."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from esker.mvcc.backend import BackendSize
+from esker.node.api.errors import KeyNotProvided, NoSpace, TooManyOps
+from esker.node.api.messages import (
+    AlarmRequest,
+    CompactionRequest,
+    Compare,
+    CompareTarget,
+    DeleteRangeRequest,
+    LeaseGrantRequest,
+    LeaseRevokeRequest,
+    PutRequest,
+    RangeRequest,
+    RequestOp,
+    TxnRequest,
+)
+from esker.node.apply.requests import Request
+from esker.node.replication import admission
+from esker.node.replication.admission import Admission, added_bytes, check_reach
+from esker.node.replication.quota import Quota
+from tests.unit.node.apply_fixture import Machine, put_op, txn_op
+
+EVERYTHING = b"\0", b"\0"
+KEYS = 50
+REPEATED = 20
+SMALL, BIG = put_op(b"k", b"v"), put_op(b"k", b"v" * 100)
+
+
+@pytest.fixture
+def machine(monkeypatch: pytest.MonkeyPatch) -> Machine:
+    """b"00" to b"49", the odd ones deleted; 20 keys may be looked at again."""
+    monkeypatch.setattr(admission, "SCANS_MAX", 1)
+    monkeypatch.setattr(admission, "REPEATED_KEYS_MAX", REPEATED)
+    machine = Machine()
+    for number in range(KEYS):
+        machine.put(b"%02d" % number)
+    for number in range(1, KEYS, 2):
+        machine.apply(DeleteRangeRequest(b"%02d" % number))
+    return machine
+
+
+def new_admission(machine: Machine, used_bytes: int = 0) -> Admission:
+    backend = SimpleNamespace(size=lambda: BackendSize(10_000, used_bytes), pending_bytes=lambda: 0)
+    replica: Any = SimpleNamespace(store=machine.store, backend=backend, index_observers=[])
+    return Admission(replica, Quota(1000, machine.applier.quota), txn_ops_max=3)
+
+
+# -- all checks
+
+
+def test_refusals(machine: Machine) -> None:
+    refusal = new_admission(machine).refusal
+    again = RequestOp(request_range=RangeRequest(*EVERYTHING))
+    assert refusal(PutRequest(b"a")) is refusal(RangeRequest(b"a")) is None
+    assert isinstance(refusal(PutRequest()), KeyNotProvided)
+    assert isinstance(refusal(RangeRequest()), KeyNotProvided)
+    assert refusal(TxnRequest(success=[SMALL])) is None
+    assert isinstance(refusal(TxnRequest(success=[again] * 4)), TooManyOps)
+    assert isinstance(refusal(TxnRequest(success=[again] * 3)), TooManyOps)
+
+
+def test_a_full_database_refuses_only_requests_that_add_to_it(machine: Machine) -> None:
+    full = new_admission(machine, 743)
+    refused: list[bool] = []
+    full.full_observers.append(lambda: refused.append(True))
+    assert full.refusal(PutRequest(b"k")) is not None
+    assert full.refusal(LeaseGrantRequest(5, 5)) is None
+    assert refused == [True]
+    larger = new_admission(machine, 5000)
+    assert isinstance(larger.refusal(LeaseGrantRequest(5, 5)), NoSpace)
+    assert larger.refusal(DeleteRangeRequest(b"a")) is None
+    assert larger.refusal(TxnRequest()) is None
+
+
+# -- quota
+
+
+@pytest.mark.parametrize(
+    ("request_", "bytes_"),
+    [
+        (PutRequest(), 256),
+        (PutRequest(b"key", b"value"), 256 + 8),
+        (LeaseGrantRequest(10, 7), 64),
+        (LeaseRevokeRequest(7), 0),
+        (DeleteRangeRequest(b"a"), 0),
+        (CompactionRequest(7), 0),
+        (AlarmRequest(1, 1, 1), 0),
+        (TxnRequest(), 0),
+        (TxnRequest(success=[RequestOp(request_range=RangeRequest(b"a"))]), 0),
+        (TxnRequest(success=[SMALL, SMALL], failure=[BIG]), 2 * 258),
+        (TxnRequest(success=[SMALL], failure=[BIG]), 357),
+        (TxnRequest(success=[SMALL, txn_op([SMALL], [BIG])]), 258 + 357),
+        (TxnRequest(failure=[txn_op([], [txn_op([BIG, SMALL])])]), 357 + 258),
+    ],
+)
+def test_added_bytes(request_: Request, bytes_: int) -> None:
+    assert added_bytes(request_) == bytes_
+
+
+# -- reach
+
+
+def compare(key: bytes, range_end: bytes = b"") -> Compare:
+    return Compare(target=CompareTarget.VERSION, key=key, range_end=range_end)
+
+
+def read(key: bytes, range_end: bytes, **fields: Any) -> RequestOp:
+    return RequestOp(request_range=RangeRequest(key, range_end, **fields))
+
+
+def allowed(machine: Machine, request: TxnRequest) -> bool:
+    try:
+        check_reach(machine.store, request)
+    except TooManyOps:
+        return False
+    return True
+
+
+def test_each_key_once_is_always_allowed(machine: Machine) -> None:
+    halves = [compare(b"\0", b"25"), compare(b"25", b"\0")]
+    assert allowed(machine, TxnRequest([compare(*EVERYTHING)]))
+    assert allowed(machine, TxnRequest(halves))
+    assert allowed(machine, TxnRequest(success=[read(*EVERYTHING)], failure=[read(*EVERYTHING)]))
+
+
+def test_some_keys_may_be_looked_at_again(machine: Machine) -> None:
+    again = [compare(b"%02d" % number, b"%02d" % (number + 10)) for number in (0, 20)]
+    assert allowed(machine, TxnRequest([compare(*EVERYTHING), *again]))
+    assert not allowed(machine, TxnRequest([compare(*EVERYTHING), *again, compare(b"49", b"5")]))
+
+
+def test_a_large_prefix_may_be_compared_and_then_read(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(admission, "REPEATED_KEYS_MAX", 0)
+    machine = Machine()
+    machine.put(b"a")
+    assert allowed(machine, TxnRequest([compare(*EVERYTHING)] * 2, [read(*EVERYTHING)]))
+    assert not allowed(machine, TxnRequest([compare(*EVERYTHING)] * 9))
+
+
+def test_single_keys_do_not_count(machine: Machine) -> None:
+    assert allowed(machine, TxnRequest([compare(b"00")] * 1000 + [compare(*EVERYTHING)]))
+
+
+def test_the_path_that_looks_at_most_decides(machine: Machine) -> None:
+    nested = RequestOp(request_txn=TxnRequest([compare(*EVERYTHING)]))
+    assert allowed(machine, TxnRequest(success=[nested], failure=[nested]))
+    assert not allowed(machine, TxnRequest([compare(*EVERYTHING)], failure=[nested]))
+    assert not allowed(machine, TxnRequest(success=[nested, nested]))
+
+
+@pytest.mark.parametrize(
+    ("fields", "may"),
+    [
+        ({}, False),
+        ({"count_only": True}, True),
+        ({"limit": 10}, True),
+        ({"limit": 11}, False),
+        ({"limit": 10, "sort_order": 2}, False),
+        ({"limit": 10, "min_mod_revision": 3}, False),
+        ({"limit": 10, "revision": 20}, False),
+        ({"count_only": True, "revision": 20}, False),
+    ],
+)
+def test_a_range_counts_as_far_as_it_reads(
+    machine: Machine, fields: dict[str, Any], may: bool
+) -> None:
+    ranges = [read(*EVERYTHING, **fields)] * 2
+    assert allowed(machine, TxnRequest([compare(*EVERYTHING)], ranges)) == may

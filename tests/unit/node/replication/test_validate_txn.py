@@ -1,0 +1,141 @@
+"""The checks of a transaction before it is proposed."""
+
+from __future__ import annotations
+
+import pytest
+
+from esker.node.api import errors
+from esker.node.api.messages import (
+    Compare,
+    DeleteRangeRequest,
+    RangeRequest,
+    RequestOp,
+    TxnRequest,
+)
+from esker.node.replication.validate import TXN_DEPTH_MAX
+from esker.node.replication.validate_txn import check_txn
+from tests.unit.node.apply_fixture import Machine, put_op, txn_op
+
+
+def delete_op(key: bytes, range_end: bytes = b"") -> RequestOp:
+    return RequestOp(request_delete_range=DeleteRangeRequest(key, range_end))
+
+
+def range_op(key: bytes, **fields: int) -> RequestOp:
+    return RequestOp(request_range=RangeRequest(key, **fields))  # type: ignore[arg-type]
+
+
+# -- fields
+
+BAD: list[tuple[TxnRequest, type[Exception]]] = [
+    (TxnRequest([Compare()]), errors.KeyNotProvided),
+    (TxnRequest([Compare(4, 0, b"a")]), errors.InvalidArgument),
+    (TxnRequest([Compare(0, 5, b"a")]), errors.InvalidArgument),
+    (TxnRequest(success=[RequestOp()]), errors.KeyNotFound),
+    (TxnRequest(failure=[put_op(b"")]), errors.KeyNotProvided),
+    (TxnRequest(failure=[delete_op(b"")]), errors.KeyNotProvided),
+    (TxnRequest(success=[range_op(b"")]), errors.KeyNotProvided),
+    (TxnRequest(success=[range_op(b"a", sort_order=3)]), errors.InvalidSortOption),
+    (TxnRequest(success=[txn_op([], [RequestOp()])]), errors.KeyNotFound),
+]
+
+
+@pytest.mark.parametrize(("request_", "error"), BAD)
+def test_a_bad_field_is_refused(request_: TxnRequest, error: type[Exception]) -> None:
+    with pytest.raises(error):
+        check_txn(request_, 128)
+
+
+# -- counts
+
+
+@pytest.mark.parametrize("member", ["compare", "success", "failure"])
+def test_each_list_may_hold_as_many_as_allowed(member: str) -> None:
+    item = Compare(key=b"a") if member == "compare" else range_op(b"a")
+    check_txn(TxnRequest(**{member: [item] * 3}), 3)  # type: ignore[arg-type]
+    with pytest.raises(errors.TooManyOps):
+        check_txn(TxnRequest(**{member: [item] * 4}), 3)  # type: ignore[arg-type]
+
+
+def test_a_nested_txn_may_use_the_operations_that_its_parent_leaves() -> None:
+    ops = [range_op(b"a")]
+    check_txn(TxnRequest(success=[txn_op(ops * 127)]), 128)
+    with pytest.raises(errors.TooManyOps):
+        check_txn(TxnRequest(success=[txn_op(ops * 128)]), 128)
+    with pytest.raises(errors.TooManyOps):
+        check_txn(TxnRequest([Compare(key=b"a")] * 2, [txn_op(ops * 127)]), 128)
+
+
+def nested(depth: int) -> TxnRequest:
+    request = TxnRequest()
+    for _ in range(depth - 1):
+        request = TxnRequest(success=[RequestOp(request_txn=request)])
+    return request
+
+
+def test_the_depth_is_limited_whatever_the_flag_says() -> None:
+    check_txn(nested(TXN_DEPTH_MAX), 10_000)
+    with pytest.raises(errors.TooManyOps):
+        check_txn(nested(TXN_DEPTH_MAX + 1), 10_000)
+
+
+# -- keys written twice
+
+TWICE: list[list[RequestOp]] = [
+    [put_op(b"a"), put_op(b"a")],
+    [put_op(b"b"), delete_op(b"a", b"c")],
+    [delete_op(b"a", b"c"), put_op(b"b")],
+    [delete_op(b"b"), put_op(b"b")],
+    [put_op(b"a"), txn_op([put_op(b"a")])],
+    [txn_op([put_op(b"a")]), txn_op([], [put_op(b"a")])],
+    [delete_op(b"a", b"c"), txn_op([put_op(b"b")])],
+    [txn_op([delete_op(b"a", b"c")]), put_op(b"b")],
+    [txn_op([], [txn_op([delete_op(b"a", b"c")])]), put_op(b"b")],
+    [txn_op([delete_op(b"b")]), txn_op([put_op(b"b")])],
+]
+
+ONCE: list[list[RequestOp]] = [
+    [put_op(b"a"), put_op(b"b"), delete_op(b"c"), range_op(b"a")],
+    [delete_op(b"a", b"c"), put_op(b"c")],
+    [delete_op(b"a", b"d"), delete_op(b"b"), delete_op(b"a", b"\0")],
+    [delete_op(b"c", b"a"), put_op(b"b")],
+    [delete_op(b"a", b"\0"), put_op(b"b")],
+    [txn_op([put_op(b"a")]), txn_op([delete_op(b"a")])],
+    [txn_op([put_op(b"a")], [put_op(b"a")])],
+    [txn_op([put_op(b"a")], [delete_op(b"a")])],
+    [txn_op([delete_op(b"a")]), txn_op([delete_op(b"a")]), delete_op(b"a")],
+]
+
+
+@pytest.mark.parametrize("ops", TWICE)
+def test_a_key_written_twice_is_refused_in_either_branch(ops: list[RequestOp]) -> None:
+    for request in (TxnRequest(success=ops), TxnRequest(failure=ops)):
+        with pytest.raises(errors.DuplicateKey):
+            check_txn(request, 128)
+
+
+@pytest.mark.parametrize("ops", ONCE)
+def test_only_one_branch_runs_and_deletes_may_overlap(ops: list[RequestOp]) -> None:
+    check_txn(TxnRequest(success=ops), 128)
+    check_txn(TxnRequest(success=ops, failure=ops), 128)
+
+
+@pytest.mark.parametrize("ops", TWICE + ONCE)
+def test_apply_executes_these_transactions_too(ops: list[RequestOp]) -> None:
+    machine = Machine()
+    machine.put(b"a")
+    machine.put(b"b")
+    machine.apply(TxnRequest(success=ops), decoded=False)
+    machine.check()
+
+
+def test_many_deleted_ranges_join() -> None:
+    deletes = [delete_op(b"%03d" % i, b"%03d" % (i + 2)) for i in range(0, 100, 2)]
+    gap = [delete_op(b"200", b"210"), delete_op(b"190", b"195"), delete_op(b"180", b"220")]
+    for key, free in ((b"050", False), (b"099", False), (b"100", True), (b"198", False)):
+        request = TxnRequest(success=[*deletes, *gap, put_op(key)])
+        if free:
+            check_txn(request, 128)
+        else:
+            with pytest.raises(errors.DuplicateKey):
+                check_txn(request, 128)

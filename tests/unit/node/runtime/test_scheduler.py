@@ -1,0 +1,109 @@
+"""The order in which the work of clients runs, and how much of it runs in one turn of the loop."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from esker.node.runtime.scheduler import TURN_SECONDS, Scheduler
+
+QUARTER = TURN_SECONDS * 0.26
+"""The time of a piece of work of which four fit into a turn."""
+
+
+class Loop:
+    """An event loop whose clock moves only while work runs. `done` has the names of that work."""
+
+    def __init__(self) -> None:
+        self.now = 0.0
+        self.done: list[str] = []
+        self._soon: list[Callable[[], None]] = []
+        self.scheduler = Scheduler(self._soon.append, lambda: self.now)
+
+    def work(self, name: str, seconds: float = QUARTER) -> None:
+        self.now += seconds
+        self.done.append(name)
+
+    def turn(self) -> str:
+        """Run the next turn, and return the names of the work since the last call."""
+        due, self._soon[:] = list(self._soon), []
+        for call in due:
+            call()
+        self.scheduler.check_invariants()
+        done, self.done = self.done, []
+        return " ".join(done)
+
+    @property
+    def idle(self) -> bool:
+        return not self._soon
+
+
+def test_the_clients_are_served_in_rotation() -> None:
+    """The example in the docstring of the module."""
+    loop = Loop()
+    for name in ("a1", "a2", "a3", "a4", "b1", "c1", "c2"):
+        loop.scheduler.later(name[0], loop.work, name)
+    assert [loop.turn(), loop.turn()] == ["a1 b1 c1 a2", "c2 a3 a4"]
+    assert loop.idle
+
+
+def test_work_runs_at_once_after_a_long_pause() -> None:
+    loop = Loop()
+    for _ in range(3):
+        loop.now += 60
+        loop.scheduler.run("a", loop.work, "a1")
+        assert loop.done == ["a1"]
+        assert loop.turn() == "a1" and loop.idle
+
+
+def test_a_client_with_waiting_work_does_not_delay_the_new_work_of_another() -> None:
+    loop = Loop()
+    for _ in range(100):
+        loop.scheduler.run("a", loop.work, "a")
+    assert loop.done == ["a"] * 8
+    assert loop.turn().count("a") == 8 + 4
+    loop.scheduler.run("a", loop.work, "a")
+    loop.scheduler.run("b", loop.work, "b")
+    assert loop.done == ["b"]
+
+
+def test_long_work_gets_one_slice_in_each_turn_and_keeps_its_client() -> None:
+    loop = Loop()
+
+    def next_slice() -> None:
+        loop.work(str(loop.scheduler.client), 0.0)
+        loop.scheduler.call_soon(next_slice)
+
+    loop.scheduler.run("a", next_slice)
+    assert (loop.done.pop(), loop.scheduler.client) == ("a", None)
+    assert [loop.turn() for _ in range(3)] == ["a", "a", "a"]
+
+
+def test_an_error_reaches_the_loop_and_the_other_work_goes_on() -> None:
+    loop = Loop()
+    loop.scheduler.later("a", lambda: 1 / 0)
+    loop.scheduler.later("b", loop.work, "b1")
+    with pytest.raises(ZeroDivisionError):
+        loop.turn()
+    assert loop.turn() == "b1"
+
+
+@given(st.lists(st.lists(st.tuples(st.sampled_from("abc"), st.floats(0, TURN_SECONDS)))))
+def test_all_work_runs_once_in_its_order_and_turns_are_short(
+    turns: list[list[tuple[str, float]]],
+) -> None:
+    loop = Loop()
+    asked: list[str] = []
+    done: list[str] = []
+    while turns or not loop.idle:
+        begun = loop.now
+        for client, seconds in turns.pop() if turns else []:
+            asked.append(f"{client}{len(asked)}")
+            loop.scheduler.run(client, loop.work, asked[-1], seconds)
+        done += loop.turn().split()
+        # Each of the three periods may be exceeded by one piece of work.
+        assert loop.now - begun <= 6.001 * TURN_SECONDS
+    assert sorted(done, key=lambda name: name[0]) == sorted(asked, key=lambda name: name[0])

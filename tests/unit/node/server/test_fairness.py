@@ -1,0 +1,181 @@
+"""Clients with much work share the event loop with the others (`node/runtime/scheduler.py`)."""
+
+from __future__ import annotations
+
+import asyncio
+import gzip
+from collections.abc import Iterable
+
+import pytest
+
+from esker.node.api import messages as m
+from esker.node.server.grpc.http2.frames import Kind, frame
+from esker.node.server.http.connection import HttpConnection
+from tests.unit.node.lone_member import LoneMember
+from tests.unit.node.raw_http import post
+from tests.unit.node.server.connection_fixture import FakeTransport
+from tests.unit.node.server.grpc_wire import (
+    END_STREAM,
+    PUT,
+    PUT_PATH,
+    RANGE_PATH,
+    WATCH_PATH,
+    Frame,
+    Wire,
+    begin,
+    call,
+    data,
+    prefixed,
+    window,
+)
+
+
+@pytest.fixture
+def no_time(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Give the scheduler no time, so that each piece of work uses up a turn."""
+    monkeypatch.setattr("esker.node.runtime.scheduler.TURN_SECONDS", 0.0)
+
+
+def ended(frames: Iterable[Frame]) -> int:
+    """Return how many calls have got their trailers."""
+    return sum(each.kind == "HEADERS" and "grpc-status" in each.value for each in frames)
+
+
+@pytest.mark.usefixtures("no_time")
+@pytest.mark.parametrize(
+    ("path", "message"),
+    [
+        (RANGE_PATH, m.RangeRequest(b"a", serializable=True)),
+        (RANGE_PATH, m.RangeRequest(b"a")),
+        (RANGE_PATH, m.RangeRequest(b"a", b"b")),
+        ("etcdserverpb.Lease/LeaseLeases", m.EmptyMessage()),
+        ("etcdserverpb.Auth/UserList", m.EmptyMessage()),
+    ],
+    ids=["serializable", "linearizable", "range", "leases", "users"],
+)
+async def test_expensive_calls_of_one_client_take_many_turns(path: str, message: object) -> None:
+    """Here each piece of work uses up a turn. If all calls ran in one turn, a thousand reads of
+    a large value would cause an election.
+    """
+    member = LoneMember()
+    member.driver.confirms = False
+    busy, other = Wire(member), Wire(member)
+    busy.send(b"".join(call(stream, path, message) for stream in range(1, 101, 2)))
+    answered, other_at = 0, None
+    for turn in range(1000):
+        await asyncio.sleep(0)
+        if turn >= 60:  # All calls have begun, so one round confirms nearly all reads.
+            member.driver.confirm()
+        answered += (more := ended(busy.frames()))
+        assert more <= 2
+        if more and other_at is None:
+            other.send(call(1, path, message))
+            other_at = answered
+        if ended(other.frames()):
+            assert answered < other_at + 10
+            other_at = -1
+    assert (answered, other_at) == (50, -1)
+
+
+@pytest.mark.usefixtures("no_time")
+async def test_a_connection_is_not_read_while_its_earlier_calls_wait() -> None:
+    """Otherwise the waiting requests of one client could fill the memory."""
+    wire = Wire(LoneMember())
+    wire.send(call(1, PUT_PATH, PUT) + call(3, PUT_PATH, PUT) + call(5, PUT_PATH, PUT))
+    wire.send(call(7, PUT_PATH, PUT))
+    assert not wire.transport.reading
+    assert ended(await wire.read()) == 4
+    assert wire.transport.reading
+
+
+@pytest.mark.usefixtures("no_time")
+async def test_requests_of_many_json_connections_take_many_turns() -> None:
+    site = LoneMember().client_port.http.clients
+    transports = [FakeTransport() for _ in range(10)]
+    for transport in transports:
+        connection = HttpConnection(site)
+        connection.connection_made(transport)
+        connection.data_received(post("/v3/kv/range", {"key": "YQ==", "serializable": True}))
+    for answered in range(1, 11):
+        assert sum(each.writes for each in transports) == answered
+        await asyncio.sleep(0)
+
+
+@pytest.mark.usefixtures("no_time")
+async def test_messages_of_many_streams_take_many_turns() -> None:
+    member = LoneMember()
+    create = m.WatchRequest(create_request=m.WatchCreateRequest(b"a"))
+    wire = Wire(member)
+    wire.send(b"".join(begin(each, WATCH_PATH) + data(each, create) for each in range(1, 21, 2)))
+    assert member.parts.watches.store.status().watchers <= 1
+    await wire.read()
+    assert member.parts.watches.store.status().watchers == 10
+
+
+@pytest.mark.usefixtures("no_time")
+async def test_a_request_waits_compressed() -> None:
+    """A request of 2 KB can expand to 2 MB, which takes 10 ms."""
+    packed = gzip.compress(prefixed(m.PutRequest(b"a", bytes(1_000_000)))[5:])
+    message = b"\1" + len(packed).to_bytes(4) + packed
+    wire = Wire(LoneMember())
+    wire.send(
+        b"".join(
+            begin(each, PUT_PATH, grpc_encoding="gzip")
+            + frame(Kind.DATA, END_STREAM, each, message)
+            for each in (1, 3, 5, 7)
+        ),
+        frame(Kind.RST_STREAM, 0, 7, bytes(4)),
+    )
+    assert wire.site.calls.counters.received_bytes < 2_000_000
+    assert ended(await wire.read()) == 3
+    assert wire.site.calls.counters.received_bytes // 1_000_000 == 3
+
+
+async def test_a_connection_is_read_during_its_long_read(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Kubernetes renews its leases and cancels watches on the connection that lists its objects."""
+    member = LoneMember()
+    await member.change(*[m.PutRequest(b"k%d" % number) for number in range(200)])
+    monkeypatch.setattr("esker.mvcc.steps.SLICE_BYTES", 300)
+    wire = Wire(member)
+    wire.send(call(1, RANGE_PATH, m.RangeRequest(b"k", b"l", serializable=True)), window(0, 1000))
+    assert ended(await wire.read()) == 0
+    assert wire.transport.reading
+    wire.send(frame(Kind.RST_STREAM, 0, 1, bytes(4)))
+
+
+@pytest.mark.usefixtures("no_time")
+async def test_a_client_whose_frames_wait_is_not_silent() -> None:
+    wire = Wire(LoneMember())
+    wire.send(call(1, PUT_PATH, PUT) + call(3, PUT_PATH, PUT), call(5, PUT_PATH, PUT))
+    wire.sweep(3 * 3600)
+    assert not wire.transport.closed
+    assert ended(await wire.read()) == 3
+
+
+@pytest.mark.usefixtures("no_time")
+async def test_a_read_that_fails_after_its_wait_stops_the_member(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    member, error = LoneMember(), OSError("the disk is broken")
+
+    def fail(*_arguments: object) -> None:
+        raise error
+
+    monkeypatch.setattr(type(member.parts.replica.store), "get", fail)
+    wire = Wire(member)
+    wire.send(*(call(each, RANGE_PATH, m.RangeRequest(b"a")) for each in (1, 3, 5)))
+    assert ended(await wire.read()) == 3
+    assert member.driver.failed == [error] * 3
+
+
+async def test_long_lists_of_leases_wait_for_each_other(monkeypatch: pytest.MonkeyPatch) -> None:
+    member = LoneMember()
+    await member.change(*[m.LeaseGrantRequest(60, number) for number in range(1, 21)])
+    monkeypatch.setattr("esker.mvcc.steps.SLICE_BYTES", 1000)
+    monkeypatch.setattr("esker.node.services.lease.LISTS_MAX", 2)
+    wire = Wire(member)
+    for streams, expected in (((1, 3, 5), ["", "", ""]), ((7,), [""])):
+        wire.send(*(call(each, "etcdserverpb.Lease/LeaseLeases", b"") for each in streams))
+        headers = [each for _ in range(5) for each in await wire.headers()]
+        trailers = [each for each in headers if "grpc-status" in each]
+        assert [each.get("grpc-message", "") for each in trailers] == expected

@@ -1,0 +1,140 @@
+"""gRPC on the client port, with grpcio as the client, and by hand where grpcio cannot be wrong."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from typing import Any
+
+import grpc
+import pytest
+
+from esker.node.api import messages as m
+from tests.protobuf_messages import google
+from tests.unit.node.lone_member import LoneMember
+
+pytestmark = pytest.mark.filterwarnings("ignore::DeprecationWarning")
+
+
+class GrpcClient:
+    """Calls methods with the messages of Google's library."""
+
+    def __init__(self, channel: grpc.aio.Channel) -> None:
+        self.channel = channel
+
+    async def call(self, path: str, request: Any, response: type, **options: Any) -> Any:
+        """`request` is a message of `node.api.messages`."""
+        method = self.channel.unary_unary(
+            f"/{path}",
+            request_serializer=lambda each: each.SerializeToString(),
+            response_deserializer=google(response).FromString,
+        )
+        fields = {name: getattr(request, name) for name in request.__struct_fields__}
+        wanted = {name: value for name, value in fields.items() if value}
+        return await method(google(type(request))(**wanted), timeout=5, **options)
+
+    async def error(self, path: str, request: Any, **options: Any) -> tuple[Any, str]:
+        """The code and the text of a refusal."""
+        with pytest.raises(grpc.aio.AioRpcError) as caught:
+            await self.call(path, request, m.RevisionResponse, **options)
+        return caught.value.code(), caught.value.details()
+
+
+@pytest.fixture
+async def member() -> AsyncIterator[LoneMember]:
+    member = LoneMember()
+    await member.start()
+    yield member
+    await member.stop()
+
+
+@pytest.fixture
+async def client(member: LoneMember) -> AsyncIterator[GrpcClient]:
+    async with grpc.aio.insecure_channel("{}:{}".format(*member.address)) as channel:
+        yield GrpcClient(channel)
+
+
+async def test_put_and_range(client: GrpcClient) -> None:
+    put = await client.call("etcdserverpb.KV/Put", m.PutRequest(b"a", b"1"), m.PutResponse)
+    assert put.header.revision == 2
+    found = await client.call("etcdserverpb.KV/Range", m.RangeRequest(b"a"), m.RangeResponse)
+    assert [(kv.key, kv.value, kv.mod_revision) for kv in found.kvs] == [(b"a", b"1", 2)]
+    assert found.count == 1
+
+
+async def test_a_range_longer_than_one_slice(client: GrpcClient) -> None:
+    value = b"v" * 100_000
+    for number in range(30):
+        await client.call(
+            "etcdserverpb.KV/Put", m.PutRequest(b"%04d" % number, value), m.PutResponse
+        )
+    found = await client.call(
+        "etcdserverpb.KV/Range", m.RangeRequest(b"\0", b"\0"), m.RangeResponse
+    )
+    assert [kv.key for kv in found.kvs] == [b"%04d" % number for number in range(30)]
+
+
+async def test_a_transaction_inside_a_transaction(client: GrpcClient) -> None:
+    put = google(m.RequestOp)(request_put={"key": b"a", "value": b"1"})
+    inner = google(m.RequestOp)(request_txn={"success": [put]})
+    response = await client.call(
+        "etcdserverpb.KV/Txn", m.TxnRequest(success=[inner]), m.TxnResponse
+    )
+    (answer,) = response.responses
+    assert [each.response_put.header.revision for each in answer.response_txn.responses] == [2]
+
+
+async def test_unknown_methods(client: GrpcClient) -> None:
+    unimplemented = grpc.StatusCode.UNIMPLEMENTED
+    for path, text in {
+        "a.B/C": "unknown service a.B",
+        "etcdserverpb.KV/Steal": "unknown method Steal for service etcdserverpb.KV",
+        "Range": 'malformed method name: "/Range"',
+    }.items():
+        assert await client.error(path, m.PutRequest(b"a")) == (unimplemented, text)
+
+
+async def test_errors_have_etcds_codes_and_texts(client: GrpcClient) -> None:
+    refused = await client.error("etcdserverpb.KV/Put", m.PutRequest())
+    assert refused == (grpc.StatusCode.INVALID_ARGUMENT, "etcdserver: key is not provided")
+    large = m.PutRequest(b"a", bytes(2_200_000))
+    code, text = await client.error("etcdserverpb.KV/Put", large)
+    assert code == grpc.StatusCode.RESOURCE_EXHAUSTED
+    assert text == "grpc: received message larger than max (2200008 vs. 2097152)"
+
+
+async def test_compressed_requests(client: GrpcClient) -> None:
+    request = m.PutRequest(b"a", b"1" * 1000)
+    gzip = grpc.Compression.Gzip
+    await client.call("etcdserverpb.KV/Put", request, m.PutResponse, compression=gzip)
+    found = await client.call("etcdserverpb.KV/Range", m.RangeRequest(b"a"), m.RangeResponse)
+    assert found.kvs[0].value == b"1" * 1000
+    code, text = await client.error(
+        "etcdserverpb.KV/Put", request, compression=grpc.Compression.Deflate
+    )
+    assert code == grpc.StatusCode.UNIMPLEMENTED
+    assert text == 'grpc: Decompressor is not installed for grpc-encoding "deflate"'
+
+
+async def test_a_watch(client: GrpcClient) -> None:
+    watch = client.channel.stream_stream(
+        "/etcdserverpb.Watch/Watch",
+        request_serializer=lambda each: each.SerializeToString(),
+        response_deserializer=google(m.WatchResponse).FromString,
+    )()
+    create = google(m.WatchCreateRequest)(key=b"a", range_end=b"b")
+    await watch.write(google(m.WatchRequest)(create_request=create))
+    created = await watch.read()
+    assert created.created and created.watch_id == 0
+    for value in (b"1", b"2"):
+        await client.call("etcdserverpb.KV/Put", m.PutRequest(b"a", value), m.PutResponse)
+        response = await watch.read()
+        assert [event.kv.value for event in response.events] == [value]
+    watch.cancel()
+
+
+async def test_health(client: GrpcClient) -> None:
+    path = "grpc.health.v1.Health/Check"
+    answer = await client.call(path, m.HealthCheckRequest(), m.HealthCheckResponse)
+    assert answer.status == m.ServingStatus.SERVING
+    refused = await client.error(path, m.HealthCheckRequest("etcdserverpb.KV"))
+    assert refused == (grpc.StatusCode.NOT_FOUND, "unknown service")

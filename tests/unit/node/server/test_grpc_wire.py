@@ -1,0 +1,385 @@
+"""The frames of gRPC calls: requests, answers, errors, time limits, and the end of a connection."""
+
+from __future__ import annotations
+
+import asyncio
+import gzip
+
+import pytest
+
+from esker.node.api import messages as m
+from esker.node.codec.protobuf import write_varint
+from esker.node.server.grpc.http2.frames import PREFACE, Kind, frame
+from tests.unit.node.lone_member import LoneMember
+from tests.unit.node.server.grpc_wire import (
+    ACK,
+    END_HEADERS,
+    END_STREAM,
+    PUT,
+    PUT_PATH,
+    RANGE_PATH,
+    WATCH_PATH,
+    Frame,
+    Wire,
+    begin,
+    block,
+    call,
+    data,
+    decoded,
+    head,
+    prefixed,
+    settings,
+    window,
+)
+
+UNKNOWN, INVALID_ARGUMENT, DEADLINE_EXCEEDED, NOT_FOUND = 2, 3, 4, 5
+RESOURCE_EXHAUSTED, UNIMPLEMENTED, INTERNAL = 8, 12, 13
+
+
+@pytest.fixture
+async def member() -> LoneMember:
+    return LoneMember()
+
+
+# -- the connection
+
+
+async def test_the_settings_come_as_soon_as_the_preface_is_complete(member: LoneMember) -> None:
+    for cut in range(1, len(PREFACE)):
+        wire = Wire(member, b"")
+        wire.send(PREFACE[:cut])
+        assert wire.frames() == []
+        wire.send(PREFACE[cut:])
+        assert wire.frames() == [
+            Frame(
+                "SETTINGS",
+                0,
+                {
+                    "HEADER_TABLE_SIZE": 0,
+                    "INITIAL_WINDOW_SIZE": (2 << 20) + (64 << 10) + 5,
+                    "MAX_HEADER_LIST_SIZE": 64 << 10,
+                },
+            ),
+            Frame("WINDOW_UPDATE", 0, (4 << 20) - 65535),
+        ]
+
+
+async def test_a_client_that_never_completes_its_preface(member: LoneMember) -> None:
+    wire = Wire(member, PREFACE[:20])
+    wire.sweep(9)
+    assert not wire.transport.closed
+    wire.sweep(11)
+    assert wire.transport.closed
+
+
+async def test_frames_that_ask_for_nothing(member: LoneMember) -> None:
+    wire = Wire(member)
+    wire.send(frame(Kind.PING, 0, 0, b"12345678"))
+    assert wire.frames() == [Frame("PING", 0, b"12345678", ACK)]
+    wire.send(settings(MAX_FRAME_SIZE=1 << 20, MAX_CONCURRENT_STREAMS=0))
+    assert wire.frames() == [Frame("SETTINGS", 0, {}, ACK)]
+    goaway, unknown, priority = frame(7, 0, 0, bytes(8)), frame(99, 255, 3, b"x"), frame(2, 0, 1)
+    wire.send(goaway + unknown + priority + frame(Kind.SETTINGS, ACK, 0) + window(0, 9))
+    assert wire.frames() == []
+    wire.send(call(1, PUT_PATH, PUT))
+    assert await wire.answer() == (0, "")
+
+
+@pytest.mark.parametrize(
+    ("sent", "code"),
+    [
+        (begin(2, PUT_PATH), "PROTOCOL_ERROR"),
+        (begin(0, PUT_PATH), "PROTOCOL_ERROR"),
+        (begin(5, PUT_PATH) + begin(3, PUT_PATH), "PROTOCOL_ERROR"),
+        (data(1, PUT), "PROTOCOL_ERROR"),
+        (window(1, 1), "PROTOCOL_ERROR"),
+        (frame(Kind.RST_STREAM, 0, 1, bytes(4)), "PROTOCOL_ERROR"),
+        (frame(Kind.SETTINGS, 0, 1), "PROTOCOL_ERROR"),
+        (frame(Kind.PUSH_PROMISE, 0, 1, bytes(4)), "PROTOCOL_ERROR"),
+        (frame(Kind.CONTINUATION, 0, 1), "PROTOCOL_ERROR"),
+        (frame(Kind.HEADERS, 0, 1) + frame(Kind.PING, 0, 0, bytes(8)), "PROTOCOL_ERROR"),
+        (begin(1, PUT_PATH) + frame(Kind.DATA, 8, 1, b"\x09x"), "PROTOCOL_ERROR"),
+        (window(0, 2**31 - 1), "FLOW_CONTROL_ERROR"),
+        (settings(INITIAL_WINDOW_SIZE=2**31), "FLOW_CONTROL_ERROR"),
+        (frame(Kind.PING, 0, 0, b"short"), "FRAME_SIZE_ERROR"),
+        (frame(Kind.SETTINGS, 0, 0, b"short"), "FRAME_SIZE_ERROR"),
+        (frame(Kind.DATA, 0, 1, bytes(16385)), "FRAME_SIZE_ERROR"),
+        (frame(Kind.HEADERS, END_HEADERS, 1, b"\xff"), "COMPRESSION_ERROR"),
+    ],
+)
+async def test_errors_that_end_the_connection(member: LoneMember, sent: bytes, code: str) -> None:
+    wire = Wire(member)
+    wire.send(sent)
+    kind, _, (_, told, _), _ = wire.frames()[-1]
+    assert (kind, told) == ("GOAWAY", code)
+    assert wire.transport.ended
+
+
+@pytest.mark.parametrize(
+    ("sent", "code"),
+    [
+        (window(1, 2**31 - 1), "FLOW_CONTROL_ERROR"),
+        (window(1, 0), "PROTOCOL_ERROR"),
+        (frame(Kind.DATA, END_STREAM, 1) + data(1, PUT), "STREAM_CLOSED"),
+        (begin(1, PUT_PATH), "PROTOCOL_ERROR"),
+        (begin(1, WATCH_PATH, END_STREAM) + begin(1, WATCH_PATH, END_STREAM), "PROTOCOL_ERROR"),
+    ],
+)
+async def test_errors_that_end_one_stream(member: LoneMember, sent: bytes, code: str) -> None:
+    wire = Wire(member)
+    wire.send(begin(1, WATCH_PATH), sent)
+    assert wire.frames() == [Frame("RST_STREAM", 1, code)]
+    wire.send(call(3, PUT_PATH, PUT))
+    assert await wire.answer() == (0, "")
+
+
+# -- requests and answers
+
+
+async def test_a_put_byte_by_byte(member: LoneMember) -> None:
+    wire = Wire(member)
+    wire.send(*[bytes([byte]) for byte in call(1, PUT_PATH, PUT)])
+    answer, response, trailers = await wire.read()
+    assert answer == ("HEADERS", 1, {":status": "200", "content-type": "application/grpc"}, 4)
+    assert decoded(response.value[5:], m.PutResponse) == {"at": 2}
+    assert trailers == ("HEADERS", 1, {"grpc-status": "0"}, END_HEADERS | END_STREAM)
+
+
+async def test_a_request_in_many_frames(member: LoneMember) -> None:
+    headers, body = block(head(PUT_PATH)), prefixed(PUT)
+    wire = Wire(member)
+    wire.send(
+        frame(Kind.HEADERS, 0x20 | 8, 1, b"\x02" + bytes(5) + headers[:9] + b"xx"),  # with padding
+        frame(Kind.CONTINUATION, 0, 1, headers[9:20]),
+        frame(Kind.CONTINUATION, END_HEADERS, 1, headers[20:]),
+        frame(Kind.DATA, 8, 1, b"\x03" + body[:3] + b"xxx"),
+        frame(Kind.DATA, 0, 1, body[3:]),
+        frame(Kind.DATA, END_STREAM, 1),
+    )
+    assert await wire.answer() == (0, "")
+
+
+@pytest.mark.parametrize("kind", ["application/grpc+proto", "application/grpc;charset=utf-8"])
+async def test_the_answer_has_the_content_type_of_the_request(
+    member: LoneMember, kind: str
+) -> None:
+    wire = Wire(member)
+    wire.send(call(1, PUT_PATH, PUT, content_type=kind))
+    wire.send(call(3, PUT_PATH, m.PutRequest(), content_type=kind))
+    answers = [each for each in await wire.headers() if ":status" in each]
+    assert [answer["content-type"] for answer in answers] == [kind, kind]
+
+
+REFUSED_HEADERS: list[tuple[str, dict[str, str | bytes], str, int, str]] = [
+    (PUT_PATH, {"content-type": "text/plain"}, "415", 3, 'content-type "text/plain"'),
+    (PUT_PATH, {"content-type": ""}, "415", 3, 'invalid gRPC request content-type ""'),
+    (PUT_PATH, {":method": "GET"}, "405", 13, ':method "GET" which should be POST'),
+    (PUT_PATH, {"grpc-timeout": "5"}, "400", 13, "malformed grpc-timeout: 5"),
+    (PUT_PATH, {"grpc-timeout": "123456789S"}, "400", 13, "malformed grpc-timeout: 123456789S"),
+    (PUT_PATH, {"x-bin": "a*"}, "400", 13, "malformed binary metadata: x-bin"),
+    (PUT_PATH, {"client-api-version": b"\xff"}, "200", 3, "invalid client api version"),
+    (PUT_PATH, {"grpc-encoding": "snappy"}, "200", 12, 'for grpc-encoding "snappy"'),
+    ("a.B/C", {}, "200", 12, "unknown service a.B"),
+    ("etcdserverpb.KV/RangeStream", {}, "200", 12, "RangeStream for service etcdserverpb.KV"),
+    ("Range", {}, "200", 12, 'malformed method name: "/Range"'),
+    ("ü%/C", {}, "200", 12, "unknown service %C3%BC%25"),
+    ("x" * 9999, {}, "200", 12, "malformed method name: "),
+]
+
+
+@pytest.mark.parametrize("refused", REFUSED_HEADERS, ids=lambda refused: refused[-1])
+async def test_refused_headers(
+    member: LoneMember, refused: tuple[str, dict[str, str | bytes], str, int, str]
+) -> None:
+    """The second request finds the remembered headers of the first one."""
+    path, headers, status, code, text = refused
+    wire = Wire(member)
+    wire.send(frame(Kind.HEADERS, END_HEADERS | END_STREAM, 1, b"\x20" + block(head("a/B"))))
+    await wire.read()
+    for stream in (3, 5):
+        wire.send(frame(Kind.HEADERS, END_HEADERS, stream, block(head(path, **headers))))
+        answer, reset = await wire.read()
+        assert answer.flags == END_HEADERS | END_STREAM
+        assert answer.value[":status"] == status
+        assert answer.value["content-type"] == "application/grpc"
+        assert answer.value["grpc-status"] == str(code)
+        assert text in answer.value["grpc-message"]
+        assert reset == ("RST_STREAM", stream, "NO_ERROR", 0)
+
+
+async def test_an_invalid_timeout_does_not_spoil_the_remembered_headers(member: LoneMember) -> None:
+    wire = Wire(member)
+    wire.send(frame(Kind.HEADERS, END_HEADERS | END_STREAM, 1, b"\x20" + block(head("a/B"))))
+    answers = []
+    for number, timeout in enumerate(["never", "5S", "x", "", "7S"]):
+        await wire.read()
+        wire.send(call(2 * number + 3, PUT_PATH, PUT, grpc_timeout=timeout))
+        answers.append((await wire.answer())[0])
+    assert answers == [INTERNAL, 0, INTERNAL, 0, 0]
+
+
+COMPRESSED = b"\1" + len(gzip.compress(b"", mtime=0)).to_bytes(4) + gzip.compress(b"", mtime=0)
+
+
+@pytest.mark.parametrize(
+    ("body", "encoding", "code", "text"),
+    [
+        (b"", "", 2, "EOF"),
+        (b"\0\0", "", 2, "unexpected EOF"),
+        (prefixed(PUT)[:-1], "", 2, "unexpected EOF"),
+        (prefixed(PUT) + b"ignored", "", 0, ""),
+        (prefixed(PUT) + b"\0\xff\xff\xff\xff", "", 0, ""),
+        (prefixed(b"\x0a\x05ab"), "", 13, "grpc: error unmarshalling request: unexpected EOF"),
+        (prefixed(b"\0"), "", 13, "grpc: error unmarshalling request: unexpected EOF"),
+        (prefixed(b"\x08\1"), "", 13, "grpc: error unmarshalling request: unexpected EOF"),
+        (b"\0\0\x20\0\1", "", 8, "grpc: received message larger than max (2097153 vs. 2097152)"),
+        (COMPRESSED, "", 13, "grpc: compressed flag set with identity or empty encoding"),
+        (COMPRESSED, "identity", 13, "grpc: compressed flag set with identity or empty encoding"),
+        (COMPRESSED, "gzip", 3, "etcdserver: key is not provided"),
+        (b"\1\0\0\0\2ab", "gzip", 13, "grpc: failed to decompress"),
+        (b"\1\0\0\0\x0c" + COMPRESSED[5:17], "gzip", 13, "grpc: failed to decompress"),
+        (b"\2\0\0\0\0", "gzip", 13, "grpc: received unexpected payload format 2"),
+    ],
+)
+async def test_the_messages_of_a_call(
+    member: LoneMember, body: bytes, encoding: str, code: int, text: str
+) -> None:
+    wire = Wire(member)
+    wire.send(begin(1, PUT_PATH, grpc_encoding=encoding), frame(Kind.DATA, END_STREAM, 1, body))
+    told = await wire.answer()
+    assert told[0] == code and told[1].startswith(text)
+
+
+@pytest.mark.parametrize(("depth", "code"), [(100, 0), (200, 3), (20_000, 13)])
+async def test_nested_transactions(member: LoneMember, depth: int, code: int) -> None:
+    """Above 128 levels the check refuses a transaction, and far above that the decoder does."""
+    body = b""
+    for _ in range(depth):
+        for tag in (b"\x22", b"\x12"):  # The fields `request_txn` and `success`.
+            body = tag + write_varint(len(body)) + body
+    message = prefixed(body)
+    pieces = [message[at : at + 16384] for at in range(0, len(message), 16384)]
+    wire = Wire(member)
+    wire.send(begin(1, "etcdserverpb.KV/Txn"), *(frame(Kind.DATA, 0, 1, each) for each in pieces))
+    wire.send(frame(Kind.DATA, END_STREAM, 1))
+    assert (await wire.answer())[0] == code
+    wire.send(call(3, PUT_PATH, PUT))
+    assert await wire.answer() == (0, "")
+
+
+async def test_a_message_is_refused_as_soon_as_its_length_is_known(member: LoneMember) -> None:
+    wire = Wire(member)
+    wire.send(begin(1, PUT_PATH), frame(Kind.DATA, 0, 1, b"\0\0\x21\x91\xc8"))
+    answer, reset = await wire.read()
+    assert answer.value["grpc-message"].endswith("(2200008 vs. 2097152)")
+    assert reset == ("RST_STREAM", 1, "NO_ERROR", 0)
+    wire.send(frame(Kind.DATA, END_STREAM, 1, b"too late"), call(3, PUT_PATH, PUT))
+    assert await wire.answer() == (0, "")
+
+
+# -- time limits and the end of a call
+
+
+async def test_time_limits(member: LoneMember) -> None:
+    member.driver.confirms = False
+    wire = Wire(member)
+    wire.send(call(1, RANGE_PATH, m.RangeRequest(b"a"), grpc_timeout="2500m"))
+    wire.send(call(3, RANGE_PATH, m.RangeRequest(b"a"), grpc_timeout="1H"))
+    wire.send(begin(5, WATCH_PATH, grpc_timeout="2S"))
+    wire.sweep(1)
+    assert await wire.read() == []
+    wire.sweep(3)
+    told = {"grpc-status": "4", "grpc-message": "context deadline exceeded"}
+    answer = {":status": "200", "content-type": "application/grpc", **told}
+    assert [each[1:3] for each in await wire.read()] == [(1, answer), (5, answer), (5, "NO_ERROR")]
+    member.driver.confirm()
+    assert [each.stream for each in await wire.read()] == [3, 3, 3]
+
+
+async def test_a_client_cancels_its_calls(member: LoneMember) -> None:
+    member.driver.confirms = False
+    wire = Wire(member)
+    wire.send(call(1, RANGE_PATH, m.RangeRequest(b"a")), begin(3, WATCH_PATH))
+    create = m.WatchRequest(create_request=m.WatchCreateRequest(b"a"))
+    wire.send(data(3, create))
+    assert len(await wire.read()) == 2
+    assert member.parts.watches.store.status().watchers == 1
+    wire.send(*[frame(Kind.RST_STREAM, 0, number, (8).to_bytes(4)) for number in (1, 3)])
+    assert member.parts.watches.store.status().watchers == 0
+    member.driver.confirm()
+    assert await wire.read() == []
+
+
+async def test_a_silent_client_gets_one_ping(member: LoneMember) -> None:
+    wire = Wire(member)
+    wire.sweep(7199)
+    assert wire.frames() == []
+    for second in range(3):
+        wire.sweep(7202 + second)
+    assert [each.kind for each in wire.frames()] == ["PING"]
+    wire.sweep(7222)
+    assert wire.transport.closed == "abort"
+
+
+@pytest.mark.parametrize("setting", ["grpc_keepalive_interval", "grpc_keepalive_timeout"])
+async def test_zero_switches_the_pings_off(setting: str) -> None:
+    wire = Wire(LoneMember(**{setting: 0}))
+    wire.sweep(100_000)
+    assert (wire.frames(), wire.transport.closed) == ([], "")
+
+
+async def test_trailers_of_a_call_that_has_ended_are_ignored(member: LoneMember) -> None:
+    """The client has sent them before it read the refusal. Its other calls must go on."""
+    wire = Wire(member)
+    wire.send(begin(1, "no.Such/Method"))
+    assert (await wire.answer())[0] == 12
+    wire.send(frame(Kind.HEADERS, END_HEADERS | END_STREAM, 1, block({"a": "b"})))
+    wire.send(call(3, PUT_PATH, PUT))
+    assert await wire.answer() == (0, "")
+
+
+async def test_names_that_are_not_utf8_stay_different(member: LoneMember) -> None:
+    wire = Wire(member)
+    for stream, name in ((1, b"r\xff"), (3, b"r\xfe")):
+        wire.send(call(stream, "etcdserverpb.Auth/RoleAdd", b"\n\x02" + name))
+        assert await wire.answer() == (0, "")
+    assert member.auth.store.roles() == ["r\\xfe", "r\\xff"]
+
+
+# -- the end of the member
+
+
+async def test_idle_connections_end_at_once_when_the_member_stops(member: LoneMember) -> None:
+    idle, watching = Wire(member), Wire(member)
+    watching.send(begin(1, WATCH_PATH))
+    stopping = asyncio.create_task(member.client_port.stop(5))
+    while not idle.transport.ended:  # noqa: ASYNC110 (the end has no event)
+        await asyncio.sleep(0)
+    idle.send(call(1, PUT_PATH, PUT))  # The client has not read the GOAWAY yet.
+    await stopping
+    for wire, last in ((idle, 0), (watching, 1)):
+        (goaway,) = wire.frames()
+        assert goaway == ("GOAWAY", 0, (last, "NO_ERROR", "graceful_stop"), 0)
+        assert wire.transport.ended
+
+
+async def test_running_calls_finish_when_the_member_stops(member: LoneMember) -> None:
+    member.driver.applies = False
+    wire = Wire(member, PREFACE + settings(INITIAL_WINDOW_SIZE=0))
+    wire.send(call(1, PUT_PATH, PUT))
+    stopping = asyncio.create_task(member.client_port.stop(5))
+    goaway, ping = await wire.read()
+    assert goaway.value == (2**31 - 1, "NO_ERROR", "graceful_stop")
+    wire.send(call(3, PUT_PATH, PUT))  # The client has not read the GOAWAY yet.
+    wire.send(frame(Kind.PING, ACK, 0, ping.value))
+    assert [each.value for each in await wire.read()] == [(3, "NO_ERROR", "graceful_stop")]
+    wire.send(call(5, PUT_PATH, PUT))
+    assert [each[1:3] for each in await wire.read()] == [(5, "REFUSED_STREAM")]
+    member.driver.applies = True
+    member.driver.apply()
+    assert [each.stream for each in await wire.read()] == [1, 3]
+    assert not wire.transport.ended and not stopping.done()
+    wire.send(window(1, 1000), window(3, 1000))
+    assert [each.stream for each in await wire.read()] == [1, 1, 3, 3]
+    assert wire.transport.ended
+    await stopping

@@ -1,0 +1,82 @@
+"""A member without a leader refuses requests with the header `Grpc-Metadata-hasleader: true`."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from types import SimpleNamespace
+
+import pytest
+
+from esker.node.api.messages import LeaseGrantRequest
+from tests.unit.node.lone_member import LoneMember
+from tests.unit.node.services.test_access_matrix import TABLE, Row
+
+NO_LEADER = (503, "etcdserver: no leader")
+
+
+@pytest.fixture
+async def member() -> AsyncIterator[LoneMember]:
+    member = LoneMember()
+    await member.change(LeaseGrantRequest(60, 7))
+    await member.start()
+    yield member
+    await member.stop()
+
+
+async def told(member: LoneMember, row: Row, **headers: str) -> tuple[int, str]:
+    status, answer = await member.ask(row.path, row.body, **headers)
+    error = answer.get("error", "")
+    return status, error["message"] if isinstance(error, dict) else error
+
+
+@pytest.mark.parametrize("row", TABLE, ids=lambda row: row.path)
+async def test_every_route_refuses(member: LoneMember, row: Row) -> None:
+    member.driver.leader = 0
+    for way in ({}, {"Connection": "close"}):
+        assert await told(member, row, Grpc_Metadata_hasleader="true", **way) == NO_LEADER
+
+
+async def test_a_client_without_the_header_is_served(member: LoneMember) -> None:
+    read = Row(None, "/kv/range", {"key": "YQ==", "serializable": True})  # type: ignore[arg-type]
+    assert await told(member, read, Grpc_Metadata_hasleader="true") == (200, "")
+    member.driver.leader = 0
+    for headers in ({}, {"Grpc_Metadata_hasleader": "TRUE"}, {"Grpc_Metadata_hasleader": ""}):
+        assert await told(member, read, **headers) == (200, "")
+
+
+async def test_an_election_without_a_winner_ends_with_the_error(member: LoneMember) -> None:
+    read = Row(None, "/kv/range", {"key": "YQ==", "serializable": True})  # type: ignore[arg-type]
+    member.parts.consensus.sweep()
+    member.driver.leader, member.driver.confirms = 0, False
+    assert await told(member, read, Grpc_Metadata_hasleader="true") == NO_LEADER
+    await asyncio.sleep(0.01)
+    assert not member.parts.consensus.electing, "the request has not waited"
+    member.driver.confirm()  # The late answer of a leader must not answer the request again.
+    assert await told(member, read) == (200, "")
+
+
+async def test_after_the_election_a_request_waits_for_the_entry_of_its_token() -> None:
+    member = LoneMember(election_timeout=50, heartbeat_interval=5)
+    member.driver.leader, member.driver.confirms = 0, False
+    results: list[object] = []
+    member.parts.consensus.after_election(results.append)
+    member.driver.leader = 5
+    await asyncio.sleep(0.1)
+    assert results == []
+    member.driver.confirm()
+    assert results == [None]
+
+
+async def test_when_a_leader_counts_as_lost() -> None:
+    member = LoneMember(election_timeout=1000, heartbeat_interval=100)
+    consensus = member.parts.consensus
+    now = consensus._led_at
+    consensus._loop = SimpleNamespace(time=lambda: now)  # type: ignore[assignment]
+    lost = []
+    for leader, passed in ((0, 2.9), (0, 0.2), (5, 0.1), (0, 2.9), (0, 0.2)):
+        member.driver.leader = leader
+        now += passed
+        consensus.sweep()
+        lost.append(consensus.leaderless)
+    assert lost == [False, True, False, False, True]

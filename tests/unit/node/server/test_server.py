@@ -1,0 +1,666 @@
+"""The HTTP server over real sockets."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import hashlib
+import http.client
+import json
+import os
+import re
+import socket
+import ssl
+import tracemalloc
+from base64 import b64decode
+from collections.abc import AsyncIterator
+from contextlib import ExitStack
+from datetime import UTC, datetime, timedelta
+from itertools import pairwise, product
+from pathlib import Path
+from typing import Any
+
+import pytest
+import uvloop
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.x509.oid import NameOID
+from hypothesis import HealthCheck, given, settings
+from hypothesis import strategies as st
+
+from esker.mvcc.errors import Compacted
+from esker.mvcc.kv import KeyValue
+from esker.node.api.errors import NotLeader, RequestTimedOut
+from esker.node.api.messages import WatchCreateRequest, WatchRequest
+from esker.node.codec import protobuf
+from esker.node.config.settings import NodeConfig
+from esker.node.member.client_port import ClientPort
+from esker.node.net.tls import Tls, client_listener
+from tests.examples import examples
+from tests.grpc_client import GrpcClient
+from tests.unit.node.fake_server import FakeConfig, FakeDatabase, FakeServer
+from tests.unit.node.lone_member import LoneMember
+from tests.unit.node.raw_http import HEADER, b64, get, post, put
+
+
+class Answer:
+    """An HTTP answer, as parsed from the bytes."""
+
+    def __init__(self, status: int, headers: dict[str, str], body: bytes) -> None:
+        self.status = status
+        self.headers = headers
+        self.body = body
+
+    def json(self) -> Any:
+        return json.loads(self.body)
+
+
+async def read_response(reader: asyncio.StreamReader) -> Answer:
+    head = (await reader.readuntil(b"\r\n\r\n")).decode("latin-1").split("\r\n")
+    headers = dict(line.split(": ", 1) for line in head[1:-2])
+    if headers.get("Transfer-Encoding") == "chunked":
+        body = b""
+        while size := int(await reader.readline(), 16):
+            body += await reader.readexactly(size)
+            await reader.readline()
+        await reader.readline()
+    else:
+        body = await reader.readexactly(int(headers.get("Content-Length", 0)))
+    return Answer(int(head[0].split()[1]), headers, body)
+
+
+class Client:
+    def __init__(self, port: ClientPort, server: FakeServer, address: tuple[str, int]) -> None:
+        self.port = port
+        self.server = server
+        self.address = address
+
+    async def ask(self, *pieces: bytes, answers: int = 1) -> list[Answer]:
+        """Send on a new connection, read so many answers, close."""
+        reader, writer = await asyncio.open_connection(*self.address)
+        try:
+            for piece in pieces:
+                writer.write(piece)
+                if len(pieces) > 1:
+                    await asyncio.sleep(0)
+            return [await asyncio.wait_for(read_response(reader), 5) for _ in range(answers)]
+        finally:
+            writer.close()
+
+    async def get(self, target: str, method: str = "GET", host: str = "x") -> Answer:
+        raw = f"{method} {target} HTTP/1.1\r\nHost: {host}\r\n\r\n".encode()
+        return (await self.ask(raw))[0]
+
+    async def until_closed(self, raw: bytes) -> bytes:
+        reader, writer = await asyncio.open_connection(*self.address)
+        writer.write(raw)
+        try:
+            return await asyncio.wait_for(reader.read(), 5)
+        finally:
+            writer.close()
+
+
+async def started(server: FakeServer, **listener: Any) -> Client:
+    port = ClientPort(server)  # type: ignore[arg-type]
+    (address,) = await port.start(["http://127.0.0.1:0"], **listener)
+    return Client(port, server, address)
+
+
+@pytest.fixture
+async def client() -> AsyncIterator[Client]:
+    client = await started(FakeServer())
+    yield client
+    await client.port.stop(0.1)
+
+
+CALLS: list[tuple[str, Any]] = [
+    ("/v3/kv/put", {"key": "YQ==", "value": "Yg==", "prev_kv": True}),
+    ("/v3beta/kv/put", {"key": "YQ==", "prevKv": True}),
+    ("/v3/kv/range", {"key": "YQ=="}),
+    ("/v3/kv/range", {"key": ""}),
+    ("/v3/kv/range", b""),
+    ("/v3/kv/range", b"[]"),
+    ("/v3/kv/range", {"key": "YQ==", "sort_order": 9}),
+    ("/v3/kv/txn", {"success": [{"request_put": {"key": "YQ=="}}, {"request_txn": {}}]}),
+    ("/v3/kv/txn", {"success": [{}]}),
+    ("/v3/kv/deleterange", {"key": "YQ==", "prev_kv": True}),
+    ("/v3/kv/compaction", {"revision": "2", "physical": True}),
+    ("/v3/kv/compaction", {"revision": 99}),
+    ("/v3/lease/grant", {"TTL": 60, "ID": 7}),
+    ("/v3/lease/grant", {"TTL": 60, "ID": 7}),
+    ("/v3/lease/grant", {"TTL": 9000000001, "ID": 8}),
+    ("/v3/lease/timetolive", {"ID": 7, "keys": True}),
+    ("/v3/kv/lease/timetolive", {"ID": 9}),
+    ("/v3/lease/leases", b""),
+    ("/v3/kv/lease/revoke", {"ID": 7}),
+    ("/v3/cluster/member/list", {}),
+    ("/v3/maintenance/status", {}),
+    ("/v3/maintenance/alarm", {"action": "ACTIVATE", "alarm": "NOSPACE", "memberID": 5}),
+    ("/v3/maintenance/alarm", {}),
+    ("/v3/maintenance/alarm", {"action": 7}),
+]
+
+
+def plain(path: str, body: Any) -> bytes:
+    return post(path, body)
+
+
+def from_a_page(path: str, body: Any) -> bytes:
+    return post(path, body, "Origin: http://browser")
+
+
+def patient(path: str, body: Any) -> bytes:
+    return post(path, body, "Expect: 100-continue")
+
+
+def in_chunks(path: str, body: Any) -> bytes:
+    head, _, whole = post(path, body).partition(b"\r\n\r\n")
+    pieces = [whole[:3], whole[3:]] if len(whole) > 3 else [whole] if whole else []
+    chunks = b"".join(b"%x\r\n%b\r\n" % (len(piece), piece) for piece in pieces)
+    chunked = re.sub(rb"Content-Length: \d+", b"Transfer-Encoding: chunked", head)
+    return chunked + b"\r\n\r\n" + chunks + b"0\r\n\r\n"
+
+
+def last(path: str, body: Any) -> bytes:
+    return post(path, body, "Connection: close")
+
+
+def old(path: str, body: Any) -> bytes:
+    return post(path, body).replace(b"HTTP/1.1", b"HTTP/1.0")
+
+
+WAYS = [plain, from_a_page, patient, in_chunks, last, old]
+
+
+async def test_every_way_to_write_a_request_has_the_same_answer() -> None:
+    clients = [await started(FakeServer()) for _ in WAYS]
+    for call in CALLS:
+        answers = []
+        for way, client in zip(WAYS, clients, strict=True):
+            *interim, answer = await client.ask(way(*call), answers=2 if way is patient else 1)
+            assert [each.status for each in interim] == [100] * (way is patient)
+            for name in ("Date", "Connection"):
+                answer.headers.pop(name, None)
+            answers.append((answer.status, answer.headers, answer.body))
+        assert answers == [answers[0]] * len(WAYS), call
+    counted = [
+        {method.name: (method.started, method.handled) for method in client.port.counters.methods}
+        for client in clients
+    ]
+    assert counted == [counted[0]] * len(WAYS)
+    for client in clients:
+        await client.port.stop(0.1)
+
+
+SMUGGLED = [
+    post("/v3/kv/put", {"key": "YQ=="}, "Content-Length: 3"),
+    post("/v3/kv/put", {"key": "YQ=="}, "Content-Length: 15"),
+    post("/v3/kv/put", b"0\r\n\r\n", "Transfer-Encoding: chunked"),
+    post("/v3/kv/put", {"key": "YQ=="}, "Transfer-Encoding : chunked"),
+    post("/v3/kv/put", {"key": "YQ=="}, "X-Feed: a\nTransfer-Encoding: chunked"),
+    post("/v3/kv/put", {"key": "YQ=="}, "X-Null: a\0b"),
+    post("/v3/kv/put", {"key": "YQ=="}).replace(b"Length: ", b"Length: +"),
+    post("/v3/kv/put", {"key": "YQ=="}).replace(b"Length: 15", b"Length: 1_5"),
+    post("/v3/kv/put", {"key": "YQ=="}).replace(b"\r\n", b"\n"),
+    b"\0\1\2\3 nonsense\r\n\r\n",
+]
+
+
+@pytest.mark.parametrize("raw", SMUGGLED, ids=[repr(raw[60:110]) for raw in SMUGGLED])
+async def test_ambiguous_requests_are_refused(
+    client: Client, raw: bytes, caplog: pytest.LogCaptureFixture
+) -> None:
+    assert (await client.until_closed(raw + put(b"b"))).startswith(b"HTTP/1.1 400")
+    assert client.server.asked == []
+    assert not caplog.records, "a client can fill the log"
+
+
+@settings(max_examples=examples(15), suppress_health_check=[HealthCheck.function_scoped_fixture])
+@given(
+    calls=st.lists(
+        st.tuples(st.sampled_from(CALLS), st.sampled_from([plain, from_a_page, in_chunks])),
+        min_size=1,
+        max_size=6,
+    ),
+    cuts=st.lists(st.integers(0, 2000), max_size=5),
+)
+def test_any_pipeline_cut_anywhere_is_answered_as_one_by_one(
+    calls: list[tuple[tuple[str, Any], Any]], cuts: list[int]
+) -> None:
+    async def run() -> None:
+        piped, single = await started(FakeServer()), await started(FakeServer())
+        raws = [way(*call) for call, way in calls]
+        stream = b"".join(raws)
+        edges = sorted({0, len(stream), *(cut % len(stream) for cut in cuts)})
+        pieces = [stream[a:b] for a, b in pairwise(edges)]
+        got = await piped.ask(*pieces, answers=len(raws))
+        expected = [(await single.ask(raw))[0] for raw in raws]
+        assert [(a.status, a.body) for a in got] == [(a.status, a.body) for a in expected]
+        await piped.port.stop(0.1)
+        await single.port.stop(0.1)
+
+    asyncio.run(run())
+
+
+@pytest.mark.parametrize(
+    "path", ["/v3/nothing", "/v3/kv/range/", "/v3/", "/v3/lock/", "/v3/election/lead"]
+)
+async def test_unknown_calls(client: Client, path: str) -> None:
+    (answer,) = await client.ask(post(path, {}))
+    assert (answer.status, answer.json()["code"], answer.json()["message"]) == (404, 5, "Not Found")
+
+
+@pytest.mark.parametrize("method", ["GET", "PUT", "DELETE"])
+async def test_calls_are_posts(client: Client, method: str) -> None:
+    answer = await client.get("/v3/kv/range", method)
+    assert (answer.status, answer.json()["code"]) == (501, 12)
+    assert answer.json()["message"] == "Method Not Allowed"
+
+
+async def test_the_pages_around_the_calls(client: Client) -> None:
+    options = await client.get("/v3/kv/range", "OPTIONS")
+    assert (options.status, options.body) == (200, b"")
+    assert "Content-Type" not in options.headers
+    assert options.headers["Access-Control-Allow-Methods"] == "POST, GET, OPTIONS, PUT, DELETE"
+    moved = await client.get("/v3")
+    assert (moved.status, moved.headers["Location"]) == (301, "/v3/")
+    assert (await client.get("/")).status == 404
+    assert (await client.get("/v2/keys")).status == 404
+    assert (await client.get("/v3alpha/kv/range", "POST")).status == 404
+    version = (await client.get("/version")).json()
+    assert version["etcdserver"].startswith("3.6.")
+    assert version["etcdserver"].replace(".", "").isdigit()
+    assert version == version | {"etcdcluster": "3.6.0", "storage": "3.6.0"}
+    assert version["esker"].startswith("0."), "and our own, beside what clients look for"
+    refused = await client.get("/version", "POST")
+    assert (refused.status, refused.headers["Allow"]) == (405, "GET")
+    assert (await client.get("/debug/vars")).json()["mvcc.revision"] == 1
+
+
+@pytest.mark.parametrize("path", ["/health", "/version", "/debug/vars", "/livez"])
+async def test_pages_answer_no_head_requests(client: Client, path: str) -> None:
+    assert (await client.get(path)).status == 200
+    answer = await client.until_closed(
+        f"HEAD {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n".encode()
+    )
+    assert answer.startswith(b"HTTP/1.1 405")
+    assert b"Allow: GET\r\n" in answer
+
+
+async def test_a_content_encoding_is_not_looked_at(client: Client) -> None:
+    (answer,) = await client.ask(post("/v3/kv/range", {"key": "YQ=="}, "Content-Encoding: gzip"))
+    assert answer.status == 200
+
+
+@pytest.mark.parametrize("body", [b"{", b"[]", b"1"])
+async def test_a_stream_reads_its_message(client: Client, body: bytes) -> None:
+    (answer,) = await client.ask(post("/v3/maintenance/snapshot", body))
+    assert (answer.status, answer.json()["code"]) == (400, 3)
+
+
+async def test_the_query_is_ignored(client: Client) -> None:
+    (answer,) = await client.ask(post("/v3/kv/range?pretty=true", {"key": "YQ=="}))
+    assert answer.status == 200
+
+
+async def test_host_whitelist() -> None:
+    client = await started(FakeServer(FakeConfig(host_whitelist=("good.example",))))
+    assert (await client.get("/version", host="evil.example")).status == 421
+    assert (await client.get("/version", host="Good.example:2379")).status == 200
+    (answer,) = await client.ask(get(b"a"))
+    assert answer.status == 421
+    (answer,) = await client.ask(get(b"a").replace(b"here", b"good.example"))
+    assert answer.status == 200
+    for broken in (b"[", b"good.example]", b"[::1", "\u2100".encode()):
+        (answer,) = await client.ask(get(b"a").replace(b"here", broken))
+        assert answer.status == 421, broken
+    await client.port.stop(0.1)
+
+
+async def test_cors_of_named_origins() -> None:
+    client = await started(FakeServer(FakeConfig(cors=("http://browser",))))
+    (allowed,) = await client.ask(post("/v3/kv/range", {"key": "YQ=="}, "Origin: http://browser"))
+    assert allowed.headers["Access-Control-Allow-Origin"] == "http://browser"
+    for extra in (["Origin: http://other"], []):
+        (answer,) = await client.ask(post("/v3/kv/range", {"key": "YQ=="}, *extra))
+        assert "Access-Control-Allow-Origin" not in answer.headers
+    await client.port.stop(0.1)
+
+
+async def test_bodies_beyond_the_limit(client: Client) -> None:
+    announced = put(b"a").replace(b"Content-Length: ", b"Content-Length: 9999999")
+    (answer,) = await client.ask(announced)
+    assert (answer.status, answer.json()["code"]) == (429, 8)
+    assert answer.json()["message"].startswith("grpc: received message larger than max (9999999")
+    chunk = b"186a0\r\n" + b" " * 100_000 + b"\r\n"
+    head = b"POST /v3/kv/put HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n"
+    (answer,) = await client.ask(head, *[chunk] * 45)
+    assert answer.status == 429
+
+
+async def test_large_ranges_either_way(client: Client) -> None:
+    for number in range(2500):
+        key = b"k%05d" % number
+        client.server.store.keys[key] = KeyValue(key, b"v" * 600, 2, 2, 1)
+    request = {"key": b64(b"k"), "range_end": b64(b"l")}
+    (fast,) = await client.ask(post("/v3/kv/range", request))
+    (slow,) = await client.ask(post("/v3/kv/range", request, "Origin: http://browser"))
+    assert fast.body == slow.body
+    assert len(fast.json()["kvs"]) == 2500
+
+
+@pytest.fixture
+def database(client: Client, tmp_path: Path) -> FakeDatabase:
+    path = client.server.database.path = tmp_path / "copy"
+    path.write_bytes(bytes(range(256)) * 300)
+    return client.server.database
+
+
+async def test_long_work(client: Client, database: FakeDatabase) -> None:
+    path = "/v3/maintenance/"
+    for extra in ([], ["Origin: http://browser"]):
+        (answer,) = await client.ask(post(path + "defragment", {}, *extra))
+        assert (answer.status, answer.body) == (200, b"{}")
+        (answer,) = await client.ask(post(path + "hash", {}, *extra))
+        assert answer.json() == {"header": HEADER | {"revision": "1"}, "hash": 4294967295}
+        (answer,) = await client.ask(post(path + "hashkv", {"revision": 5}, *extra))
+        assert answer.json() == {
+            "header": HEADER | {"revision": "8"},
+            "hash": 99,
+            "compact_revision": "3",
+            "hash_revision": "5",
+        }
+        target = {"targetID": str(2**64 - 1)}
+        (answer,) = await client.ask(post(path + "transfer-leadership", target, *extra))
+        assert (answer.status, answer.body) == (200, b"{}")
+    histograms = client.server.histograms
+    counts = histograms.defragment.counts, histograms.hash_rev.counts
+    assert [sum(count) for count in counts] == [2, 2]
+    assert client.server.transferred == [2**64 - 1] * 2
+
+
+async def test_long_work_that_fails(client: Client, database: FakeDatabase) -> None:
+    for failure, status, code in (
+        (NotLeader(), 400, 9),
+        (Compacted(1, 2), 400, 11),
+        (RequestTimedOut(), 503, 14),
+    ):
+        database.failure = client.server.failure = failure
+        for call in ("defragment", "hash", "hashkv", "transfer-leadership"):
+            (answer,) = await client.ask(post("/v3/maintenance/" + call, {}))
+            assert (answer.status, answer.json()["code"]) == (status, code)
+        (answer,) = await client.ask(post("/v3/maintenance/snapshot", {}))
+        assert (answer.status, answer.json()["error"]["grpc_code"]) == (status, code)
+
+
+async def test_membership(client: Client) -> None:
+    path = "/v3/cluster/member/"
+    large = {"ID": str(2**64 - 1)}
+    told = {"header": HEADER}
+    for call, request, expected in (
+        (
+            "add",
+            {"peerURLs": ["http://c:1"], "is_learner": False, "isLearner": True},
+            {
+                "member": {"ID": "9", "peerURLs": ["http://c:1"], "isLearner": True},
+                "members": [
+                    {"ID": "7"},
+                    {"ID": "9", "peerURLs": ["http://c:1"], "isLearner": True},
+                ],
+            },
+        ),
+        ("remove", large, {"members": [large]}),
+        ("promote", large, {"members": [large]}),
+        (
+            "update",
+            {"ID": 7, "peerURLs": ["http://d:1"]},
+            {"members": [{"ID": "7", "peerURLs": ["http://d:1"]}]},
+        ),
+    ):
+        (answer,) = await client.ask(post(path + call, request))
+        assert (answer.status, answer.json()) == (200, told | expected)
+    (answer,) = await client.ask(post(path + "add", {}))
+    assert (answer.status, answer.json()["code"]) == (400, 3)
+
+
+async def test_snapshot_stream(client: Client, database: FakeDatabase) -> None:
+    (answer,) = await client.ask(post("/v3/maintenance/snapshot", {}))
+    assert answer.status == 200
+    assert answer.body.endswith(b"\n")
+    messages = [json.loads(line)["result"] for line in answer.body.splitlines()]
+    blobs = [b64decode(message["blob"]) for message in messages]
+    data = database.path.read_bytes()
+    assert b"".join(blobs[:-1]) == data
+    assert blobs[-1] == hashlib.sha256(data).digest()
+    assert max(map(len, blobs)) == 32 << 10
+    left = len(data)
+    for message, blob in zip(messages[:-1], blobs[:-1], strict=True):
+        left -= len(blob)
+        assert int(message.get("remaining_bytes", 0)) == left
+    assert left == 0
+    assert database.closed == 1
+
+
+async def test_stop_answers_what_is_being_served() -> None:
+    client = await started(FakeServer(hold=True))
+    pending = asyncio.create_task(client.ask(put(b"a")))
+    await client.server.asked_times(1)
+    stopping = asyncio.create_task(client.port.stop(5))
+    await asyncio.sleep(0)
+    client.server.release()
+    assert (await pending)[0].status == 200
+    await stopping
+    with pytest.raises(OSError):
+        await client.ask(put(b"a"))
+
+
+async def test_stop_does_not_wait_for_ever() -> None:
+    client = await started(FakeServer(hold=True))
+    asked = [put(b"a"), post("/v3/kv/put", {"key": "YQ=="}, "Origin: http://browser")]
+    pending = [asyncio.create_task(client.until_closed(raw)) for raw in asked]
+    await client.server.asked_times(2)
+    await client.port.stop(0.05)
+    assert (await asyncio.gather(*pending, return_exceptions=True))[0] == b""
+
+
+async def test_connections_are_bounded() -> None:
+    client = await started(FakeServer())
+    connections = client.port.http.clients.connections
+    connections.limit = 2
+    opened = [await asyncio.open_connection(*client.address) for _ in range(2)]
+    opened[0][1].write(b"GET /version HTTP/1.1\r\nHost: x\r\n\r\n")
+    assert (await read_response(opened[0][0])).status == 200
+    assert await client.until_closed(get(b"a")) == b""
+    opened[0][1].close()
+    opened[1][1].close()
+    while connections.open:  # noqa: ASYNC110 (closing is the transport's affair)
+        await asyncio.sleep(0)
+    assert (await client.ask(get(b"a")))[0].status == 200
+    await client.port.stop(0.1)
+
+
+async def test_metrics_only_listener() -> None:
+    client = await started(FakeServer(), metrics_only=True)
+    assert (await client.get("/health")).json() == {"health": "true", "reason": ""}
+    assert b"etcd_server_has_leader 1.0" in (await client.get("/metrics")).body
+    assert (await client.get("/version")).status == 404
+    (answer,) = await client.ask(get(b"a"))
+    assert answer.status == 404
+    await client.port.stop(0.1)
+
+
+@pytest.fixture(scope="module")
+def tls(tmp_path_factory: pytest.TempPathFactory) -> tuple[Tls, ssl.SSLContext]:
+    """(listener's side, client's context) around a certificate of its own."""
+    key = ec.generate_private_key(ec.SECP256R1())
+    name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "here")])
+    now = datetime.now(UTC)
+    certificate = (
+        x509.CertificateBuilder()
+        .subject_name(name)
+        .issuer_name(name)
+        .public_key(key.public_key())
+        .serial_number(1)
+        .not_valid_before(now - timedelta(hours=1))
+        .not_valid_after(now + timedelta(hours=1))
+        .add_extension(x509.SubjectAlternativeName([x509.DNSName("here")]), critical=False)
+        .sign(key, hashes.SHA256())
+    )
+    path = tmp_path_factory.mktemp("tls") / "both.pem"
+    private = key.private_bytes(
+        serialization.Encoding.PEM,
+        serialization.PrivateFormat.PKCS8,
+        serialization.NoEncryption(),
+    )
+    path.write_bytes(private + certificate.public_bytes(serialization.Encoding.PEM))
+    listener = client_listener(NodeConfig(cert_file=str(path), key_file=str(path)))
+    assert listener is not None
+    return listener, ssl.create_default_context(cafile=str(path))
+
+
+LOOPS = pytest.mark.parametrize("loop", [asyncio.new_event_loop, uvloop.new_event_loop])
+
+
+@pytest.mark.parametrize("secure", [False, True], ids=["plain", "tls"])
+@LOOPS
+def test_every_kind_of_transport(loop: Any, secure: bool, tls: tuple[Tls, ssl.SSLContext]) -> None:
+    """Large requests and answers, a change of protocol, and the end of an idle connection."""
+
+    async def run() -> None:
+        server: Any = FakeServer()
+        port = ClientPort(server)
+        url = "https://127.0.0.1:0" if secure else "http://127.0.0.1:0"
+        (address,) = await port.start([url], tls[0])
+        how: dict[str, Any] = {"ssl": tls[1], "server_hostname": "here"} if secure else {}
+        reader, writer = await asyncio.open_connection(*address, **how)
+        writer.write(put(b"a", b"x" * 300_000) + get(b"a"))
+        for _ in range(2):
+            answer = await asyncio.wait_for(read_response(reader), 5)
+            assert answer.status == 200
+        assert len(answer.json()["kvs"][0]["value"]) == 400_000
+        writer.write(b"GET /version HTTP/1.1\r\nHost: x\r\n\r\n")
+        assert (await asyncio.wait_for(read_response(reader), 5)).status == 200
+        refused, refused_writer = await asyncio.open_connection(*address, **how)
+        refused_writer.write(b"GET / HTTP/9.9\r\n\r\n")
+        assert b"400 Bad Request" in await asyncio.wait_for(refused.read(), 5)
+        await asyncio.wait_for(port.stop(3600.0), 5)
+        assert await asyncio.wait_for(reader.read(), 5) == b""
+        writer.close()
+        refused_writer.close()
+
+    with asyncio.Runner(loop_factory=loop) as runner:
+        runner.run(run())
+
+
+def connect(address: tuple[str, int], context: ssl.SSLContext | None) -> socket.socket:
+    """Return a blocking socket. With a `context`, it uses TLS with the fixture `tls`."""
+    plain = socket.create_connection(address, timeout=10)
+    return context.wrap_socket(plain, server_hostname="here") if context else plain
+
+
+@pytest.mark.parametrize("scheme", ["http", "https"])
+@LOOPS
+def test_stop_does_not_wait_for_idle_connections_of_monitors(
+    loop: Any, scheme: str, tls: tuple[Tls, ssl.SSLContext]
+) -> None:
+    """The clients read nothing while the member stops, so they do not confirm the end of TLS."""
+
+    def after_page(address: tuple[str, int], path: str) -> socket.socket:
+        idle = stack.enter_context(connect(address, tls[1] if scheme == "https" else None))
+        idle.sendall(f"GET {path} HTTP/1.1\r\nHost: x\r\n\r\n".encode())
+        with http.client.HTTPResponse(idle) as answer:
+            answer.begin()
+            assert answer.status == 200 and answer.read() and not answer.will_close
+        return idle
+
+    async def run() -> list[socket.socket]:
+        port = ClientPort(FakeServer())  # type: ignore[arg-type]
+        urls = [f"{scheme}://127.0.0.1:0"]
+        (clients,) = await port.start(urls, tls[0])
+        (metrics,) = await port.start(urls, tls[0], metrics_only=True)
+        pages = [(clients, "/version"), *product((clients, metrics), ("/health", "/metrics"))]
+        try:
+            idle = [await asyncio.to_thread(after_page, *page) for page in pages]
+            await asyncio.wait_for(port.stop(grace=3600), 10)
+        finally:
+            await port.stop(grace=0)  # uvloop does not close while a connection is open.
+        return idle
+
+    with ExitStack() as stack, asyncio.Runner(loop_factory=loop) as runner:
+        assert [each.recv(1) for each in runner.run(run())] == [b""] * 5
+
+
+@pytest.mark.parametrize(("scheme", "kib_max"), [("http", 12), ("https", 256 + 24)])
+def test_an_idle_grpc_connection_with_a_watch_needs_little_memory(
+    scheme: str, kib_max: int, tls: tuple[Tls, ssl.SSLContext]
+) -> None:
+    """`tracemalloc` sees the memory of Python, but not that of OpenSSL. With TLS it also counts
+    uvloop's read buffer of 256 KiB, whose pages take memory only after data have arrived in them.
+    """
+    count = 100
+
+    def watch(address: tuple[str, int], key: bytes) -> int:
+        """Return only the descriptor, so that the objects of the client are not measured."""
+        client = GrpcClient()
+        request = protobuf.writer(WatchRequest)(WatchRequest(WatchCreateRequest(key)))
+        client.send(client.begin("etcdserverpb.Watch/Watch"), request)
+        with connect(address, tls[1] if scheme == "https" else None) as connection:
+            connection.sendall(client.take())
+            while not list(client.receive(data := connection.recv(4096))):
+                assert data, "the member has closed the connection"
+            connection.sendall(client.take())
+            return connection.detach()
+
+    async def run() -> int:
+        member = LoneMember()
+        (address,) = await member.client_port.start([f"{scheme}://127.0.0.1:0"], tls[0])
+        descriptors = []
+        try:
+            # The first call makes objects that all connections share.
+            descriptors.append(await asyncio.to_thread(watch, address, b"first"))
+            tracemalloc.start()
+            for number in range(count):
+                descriptors.append(await asyncio.to_thread(watch, address, b"key/%d" % number))
+            gc.collect()
+            assert member.parts.watches.store.status().watchers == count + 1
+            return tracemalloc.get_traced_memory()[0]
+        finally:
+            tracemalloc.stop()
+            for descriptor in descriptors:
+                os.close(descriptor)
+            await member.stop()
+
+    assert uvloop.run(run()) / count < kib_max * 1024
+
+
+@LOOPS
+def test_handshakes_under_way_count(loop: Any, tls: tuple[Tls, ssl.SSLContext]) -> None:
+    """Silent connections count for the limit. They are closed when other clients need the place."""
+
+    async def run() -> None:
+        server: Any = FakeServer()
+        port = ClientPort(server)
+        connections = port.http.clients.connections
+        connections.limit = 3
+        (address,) = await port.start(["https://127.0.0.1:0"], tls[0])
+        how: dict[str, Any] = {"ssl": tls[1], "server_hostname": "here"}
+        # They wait in the backlog until the loop has its turn.
+        silent = [socket.create_connection(address) for _ in range(30)]
+        spoken = []
+        for _ in range(3):
+            reader, writer = await asyncio.open_connection(*address, **how)
+            writer.write(get(b"a"))
+            assert (await read_response(reader)).status == 200
+            assert len(connections.open) + connections.listeners[0].pending <= 3
+            spoken.append(writer)
+        with pytest.raises(OSError):
+            await asyncio.open_connection(*address, **how)
+        for writer in spoken:
+            writer.close()
+        for connection in silent:
+            connection.close()
+        await port.stop(0.1)
+
+    with asyncio.Runner(loop_factory=loop) as runner:
+        runner.run(run())

@@ -1,0 +1,79 @@
+"""Snapshots of real etcd servers, converted to esker's format and back."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+
+import google_crc32c
+import pytest
+
+from esker.bbolt.reader import BboltFile
+from esker.mvcc.revision import is_tombstone
+from esker.node.codec.protobuf import reader
+from esker.node.storage.etcd_files.convert import (
+    ConversionError,
+    check_etcd_file,
+    to_esker,
+    to_etcd,
+)
+from esker.node.storage.etcd_files.rows import EtcdKeyValue
+from tests.etcd_snapshots import HASH_KV, read, unpack
+
+
+def no_progress(done: int, left: int) -> None:
+    pass
+
+
+def rows(path: Path, bucket: bytes) -> list[tuple[bytes, bytes]]:
+    return [row for leaf in BboltFile(path.read_bytes()).leaves(bucket) for row in leaf.rows]
+
+
+def hash_kv(path: Path) -> int:
+    """HashKV as etcd computes it. Up to the compact revision, only the newest row of each existing
+    key counts.
+    """
+    compacted = dict(rows(path, b"meta")).get(b"finishedCompactRev", b"")
+    key_of = reader(EtcdKeyValue)
+    newest = {key_of(record).key: key for key, record in rows(path, b"key")}
+
+    def texts() -> Iterator[bytes]:
+        yield b"key"
+        for key, record in rows(path, b"key"):
+            if key > compacted or (not is_tombstone(key) and newest[key_of(record).key] == key):
+                yield from (key, record)
+
+    return google_crc32c.value(b"".join(texts()))
+
+
+@pytest.mark.parametrize("name", HASH_KV)
+def test_there_and_back(name: str, tmp_path: Path) -> None:
+    source, ours, back = unpack(name, tmp_path), tmp_path / "ours", tmp_path / "back"
+    progress: list[tuple[int, int]] = []
+    to_esker(str(source), str(ours), lambda done, left: progress.append((done, left)))
+    to_etcd(str(ours), str(back), no_progress)
+    assert hash_kv(back) == hash_kv(source) == HASH_KV[name]
+    for bucket in (b"key", b"lease", b"alarm", b"authUsers", b"authRoles"):
+        assert rows(back, bucket) == rows(source, bucket)
+    revisions = [row for row in rows(source, b"meta") if row[0].endswith(b"CompactRev")]
+    assert rows(back, b"meta") == revisions
+    assert sum(done for done, _ in progress) > 0
+    assert check_etcd_file(str(back)) is None
+
+
+def test_damaged_rows_are_refused(tmp_path: Path) -> None:
+    data = read("lock-3.6")
+    leaf = next(leaf for leaf in BboltFile(data).leaves(b"key") if len(leaf.rows) > 9)
+    damaged = tmp_path / "damaged"
+    for good, bad, reason in [
+        (leaf.rows[3][0], leaf.rows[3][0].replace(b"_", b"-"), "not the key of a revision"),
+        (leaf.rows[4][1], b"\xff" * len(leaf.rows[4][1]), "unexpected EOF"),
+    ]:
+        start = leaf.page * 4096
+        damaged.write_bytes(data[:start] + data[start:].replace(good, bad, 1))
+        place = f"damaged: page {leaf.page}: a row of the bucket 'key' is damaged: {reason}"
+        with pytest.raises(ConversionError, match=place):
+            to_esker(str(damaged), str(tmp_path / "ours"), no_progress)
+        with pytest.raises(ConversionError, match=place):
+            check_etcd_file(str(damaged))
+        (tmp_path / "ours").unlink()

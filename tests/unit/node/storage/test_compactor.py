@@ -1,0 +1,209 @@
+"""Compactor: order, durability before the first row, barriers, replacement of the store."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Callable
+
+import pytest
+
+from esker.node.runtime.histograms import Histograms
+from esker.node.storage.compactor import QUIET_SECONDS, SLICE_PAUSE_SECONDS, Compactor
+
+
+class FakeBackend:
+    """Commits when told; keeps the order of what happened."""
+
+    def __init__(self) -> None:
+        self.events: list[str] = []
+        self.waiting: list[Callable[[], None]] = []
+        self.automatic = True
+        self.histograms = Histograms()
+
+    def force_commit(self, done: Callable[[], None]) -> None:
+        if self.automatic:
+            self.events.append("commit")
+            done()
+        else:
+            self.waiting.append(done)
+
+    def applied(self) -> tuple[int, int]:
+        return 1, 1
+
+    def commit(self) -> None:
+        self.events.append("commit")
+        waiting, self.waiting = self.waiting, []
+        for done in waiting:
+            done()
+
+
+class FakeJob:
+    def __init__(self, backend: FakeBackend, revision: int, steps: int) -> None:
+        self.backend, self.revision, self.steps = backend, revision, steps
+        self.deleted = self.backlog = 0
+
+    def step(self, limit: int) -> bool:
+        self.steps -= 1
+        self.deleted += 3
+        self.backend.events.append(f"step {self.revision}")
+        return self.steps <= 0
+
+
+def compactor_of(backend: FakeBackend, batch_rows: int) -> Compactor:
+    return Compactor(
+        backend,  # type: ignore[arg-type]
+        batch_rows=batch_rows,
+        pause_seconds=0.0,
+        histograms=backend.histograms,
+        hit=lambda name: None,
+    )
+
+
+@pytest.fixture
+async def running() -> AsyncIterator[tuple[Compactor, FakeBackend]]:
+    backend = FakeBackend()
+    compactor = compactor_of(backend, batch_rows=10)
+    task = asyncio.create_task(compactor.run())
+    yield compactor, backend
+    task.cancel()
+    with pytest.raises(asyncio.CancelledError):
+        await task
+
+
+async def reached(compactor: Compactor) -> None:
+    event = asyncio.Event()
+    compactor.barrier(event.set)
+    await asyncio.wait_for(event.wait(), 5)
+
+
+async def test_jobs_run_one_after_the_other_in_order(running) -> None:
+    compactor, backend = running
+    compactor.submit(FakeJob(backend, 5, 2))
+    compactor.submit(FakeJob(backend, 9, 1))
+    await reached(compactor)
+    assert sum(backend.histograms.compaction_whole.counts) == 2
+    assert compactor.rows_deleted == 9
+    steps = [event for event in backend.events if event.startswith("step")]
+    assert steps == ["step 5", "step 5", "step 9"]
+
+
+async def test_the_scheduled_mark_is_durable_before_the_first_row_goes(running) -> None:
+    compactor, backend = running
+    backend.automatic = False
+    compactor.submit(FakeJob(backend, 5, 1))
+    for _ in range(5):
+        await asyncio.sleep(0)
+    assert backend.events == []
+    backend.automatic = True
+    backend.commit()
+    await reached(compactor)
+    assert backend.events[:2] == ["commit", "step 5"]
+
+
+async def test_a_barrier_is_answered_after_the_finished_mark_is_durable(running) -> None:
+    compactor, backend = running
+    compactor.submit(FakeJob(backend, 5, 1))
+    await reached(compactor)
+    assert backend.events.index("step 5") < len(backend.events) - 1
+    assert backend.events[-1] == "commit"
+
+
+async def test_reset_answers_queued_waiters_and_ends_the_running_job(running) -> None:
+    compactor, backend = running
+    answered = []
+    compactor.submit(FakeJob(backend, 5, 1_000_000))
+    compactor.submit(FakeJob(backend, 6, 1))
+    compactor.barrier(lambda: answered.append("barrier"))
+    while "step 5" not in backend.events:  # noqa: ASYNC110 - the job has no event to wait for
+        await asyncio.sleep(0)
+    compactor.reset()
+    assert answered == ["barrier"]
+    await reached(compactor)
+    assert "step 6" not in backend.events
+    assert compactor.idle
+
+
+async def test_slices_are_small_unless_clients_keep_the_member_busy(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    clock = [0.0]
+    monkeypatch.setattr(asyncio.get_running_loop(), "time", lambda: clock[0])
+    backend = FakeBackend()
+    turns: list[str] = []
+
+    replaced = [0, 100, 5000, 5000, 5000, 0]
+    seconds = [1 / 128, 0, 0, 0, 0, 0]
+
+    class LargeJob(FakeJob):
+        def clients_write(self) -> None:
+            turns.append("turn")
+            self.backlog += replaced.pop(0)
+            clock[0] += seconds.pop(0)
+
+        def step(self, limit: int) -> bool:
+            turns.append(str(limit))
+            asyncio.get_running_loop().call_soon(self.clients_write)
+            return super().step(limit)
+
+    compactor = compactor_of(backend, batch_rows=2500)
+    task = asyncio.create_task(compactor.run())
+    finished = asyncio.Event()
+    compactor.submit(LargeJob(backend, 5, 6))
+    compactor.barrier(finished.set)
+    await finished.wait()
+    assert turns[::2] == ["25", "117", "225", "1000", "1000", "133"]
+    assert set(turns[1::2]) == {"turn"}
+    task.cancel()
+
+
+async def test_pauses_begin_with_the_first_slice_and_end_when_no_client_writes(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    pauses: list[float] = []
+
+    async def sleep(seconds: float) -> None:
+        pauses.append(seconds)
+
+    loop = asyncio.get_running_loop()
+    monkeypatch.setattr(loop, "time", lambda: len(pauses) * QUIET_SECONDS / 2)
+    monkeypatch.setattr(asyncio, "sleep", sleep)
+    backend = FakeBackend()
+    compactor = compactor_of(backend, batch_rows=10_000)
+    finished: asyncio.Future[str] = loop.create_future()
+    compactor._hit = lambda name: name.endswith("finished_durable") and finished.set_result(name)
+    task = asyncio.create_task(compactor.run())
+    compactor.submit(FakeJob(backend, 5, 5))
+    await finished
+    assert pauses == [SLICE_PAUSE_SECONDS, SLICE_PAUSE_SECONDS, 0, 0]
+    task.cancel()
+
+
+async def test_a_waiting_compaction_does_not_count_as_work(
+    running: tuple[Compactor, FakeBackend],
+) -> None:
+    """Two hashes at once once waited for each other for ever."""
+    compactor, backend = running
+    backend.automatic = False
+    seen: list[bool] = []
+    compactor.submit(FakeJob(backend, 5, 1))
+    for _ in range(2):
+        compactor.barrier(lambda: seen.append(compactor.idle))
+    assert not compactor.idle
+    for _ in range(20):
+        await asyncio.sleep(0)
+        backend.commit()
+    assert seen == [True, True]
+
+
+async def test_the_end_of_each_job_is_told_when_it_is_durable(
+    running: tuple[Compactor, FakeBackend],
+) -> None:
+    compactor, backend = running
+    told: list[str] = []
+    done = asyncio.Event()
+    for job in (FakeJob(backend, 5, 2), FakeJob(backend, 9, 1)):
+        compactor.submit(job)
+        compactor.barrier(lambda: told.append(backend.events[-1]))
+    compactor.barrier(done.set)
+    await done.wait()
+    assert told == ["commit", "commit"]

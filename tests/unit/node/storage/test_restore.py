@@ -1,0 +1,111 @@
+"""Restoring: a data directory from a snapshot, at any place that the operator chooses."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import shutil
+from pathlib import Path
+
+import pytest
+
+from esker.mvcc.state import NEVER_COMPACTED
+from esker.mvcc.store import Store
+from esker.node.apply.members import Members
+from esker.node.config.load import load
+from esker.node.storage.bootstrap import Opener, check_snapshot_file, open_data
+from esker.node.storage.restore import restore_snapshot
+from esker.raft.wal.disk import OsDisk
+from esker.raft.wal.wal import Wal
+from tests.etcd_snapshots import unpack
+from tests.unit.node.storage.test_bootstrap import close, open_backend
+
+CLUSTER = {
+    "name": "default",
+    "initial_cluster": "default=http://localhost:2380",
+    "initial_cluster_token": "new",
+    "initial_advertise_peer_urls": "http://localhost:2380",
+}
+
+
+def start(*flags: str) -> None:
+    """Open the data directory as a member with these flags does, and close it."""
+
+    async def run() -> None:
+        opener = Opener(OsDisk(), open_backend, Wal, check_snapshot_file)
+        close(await open_data(load(flags, {}), opener, joining=None))
+
+    asyncio.run(run())
+
+
+@pytest.fixture
+def snapshot(tmp_path: Path) -> str:
+    start(f"--data-dir={tmp_path / 'old'}")
+    path = tmp_path / "snapshot"
+    shutil.copyfile(tmp_path / "old/member/backend/00000001/data.mdb", path)
+    return str(path)
+
+
+@pytest.mark.parametrize(
+    ("data_dir", "wal_dir"),
+    [
+        ("new", ""),
+        ("new/", ""),
+        ("a/new", ""),
+        (".", ""),
+        ("there", ""),
+        ("new", "logs/"),
+        ("new", "there"),
+        ("new", "new/logs"),
+        ("there", "there"),
+    ],
+)
+def test_a_restored_member_starts(
+    data_dir: str, wal_dir: str, snapshot: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Also in a directory that exists already: a directory with a mounted disk always does."""
+    home = tmp_path / "home"
+    (home / "there").mkdir(parents=True)
+    monkeypatch.chdir(home / "there" if data_dir == "." else home)
+    restore_snapshot(snapshot, data_dir=data_dir, wal_dir=wal_dir, **CLUSTER)
+    assert "restoring" not in os.listdir(data_dir)
+    start(f"--data-dir={data_dir}", f"--wal-dir={wal_dir}", "--initial-cluster-token=new")
+
+
+def restored(source: Path, data_dir: Path, bump_revision: int = 0) -> tuple[Store, int]:
+    """The store of a member that was restored from `source`, and the id of its cluster."""
+    restore_snapshot(
+        str(source), data_dir=str(data_dir), wal_dir="", bump_revision=bump_revision, **CLUSTER
+    )
+
+    async def run() -> tuple[Store, int]:
+        backend = open_backend(str(data_dir / "member/backend"))
+        store, members = Store(backend), Members(backend)
+        for _ in store.restore():
+            pass
+        store.check_invariants()
+        members.restore()
+        backend.close()
+        return store, members.cluster_id
+
+    return asyncio.run(run())
+
+
+def test_a_snapshot_of_etcd(tmp_path: Path) -> None:
+    store, _ = restored(unpack("mixed-3.6", tmp_path), tmp_path / "new")
+    assert (store.current_rev, store.compact_rev, len(store.index.live)) == (724, 200, 182)
+    assert len(set(store.leases.values())) == 5
+    start(f"--data-dir={tmp_path / 'new'}", "--initial-cluster-token=new")
+
+
+def test_a_higher_revision(tmp_path: Path) -> None:
+    """All older revisions are compacted. A member that was restored without the higher revision
+    belongs to another cluster.
+    """
+    snapshot = unpack("lock-3.6", tmp_path)
+    same, same_id = restored(snapshot, tmp_path / "same")
+    higher, higher_id = restored(snapshot, tmp_path / "higher", 1000)
+    assert (same.current_rev, same.compact_rev) == (3003, NEVER_COMPACTED)
+    assert (higher.current_rev, higher.compact_rev) == (4003, 4003)
+    assert len(same.index.live) == len(higher.index.live) == 2
+    assert same_id != higher_id

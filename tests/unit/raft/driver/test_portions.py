@@ -1,0 +1,24 @@
+"""Portions of proposals."""
+
+from __future__ import annotations
+
+import pytest
+
+from esker.raft.driver.ready_handler import portions
+
+
+@pytest.mark.parametrize(
+    ("sizes", "expected"),
+    [
+        ([], []),
+        ([5], [[5]]),
+        ([50, 50], [[50, 50]]),
+        ([50, 50, 1], [[50, 50], [1]]),
+        ([500], [[500]]),
+        ([1, 500, 1, 1], [[1], [500], [1, 1]]),
+        ([0, 100, 0], [[0, 100, 0]]),
+    ],
+)
+def test_portions_fit_into_a_message(sizes: list[int], expected: list[list[int]]) -> None:
+    proposals = [bytes(size) for size in sizes]
+    assert [sizes[start:end] for start, end in portions(proposals, 100)] == expected
