@@ -62,9 +62,14 @@ class CorruptMember(BootstrapError):
 
 
 class HashRequest(msgspec.Struct):
-    """Asks a member for the hash of its data up to `revision`."""
+    """Asks a member for the hash of its data up to `revision`.
+
+    The revision of a compaction has one hash from before it and another from after it.
+    `compact_revision` selects the one that the caller can compare.
+    """
 
     revision: int
+    compact_revision: int | None = None
 
 
 class HashReply(msgspec.Struct):
@@ -161,7 +166,7 @@ class CorruptionCheck:
             return
         compared = await self._compare(own)
         suspects = differing(compared.hashes, len(self._members.list()))
-        again = await self._hash(own.revision)
+        again = await self._hash(own.revision, own.compact_revision)
         if again is not None and _comparable(again, own) and again.hash != own.hash:
             suspects.append(self._consensus.member_id)
         self._alarm([*suspects, *compared.ahead], own)
@@ -192,12 +197,12 @@ class CorruptionCheck:
 
     # -- hashes
 
-    async def _hash(self, revision: int) -> HashKV | None:
+    async def _hash(self, revision: int, compact_revision: int | None = None) -> HashKV | None:
         """Return the hash of this member's data up to `revision` (0: the newest). Return None if
         a compaction or a snapshot has removed that revision, or if it does not exist yet.
         """
         try:
-            return await self._database.hash_kv(revision)
+            return await self._database.hash_kv(revision, compact_revision)
         except _UNHASHABLE as error:
             log.info("not hashed", extra={"rev": revision, "why": str(error)})
             return None
@@ -205,7 +210,7 @@ class CorruptionCheck:
     async def _answer(self, question: HashRequest) -> HashReply:
         if question.revision < 1:
             raise CallFailed(f"revision {question.revision} has no hash")
-        value = await self._hash(question.revision)
+        value = await self._hash(question.revision, question.compact_revision)
         store = self._replica.store
         if value is None:
             return HashReply(None, 0, store.current_rev, store.compact_rev)
@@ -252,7 +257,7 @@ class CorruptionCheck:
 
     async def _ask(self, member: int, own: HashKV, patience: float) -> HashReply | None:
         calls = self._peer_rpc
-        question = HashRequest(own.revision)
+        question = HashRequest(own.revision, own.compact_revision)
         deadline = self._loop.time() + patience
         while True:
             try:

@@ -81,15 +81,16 @@ class MaintenanceOperations:
                 await wait_for_result(backend.defragment)
             log.info("defragmented", extra={"before": before, "after": backend.size().size})
 
-    async def hash_kv(self, revision: int) -> HashKV:
+    async def hash_kv(self, revision: int, compact_revision: int | None = None) -> HashKV:
         """Return the hash of the history up to `revision` (0: the newest). The hashes of two
         members can be compared if both members have compacted up to the same revision.
 
-        As in etcd, the revision of a recent compaction keeps the hash that it had before.
+        As in etcd, the revision of a recent compaction keeps the hash that it had before. With
+        `compact_revision`, that hash is returned only if it has this compact revision.
         """
         store = self._replica.store
         for value in store.compaction_hashes:
-            if value.revision == revision:
+            if value.revision == revision and compact_revision in (None, value.compact_revision):
                 return value._replace(current_revision=store.current_rev)
         async with self._hashing:
             return await self._hash_kv(revision)

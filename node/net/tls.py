@@ -80,8 +80,13 @@ class Tls:
         seen = self._look()
         if seen != self._seen:
             self._seen = seen
+            # Read the CRL separately, so that a failed renewal cannot delay a revocation.
             try:
-                self._context, self._revoked = self._build(), self._read_crl()
+                self._revoked = self._read_crl()
+            except OSError as error:
+                log.error("the CRL has changed, the old one stays in use: %s", error)
+            try:
+                self._context = self._build()
             except OSError as error:
                 log.error("certificates have changed, the old ones stay in use: %s", error)
             else:

@@ -154,7 +154,10 @@ class Consensus:
         if caller is not None and caller.user:
             done = self._repeating(request, done, caller)
         self._register(request_id, request, done)
-        if self._submit(request_id, data):
+        if self._proposals.holding:
+            # Keep the order: a stale lease checkpoint must not follow the renewal that clears it.
+            self._proposals.hold(request_id, data)
+        elif self._submit(request_id, data):
             return None
         return partial(self._proposals.withdraw, request_id)
 

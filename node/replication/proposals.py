@@ -58,6 +58,11 @@ class Proposals:
         if request_id in self._waiting:
             self._held[request_id] = data
 
+    @property
+    def holding(self) -> bool:
+        """Whether any proposal is held."""
+        return bool(self._held)
+
     def release_held(self) -> dict[int, bytes]:
         """Return the held entries by request id, and stop holding them."""
         held, self._held = self._held, {}

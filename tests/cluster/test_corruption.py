@@ -90,6 +90,18 @@ def test_the_periodic_check_names_the_member_that_differs(new_cluster: NewCluste
     assert b"[-]data_corruption failed" in page
 
 
+def test_the_check_works_after_a_compaction_at_the_current_revision(
+    new_cluster: NewCluster,
+) -> None:
+    """That revision then has two hashes, and a restarted member knows only the later one."""
+    cluster = loaded(new_cluster(corrupt_check_time="500ms"))
+    cluster[0].client.compact(cluster[0].client.put(b"last", b"value"), physical=True)
+    cluster.wait_same_history()
+    number = damage(cluster, cluster.followers()[0])
+    wait_until("an alarm", lambda: bool(alarms(cluster[0])))
+    assert alarms(cluster[0]) == [(number, "CORRUPT")]
+
+
 def test_the_check_can_name_the_leader(new_cluster: NewCluster) -> None:
     cluster = loaded(new_cluster(corrupt_check_time="500ms"))
     bad = cluster[0]

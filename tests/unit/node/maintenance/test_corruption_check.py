@@ -68,7 +68,7 @@ class FakeCluster:
         }
         self.asked: list[int] = []
 
-    async def hash_kv(self, revision: int) -> HashKV:
+    async def hash_kv(self, revision: int, compact_revision: int | None) -> HashKV:
         value = self.own.pop(0) if len(self.own) > 1 else self.own[0]
         if isinstance(value, Exception):
             raise value

@@ -315,3 +315,18 @@ def test_session_resumption_does_not_bypass_the_crl(
         return first, second
 
     assert asyncio.run(connect_twice()) == (False, False)
+
+
+def test_a_broken_certificate_file_does_not_block_a_crl_update(tmp_path: Path) -> None:
+    config = member_config(tmp_path, "root", make_crl(Encoding.DER, ""))
+    client = presenter(tmp_path, "leaf", server=False)
+
+    async def connect_twice() -> tuple[bool, bool]:
+        async with listening(client_listener(config)) as port:
+            before, _ = await asyncio.to_thread(connect, port, client)
+            (tmp_path / "member.pem").write_bytes(b"a failed renewal")
+            (tmp_path / "crl").write_bytes(make_crl(Encoding.DER, "leaf"))
+            after, _ = await asyncio.to_thread(connect, port, client)
+        return before, after
+
+    assert asyncio.run(connect_twice()) == (True, False)
