@@ -13,7 +13,7 @@ from esker.mvcc.backend import KEY, META, Backend, ReadSnapshot
 from esker.mvcc.compaction import Compaction
 from esker.mvcc.errors import Compacted, FutureRevision
 from esker.mvcc.hash_kv import HashKV, hash_rows
-from esker.mvcc.kv import Event, KeyValue, RangeOptions, RangeResult
+from esker.mvcc.kv import Event, RangeOptions, RangeResult
 from esker.mvcc.record import decode_event
 from esker.mvcc.restore import IndexRestore
 from esker.mvcc.revision import first_row_key
@@ -84,13 +84,6 @@ class Store(StoreState):
     def view(self) -> ReadTxn:
         """Return a read transaction at the current revision. It does not see later writes."""
         return ReadTxn(self, self.current_rev)
-
-    def get(self, key: bytes) -> KeyValue | None:
-        """Return the current pair of a key, or None if the key does not exist."""
-        # This equals `self.view().get(key)`. Most reads of clients end here, so it makes no view.
-        entry = self.index.entries.get(key)
-        found = None if entry is None else entry.at(self.current_rev)
-        return None if found is None else self.read(found)
 
     def check_revision(self, revision: int) -> int:
         """Return the revision at which a client's read of `revision` takes place. A number <= 0

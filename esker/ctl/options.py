@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import getpass
 import os
-import re
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
@@ -23,6 +22,7 @@ from click.core import ParameterSource
 from esker.ctl.client import Client, Settings
 from esker.ctl.discovery import discovered, system_servers
 from esker.ctl.tls import Files
+from esker.node.config.values import exact_duration_ms
 
 ERROR, BAD_CONNECTION, BAD_INPUT, BAD_FEATURE = 1, 2, 3, 4
 INTERRUPTED, IO_ERROR, BAD_ARGUMENTS = 5, 6, 128
@@ -34,8 +34,6 @@ same exit code.
 """
 
 FORMATS = ("simple", "table", "json", "fields", "protobuf")
-_UNITS = {"ns": 1e-9, "us": 1e-6, "µs": 1e-6, "ms": 1e-3, "s": 1.0, "m": 60.0, "h": 3600.0}
-_AMOUNT = r"(\d+\.?\d*|\.\d+)(ns|us|µs|ms|s|m|h)"
 _KEY = "eskerctl"
 
 WORDS = click.argument("words", nargs=-1)
@@ -77,9 +75,10 @@ class Duration(click.ParamType):  # type: ignore[type-arg, unused-ignore]
     def convert(self, value: Any, param: Any, ctx: Any) -> float:
         if isinstance(value, float):
             return value
-        if not re.fullmatch(rf"[+-]?(0|({_AMOUNT})+)", value):
-            self.fail(f"{value!r} is not a duration such as 5s or 1m30s", param, ctx)
-        seconds = sum(float(number) * _UNITS[unit] for number, unit in re.findall(_AMOUNT, value))
+        try:
+            seconds = exact_duration_ms(value[1:] if value[:1] in "+-" else value) / 1e3
+        except ValueError as error:
+            self.fail(str(error), param, ctx)
         return -seconds if value[0] == "-" else seconds
 
 

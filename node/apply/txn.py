@@ -115,7 +115,7 @@ def read_key(store: Store, request: RangeRequest) -> RangeResponse:
     ):
         return range_response(store.range(request.key, b"", options_of(request)))
     # Most reads want the current pair. A limit and a sort order do not matter for a single key.
-    kv = store.get(request.key)
+    kv = store.view().get(request.key)
     if kv is None:
         return RangeResponse(store.current_rev)
     return RangeResponse(store.current_rev, [kv], False, 1)

@@ -11,6 +11,7 @@ until the auth revision changes.
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import lru_cache
 from typing import TYPE_CHECKING, Any
 
 import jwt
@@ -28,7 +29,7 @@ TOKEN_BYTES_MAX = 8 << 10
 """The tokens of a member have a few hundred bytes. A longer text is refused without parsing."""
 
 _REVISION_MAX = 2**63 - 1
-_REMEMBERED_MAX = 4096
+_CACHED_TOKENS_MAX = 4096
 
 
 class TokenClaims(msgspec.Struct, omit_defaults=True):
@@ -54,9 +55,8 @@ class _AnyLengthHmac(HMACAlgorithm):
 class SignedTokens:
     """Creates and checks the tokens of one signing method.
 
-    `lasting` is False, because a token ends when users, roles or permissions change. `_remembered`
-    has the claims of tokens whose signature was already checked. To check a signature
-    takes longer than to serve a request.
+    `lasting` is False, because a token ends when users, roles or permissions change. Verified
+    claims are cached, because verifying a signature takes longer than serving a request.
     """
 
     lasting = False
@@ -70,7 +70,7 @@ class SignedTokens:
             digest = getattr(HMACAlgorithm, f"SHA{signing.method[2:]}")
             self._codec.unregister_algorithm(signing.method)
             self._codec.register_algorithm(signing.method, _AnyLengthHmac(digest))
-        self._remembered: dict[str, TokenClaims] = {}
+        self._cached_claims = lru_cache(_CACHED_TOKENS_MAX)(self._read)
 
     def sign(self, user: str, revision: int) -> str:
         """Return a token for `user` at the auth revision `revision`. Raises VerifyOnly if there
@@ -86,9 +86,8 @@ class SignedTokens:
 
     def identify(self, token: str) -> Identity:
         """Return the user of a token. Raises InvalidAuthToken or AuthOldRevision."""
-        claims = self._remembered.get(token) or self._read(token)
+        claims = self._cached_claims(token)
         if not claims.nbf <= self._wall() < claims.exp:
-            self._remembered.pop(token, None)
             raise InvalidAuthToken
         if claims.revision < self._store.revision:
             raise AuthOldRevision
@@ -99,7 +98,7 @@ class SignedTokens:
     def ahead(self, token: str) -> bool:
         """Return whether the token has an auth revision that this member has not applied yet."""
         try:
-            claims = self._remembered.get(token) or self._read(token)
+            claims = self._cached_claims(token)
         except InvalidAuthToken:
             return False
         return claims.revision > self._store.revision
@@ -118,7 +117,4 @@ class SignedTokens:
             raise InvalidAuthToken from None
         if not claims.username or not 0 < claims.revision <= _REVISION_MAX:
             raise InvalidAuthToken
-        if len(self._remembered) >= _REMEMBERED_MAX:
-            self._remembered.clear()
-        self._remembered[token] = claims
         return claims

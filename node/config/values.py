@@ -76,7 +76,12 @@ _UNIT_MS = {"ns": 1e-6, "us": 1e-3, "µs": 1e-3, "ms": 1.0, "s": 1e3, "m": 60e3,
 
 
 def duration_ms(value: str) -> int:
-    """Read a duration as Go writes it (`100ms`, `1h30m`) in whole milliseconds. 0 needs no unit."""
+    """Parse a Go duration and round it to whole milliseconds."""
+    return round(exact_duration_ms(value))
+
+
+def exact_duration_ms(value: str) -> float:
+    """Parse an unsigned Go duration (`100ms`, `1h30m`) into milliseconds. 0 needs no unit."""
     if value == "0":
         return 0
     position, total = 0, 0.0
@@ -87,7 +92,7 @@ def duration_ms(value: str) -> int:
         raise ValueError(f"{value!r} is not a duration such as 100ms, 10m or 1h30m")
     if total > DURATION_MAX_MS:
         raise ValueError(f"{value!r} is longer than 292 years")
-    return round(total)
+    return total
 
 
 def duration_text(milliseconds: int) -> str:

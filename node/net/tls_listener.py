@@ -21,6 +21,7 @@ import asyncio
 import logging
 import socket
 import ssl
+from collections import defaultdict
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
@@ -29,6 +30,7 @@ from typing import Any
 from esker.node.net.tls import Tls, certificate_of
 from esker.node.net.tls_alert import ServerHandshake
 from esker.raft.net.sockets import dual_stack_socket
+from esker.raft.net.throttle import ThrottledWarnings
 
 log = logging.getLogger("esker.tls")
 
@@ -40,8 +42,6 @@ listener closes the oldest of them.
 BACKLOG = 1024
 ACCEPT_PAUSE_SECONDS = 0.1
 """The pause after a failed accept. Usually the process has no file descriptor left."""
-WARN_SECONDS = 10.0
-"""The time between two warnings about the same kind of fault."""
 LINGER_SECONDS = 1.0
 """The time that a refused client has to read the reason."""
 LINGER_BYTES_MAX = 1 << 20
@@ -105,7 +105,9 @@ class TlsListener:
         self._full = full
         self._loop = asyncio.get_running_loop()
         self._pending: dict[asyncio.Task[None], None] = {}
-        self._quiet_until: dict[str, float] = {}
+        self._warnings: dict[str, ThrottledWarnings] = defaultdict(
+            lambda: ThrottledWarnings(log, self._loop.time)
+        )
         self._acceptors = [self._loop.create_task(self._accept(each)) for each in sockets]
 
     @property
@@ -227,10 +229,7 @@ class TlsListener:
         protocol.connection_made(transport)
 
     def _warn(self, kind: str, text: str, *values: object) -> None:
-        now = self._loop.time()
-        if now >= self._quiet_until.get(kind, now):
-            self._quiet_until[kind] = now + WARN_SECONDS
-            log.warning(text, *values)
+        self._warnings[kind].warn(text % values)
 
 
 class _HandshakeDone(asyncio.Protocol):

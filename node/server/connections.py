@@ -19,7 +19,7 @@ import logging
 from abc import abstractmethod
 
 from esker.node.net.tls_listener import TlsListener
-from esker.raft.net.rare_warnings import ThrottledWarnings
+from esker.raft.net.throttle import ThrottledWarnings
 
 READ_TIMEOUT_SECONDS = 10.0
 BODY_BYTES_PER_SECOND_MIN = 1 << 16

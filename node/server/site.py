@@ -14,10 +14,9 @@ from esker.node.server.http.http1 import Heads
 from esker.node.server.http.pages import Pages
 from esker.node.server.http.request import RequestRules
 from esker.node.server.unread_answers import UnreadAnswers
+from esker.raft.net.throttle import ThrottledWarnings
 
 log = logging.getLogger("esker.http")
-
-_TLS_LOGGED_SECONDS = 10.0
 
 
 class Site:
@@ -48,13 +47,9 @@ class Site:
         # The limit on a message is measured in protobuf. Its JSON is a third longer because of
         # base64, and blanks and escapes make it even longer.
         self.heads = Heads(rules.parse, 2 * calls.message_bytes_max + (1 << 16))
-        self._tls_logged_at = -_TLS_LOGGED_SECONDS
+        self._tls_warnings = ThrottledWarnings(log, lambda: self.connections.now)
 
     def log_tls(self, transport: asyncio.BaseTransport) -> None:
-        """Log that a client speaks TLS to a port without TLS. This is logged at most every ten
-        seconds.
-        """
-        if self.connections.now >= self._tls_logged_at + _TLS_LOGGED_SECONDS:
-            self._tls_logged_at = self.connections.now
-            address = transport.get_extra_info("peername") or ("a client",)
-            log.warning("%s speaks TLS to a port without it", address[0])
+        """Warn that a client attempted TLS on a plaintext port."""
+        address = transport.get_extra_info("peername") or ("a client",)
+        self._tls_warnings.warn(f"{address[0]} speaks TLS to a port without it")

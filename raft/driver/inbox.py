@@ -15,12 +15,12 @@ from esker.raft.driver.ready_handler import ReadyHandler
 from esker.raft.driver.runner import Runner
 from esker.raft.driver.snapshot_sender import SnapshotSender
 from esker.raft.driver.state_machine import StateMachine
+from esker.raft.net.throttle import ThrottledWarnings
 from esker.raft.net.transport import CallFailed, SnapshotSink
 from esker.raft.wal.snapshotter import Snapshotter
 
 log = logging.getLogger("esker.raft")
 
-REJECTIONS_LOGGED_SECONDS = 10.0
 TERM_LEAP_MAX = 1 << 32
 """The greatest allowed distance from this member's term to the term of a message. Terms count
 elections, so no cluster gets that far while a member is away. Damaged bytes could bring a term
@@ -31,10 +31,7 @@ Serve = Callable[[int, int, bytes], Coroutine[Any, Any, bytes]]
 
 
 class Inbox:
-    """The `Receiver` of the transport. After the driver has stopped, it ignores everything.
-
-    _refusals_log_at   the time from which a refused message is logged again
-    """
+    """The `Receiver` of the transport. After the driver has stopped, it ignores everything."""
 
     def __init__(
         self,
@@ -60,7 +57,7 @@ class Inbox:
         self._snapshot_sender = snapshot_sender
         self._serve = serve
         self._hit = hit
-        self._refusals_log_at = 0.0
+        self._warnings = ThrottledWarnings(log, runner.now)
 
     def receive(self, message: Message) -> None:
         """Pass a message to the core. A message that this version cannot process is refused
@@ -84,20 +81,14 @@ class Inbox:
             elif kind == MessageType.SNAPSHOT:
                 self._hit("install.after_receive")
             self._node.step(message)
-        except StepRejected as refusal:
-            self._refused(message, refusal)
+        except StepRejected as error:
+            self._warnings.warn(f"refused a message of member {message.sender:x}: {error}")
         except ProposalDropped:
             return  # The member that has forwarded the proposals gets no response.
         except Exception as error:
             self._runner.fail(error)
         else:
             self._runner.wake()
-
-    def _refused(self, message: Message, refusal: StepRejected) -> None:
-        now = self._runner.now()
-        if now >= self._refusals_log_at:
-            self._refusals_log_at = now + REJECTIONS_LOGGED_SECONDS
-            log.warning("refused a message of member %x: %s", message.sender, refusal)
 
     def unreachable(self, member: int) -> None:
         """Tell the core that messages to `member` were lost."""

@@ -23,7 +23,7 @@ from esker.raft.net.handshake import (
     read_confirmation,
     read_hello,
 )
-from esker.raft.net.rare_warnings import ThrottledWarnings
+from esker.raft.net.throttle import ThrottledWarnings
 
 log = logging.getLogger("esker.peer")
 

@@ -13,8 +13,8 @@ from esker.raft.core.message import Message
 from esker.raft.net.dialing import Refused
 from esker.raft.net.framing import FRAME_BYTES_MAX, FrameType, pack_frame
 from esker.raft.net.outgoing_stream import OutgoingStream
-from esker.raft.net.rare_warnings import ThrottledWarnings
 from esker.raft.net.sockets import PeerUrl
+from esker.raft.net.throttle import ThrottledWarnings
 from esker.raft.net.transport import PeerCounters, PeerUnavailable
 
 log = logging.getLogger("esker.peer")

@@ -80,8 +80,8 @@ def test_version_and_create_revision_come_from_the_first_row_left():
     txn.put(b"a", b"3")
     txn.put(b"b", b"again")
     txn.end()
-    assert again.get(b"a") == KeyValue(b"a", b"3", 2, 4, 3, 0)
-    assert again.get(b"b") == KeyValue(b"b", b"again", 4, 4, 1, 0)
+    assert again.view().get(b"a") == KeyValue(b"a", b"3", 2, 4, 3, 0)
+    assert again.view().get(b"b") == KeyValue(b"b", b"again", 4, 4, 1, 0)
     again.check_invariants()
 
 

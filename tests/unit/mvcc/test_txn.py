@@ -375,11 +375,11 @@ def test_options_on_one_key(store):
 def test_fields_over_a_life(store):
     put(store, b"k", b"1", lease=5)
     put(store, b"k", b"2")
-    assert store.get(b"k") == KeyValue(b"k", b"2", 2, 3, 2, 0)
+    assert store.view().get(b"k") == KeyValue(b"k", b"2", 2, 3, 2, 0)
     delete(store, b"k")
-    assert store.get(b"k") is None
+    assert store.view().get(b"k") is None
     put(store, b"k", b"3")
-    assert store.get(b"k") == KeyValue(b"k", b"3", 5, 5, 1, 0)
+    assert store.view().get(b"k") == KeyValue(b"k", b"3", 5, 5, 1, 0)
 
 
 def test_an_equal_value_is_a_revision_and_an_empty_txn_is_none(store):

@@ -92,7 +92,7 @@ class Machine:
         return self.apply(PutRequest(key, value, **fields))  # type: ignore[arg-type]
 
     def value(self, key: bytes) -> bytes | None:
-        kv = self.store.get(key)
+        kv = self.store.view().get(key)
         return None if kv is None else kv.value
 
     def keys(self) -> list[bytes]:

@@ -69,7 +69,7 @@ def test_a_delete_of_another_members_client_reads_no_values(in_txn: bool, machin
 def test_first_write_takes_revision_two_and_each_put_one_more(machine: Machine) -> None:
     assert machine.put(b"a", b"1") == PutResponse(2)
     assert machine.put(b"a", b"1") == PutResponse(3)
-    assert machine.store.get(b"a") == KeyValue(b"a", b"1", 2, 3, 2, 0)
+    assert machine.store.view().get(b"a") == KeyValue(b"a", b"1", 2, 3, 2, 0)
 
 
 def test_new_leaders_empty_entry_does_nothing(machine: Machine) -> None:
@@ -88,9 +88,9 @@ def test_ignore_value_and_lease_keep_the_present_ones(machine: Machine) -> None:
     machine.apply(LeaseGrantRequest(10, 8))
     machine.put(b"a", b"1", lease=7)
     machine.put(b"a", lease=8, ignore_value=True)
-    assert machine.store.get(b"a") == KeyValue(b"a", b"1", 2, 3, 2, 8)
+    assert machine.store.view().get(b"a") == KeyValue(b"a", b"1", 2, 3, 2, 8)
     machine.put(b"a", b"2", ignore_lease=True)
-    assert machine.store.get(b"a") == KeyValue(b"a", b"2", 2, 4, 3, 8)
+    assert machine.store.view().get(b"a") == KeyValue(b"a", b"2", 2, 4, 3, 8)
     assert machine.lessor.attached(7) == []
     assert machine.lessor.attached(8) == [b"a"]
 

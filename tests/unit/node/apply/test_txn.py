@@ -208,7 +208,7 @@ def test_a_key_deleted_by_the_same_txn_keeps_nothing(machine: Machine) -> None:
             success=[delete_op(b"a", b"\0"), put_op(b"k", ignore_value=True, ignore_lease=True)]
         )
     )
-    assert machine.store.get(b"k") == KeyValue(b"k", b"", 5, 5, 1)
+    assert machine.store.view().get(b"k") == KeyValue(b"k", b"", 5, 5, 1)
     machine.check()
 
 

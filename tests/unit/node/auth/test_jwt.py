@@ -131,15 +131,15 @@ def test_a_member_that_lags_behind_takes_a_newer_token(tmp_path: Path) -> None:
     assert member.identify(member.tokens.sign("alice", REVISION + 1)).revision == REVISION + 1
 
 
-def test_the_number_of_remembered_tokens_is_limited(
+def test_the_number_of_cached_tokens_is_limited(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("esker.node.auth.jwt._REMEMBERED_MAX", 3)
+    monkeypatch.setattr("esker.node.auth.jwt._CACHED_TOKENS_MAX", 3)
     member = Member(flag(tmp_path, "HS256"))
     for number in range(10):
         member.now += 1
         assert member.identify(member.tokens.sign("alice", REVISION + number)).user == "alice"
-    assert len(member.tokens._remembered) <= 3
+    assert member.tokens._cached_claims.cache_info().currsize == 3
 
 
 GOOD = {"username": "alice", "revision": REVISION, "exp": NOW + 60}

@@ -1,6 +1,4 @@
-"""ThrottledWarnings: limits the warnings that other machines can cause, so that they do not fill
-the log.
-"""
+"""Rate-limits the warnings that remote machines can trigger, so that they cannot flood the log."""
 
 from __future__ import annotations
 
@@ -12,9 +10,8 @@ OTHER_TEXT_SECONDS = 1.0
 
 
 class ThrottledWarnings:
-    """Logs a warning once, and repeats the same text only after SAME_TEXT_SECONDS.
-
-    A different text is logged if the previous warning is at least OTHER_TEXT_SECONDS old.
+    """Suppresses a repeat of the last warning for SAME_TEXT_SECONDS, and any other warning for
+    OTHER_TEXT_SECONDS. Use one instance per kind of problem, so that one cannot mask another.
     """
 
     def __init__(self, log: logging.Logger, now: Callable[[], float]) -> None:
@@ -24,7 +21,6 @@ class ThrottledWarnings:
         self._same_at = self._other_at = 0.0
 
     def warn(self, text: str) -> None:
-        """Log `text`, unless the previous warning is too recent."""
         now = self._now()
         if now >= (self._same_at if text == self._text else self._other_at):
             self._text, self._same_at = text, now + SAME_TEXT_SECONDS
@@ -32,7 +28,5 @@ class ThrottledWarnings:
             self._log.warning(text)
 
     def clear(self) -> None:
-        """Record that the cause of the warning is gone. If the same fault comes back, it is logged
-        at once.
-        """
+        """The problem is resolved: if it recurs, log it immediately."""
         self._text, self._other_at = "", 0.0
