@@ -93,7 +93,7 @@ def run(config: NodeConfig, hit: Hit) -> int:
             runner.run(_serve(config, hit))
     except _EXPECTED as error:
         kind = "" if isinstance(error, OSError) else f"{type(error).__name__}: "
-        log.critical("cannot go on", extra={"why": f"{kind}{logs.reason(error)}"})
+        log.critical("cannot go on", extra={"error": f"{kind}{logs.reason(error)}"})
         return 1
     return 0
 

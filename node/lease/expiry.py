@@ -243,7 +243,7 @@ class LeaseClock:
         def revoked(result: object) -> None:
             self._revoking -= 1
             if isinstance(result, Exception):
-                log.debug("a lease was not revoked", extra={"why": repr(result)})
+                log.debug("a lease was not revoked", extra={"error": repr(result)})
             else:
                 self.expired_total += 1
 
@@ -258,7 +258,7 @@ class LeaseClock:
 
         def written(result: object) -> None:
             if isinstance(result, Exception):
-                log.debug("lease checkpoints were not written", extra={"why": repr(result)})
+                log.debug("lease checkpoints were not written", extra={"error": repr(result)})
 
         checkpoints = self.expiry.checkpoints(now, _CHECKPOINTS_MAX)
         if checkpoints:

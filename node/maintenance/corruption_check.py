@@ -204,7 +204,7 @@ class CorruptionCheck:
         try:
             return await self._database.hash_kv(revision, compact_revision)
         except _UNHASHABLE as error:
-            log.info("not hashed", extra={"rev": revision, "why": str(error)})
+            log.info("not hashed", extra={"rev": revision, "error": str(error)})
             return None
 
     async def _answer(self, question: HashRequest) -> HashReply:
@@ -245,7 +245,7 @@ class CorruptionCheck:
         try:
             await wait_for_result(self._consensus.linearizable)
         except errors.ApplyError as error:
-            log.info("no longer sure to lead", extra={"why": repr(error)})
+            log.info("no longer sure to lead", extra={"error": repr(error)})
             return []
         store = self._replica.store
         return [
@@ -266,8 +266,8 @@ class CorruptionCheck:
                 )
             except (PeerUnavailable, CallFailed) as error:
                 if self._loop.time() >= deadline:
-                    why = {"peer": f"{member:x}", "why": str(error)}
-                    log.warning("a member gives no hash and is passed over", extra=why)
+                    fields = {"peer": f"{member:x}", "error": str(error)}
+                    log.warning("a member gives no hash and is passed over", extra=fields)
                     return None
             await asyncio.sleep(_RETRY_SECONDS)
 
@@ -293,7 +293,7 @@ def _comparable(one: HashKV, other: HashKV) -> bool:
 
 def _log_refusal(result: object) -> None:
     if isinstance(result, Exception):
-        log.warning("the alarm was not raised", extra={"why": repr(result)})
+        log.warning("the alarm was not raised", extra={"error": repr(result)})
 
 
 async def _every(interval_ms: int, check: Callable[[], Awaitable[None]]) -> None:

@@ -169,7 +169,7 @@ def _no_copy() -> Iterator[None]:
     try:
         yield
     except (OSError, lmdb.Error, BackendFailed, CorruptionError) as error:
-        log.warning("no copy of the database", extra={"why": str(error)})
+        log.warning("no copy of the database", extra={"error": str(error)})
         raise errors.CopyFailed(str(error)) from error
 
 

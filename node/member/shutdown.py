@@ -43,5 +43,5 @@ class Shutdown:
         if self.error is None:
             self.error = error
             trace = None if isinstance(error, _OUTSIDE) else error
-            log.critical("the member stops", exc_info=trace, extra={"why": logs.reason(error)})
+            log.critical("the member stops", exc_info=trace, extra={"error": logs.reason(error)})
         self.begun.set()

@@ -88,7 +88,7 @@ class StepDown:
             async with asyncio.timeout(_TRANSFER_SECONDS):
                 await consensus.transfer_leadership(target)
         except (errors.ApplyError, TimeoutError) as error:
-            log.warning("stopping as leader", extra={"why": repr(error)})
+            log.warning("stopping as leader", extra={"error": repr(error)})
 
     def close(self) -> None:
         if self._timer is not None:

@@ -48,5 +48,5 @@ async def publish(
         try:
             await consensus.ask(request)
         except errors.ApplyError as error:
-            log.info("could not publish this member yet", extra={"why": repr(error)})
+            log.info("could not publish this member yet", extra={"error": repr(error)})
             await asyncio.sleep(_RETRY_SECONDS)

@@ -57,11 +57,11 @@ class KeyValueFormatter(logging.Formatter):
         return " ".join(f"{key}={quoted(value)}" for key, value in pairs.items())
 
     def _fields(self, record: logging.LogRecord) -> dict[str, object]:
-        """Return the additional fields of a record, and its stack trace."""
-        found = {key: value for key, value in vars(record).items() if key not in _OWN_FIELDS}
-        return (
-            found | {"error": self.formatException(record.exc_info)} if record.exc_info else found
-        )
+        """Return the record's extra fields and, under etcd's name for it, its traceback."""
+        fields = {key: value for key, value in vars(record).items() if key not in _OWN_FIELDS}
+        if record.exc_info:
+            fields["stacktrace"] = self.formatException(record.exc_info)
+        return fields
 
 
 class JsonFormatter(KeyValueFormatter):

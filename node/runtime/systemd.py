@@ -24,4 +24,4 @@ def notify_ready() -> None:
         try:
             messages.sendto(b"READY=1", address)
         except OSError as error:
-            log.warning("cannot notify the service manager", extra={"why": logs.reason(error)})
+            log.warning("cannot notify the service manager", extra={"error": logs.reason(error)})

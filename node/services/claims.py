@@ -175,7 +175,7 @@ class Claims:
 
         def done(result: object) -> None:
             if isinstance(result, Exception):
-                log.info("a claim was left to its lease", extra={"why": repr(result)})
+                log.info("a claim was left to its lease", extra={"error": repr(result)})
 
         # Use the rights of the cluster. The user may have lost the permission to delete the key,
         # and that may be the reason why the claim is withdrawn.

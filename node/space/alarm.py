@@ -100,6 +100,6 @@ class SpaceAlarm:
     def _answered(self, action: AlarmAction, result: object) -> None:
         self._proposed = False
         if isinstance(result, Exception):
-            log.warning("the alarm was not changed", extra={"why": repr(result)})
+            log.warning("the alarm was not changed", extra={"error": repr(result)})
         elif action is AlarmAction.DEACTIVATE:
             self._ours = False

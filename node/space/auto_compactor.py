@@ -190,7 +190,7 @@ class AutoCompactor:
         except Compacted:
             log.info("auto compaction was not needed any more", extra={"rev": target})
         except (ApplyError, FutureRevision) as error:
-            log.warning("auto compaction failed", extra={"rev": target, "why": repr(error)})
+            log.warning("auto compaction failed", extra={"rev": target, "error": repr(error)})
             return False
         return True
 

@@ -83,4 +83,4 @@ class AutoDefrag:
         try:
             await self._database.defragment()
         except ApplyError as error:
-            log.warning("free pages were not returned to the disk", extra={"why": repr(error)})
+            log.warning("free pages were not returned to the disk", extra={"error": repr(error)})

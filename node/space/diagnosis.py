@@ -91,7 +91,7 @@ class SpaceDiagnosis:
         try:
             _, report = await self._reports.report(b"", progress=False)
         except ApplyError as error:
-            log.warning("the database was not analysed", extra={"why": str(error)})
+            log.warning("the database was not analysed", extra={"error": str(error)})
             return
         self._found = found_in(json.loads(report))
         if not self._logged:

@@ -33,11 +33,11 @@ def record(level: int, message: str, *values: object, **fields: object) -> loggi
 
 def test_line() -> None:
     line = KeyValueFormatter("n1").format(
-        record(logging.INFO, "became leader at %d", 5, term=7, why="a timeout")
+        record(logging.INFO, "became leader at %d", 5, term=7, reason="a timeout")
     )
     assert line == (
         "time=1970-01-01T00:00:00.007Z level=info node=n1 logger=esker.raft"
-        ' msg="became leader at 5" term=7 why="a timeout"'
+        ' msg="became leader at 5" term=7 reason="a timeout"'
     )
 
 
