@@ -1,10 +1,13 @@
 """esker: a Raft-replicated, multi-version key-value cluster that speaks etcd's v3 API.
 
-    esker.raft   orders opaque bytes in a replicated log
-    esker.mvcc   stores keys with their revisions
-    esker.node   the member that stands on both, and the command line programs
+    esker.raft      the replicated log
+    esker.mvcc      the multi-version key-value store
+    esker.node      a cluster member, built on both
+    esker.ctl       eskerctl
+    esker.analyzer  explains what fills a database (`eskerctl space`)
+    esker.bbolt     reads and writes etcd's database files
+    esker.testing   clusters for other projects' tests
 
-In the source tree these packages are the folders `raft`, `mvcc` and `node` at the top level, and
-this folder has links to them. So an installed esker takes only one name among the packages of its
-environment.
+In the source tree, `raft`, `mvcc` and `node` are top-level folders that this one symlinks to, so an
+installed esker claims only one top-level package name.
 """

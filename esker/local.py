@@ -134,7 +134,7 @@ def read_flags(arguments: Sequence[str]) -> dict[str, str]:
     read_arguments(given, arguments)
     found = {name: text for name, (text, _) in (given.values | given.unused).items()}
     own = [f"--{name} differs from member to member" for name in found if name in OF_ONE_MEMBER]
-    if faults := given.faults + own:
+    if faults := given.errors + own:
         raise LocalError("\n".join(faults))
     return found
 
@@ -193,7 +193,7 @@ def _faults(child: Child) -> list[str]:
     try:
         load(child.arguments, {})
     except ConfigError as error:
-        return [f"{child.name}: {fault}" for fault in error.faults]
+        return [f"{child.name}: {fault}" for fault in error.errors]
     return []
 
 

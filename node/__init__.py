@@ -1,3 +1,5 @@
-"""One member of a cluster. This package connects `raft` and `mvcc` with the clients, the disk and
-the other members. ARCHITECTURE.md shows the way of a request through it.
+"""A cluster member: connects `raft` and `mvcc` to clients, the disk and its peers.
+
+Start with `member`, which wires the other packages together. ARCHITECTURE.md follows a request
+through them.
 """

@@ -1,7 +1,7 @@
-"""Runs one member of a cluster: the program `esker`, except for `esker local`.
+"""The `esker` command, except for `esker local`: runs one member.
 
-The exit code is 0 after a signal, 1 when the member could not start or had to stop, and 2 when the
-settings are wrong.
+Exit status: 0 after a signal, 1 if the member failed to start or hit a fatal error, 2 if the
+configuration is invalid.
 """
 
 from __future__ import annotations
@@ -33,12 +33,12 @@ _EXPECTED = (BootstrapError, RaftError, MvccError, OSError, ValueError)
 
 
 def main() -> None:
-    """Run the program with the arguments of its command line."""
+    """Parse the command line and run the member."""
     arguments = sys.argv[1:]
     if sys.flags.optimize:
-        sys.exit("esker: refusing to run without its assertions (python -O)")
+        sys.exit("esker: cannot run with assertions disabled (python -O)")
     if arguments[:1] in (["gateway"], ["grpc-proxy"]):
-        print(f"esker: there is no command {arguments[0]}; use that of etcd", file=sys.stderr)
+        print(f"esker: {arguments[0]} is not supported; use etcd's", file=sys.stderr)
         sys.exit(2)
     if arguments[:1] == ["help"] or not {"--help", "-help", "-h"}.isdisjoint(arguments):
         from esker.node.config.usage import usage
@@ -52,7 +52,7 @@ def main() -> None:
         config = load(arguments, os.environ)
         hit = read_failpoints(os.environ)
     except ConfigError as error:
-        print("\n".join(f"esker: {fault}" for fault in error.faults), file=sys.stderr)
+        print("\n".join(f"esker: {message}" for message in error.errors), file=sys.stderr)
         sys.exit(2)
     except UnknownFailpoint as error:
         print(f"esker: {error}", file=sys.stderr)
@@ -61,15 +61,13 @@ def main() -> None:
 
 
 def _print(text: str) -> None:
-    """Print a text. If the output goes to a program that ends early, such as `head`, this process
-    ends without a traceback, as other programs do.
-    """
+    """Print `text`, and exit without a traceback if the reader, such as `head`, closes the pipe."""
     signal.signal(signal.SIGPIPE, signal.SIG_DFL)
     print(text, flush=True)
 
 
 def run(config: NodeConfig, hit: Hit) -> int:
-    """Run one member until a signal comes or the member fails. Return the exit code."""
+    """Run a member until it gets a signal or fails. Return the exit status."""
     try:
         prepare_process()
     except LimitTooLow as error:
@@ -93,30 +91,29 @@ def run(config: NodeConfig, hit: Hit) -> int:
             runner.run(_serve(config, hit))
     except _EXPECTED as error:
         kind = "" if isinstance(error, OSError) else f"{type(error).__name__}: "
-        log.critical("cannot go on", extra={"error": f"{kind}{logs.reason(error)}"})
+        log.critical("exiting on error", extra={"error": f"{kind}{logs.reason(error)}"})
         return 1
     return 0
 
 
 async def _serve(config: NodeConfig, hit: Hit) -> None:
     shutdown = Shutdown()
-    _on_stop(_leave)
+    _on_stop_signal(_exit_during_startup)
     member = await open_member(config, Seams(hit=hit), shutdown)
-    _on_stop(shutdown.stop)
+    _on_stop_signal(shutdown.stop)
     await member.run(serving=notify_ready)
 
 
-def _on_stop(react: Callable[[], None]) -> None:
-    """Call `react` when a signal asks this process to stop."""
+def _on_stop_signal(handler: Callable[[], None]) -> None:
     for number in (signal.SIGTERM, signal.SIGINT):
-        asyncio.get_running_loop().add_signal_handler(number, react)
+        asyncio.get_running_loop().add_signal_handler(number, handler)
 
 
-def _leave() -> None:
-    """End a process whose member is not open yet, for instance because it waits for a cluster that
-    it has to join. It has no clients, and its data are safe at any time, as in a crash.
+def _exit_during_startup() -> None:
+    """Exit immediately, for example while waiting to join a cluster. There are no clients yet, and
+    the data on disk is crash-safe.
     """
-    log.info("stopped before the member was open")
+    log.info("stopped during startup")
     os._exit(0)
 
 

@@ -1,8 +1,6 @@
-"""The names of cipher suites. The flags use the names of the TLS standards, as in etcd, but OpenSSL
-has other names for the same suites. This module translates them.
+"""Maps IANA cipher suite names, which --cipher-suites uses as in etcd, to OpenSSL's names.
 
-Only the suites of TLS 1.2 and earlier can be chosen. TLS 1.3 has three suites of its own, which are
-all safe.
+Only suites up to TLS 1.2 are configurable. The three TLS 1.3 suites are all secure.
 """
 
 from __future__ import annotations
@@ -30,7 +28,7 @@ def _names() -> Iterator[tuple[str, str]]:
 
 
 OPENSSL_NAMES = dict(_names())
-"""The OpenSSL name of each suite, by its standard name."""
+"""OpenSSL names by IANA name."""
 
 TLS13_NAMES = ("TLS_AES_128_GCM_SHA256", "TLS_AES_256_GCM_SHA384", "TLS_CHACHA20_POLY1305_SHA256")
-"""The suites of TLS 1.3. They are always available. A list of suites may name them, too."""
+"""The TLS 1.3 suites. They are always enabled, but --cipher-suites may list them."""

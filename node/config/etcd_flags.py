@@ -1,9 +1,7 @@
-"""The flags of etcd 3.4 to 3.6 that are no settings of esker, and the other names and defaults of
-its settings.
+"""Compatibility with etcd 3.4 to 3.6: ignored flags, aliases and differing defaults.
 
-The settings themselves are the fields of `node.config.settings.NodeConfig`. A member accepts each
-flag of this module, and says in its log why the flag has no effect. It refuses only a value that
-asks for something that esker would not do, and that clients or other members rely on.
+A member accepts every flag in UNUSED and logs why it has no effect. It rejects a value only if
+clients or peers would depend on behavior that esker does not have.
 """
 
 from __future__ import annotations
@@ -11,116 +9,111 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping
 from typing import NamedTuple
 
-from esker.node.config import values as flags
+from esker.node.config import values
 
 EXPERIMENTAL = "experimental-"
-"""etcd 3.6 has dropped this beginning from the names of most flags. esker accepts both names."""
+"""etcd 3.6 dropped this prefix from most flags. esker accepts both names."""
 
 
 class Unused(NamedTuple):
-    """A flag of etcd that is no setting of esker.
+    """An etcd flag that esker ignores.
 
-    - `why`: the reason, as the end of a sentence that begins with the flag.
-    - `boolean`: whether the flag may stand without a value.
-    - `accepted`: the values that a member accepts. None stands for all values.
-    - `first_start`: whether the flag matters only while the member has no data. Then a member with
-      data accepts all values.
+    - `reason`: completes the message "--flag has no effect: ...".
+    - `boolean`: the flag may appear without a value.
+    - `accepted`: the allowed values, or None for any.
+    - `first_start`: the flag only matters at bootstrap, so a member with data accepts any value.
     """
 
-    why: str
+    reason: str
     boolean: bool = False
     accepted: tuple[str, ...] | None = None
     first_start: bool = False
 
 
 _WITHOUT_EFFECT = (
-    # The reason, the flags that are true or false, and the other flags.
+    # (reason, boolean flags, other flags)
     ("esker has only the v3 API", "enable-v2", "enable-v2v3 v2-deprecation"),
     (
-        "esker is no proxy",
+        "esker has no proxy mode",
         "",
         "proxy-failure-wait proxy-refresh-interval proxy-dial-timeout proxy-write-timeout"
         " proxy-read-timeout",
     ),
     (
-        "esker asks no discovery service",
+        "esker has no discovery",
         "discovery-insecure-transport discovery-insecure-skip-tls-verify",
         "discovery-fallback discovery-proxy discovery-srv-name discovery-dial-timeout"
         " discovery-request-timeout discovery-keepalive-time discovery-keepalive-timeout"
         " discovery-cert discovery-key discovery-cacert discovery-user discovery-password",
     ),
     (
-        "esker sends no traces",
+        "esker has no distributed tracing",
         "enable-distributed-tracing",
         "distributed-tracing-address distributed-tracing-service-name"
         " distributed-tracing-instance-id distributed-tracing-sampling-rate",
     ),
-    ("the JSON API is always available", "enable-grpc-gateway", ""),
+    ("the JSON API is always enabled", "enable-grpc-gateway", ""),
     ("there is no profiler", "enable-pprof", ""),
-    ("there is one kind of logger", "", "logger"),
-    ("--log-level is for all parts", "", "log-package-levels"),
+    ("there is only one logger", "", "logger"),
+    ("--log-level applies to all packages", "", "log-package-levels"),
     ("slow requests are not logged", "", "warning-apply-duration warning-unary-request-duration"),
-    ("a member always asks for pre-votes before an election", "pre-vote", ""),
-    ("the log is always synced", "unsafe-no-fsync", ""),
-    ("a member deletes the files that it no longer needs", "", "max-snapshots max-wals"),
+    ("pre-vote is always enabled", "pre-vote", ""),
+    ("the WAL is always fsynced", "unsafe-no-fsync", ""),
+    ("obsolete files are deleted automatically", "", "max-snapshots max-wals"),
     (
         "the database is LMDB",
         "txn-mode-write-with-shared-buffer",
         "backend-bbolt-freelist-type",
     ),
-    ("the memory is not locked", "memory-mlock", ""),
-    (
-        "a member defragments while it serves, not at startup",
-        "",
-        "bootstrap-defrag-threshold-megabytes",
-    ),
-    ("a member serves clients during a defragmentation", "stop-grpc-service-on-defrag", ""),
+    ("esker does not lock memory", "memory-mlock", ""),
+    ("defragmentation runs online, not at startup", "", "bootstrap-defrag-threshold-megabytes"),
+    ("defragmentation does not block clients", "stop-grpc-service-on-defrag", ""),
     ("a downgrade changes no data", "", "downgrade-check-time"),
-    ("heartbeats show whether a connection works", "", "raft-read-timeout raft-write-timeout"),
-    ("only a flood of pings is refused", "", "grpc-keepalive-min-time"),
-    ("only one process can listen on a port", "socket-reuse-port", ""),
-    ("addresses of closed connections are always used again", "socket-reuse-address", ""),
-    ("a certificate of a peer may come from any address", "peer-skip-client-san-verification", ""),
+    ("heartbeats detect dead peer connections", "", "raft-read-timeout raft-write-timeout"),
+    ("only ping floods are rejected", "", "grpc-keepalive-min-time"),
+    ("SO_REUSEPORT is never set", "socket-reuse-port", ""),
+    ("SO_REUSEADDR is always set", "socket-reuse-address", ""),
+    ("a peer's address is never checked against its SANs", "peer-skip-client-san-verification", ""),
     ("a member does not connect to its own client port", "", "client-cert-file client-key-file"),
-    ("etcd ignores this flag, too", "", "next-cluster-version-compatible"),
+    ("etcd ignores this flag too", "", "next-cluster-version-compatible"),
 )
 
 UNUSED: Mapping[str, Unused] = {
-    "proxy": Unused("esker is no proxy", accepted=("", "off", "false")),
+    "proxy": Unused("esker has no proxy mode", accepted=("", "off", "false")),
     **{
         name: Unused(
-            "esker asks no discovery service: name the members with --initial-cluster",
+            "esker has no discovery; list the members in --initial-cluster",
             accepted=("",),
             first_start=True,
         )
         for name in ("discovery", "discovery-srv", "discovery-endpoints", "discovery-token")
     },
     **{
-        name: Unused(why, boolean=names is booleans)
-        for why, booleans, others in _WITHOUT_EFFECT
+        name: Unused(reason, boolean=names is booleans)
+        for reason, booleans, others in _WITHOUT_EFFECT
         for names in (booleans, others)
         for name in names.split()
     },
 }
-"""Each of these flags, by its name without `experimental-`."""
+"""The ignored flags, by name without the `experimental-` prefix."""
 
 OTHER_DEFAULTS: Mapping[str, str] = {
-    "data-dir": "`<name>.etcd`; the data have another format",
-    "snapshot-count": "the same since 3.6; before, `100000`, which needs more memory and disk",
-    "auto-compaction-mode": "`periodic`; also in esker, if only the retention is given",
-    "auto-compaction-retention": "`0`: no compaction, so the history can fill the database",
-    "experimental-enable-lease-checkpoint": "`false`: a new leader gives long leases their full"
-    " time again",
-    "experimental-enable-lease-checkpoint-persist": "`false`: a restarted cluster forgets the"
-    " time left",
+    "data-dir": "`<name>.etcd`; the data format differs",
+    "snapshot-count": "same since 3.6; `100000` before, which uses more memory and disk",
+    "auto-compaction-mode": "`periodic`; esker uses it too if only the retention is set",
+    "auto-compaction-retention": "`0`: no compaction, so history can fill the database",
+    "experimental-enable-lease-checkpoint": "`false`: a new leader resets long leases to their"
+    " full TTL",
+    "experimental-enable-lease-checkpoint-persist": "`false`: remaining TTLs are lost when the"
+    " cluster restarts",
     "log-format": "`json`; `console` is easier to read in a terminal",
 }
-"""The settings that have another default in etcd, with this default and the reason."""
+"""etcd's default, with an explanation, for each flag whose default differs."""
 
 ONLY_ESKER = ("auto-compaction-quota-percent", "client-cert-allowed-cn")
-"""The settings that no release of etcd has."""
+"""Flags that no etcd release has."""
 
-_OTHER_NAMES = {
+_ALIASES = {
     "log-output": "log-outputs",
     "experimental-snapshot-catch-up-entries": "snapshot-catchup-entries",
 }
@@ -136,39 +129,36 @@ GATES = {
     "AllAlpha": "",
     "AllBeta": "",
 }
-"""The flag that each feature gate of etcd 3.6 stands for. An empty name stands for no flag."""
+"""The flag behind each etcd 3.6 feature gate, or "" if there is none."""
 
 
 def canonical(name: str, known: Mapping[str, object]) -> str:
-    """Return the name under which a flag is in `known` or in UNUSED. Return an unknown name
-    unchanged.
-    """
-    name = _OTHER_NAMES.get(name, name)
+    """Resolve an alias to its name in `known` or UNUSED. Unknown names are returned unchanged."""
+    name = _ALIASES.get(name, name)
     short = name.removeprefix(EXPERIMENTAL)
     return short if name not in known and (short in known or short in UNUSED) else name
 
 
 def is_boolean(name: str, known: Mapping[str, Callable[[str], object]]) -> bool:
-    """Whether a flag may stand without a value."""
+    """Whether a flag may appear without a value."""
     name = canonical(name, known)
     unused = UNUSED.get(name)
-    return name == "debug" or known.get(name) is flags.boolean or bool(unused and unused.boolean)
+    return name == "debug" or known.get(name) is values.boolean or bool(unused and unused.boolean)
 
 
-def settings_of(name: str, text: str) -> Iterator[tuple[str, str]]:
-    """Yield the flags, with their values, that one flag stands for. Most flags stand for
-    themselves.
+def expand(name: str, text: str) -> Iterator[tuple[str, str]]:
+    """Expand --debug and --feature-gates into (flag, value) pairs; yield other flags unchanged.
 
-    Raises ValueError if etcd has no such feature gate.
+    Raises ValueError for an unknown feature gate.
     """
     if name == "debug":
-        if flags.boolean(text or "false"):
+        if values.boolean(text or "false"):
             yield "log-level", "debug"
     elif name == "feature-gates":
-        for word in flags.words(text):
+        for word in values.words(text):
             gate, _, value = word.partition("=")
             if gate not in GATES:
-                raise ValueError(f"etcd has no feature gate {gate!r}")
+                raise ValueError(f"unknown feature gate {gate!r}")
             if GATES[gate]:
                 yield GATES[gate], value
     else:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import jwt
 from cryptography.hazmat.primitives.asymmetric.ec import EllipticCurvePublicKey
@@ -12,10 +12,7 @@ from cryptography.hazmat.primitives.asymmetric.rsa import RSAPublicKey
 from cryptography.hazmat.primitives.serialization import load_pem_private_key, load_pem_public_key
 from cryptography.x509 import load_pem_x509_certificate
 
-from esker.node.config import values as flags
-
-if TYPE_CHECKING:
-    pass
+from esker.node.config import values
 
 TTL_SECONDS = 300.0
 
@@ -27,9 +24,7 @@ METHODS = (*_RSA, *_CURVES, *HMAC_METHODS, "EdDSA")
 
 @dataclass(frozen=True)
 class Signing:
-    """A signing method and its keys. If `private` is None, this member can check tokens, but
-    cannot create them.
-    """
+    """A signing method and its keys. Without `private`, tokens can be verified but not issued."""
 
     method: str
     public: Any
@@ -38,36 +33,32 @@ class Signing:
 
     @property
     def guessable(self) -> bool:
-        """Whether the secret is shorter than the method's hash, and so too easy to guess (RFC
-        7518, 3.2).
-        """
+        """Whether the HMAC secret is shorter than the hash, and so too weak (RFC 7518, 3.2)."""
         return self.method in HMAC_METHODS and 8 * len(self.private) < int(self.method[2:])
 
 
 def read_signing(text: str) -> Signing:
-    """Read the value of --auth-token and the files that it names. Raises ValueError, whose text
-    describes the fault.
-    """
+    """Parse --auth-token and load its key files. Raises ValueError."""
     kind, *words = text.split(",")
     assert kind == "jwt", kind
     options: dict[str, str] = {}
     for word in words:
         name, equals, value = word.partition("=")
         if name not in ("sign-method", "pub-key", "priv-key", "ttl") or not equals:
-            raise ValueError(f"{word!r} is none of sign-method=, pub-key=, priv-key=, ttl=")
+            raise ValueError(f"{word!r} is not one of sign-method=, pub-key=, priv-key=, ttl=")
         if name in options:
             raise ValueError(f"{name} is given twice")
         options[name] = value
     method = options.get("sign-method", "")
     if method not in METHODS:
         raise ValueError(f"sign-method {method!r} is not one of {', '.join(METHODS)}")
-    ttl_seconds = flags.duration_ms(options["ttl"]) / 1e3 if "ttl" in options else TTL_SECONDS
+    ttl_seconds = values.duration_ms(options["ttl"]) / 1e3 if "ttl" in options else TTL_SECONDS
     if ttl_seconds <= 0:
-        raise ValueError(f"ttl {options['ttl']} must be longer than 0")
+        raise ValueError(f"ttl {options['ttl']} must be greater than 0")
     private, public = (_read(name, options.get(name, "")) for name in ("priv-key", "pub-key"))
     if method in HMAC_METHODS:
         if not private:
-            raise ValueError(f"{method} needs priv-key, a file with the secret")
+            raise ValueError(f"{method} requires priv-key, a file that contains the secret")
         return Signing(method, private, private, ttl_seconds)
     return Signing(method, *_pair(method, private, public), ttl_seconds)
 
@@ -83,16 +74,16 @@ def _read(name: str, path: str) -> bytes:
 
 
 def _pair(method: str, private: bytes, public: bytes) -> tuple[Any, Any]:
-    """Return the keys as (public, private). Raises ValueError unless they fit the method and
-    belong together.
+    """Return (public key, private key). Raises ValueError unless they match each other and the
+    method.
     """
     secret = _private_key(method, private) if private else None
     known = _public_key(method, public) if public else None
     if secret is None and known is None:
-        raise ValueError(f"{method} needs priv-key, or pub-key to recognise tokens only")
+        raise ValueError(f"{method} requires priv-key, or pub-key to only verify tokens")
     if secret is not None:
         if known is not None and known != secret.public_key():
-            raise ValueError("pub-key and priv-key do not belong together")
+            raise ValueError("pub-key does not match priv-key")
         known = secret.public_key()
     return known, secret
 
@@ -101,7 +92,7 @@ def _private_key(method: str, text: bytes) -> Any:
     try:
         key = load_pem_private_key(text, None)
     except (ValueError, TypeError, jwt.PyJWTError):
-        raise ValueError("priv-key holds no private key in PEM (without a password)") from None
+        raise ValueError("priv-key is not an unencrypted PEM private key") from None
     _require(method, key.public_key())
     return key
 
@@ -113,13 +104,13 @@ def _public_key(method: str, text: bytes) -> Any:
         else:
             key = load_pem_public_key(text)
     except ValueError:
-        raise ValueError("pub-key holds no public key in PEM") from None
+        raise ValueError("pub-key is not a PEM public key or certificate") from None
     _require(method, key)
     return key
 
 
 def _require(method: str, key: Any) -> None:
-    """Raise ValueError unless the method can use a public key of this kind."""
+    """Raise ValueError unless the public key's type suits the method."""
     if method in _RSA:
         fits = isinstance(key, RSAPublicKey)
     elif method in _CURVES:
@@ -127,4 +118,4 @@ def _require(method: str, key: Any) -> None:
     else:
         fits = isinstance(key, Ed25519PublicKey)
     if not fits:
-        raise ValueError(f"{method} does not go with a key of this kind")
+        raise ValueError(f"wrong key type for {method}")

@@ -1,6 +1,4 @@
-"""Loading: reads the settings of a member from its flags, from the environment, and from the file
-that they name, and checks them.
-"""
+"""Builds a validated NodeConfig from the flags, the environment and the config file."""
 
 from __future__ import annotations
 
@@ -21,45 +19,45 @@ from esker.node.config.validate import find_errors, find_warnings
 
 
 class ConfigError(Exception):
-    """The settings are wrong. `faults` has one sentence for each fault."""
+    """The configuration is invalid. `errors` has one message per problem."""
 
-    def __init__(self, faults: Sequence[str]) -> None:
-        super().__init__("\n".join(faults))
-        self.faults = list(faults)
+    def __init__(self, errors: Sequence[str]) -> None:
+        super().__init__("\n".join(errors))
+        self.errors = list(errors)
 
 
 def load(arguments: Sequence[str], environment: Mapping[str, str]) -> NodeConfig:
-    """Return the settings, from the flags (without the name of the program), the environment, and
-    the file that they name. Raises ConfigError, which has all faults at once.
+    """Load the configuration. `arguments` excludes the program name. Raises one ConfigError that
+    lists every problem.
     """
-    given = RawSettings(READERS)
-    read_arguments(given, arguments)
-    read_environment(given, environment)
-    path, _ = given.values.get("config-file", ("", ""))
+    raw = RawSettings(READERS)
+    read_arguments(raw, arguments)
+    read_environment(raw, environment)
+    path, _ = raw.values.get("config-file", ("", ""))
     if path.endswith(".toml"):
-        read_toml(given, path)
+        read_toml(raw, path)
     elif path:
-        return _build(_from_yaml(given, path))
-    listened, _ = given.values.get("listen-client-urls", (LOCAL_CLIENT[0], ""))
-    if listened != LOCAL_CLIENT[0] and "advertise-client-urls" not in given.values:
-        given.faults.append("--advertise-client-urls is required when --listen-client-urls is set")
-    return _build(given)
+        return _build(_from_yaml(raw, path))
+    listen_urls, _ = raw.values.get("listen-client-urls", (LOCAL_CLIENT[0], ""))
+    if listen_urls != LOCAL_CLIENT[0] and "advertise-client-urls" not in raw.values:
+        raw.errors.append("--advertise-client-urls is required when --listen-client-urls is set")
+    return _build(raw)
 
 
 def _from_yaml(others: RawSettings, path: str) -> RawSettings:
-    """Return the settings of etcd's YAML file, which replaces the `others`."""
-    given = RawSettings(READERS)
-    given.faults.extend(others.faults)
+    """Read an etcd YAML file, which replaces `others` entirely."""
+    raw = RawSettings(READERS)
+    raw.errors.extend(others.errors)
     replaced = {where for _, where in (*others.values.values(), *others.unused.values())}
     if rest := sorted(replaced - {"--config-file", "ETCD_CONFIG_FILE"}):
-        given.notes.append(f"no effect, because the file {path} replaces them: {', '.join(rest)}")
-    read_yaml(given, path)
-    return given
+        raw.notes.append(f"ignored because {path} replaces them: {', '.join(rest)}")
+    read_yaml(raw, path)
+    return raw
 
 
-def _build(given: RawSettings) -> NodeConfig:
-    """Return the settings, with defaults for those that were not given. Raises ConfigError."""
-    parsed = given.parse()
+def _build(raw: RawSettings) -> NodeConfig:
+    """Parse the values, fill in defaults and validate. Raises ConfigError."""
+    parsed = raw.parse()
     settings: dict[str, Any] = {name.replace("-", "_"): value for name, value in parsed.items()}
     name = settings.get("name", "default")
     settings["data_dir"] = settings.get("data_dir") or f"{name}.esker"
@@ -68,28 +66,26 @@ def _build(given: RawSettings) -> NodeConfig:
     )
     config = NodeConfig(**settings)
     if config.has_data:
-        given.unread.pop("initial-cluster", None)
-    # A value that could not be read is a fault already. The default in its place is none.
-    unfit = [
-        fault
-        for fault in find_errors(config)
-        if not any(f"--{flag}" in fault for flag in given.unread)
+        raw.unparsable.pop("initial-cluster", None)
+    # An unparsable flag is already reported. Do not also complain about the default in its place.
+    conflicts = [
+        message
+        for message in find_errors(config)
+        if not any(f"--{flag}" in message for flag in raw.unparsable)
     ]
-    notes, refused = _judge_unused(given, has_data=config.has_data)
-    if faults := [*given.faults, *given.unread.values(), *refused, *unfit]:
-        raise ConfigError(faults)
-    return replace(config, notes=(*given.notes, *find_warnings(config), *notes))
+    notes, unsupported = _check_unused(raw, has_data=config.has_data)
+    if errors := [*raw.errors, *raw.unparsable.values(), *unsupported, *conflicts]:
+        raise ConfigError(errors)
+    return replace(config, notes=(*raw.notes, *find_warnings(config), *notes))
 
 
-def _judge_unused(given: RawSettings, *, has_data: bool) -> tuple[list[str], list[str]]:
-    """Return remarks for the flags of etcd that are no settings of esker, and faults for the values
-    that a member cannot ignore.
-    """
-    notes, faults = [], []
-    for name, (text, where) in given.unused.items():
+def _check_unused(raw: RawSettings, *, has_data: bool) -> tuple[list[str], list[str]]:
+    """Return warnings for ignored etcd flags, and errors for values that are unsafe to ignore."""
+    notes, errors = [], []
+    for name, (text, where) in raw.unused.items():
         flag = UNUSED[name]
         if flag.accepted is None or text in flag.accepted or (flag.first_start and has_data):
-            notes.append(f"{where} has no effect: {flag.why}")
+            notes.append(f"{where} has no effect: {flag.reason}")
         else:
-            faults.append(f"{where}: {text!r} is not possible: {flag.why}")
-    return notes, faults
+            errors.append(f"{where}: {text!r} is not supported: {flag.reason}")
+    return notes, errors

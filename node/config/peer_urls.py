@@ -1,6 +1,4 @@
-"""The check and the comparison of peer URLs. Operators and other members can send URLs that no
-member could connect to, and such URLs must not enter the list of members.
-"""
+"""Validates and compares peer URLs, so that unusable ones never enter the member list."""
 
 from __future__ import annotations
 
@@ -12,9 +10,7 @@ from esker.node.api.errors import InvalidArgument, MemberUrlsInvalid
 from esker.raft.net.sockets import PeerUrl
 
 URLS_MAX = 100
-"""The largest number of peer URLs of a member. A member has one URL for each of its networks. To
-check a URL and to add it to the table of peers takes 50 us.
-"""
+"""Maximum peer URLs per member, which needs one per network. Each takes 50 us to check and add."""
 
 
 def check_peer_urls(urls: Sequence[str]) -> None:
@@ -24,7 +20,7 @@ def check_peer_urls(urls: Sequence[str]) -> None:
     if not urls:
         raise MemberUrlsInvalid
     if len(urls) > URLS_MAX:
-        raise InvalidArgument(f"{len(urls)} peer URLs, and a member has at most {URLS_MAX}")
+        raise InvalidArgument(f"{len(urls)} peer URLs, but a member may have at most {URLS_MAX}")
     for url in urls:
         try:
             port = PeerUrl.parse(url).port
@@ -35,8 +31,8 @@ def check_peer_urls(urls: Sequence[str]) -> None:
 
 
 def same_addresses(urls: Sequence[str], others: Sequence[str]) -> bool:
-    """Whether two lists of peer URLs lead to the same addresses. The names of hosts are resolved
-    only if the texts differ. A name that cannot be resolved equals only itself.
+    """Whether two lists of peer URLs resolve to the same addresses. DNS is used only if the
+    strings differ. A name that does not resolve equals only itself.
     """
     if sorted(urls) == sorted(others):
         return True

@@ -1,8 +1,8 @@
-"""NodeConfig: the settings of one member, with the names of etcd's flags.
+"""NodeConfig: a member's settings, one field per etcd flag.
 
-The name of a field is that of the flag with `_` for `-`. Intervals are whole milliseconds unless
-the field says otherwise. `node.config.load` reads the values, `node.config.usage` prints this
-table, and `node.config.etcd_flags` has the flags of etcd that are no settings of esker.
+A field has its flag's name, with `_` for `-`. Durations are in milliseconds unless noted otherwise.
+`load` fills in the values, `usage` generates the help from this table, and `etcd_flags` lists the
+etcd flags that esker ignores.
 """
 
 from __future__ import annotations
@@ -13,25 +13,23 @@ from dataclasses import dataclass, field, fields
 from functools import partial
 from typing import Any
 
-from esker.node.config import values as flags
+from esker.node.config import values
 from esker.node.runtime.log_rotation import Rotation
 
 DEFAULT_QUOTA_BYTES = 2 << 30
 NO_QUOTA_BYTES = (1 << 63) - 1
 ELECTION_TIMEOUT_MAX_MS = 50_000
 REQUEST_BYTES_MAX = 32 << 20
-"""The largest value of --max-request-bytes: half the size of a frame between members. So every
-member can receive each request that another one has accepted, whatever its own flag says.
+"""Upper bound of --max-request-bytes: half a peer frame, so that every member can receive any
+request that another member accepted, whatever its own setting.
 """
 LEASE_CHECKPOINT_MS = 300_000
-"""How often the rest of a long lease is written to the log, as in etcd. Shorter leases are not
-worth an entry.
-"""
+"""How often a lease's remaining TTL is checkpointed, as in etcd. Shorter leases never are."""
 
 LIMIT_PERCENT = 50
-"""The default of the limit above which history is compacted, in percent of the quota."""
+"""Default share of the quota, in percent, above which history is compacted."""
 URGENT_SHARE = 0.7
-"""Above this share, only the history of the last seconds stays, unless a floor is set."""
+"""Above this share of the quota, only seconds of history are kept, unless a retention is set."""
 FLOOR_MS = 300_000
 
 LOCAL_PEER = ("http://localhost:2380",)
@@ -39,30 +37,30 @@ LOCAL_CLIENT = ("http://localhost:2379",)
 
 
 def _default_for_zero(default: int) -> Callable[[str], int]:
-    """Return a reader of whole numbers for which 0 means the default, as in etcd."""
-    return lambda value: flags.integer(0)(value) or default
+    """Return an integer parser that maps 0 to the default, as etcd does."""
+    return lambda value: values.integer(0)(value) or default
 
 
 def _words_or_all(value: str) -> tuple[str, ...]:
-    """An empty list allows all, as in etcd."""
-    return flags.words(value) or ("*",)
+    """An empty list allows everything, as in etcd."""
+    return values.words(value) or ("*",)
 
 
 def _quota_bytes(value: str) -> int:
-    """0 means the default, as in etcd, and a negative number means that there is no limit."""
-    number = flags.integer(-(2**63))(value)
+    """0 means the default, as in etcd. A negative number disables the quota."""
+    number = values.integer(-(2**63))(value)
     if number == 0:
         return DEFAULT_QUOTA_BYTES
     return number if number > 0 else NO_QUOTA_BYTES
 
 
 def _compaction_mode(value: str) -> str:
-    return flags.choice("periodic", "revision", "space")(value) if value else ""
+    return values.choice("periodic", "revision", "space")(value) if value else ""
 
 
 def _tls_version(value: str) -> str:
-    """With an empty value the client and the member agree on a version."""
-    return flags.choice("TLS1.2", "TLS1.3")(value) if value else ""
+    """An empty value leaves the version to TLS negotiation."""
+    return values.choice("TLS1.2", "TLS1.3")(value) if value else ""
 
 
 def _flag(group: str, read: Callable[[str], Any], default: Any, description: str) -> Any:
@@ -70,188 +68,198 @@ def _flag(group: str, read: Callable[[str], Any], default: Any, description: str
 
 
 _member = partial(_flag, "Member")
-_limit = partial(_flag, "Limits for clients")
-_store = partial(_flag, "Log and database")
-_cluster = partial(_flag, "Cluster")
-_check = partial(_flag, "Checks for corruption")
-_tls = partial(_flag, "TLS for clients")
-_peer_tls = partial(_flag, "TLS between members")
-_both_tls = partial(_flag, "TLS in general")
-_access = partial(_flag, "Access")
-_log = partial(_flag, "Logs and metrics")
+_limit = partial(_flag, "Client limits")
+_store = partial(_flag, "Storage")
+_cluster = partial(_flag, "Clustering")
+_check = partial(_flag, "Corruption checks")
+_tls = partial(_flag, "Client TLS")
+_peer_tls = partial(_flag, "Peer TLS")
+_both_tls = partial(_flag, "Common TLS settings")
+_access = partial(_flag, "Authentication and access")
+_log = partial(_flag, "Logging and metrics")
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class NodeConfig:
-    """The settings of one member. `node.config.load.load` reads and checks them."""
+    """A member's settings. `load.load` builds and validates them."""
 
-    name: str = _member(flags.name, "default", "name of this member")
-    data_dir: str = _member(flags.text, "", "directory of the data; <name>.esker if empty")
-    wal_dir: str = _member(flags.text, "", "directory of the log; the data directory if empty")
+    name: str = _member(values.name, "default", "name of this member")
+    data_dir: str = _member(values.text, "", "data directory; <name>.esker if empty")
+    wal_dir: str = _member(values.text, "", "WAL directory; inside the data directory if empty")
     config_file: str = _member(
-        flags.text, "", "TOML file of flags, or etcd's YAML file, which replaces all flags"
+        values.text, "", "TOML file of flags, or an etcd YAML file, which replaces all flags"
     )
     listen_client_urls: tuple[str, ...] = _member(
-        flags.client_urls, LOCAL_CLIENT, "URLs to serve clients on, also unix:// and unixs://"
+        values.client_urls, LOCAL_CLIENT, "URLs to listen on for clients, including unix(s)://"
     )
     listen_client_http_urls: tuple[str, ...] = _member(
-        flags.client_urls, (), "more such URLs; each URL serves both gRPC and HTTP"
+        values.client_urls, (), "additional client URLs; every URL serves both gRPC and HTTP"
     )
-    listen_peer_urls: tuple[str, ...] = _member(flags.urls, LOCAL_PEER, "URLs to serve members on")
+    listen_peer_urls: tuple[str, ...] = _member(
+        values.urls, LOCAL_PEER, "URLs to listen on for peers"
+    )
     advertise_client_urls: tuple[str, ...] = _member(
-        flags.client_urls, LOCAL_CLIENT, "URLs at which clients reach this member"
+        values.client_urls, LOCAL_CLIENT, "URLs that clients use to reach this member"
     )
     heartbeat_interval: int = _member(
-        flags.integer(1), 100, "milliseconds between two heartbeats of a leader"
+        values.integer(1), 100, "milliseconds between the leader's heartbeats"
     )
     election_timeout: int = _member(
-        flags.integer(1, ELECTION_TIMEOUT_MAX_MS),
+        values.integer(1, ELECTION_TIMEOUT_MAX_MS),
         1000,
-        "milliseconds without a leader until an election",
+        "milliseconds without a heartbeat before a follower starts an election",
     )
     initial_election_tick_advance: bool = _member(
-        flags.boolean, True, "do not wait a whole election timeout for a leader at the start"
+        values.boolean, True, "shorten the first election timeout after startup"
     )
 
     initial_advertise_peer_urls: tuple[str, ...] = _cluster(
-        flags.urls, LOCAL_PEER, "URLs at which members reach this one"
+        values.urls, LOCAL_PEER, "URLs that peers use to reach this member"
     )
     initial_cluster: dict[str, tuple[str, ...]] = field(
         default_factory=dict,
         metadata={
-            "group": "Cluster",
-            "read": flags.cluster,
-            "help": "name=URL,... of all first members; this member alone if not given",
+            "group": "Clustering",
+            "read": values.cluster,
+            "help": "the initial members as name=URL,...; only this member if not set",
         },
     )
     initial_cluster_state: str = _cluster(
-        flags.choice("new", "existing"), "new", "whether the cluster is founded or joined"
+        values.choice("new", "existing"), "new", "new: bootstrap a cluster; existing: join one"
     )
     initial_cluster_token: str = _cluster(
-        flags.name, "etcd-cluster", "text that tells clusters with equal addresses apart"
+        values.name, "etcd-cluster", "distinguishes clusters that have the same peer URLs"
     )
     strict_reconfig_check: bool = _cluster(
-        flags.boolean, True, "refuse membership changes that would lose the quorum"
+        values.boolean, True, "reject membership changes that would lose quorum"
     )
-    max_learners: int = _cluster(flags.integer(0), 1, "number of learners in the cluster")
+    max_learners: int = _cluster(values.integer(0), 1, "maximum number of learners in the cluster")
     force_new_cluster: bool = _cluster(
-        flags.boolean, False, "go on alone with the data of a cluster whose majority is lost"
+        values.boolean, False, "recover from quorum loss as a one-member cluster with this data"
     )
 
     snapshot_count: int = _store(
-        _default_for_zero(10_000), 10_000, "entries between two cuts of the log"
+        _default_for_zero(10_000), 10_000, "entries between snapshots, which truncate the Raft log"
     )
     snapshot_catchup_entries: int = _store(
-        flags.integer(0), 5_000, "entries kept behind a cut for slow followers"
+        values.integer(0), 5_000, "entries kept after a snapshot for lagging followers"
     )
     quota_backend_bytes: int = _store(
         _quota_bytes,
         DEFAULT_QUOTA_BYTES,
-        "bytes of data above which writes are refused, unless `eskerctl quota` has set another"
-        " number; 0: the default, -1: no quota",
+        "bytes in use above which writes are rejected, unless overridden with `eskerctl quota`;"
+        " 0: the default, -1: no quota",
     )
     backend_batch_interval: int = _store(
-        flags.duration_ms,
-        100,
-        "duration after which changes are written to the database",
+        values.duration_ms, 100, "maximum time before changes are committed to the database"
     )
     backend_batch_limit: int = _store(
-        _default_for_zero(10_000), 10_000, "number of changes that are written sooner"
+        _default_for_zero(10_000), 10_000, "number of changes that triggers an earlier commit"
     )
     auto_compaction_mode: str = _store(
         _compaction_mode,
         "",
-        "periodic, revision or space; without both flags: space, which keeps the history that fits"
-        " into the quota",
+        "periodic, revision or space (keep the history that fits in the quota); space if neither"
+        " mode nor retention is set",
     )
     auto_compaction_retention: str = _store(
-        flags.text, "", "history to keep: hours, a duration, or a number of revisions; 0: all"
+        values.text, "", "history to keep: hours, a duration, or a number of revisions; 0: all"
     )
     auto_compaction_quota_percent: int = _store(
-        flags.integer(10, round(100 * URGENT_SHARE)),
+        values.integer(10, round(100 * URGENT_SHARE)),
         LIMIT_PERCENT,
-        "in the mode space: percent of the quota above which history is compacted, 10 to 70",
+        "in space mode, compact above this percentage of the quota (10 to 70)",
     )
-    compaction_batch_limit: int = _store(flags.integer(1), 1_000, "rows deleted at a time")
+    compaction_batch_limit: int = _store(
+        values.integer(1), 1_000, "revisions deleted per compaction batch"
+    )
     compaction_sleep_interval: int = _store(
-        flags.duration_ms, 10, "duration between two such batches"
+        values.duration_ms, 10, "pause between compaction batches"
     )
 
-    max_txn_ops: int = _limit(flags.integer(1), 128, "operations in a transaction")
+    max_txn_ops: int = _limit(values.integer(1), 128, "maximum operations in a transaction")
     max_request_bytes: int = _limit(
-        flags.integer(1, REQUEST_BYTES_MAX), 1_572_864, "bytes of a request"
+        values.integer(1, REQUEST_BYTES_MAX), 1_572_864, "maximum request size in bytes"
     )
     max_concurrent_streams: int = _limit(
-        flags.integer(1), 2**32 - 1, "open calls of one gRPC connection"
+        values.integer(1), 2**32 - 1, "maximum concurrent streams per gRPC connection"
     )
     grpc_keepalive_interval: int = _limit(
-        flags.duration_ms, 7_200_000, "duration after which a silent gRPC client is pinged"
+        values.duration_ms, 7_200_000, "idle time before a gRPC client is pinged"
     )
     grpc_keepalive_timeout: int = _limit(
-        flags.duration_ms, 20_000, "duration after which such a client must have answered"
+        values.duration_ms, 20_000, "time to wait for the ping's response before disconnecting"
     )
     watch_progress_notify_interval: int = _limit(
-        flags.duration_ms, 600_000, "duration after which an idle watch is told the revision"
+        values.duration_ms, 600_000, "interval between progress notifications on idle watches"
     )
     experimental_enable_lease_checkpoint: bool = _limit(
-        flags.boolean, True, "log what is left of a lease above 5 minutes, every 5 minutes"
+        values.boolean, True, "checkpoint the remaining TTL of long leases every 5 minutes"
     )
     experimental_enable_lease_checkpoint_persist: bool = _limit(
-        flags.boolean, True, "false: as without such checkpoints, because the log always persists"
+        values.boolean, True, "checkpoints are always persisted, so false disables them"
     )
 
-    cert_file: str = _tls(flags.text, "", "certificate shown to clients")
-    key_file: str = _tls(flags.text, "", "its key")
-    auto_tls: bool = _tls(flags.boolean, False, "make a certificate if none is given")
-    client_cert_auth: bool = _tls(flags.boolean, False, "ask clients for a certificate")
-    trusted_ca_file: str = _tls(flags.text, "", "authority that signs clients' certificates")
-    client_crl_file: str = _tls(flags.text, "", "list of clients' certificates that were revoked")
+    cert_file: str = _tls(values.text, "", "server certificate for client connections")
+    key_file: str = _tls(values.text, "", "private key for --cert-file")
+    auto_tls: bool = _tls(
+        values.boolean, False, "generate a self-signed certificate if none is set"
+    )
+    client_cert_auth: bool = _tls(values.boolean, False, "require client certificates")
+    trusted_ca_file: str = _tls(values.text, "", "CA bundle for verifying client certificates")
+    client_crl_file: str = _tls(values.text, "", "revocation list (CRL) for client certificates")
     client_cert_allowed_cn: tuple[str, ...] = _tls(
-        flags.words, (), "common names, one of which clients' certificates must have"
+        values.words, (), "accept only client certificates with one of these common names"
     )
     client_cert_allowed_hostname: tuple[str, ...] = _tls(
-        flags.words, (), "hosts, for one of which clients' certificates must be"
+        values.words, (), "accept only client certificates that are valid for one of these hosts"
     )
 
-    peer_cert_file: str = _peer_tls(flags.text, "", "certificate shown to members")
-    peer_key_file: str = _peer_tls(flags.text, "", "its key")
+    peer_cert_file: str = _peer_tls(values.text, "", "certificate for peer connections")
+    peer_key_file: str = _peer_tls(values.text, "", "private key for --peer-cert-file")
     peer_client_cert_file: str = _peer_tls(
-        flags.text, "", "another certificate for connections that this member opens"
+        values.text, "", "separate certificate for outgoing peer connections"
     )
-    peer_client_key_file: str = _peer_tls(flags.text, "", "its key")
+    peer_client_key_file: str = _peer_tls(
+        values.text, "", "private key for --peer-client-cert-file"
+    )
     peer_auto_tls: bool = _peer_tls(
-        flags.boolean, False, "make a certificate if none is given; other members are not verified"
+        values.boolean,
+        False,
+        "generate a self-signed certificate if none is set; peers are not verified",
     )
-    peer_client_cert_auth: bool = _peer_tls(flags.boolean, False, "ask members for a certificate")
+    peer_client_cert_auth: bool = _peer_tls(values.boolean, False, "require peer certificates")
     peer_trusted_ca_file: str = _peer_tls(
-        flags.text, "", "authority that signs members' certificates"
+        values.text, "", "CA bundle for verifying peer certificates"
     )
-    peer_crl_file: str = _peer_tls(
-        flags.text, "", "list of members' certificates that were revoked"
-    )
+    peer_crl_file: str = _peer_tls(values.text, "", "revocation list (CRL) for peer certificates")
     peer_cert_allowed_cn: tuple[str, ...] = _peer_tls(
-        flags.words, (), "common names, one of which members' certificates must have"
+        values.words, (), "accept only peer certificates with one of these common names"
     )
     peer_cert_allowed_hostname: tuple[str, ...] = _peer_tls(
-        flags.words, (), "hosts, for one of which members' certificates must be"
+        values.words, (), "accept only peer certificates that are valid for one of these hosts"
     )
 
     self_signed_cert_validity: int = _both_tls(
-        flags.integer(1, 100), 1, "years for which the certificates of --*auto-tls are valid"
+        values.integer(1, 100),
+        1,
+        "validity in years of the certificates that --*auto-tls generates",
     )
     cipher_suites: tuple[str, ...] = _both_tls(
-        flags.words, (), "suites of TLS 1.2 to choose from; all safe ones if empty"
+        values.words, (), "allowed TLS 1.2 cipher suites; secure defaults if empty"
     )
-    tls_min_version: str = _both_tls(_tls_version, "TLS1.2", "lowest version: TLS1.2 or TLS1.3")
+    tls_min_version: str = _both_tls(_tls_version, "TLS1.2", "minimum version: TLS1.2 or TLS1.3")
     tls_max_version: str = _both_tls(
-        _tls_version, "", "highest version: TLS1.2 or TLS1.3; any if empty"
+        _tls_version, "", "maximum version: TLS1.2 or TLS1.3; no limit if empty"
     )
 
     auth_token: str = _access(
-        flags.text, "simple", "kind of token: simple, or jwt,sign-method=,pub-key=,priv-key=,ttl="
+        values.text, "simple", "token type: simple, or jwt,sign-method=,pub-key=,priv-key=,ttl="
     )
-    auth_token_ttl: int = _access(_default_for_zero(300), 300, "seconds that a token lives unused")
-    bcrypt_cost: int = _access(flags.integer(4, 31), 10, "cost of a password's hash")
+    auth_token_ttl: int = _access(
+        _default_for_zero(300), 300, "seconds until an unused simple token expires"
+    )
+    bcrypt_cost: int = _access(values.integer(4, 31), 10, "bcrypt cost for password hashes")
     cors: tuple[str, ...] = _access(
         _words_or_all, ("*",), "origins of web pages that may call this member; *: all"
     )
@@ -260,42 +268,48 @@ class NodeConfig:
     )
 
     initial_corrupt_check: bool = _check(
-        flags.boolean, False, "compare the data with the other members before serving clients"
+        values.boolean, False, "compare data hashes with peers before serving clients"
     )
     corrupt_check_time: int = _check(
-        flags.duration_ms, 0, "duration between two comparisons of all members' data; 0: none"
+        values.duration_ms, 0, "interval between comparisons of all members' data; 0: disabled"
     )
     compact_hash_check_enabled: bool = _check(
-        flags.boolean, False, "hash the data at each compaction, and compare these hashes"
+        values.boolean, False, "hash the data at each compaction and compare the hashes"
     )
     compact_hash_check_time: int = _check(
-        flags.duration_ms, 60_000, "duration between two such comparisons"
+        values.duration_ms, 60_000, "interval between comparisons of compaction hashes"
     )
 
     log_level: str = _log(
-        flags.choice("debug", "info", "warn", "error", "panic", "fatal"), "info", "lowest level"
+        values.choice("debug", "info", "warn", "error", "panic", "fatal"),
+        "info",
+        "debug, info, warn, error, panic or fatal",
     )
     log_format: str = _log(
-        flags.choice("console", "json"), "console", "console: key=value pairs; json: as etcd's"
+        values.choice("console", "json"), "console", "console (key=value pairs) or json (like etcd)"
     )
     log_outputs: tuple[str, ...] = _log(
-        flags.words, ("default",), "stderr (the default), stdout, or names of files"
+        values.words, ("default",), "stderr (the default), stdout, or file paths"
     )
     enable_log_rotation: bool = _log(
-        flags.boolean, False, "rename the log file when it is large, and begin a new one"
+        values.boolean, False, "rotate the log file when it reaches its maximum size"
     )
-    log_rotation_config_json: Rotation = _log(  # noqa: RUF009 - a Rotation never changes
-        flags.read_rotation,
+    log_rotation_config_json: Rotation = _log(  # noqa: RUF009 - Rotation is immutable
+        values.read_rotation,
         Rotation(),
-        "megabytes of a file, and the days and the number of renamed files to keep (0: all)",
+        "maximum file size in megabytes, backup age in days and number of backups (0: keep all)",
     )
     listen_metrics_urls: tuple[str, ...] = _log(
-        flags.client_urls, (), "more URLs that serve only /metrics and the health pages"
+        values.client_urls, (), "additional URLs that serve only /metrics and the health endpoints"
     )
-    metrics: str = _log(flags.choice("basic", "extensive"), "basic", "detail of /metrics")
+    metrics: str = _log(
+        values.choice("basic", "extensive"),
+        "basic",
+        "level of detail of /metrics: basic or extensive",
+    )
 
     notes: tuple[str, ...] = ()
-    """Remarks for the operator, which are logged as soon as there is a log."""
+    """Warnings for the operator, logged once logging is configured."""
 
     @property
     def client_urls(self) -> tuple[str, ...]:
@@ -304,11 +318,10 @@ class NodeConfig:
 
     @property
     def compaction(self) -> tuple[str, int]:
-        """The mode of the automatic compaction, and the history to keep: milliseconds, or revisions
-        in the mode revision. 0 means that there is no automatic compaction.
+        """The auto-compaction mode and retention: milliseconds, or revisions in revision mode. A
+        retention of 0 disables auto-compaction.
 
-        If neither flag is given, the mode is space. If only the retention is given, it is periodic,
-        as in etcd.
+        The mode defaults to space, or to periodic (as in etcd) if only the retention is set.
         """
         mode, retention = self.auto_compaction_mode, self.auto_compaction_retention
         if retention:
@@ -317,33 +330,31 @@ class NodeConfig:
 
     @property
     def lease_checkpoint_ms(self) -> int:
-        """How often the rest of a long lease is written to the log; 0 for never."""
-        wanted = (
+        """The lease checkpoint interval, or 0 if checkpoints are disabled."""
+        enabled = (
             self.experimental_enable_lease_checkpoint
             and self.experimental_enable_lease_checkpoint_persist
         )
-        return LEASE_CHECKPOINT_MS if wanted else 0
+        return LEASE_CHECKPOINT_MS if enabled else 0
 
     @property
     def request_timeout(self) -> float:
-        """The seconds after which a request fails: 5 for the disk, and two elections."""
+        """The request timeout in seconds: 5 for the disk, plus two elections."""
         return 5.0 + 2 * self.election_timeout / 1e3
 
     @property
     def has_data(self) -> bool:
-        """Whether this member has started before. Then the initial cluster no longer counts."""
+        """Whether this member has run before, in which case the --initial-* flags are ignored."""
         return os.path.isdir(os.path.join(self.data_dir, "member"))
 
 
 def read_retention(mode: str, value: str) -> int:
-    """Read a retention as etcd does. A plain number means hours in the mode periodic, and revisions
-    in the mode revision.
-    """
+    """Parse a retention as etcd does: a bare number is revisions in revision mode, else hours."""
     if value.isdecimal() and value.isascii():
-        return flags.integer(0)(value) if mode == "revision" else flags.duration_ms(f"{value}h")
+        return values.integer(0)(value) if mode == "revision" else values.duration_ms(f"{value}h")
     if mode == "revision":
         raise ValueError(f"{value!r} is not a number of revisions")
-    return flags.duration_ms(value)
+    return values.duration_ms(value)
 
 
 READERS: dict[str, Callable[[str], object]] = {
@@ -351,4 +362,4 @@ READERS: dict[str, Callable[[str], object]] = {
     for item in fields(NodeConfig)
     if item.metadata
 }
-"""The reader of each flag."""
+"""The parser for each flag."""

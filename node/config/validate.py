@@ -1,13 +1,11 @@
-"""Checks of the settings of a member: finds the faults that show only when settings are compared
-with each other, with files, or with the addresses of hosts.
-"""
+"""Checks settings against each other, the file system and DNS."""
 
 from __future__ import annotations
 
 import os
 from collections.abc import Iterator
 
-from esker.node.config import values as flags
+from esker.node.config import values
 from esker.node.config.ciphers import OPENSSL_NAMES, TLS13_NAMES
 from esker.node.config.peer_urls import same_addresses
 from esker.node.config.settings import NodeConfig
@@ -17,34 +15,32 @@ SMALL_QUOTA_BYTES = 1 << 20
 
 
 def find_errors(config: NodeConfig) -> Iterator[str]:
-    """Yield a sentence for each setting that does not fit the others."""
-    yield from _timing_faults(config)
-    yield from _auth_token_faults(config)
-    yield from _address_faults(config)
-    yield from _log_faults(config)
+    """Yield a message for each invalid setting or combination."""
+    yield from _timing_errors(config)
+    yield from _auth_token_errors(config)
+    yield from _address_errors(config)
+    yield from _log_errors(config)
     for prefix in ("", "peer-"):
-        yield from _certificate_faults(config, prefix)
-    yield from _tls_choice_faults(config)
+        yield from _certificate_errors(config, prefix)
+    yield from _tls_choice_errors(config)
     if not config.has_data:
-        yield from _bootstrap_faults(config)
+        yield from _bootstrap_errors(config)
 
 
 def find_warnings(config: NodeConfig) -> Iterator[str]:
-    """Yield a sentence for each setting that is possible, but is probably a mistake: a tiny
-    quota, or a demand for certificates on a member that does not listen with TLS.
-    """
+    """Yield a message for each setting that is valid but probably a mistake."""
     if config.quota_backend_bytes < SMALL_QUOTA_BYTES:
         yield (
-            f"--quota-backend-bytes: {config.quota_backend_bytes} bytes have room for hardly any"
-            " data; the number is in bytes"
+            f"--quota-backend-bytes: {config.quota_backend_bytes} is a very small quota;"
+            " the unit is bytes"
         )
     for prefix, urls in (("", config.client_urls), ("peer-", config.listen_peer_urls)):
         name = f"{prefix}client-cert-auth"
-        if getattr(config, name.replace("-", "_")) and not any(map(flags.uses_tls, urls)):
-            yield f"--{name} has no effect: no URL to listen on begins with https://"
+        if getattr(config, name.replace("-", "_")) and not any(map(values.uses_tls, urls)):
+            yield f"--{name} has no effect: no listen URL uses https://"
 
 
-def _timing_faults(config: NodeConfig) -> Iterator[str]:
+def _timing_errors(config: NodeConfig) -> Iterator[str]:
     heartbeat, election = config.heartbeat_interval, config.election_timeout
     if election < 5 * heartbeat:
         yield (
@@ -59,7 +55,7 @@ def _timing_faults(config: NodeConfig) -> Iterator[str]:
         yield "--compact-hash-check-time: must be greater than 0"
 
 
-def _auth_token_faults(config: NodeConfig) -> Iterator[str]:
+def _auth_token_errors(config: NodeConfig) -> Iterator[str]:
     kind = config.auth_token.partition(",")[0]
     if kind == "jwt":
         from esker.node.config.jwt_option import read_signing
@@ -69,13 +65,13 @@ def _auth_token_faults(config: NodeConfig) -> Iterator[str]:
         except ValueError as error:
             yield f"--auth-token: {error}"
     elif config.auth_token != "simple":
-        yield f"--auth-token: {config.auth_token!r} is neither simple nor jwt,..."
+        yield f"--auth-token: {config.auth_token!r} must be simple or jwt,..."
 
 
-def _address_faults(config: NodeConfig) -> Iterator[str]:
+def _address_errors(config: NodeConfig) -> Iterator[str]:
     if not config.name or "=" in config.name or "," in config.name:
-        yield f"--name: {config.name!r} must be a word without = and ,"
-    listened: tuple[str, ...] = ()
+        yield f"--name: {config.name!r} must not be empty or contain '=' or ','"
+    listen_urls: tuple[str, ...] = ()
     for flag in (
         "listen-client-urls",
         "listen-client-http-urls",
@@ -83,53 +79,53 @@ def _address_faults(config: NodeConfig) -> Iterator[str]:
         "listen-metrics-urls",
     ):
         urls: tuple[str, ...] = getattr(config, flag.replace("-", "_"))
-        listened += urls
+        listen_urls += urls
         if not urls and flag in ("listen-client-urls", "listen-peer-urls"):
             yield f"--{flag}: needs at least one URL"
         for url in urls:
-            if not flags.binds(url):
+            if not values.binds(url):
                 yield f"--{flag}: {url} must have an IP address or localhost as its host"
     for flag in ("advertise-client-urls", "initial-advertise-peer-urls"):
         if not getattr(config, flag.replace("-", "_")):
             yield f"--{flag}: needs at least one URL"
-    for url in flags.duplicates(listened):
-        yield f"{url} is listened on twice"
+    for url in values.duplicates(listen_urls):
+        yield f"{url} appears twice among the listen URLs"
 
 
-def _log_faults(config: NodeConfig) -> Iterator[str]:
+def _log_errors(config: NodeConfig) -> Iterator[str]:
     files = [output for output in config.log_outputs if output not in STREAMS]
     if config.enable_log_rotation and len(files) != 1:
         yield "--enable-log-rotation: needs exactly one file in --log-outputs"
 
 
-def _certificate_faults(config: NodeConfig, prefix: str) -> Iterator[str]:
-    """The faults of the files for clients (`prefix` is empty) or for peers (`peer-`)."""
+def _certificate_errors(config: NodeConfig, prefix: str) -> Iterator[str]:
+    """Check the TLS files for clients (`prefix` is empty) or peers (`peer-`)."""
 
     def setting(name: str) -> str:
         value: str = getattr(config, (prefix + name).replace("-", "_"))
         return value
 
     certificate, key = setting("cert-file"), setting("key-file")
-    authority = setting("trusted-ca-file")
+    ca_file = setting("trusted-ca-file")
     urls = config.listen_peer_urls if prefix else config.client_urls + config.listen_metrics_urls
     if bool(certificate) != bool(key):
         yield f"--{prefix}cert-file and --{prefix}key-file must be given together"
-    if not any(map(flags.uses_tls, urls)) and not certificate:
-        # No connection uses TLS, so the other settings have no effect. etcd accepts them, too.
+    if not any(map(values.uses_tls, urls)) and not certificate:
+        # Nothing uses TLS, so the other settings have no effect. etcd accepts them too.
         return
     if not certificate and not setting("auto-tls"):
         yield (
-            f"--{prefix}cert-file and --{prefix}key-file are needed to listen on https"
+            f"--{prefix}cert-file and --{prefix}key-file are required to listen on https"
             f" (or --{prefix}auto-tls)"
         )
-    if setting("client-cert-auth") and not authority:
+    if setting("client-cert-auth") and not ca_file:
         yield f"--{prefix}client-cert-auth: needs --{prefix}trusted-ca-file"
-    revocations = f"{prefix or 'client-'}crl-file"
-    revoked: str = getattr(config, revocations.replace("-", "_"))
-    if revoked and not authority:
-        yield f"--{revocations}: needs --{prefix}trusted-ca-file"
+    crl_flag = f"{prefix or 'client-'}crl-file"
+    crl_file: str = getattr(config, crl_flag.replace("-", "_"))
+    if crl_file and not ca_file:
+        yield f"--{crl_flag}: needs --{prefix}trusted-ca-file"
     files = {f"{prefix}{name}": setting(name) for name in ("cert-file", "key-file")}
-    files |= {f"{prefix}trusted-ca-file": authority, revocations: revoked}
+    files |= {f"{prefix}trusted-ca-file": ca_file, crl_flag: crl_file}
     if prefix:
         files |= {
             "peer-client-cert-file": config.peer_client_cert_file,
@@ -139,16 +135,16 @@ def _certificate_faults(config: NodeConfig, prefix: str) -> Iterator[str]:
             yield "--peer-client-cert-file and --peer-client-key-file must be given together"
     for flag, path in files.items():
         if path and not os.path.isfile(path):
-            yield f"--{flag}: there is no file {path}"
+            yield f"--{flag}: no such file: {path}"
     for name in (f"{prefix or 'client-'}cert-allowed-{part}" for part in ("cn", "hostname")):
-        if getattr(config, name.replace("-", "_")) and not authority:
-            yield f"--{name}: needs --{prefix}trusted-ca-file, or every client could claim the name"
+        if getattr(config, name.replace("-", "_")) and not ca_file:
+            yield f"--{name}: needs --{prefix}trusted-ca-file, or any client could claim the name"
 
 
-def _tls_choice_faults(config: NodeConfig) -> Iterator[str]:
-    """The faults of the settings for the versions and the cipher suites of TLS."""
+def _tls_choice_errors(config: NodeConfig) -> Iterator[str]:
+    """Check the TLS versions, cipher suites and peer name restrictions."""
     if config.peer_cert_allowed_cn and config.peer_cert_allowed_hostname:
-        yield "--peer-cert-allowed-cn and --peer-cert-allowed-hostname exclude one another"
+        yield "--peer-cert-allowed-cn and --peer-cert-allowed-hostname are mutually exclusive"
     if config.tls_max_version and config.tls_min_version > config.tls_max_version:
         yield (
             f"--tls-min-version: {config.tls_min_version} is above"
@@ -156,21 +152,21 @@ def _tls_choice_faults(config: NodeConfig) -> Iterator[str]:
         )
     for name in config.cipher_suites:
         if name not in OPENSSL_NAMES and name not in TLS13_NAMES:
-            yield f"--cipher-suites: there is no suite {name!r} of TLS 1.2"
+            yield f"--cipher-suites: unknown TLS 1.2 cipher suite {name!r}"
     if config.cipher_suites and config.tls_min_version == "TLS1.3":
-        yield "--cipher-suites: those of TLS 1.3 cannot be chosen"
+        yield "--cipher-suites: TLS 1.3 cipher suites are not configurable"
 
 
-def _bootstrap_faults(config: NodeConfig) -> Iterator[str]:
+def _bootstrap_errors(config: NodeConfig) -> Iterator[str]:
     cluster, own = config.initial_cluster, config.initial_advertise_peer_urls
     if config.name not in cluster:
-        known = ", ".join(sorted(cluster)) or "no member"
-        yield f"--initial-cluster: does not name this member {config.name!r}; it names {known}"
+        known = ", ".join(sorted(cluster)) or "no members"
+        yield f"--initial-cluster: does not include this member {config.name!r}; it lists {known}"
     elif not same_addresses(cluster[config.name], own):
         yield (
-            f"--initial-cluster: gives {config.name} {', '.join(cluster[config.name])}, but"
+            f"--initial-cluster: lists {config.name} at {', '.join(cluster[config.name])}, but"
             f" --initial-advertise-peer-urls is {', '.join(own)}"
         )
-    for url in flags.duplicates([url for urls in cluster.values() for url in urls]):
+    for url in values.duplicates([url for urls in cluster.values() for url in urls]):
         owners = [name for name, urls in cluster.items() if url in urls]
         yield f"--initial-cluster: {url} is given twice ({', '.join(owners)})"

@@ -1,7 +1,6 @@
-"""The values of flags: functions that read a value from its text.
+"""Parsers for flag values. `settings` assigns one to each flag.
 
-Each function takes a text and returns its value, or raises ValueError with a sentence for the
-operator. `node.config.settings` names the function of each flag.
+Each takes a string and returns the value, or raises ValueError with a message for the operator.
 """
 
 from __future__ import annotations
@@ -23,7 +22,7 @@ BOOLEANS = {
 _IPV4_IN_BRACKETS = re.compile(r"//\[([0-9.]+)\]")
 
 UNIX_SCHEMES = ("unix", "unixs")
-"""The schemes of URLs whose clients connect to a Unix socket, without and with TLS."""
+"""URL schemes for Unix sockets, without and with TLS."""
 
 
 def text(value: str) -> str:
@@ -31,7 +30,7 @@ def text(value: str) -> str:
 
 
 def name(value: str) -> str:
-    """A text that members send to each other, so it must be UTF-8. A path may have any bytes."""
+    """A string that is sent to peers, so it must be valid UTF-8 (unlike a path)."""
     try:
         value.encode()
     except UnicodeEncodeError:
@@ -46,11 +45,11 @@ def boolean(value: str) -> bool:
 
 
 def integer(low: int, high: int = 2**63 - 1) -> Callable[[str], int]:
-    """A whole number in [low, high]."""
+    """Return a parser for integers in [low, high]."""
 
     def read(value: str) -> int:
         if not re.fullmatch(r"[+-]?\d{1,100}", value, re.ASCII):
-            raise ValueError(f"{value!r} is not a whole number")
+            raise ValueError(f"{value!r} is not an integer")
         if not low <= int(value) <= high:
             open_end = f"at least {low}" if int(value) < low else f"at most {high}"
             bounds = open_end if high == 2**63 - 1 else f"between {low} and {high}"
@@ -96,7 +95,7 @@ def exact_duration_ms(value: str) -> float:
 
 
 def duration_text(milliseconds: int) -> str:
-    """Return a duration as `duration_ms` reads it, in the largest unit that needs no fraction."""
+    """The inverse of `duration_ms`, in the largest unit that needs no fraction."""
     for unit in ("h", "m", "s"):
         count, rest = divmod(milliseconds, round(_UNIT_MS[unit]))
         if count and not rest:
@@ -110,20 +109,18 @@ def words(value: str) -> tuple[str, ...]:
 
 
 def urls(value: str) -> tuple[str, ...]:
-    """Read comma-separated URLs of the form scheme://host:port, and sort them as etcd does."""
+    """Parse comma-separated scheme://host:port URLs, and sort them as etcd does."""
     return tuple(sorted(_url(word) for word in words(value)))
 
 
 def client_urls(value: str) -> tuple[str, ...]:
-    """Read URLs as `urls` does. In addition, a URL such as unix:///run/esker.sock may name a Unix
-    socket.
-    """
+    """Like `urls`, but also accepts Unix sockets such as unix:///run/esker.sock."""
     return tuple(sorted(word if unix_path(word) else _url(word) for word in words(value)))
 
 
 def unix_path(url: str) -> str:
-    """Return the path of the Unix socket that a URL names. As in etcd, unix://name:1 is the file
-    `name:1` in the working directory. Return an empty text for any other URL.
+    """Return a URL's Unix socket path, or "" for other URLs. As in etcd, unix://name:1 is the file
+    `name:1` in the working directory.
     """
     scheme, _, path = url.partition("://")
     return path if scheme in UNIX_SCHEMES else ""
@@ -134,7 +131,7 @@ def uses_tls(url: str) -> bool:
 
 
 def _url(word: str) -> str:
-    # Some charts put each address into brackets, also those of IPv4, and programs in Go accept it.
+    # Some Helm charts bracket every address, even IPv4, and Go accepts that.
     word = _IPV4_IN_BRACKETS.sub(r"//\1", word)
     try:
         parts = urlsplit(word)
@@ -153,9 +150,7 @@ def _url(word: str) -> str:
 
 
 def binds(url: str) -> bool:
-    """Whether a member can listen on a URL: its host must be an address or localhost, unless it
-    names a Unix socket.
-    """
+    """Whether a member can listen on a URL: an IP address, localhost or a Unix socket."""
     if unix_path(url):
         return True
     host = urlsplit(url).hostname or ""
@@ -169,7 +164,7 @@ def binds(url: str) -> bool:
 
 
 def cluster(value: str) -> dict[str, tuple[str, ...]]:
-    """Read `n1=url,n2=url,n2=url`, and return the sorted peer URLs of each member."""
+    """Parse `n1=url,n2=url,n2=url` into each member's sorted peer URLs."""
     members: dict[str, list[str]] = {}
     for word in words(value):
         name, equals, url = word.partition("=")
@@ -184,13 +179,13 @@ def duplicates(items: Collection[str]) -> list[str]:
 
 
 def read_rotation(text: str) -> Rotation:
-    """Read the JSON text of `--log-rotation-config-json`."""
+    """Parse `--log-rotation-config-json`."""
     try:
         found = json.loads(text)
     except ValueError as error:
-        raise ValueError(f"{text!r} is not JSON: {error}") from error
+        raise ValueError(f"{text!r} is not valid JSON: {error}") from error
     defaults = Rotation()._asdict()
     for name, value in found.items() if isinstance(found, dict) else [("", found)]:
         if name not in defaults or type(value) is not type(defaults[name]) or value < 0:
-            raise ValueError(f"{name or value!r} is none of the settings {', '.join(defaults)}")
+            raise ValueError(f"invalid setting {name or value!r}; expected {', '.join(defaults)}")
     return Rotation(**found)

@@ -9,7 +9,7 @@ import stat
 from collections.abc import Callable
 from urllib.parse import urlsplit
 
-from esker.node.config import values as flags
+from esker.node.config import values
 from esker.node.net.tls import Tls
 from esker.node.net.tls_listener import BACKLOG, TlsListener, listen_tls
 from esker.raft.net.sockets import dual_stack_socket
@@ -27,9 +27,9 @@ async def listen(
     `full()` returns whether the program has reached its limit of connections (`listen_tls`).
     """
     loop = asyncio.get_running_loop()
-    if not flags.uses_tls(url):
+    if not values.uses_tls(url):
         tls = None
-    if path := flags.unix_path(url):
+    if path := values.unix_path(url):
         listening = _unix_socket(path)
         if tls is not None:
             return TlsListener(tls, new_protocol, [listening], full)

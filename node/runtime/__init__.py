@@ -1,1 +1,8 @@
-"""Support for the event loop and the process: scheduling, logging, failpoints."""
+"""Support code for the event loop and the process.
+
+scheduler, callbacks   share the event loop, and bridge callbacks to coroutines
+logs, log_rotation     log formats and log files
+process, interpreter   resource limits, and GC and GIL tuning
+failpoint              crash and delay injection for tests
+systemd                readiness notification
+"""

@@ -1,7 +1,7 @@
-"""Helpers for work that takes several turns of the event loop.
+"""Bridges between callbacks and coroutines, for work that spans several loop iterations.
 
-The functions of a member that take time, such as a proposal, call a callback with their result. A
-coroutine can use `wait_for_result` and `wait_for_callback` to wait for that.
+Slow operations such as proposals report their result through a callback. Coroutines await them with
+`wait_for_result` or `wait_for_callback`.
 """
 
 from __future__ import annotations
@@ -11,22 +11,19 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 Done = Callable[[object], None]
-"""A callback that receives the result of a call, exactly once. The result is a response or an
-exception object. The callback must handle an exception object like any other result, and not
-raise it.
+"""A completion callback, called exactly once with a response or an exception. It must treat an
+exception as a result and not raise it.
 """
 Cancel = Callable[[], object]
-"""A function that ends a call early, for example when the client has closed its connection. After
-it, `done` may get an error or may not be called at all.
+"""Cancels a call, for example when the client disconnects. Afterwards `done` may be called with an
+error, or not at all.
 """
 
 _POLL_SECONDS = 0.01
 
 
 async def wait_for_result(start: Callable[[Done], object]) -> Any:
-    """Call `start(done)`, and return the value with which `done` is called. If the value is an
-    exception, raise it.
-    """
+    """Call `start(done)` and return what `done` receives, or raise it if it is an exception."""
     future: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
 
     def done(result: object) -> None:
@@ -47,7 +44,7 @@ async def wait_for_callback(start: Callable[[Callable[[], None]], object]) -> No
 
 
 async def wait_until_true(condition: Callable[[], bool], seconds: float) -> bool:
-    """Wait until `condition()` is true, for at most `seconds`. Return whether it is true."""
+    """Poll `condition()` for up to `seconds`. Return whether it became true."""
     now = asyncio.get_running_loop().time
     deadline = now() + seconds
     while not condition():
@@ -58,7 +55,7 @@ async def wait_until_true(condition: Callable[[], bool], seconds: float) -> bool
 
 
 def run_in_slices(steps: Iterator[None]) -> None:
-    """Do the first step now, and one more in each later turn of the event loop."""
+    """Run the first step now, then one step per loop iteration."""
     for _ in steps:
         asyncio.get_running_loop().call_soon(run_in_slices, steps)
         return

@@ -1,6 +1,5 @@
-"""Settings of the Python interpreter that keep its pauses short, and the environment of other
-interpreters that this one starts. During a pause the member answers no client, and sends no
-heartbeats.
+"""Tunes CPython for short pauses, since a pause delays both clients and heartbeats. Also builds the
+environment for child interpreters.
 """
 
 from __future__ import annotations
@@ -13,26 +12,25 @@ from pathlib import Path
 import esker
 
 GC_THRESHOLDS = (10_000, 500, 100)
-"""The thresholds of the garbage collector.
+"""Garbage collector thresholds.
 
-The collector stops all threads while it looks at container objects. The first number limits the
-usual pause: it takes 1 to 3 ms to look at 10,000 new containers, and 30 ms for 100,000. The
-collector does not track the entries of the log, the entries of the index, and the key-value pairs
-of an answer. Long-lived objects do not refer to each other in cycles, so the collector rarely needs
-to look at old objects. The other two numbers ensure that.
+A collection stops all threads. The first number bounds the typical pause: scanning 10,000 new
+containers takes 1 to 3 ms, and 100,000 take 30 ms. Log entries, index entries and the key-value
+pairs in responses are not tracked. Long-lived objects form no cycles, so the other two numbers make
+collections of the older generations rare.
 """
 SWITCH_SECONDS = 0.001
-"""How long another thread may keep the interpreter's lock while the event loop waits for it. The
-loop releases the lock whenever it waits for sockets. With the default of 5 ms the loop would run
-only 200 times a second while a thread computes a hash.
+"""How long another thread may hold the GIL while the event loop waits for it. The loop releases the
+GIL at every poll, so with the default of 5 ms it would run only 200 times a second while a thread
+computes a hash.
 """
 
 
 def settle() -> None:
-    """Change the settings. Call this once, when the parts of the member exist.
+    """Apply the tuning. Call once, after the member is built.
 
-    The garbage collector never looks at the present objects again. A few of them are unused and
-    stay in memory. To collect them first would delay the first answer by 5%.
+    Existing objects are frozen and never scanned again. A little garbage is frozen with them;
+    collecting it first would add 5% to the startup time.
     """
     gc.freeze()
     gc.set_threshold(*GC_THRESHOLDS)
@@ -40,8 +38,6 @@ def settle() -> None:
 
 
 def environment() -> dict[str, str]:
-    """Return the environment for another process that runs this same esker, also if it is not
-    installed.
-    """
+    """Return the environment for a child process that runs this copy of esker, installed or not."""
     paths = [str(Path(esker.__file__).resolve().parents[1]), os.environ.get("PYTHONPATH", "")]
     return {**os.environ, "PYTHONPATH": os.pathsep.join(filter(None, paths))}

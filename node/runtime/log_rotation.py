@@ -1,13 +1,13 @@
-"""Rotation of log files: a file that has become large gets another name, and a new file begins.
+"""Size-based log file rotation.
 
-The settings are those of `--log-rotation-config-json`, which etcd hands to its library lumberjack:
+`--log-rotation-config-json` takes the options of lumberjack, the library that etcd uses:
 
     {"maxsize": 100, "maxage": 0, "maxbackups": 0, "localtime": false, "compress": false}
 
-The renamed files have the time in their names, such as `esker-2026-01-31T12-00-00.123.log`.
+Backups have a timestamp in their name, such as `esker-2026-01-31T12-00-00.123.log`.
 
-Programs such as logrotate rename files themselves. They need no setting, because a member opens its
-log file again when the file was renamed.
+External tools such as logrotate need no configuration: a member reopens its log file when the file
+is renamed.
 """
 
 from __future__ import annotations
@@ -27,12 +27,12 @@ _DAY_SECONDS = 86_400
 
 
 class Rotation(NamedTuple):
-    """When a log file is renamed, and which renamed files are kept.
+    """When to rotate a log file, and which backups to keep.
 
-    - `maxsize`: the megabytes after which the file is renamed; 0 stands for 100.
-    - `maxage`, `maxbackups`: the days and the number of renamed files to keep; 0 keeps all.
-    - `localtime`: whether names have the local time instead of UTC.
-    - `compress`: whether renamed files are compressed with gzip.
+    - `maxsize`: rotate at this many megabytes; 0 means 100.
+    - `maxage`, `maxbackups`: maximum age in days and number of backups; 0 keeps all.
+    - `localtime`: use local time instead of UTC in file names.
+    - `compress`: gzip the backups.
     """
 
     maxsize: int = 100
@@ -43,7 +43,7 @@ class Rotation(NamedTuple):
 
 
 class RotatingFile(WatchedFileHandler):
-    """A log file that is renamed when it is large."""
+    """A log handler that rotates its file by size."""
 
     def __init__(self, path: str, rotation: Rotation) -> None:
         super().__init__(path, encoding="utf-8")
@@ -55,21 +55,20 @@ class RotatingFile(WatchedFileHandler):
         super().emit(record)
         try:
             if self.stream is not None and self.stream.tell() >= self._bytes_max:
-                self._rename()
+                self._rotate()
         except OSError:
             self.handleError(record)
 
-    def _rename(self) -> None:
-        """Rename the file. The next record begins a new file."""
+    def _rotate(self) -> None:
+        """Rename the file. The next record opens a new one."""
         now = datetime.now(None if self._rotation.localtime else UTC)
         moment = now.strftime("%Y-%m-%dT%H-%M-%S.%f")[:-3]
         renamed = self._path.with_name(f"{self._path.stem}-{moment}{self._path.suffix}")
         os.rename(self._path, renamed)
-        # To compress a large file takes seconds, and the member must not wait for that.
-        threading.Thread(target=self._tidy, args=(renamed,)).start()
+        # Compressing a large file takes seconds, so keep it off the event loop.
+        threading.Thread(target=self._compress_and_prune, args=(renamed,)).start()
 
-    def _tidy(self, renamed: Path) -> None:
-        """Compress the renamed file, and delete renamed files that are old or too many."""
+    def _compress_and_prune(self, renamed: Path) -> None:
         if self._rotation.compress:
             with renamed.open("rb") as source, gzip.open(f"{renamed}.gz", "wb") as target:
                 shutil.copyfileobj(source, target)

@@ -1,12 +1,11 @@
-"""Logs: formats the log output of a member, so that programs can read it. The levels have etcd's
-names. A line consists of `key=value` pairs:
+"""Structured logging with etcd's level names. By default a line is `key=value` pairs:
 
     time=2026-01-31T12:00:00.123Z level=info node=n1 logger=esker.raft msg="became leader" term=7
 
-With `--log-format=json` it is a JSON object, whose first keys are those of etcd's log.
+With `--log-format=json` it is a JSON object that starts with etcd's keys.
 
-All modules use the standard library's logging. `extra` adds fields to a line: `log.info("became
-leader", extra={"term": 7})`.
+Modules use the standard `logging` package and add fields with `extra`:
+`log.info("became leader", extra={"term": 7})`. An error message goes in the field `error`.
 """
 
 from __future__ import annotations
@@ -30,16 +29,14 @@ LEVELS = {
 }
 _NAMES = {number: name for name, number in LEVELS.items() if name != "panic"}
 STREAMS = ("default", "stderr", "stdout", "systemd/journal")
-"""The values of --log-outputs that name no file. systemd reads the journal's lines from stderr."""
+"""The --log-outputs values that are not files. systemd's journal reads from stderr."""
 
 _OWN_FIELDS = frozenset(vars(logging.makeLogRecord({}))) | {"message", "asctime", "taskName"}
 _BARE = re.compile(r"[^\s\"=\\\x00-\x1f]+")
 
 
 class KeyValueFormatter(logging.Formatter):
-    """Writes a log record as one line: the time in UTC, the message, the fields, and a stack
-    trace if there is one.
-    """
+    """Formats a record as one line of `key=value` pairs, with the time in UTC."""
 
     def __init__(self, node: str) -> None:
         super().__init__()
@@ -65,9 +62,7 @@ class KeyValueFormatter(logging.Formatter):
 
 
 class JsonFormatter(KeyValueFormatter):
-    """Writes a log record as a JSON object. Programs that read etcd's log find the keys `level`,
-    `ts`, `caller` and `msg`.
-    """
+    """Formats a record as a JSON object with etcd's keys `level`, `ts`, `caller` and `msg`."""
 
     def format(self, record: logging.LogRecord) -> str:
         pairs = {
@@ -92,18 +87,14 @@ def _level(record: logging.LogRecord) -> str:
 
 
 def reason(error: BaseException) -> str:
-    """Return the text of an exception. For an error of the operating system, leave out its
-    number.
-    """
+    """Return an exception's message, without the errno of an OSError."""
     if isinstance(error, OSError) and error.strerror:
         return f"{error.filename}: {error.strerror}" if error.filename else error.strerror
     return str(error)
 
 
 def quoted(value: object) -> str:
-    """Return a value as it is written in a line: a single plain word without quotes, and any
-    other text as JSON.
-    """
+    """Return a field's value: bare if it is a single plain word, otherwise as a JSON string."""
     text = str(value)
     return text if _BARE.fullmatch(text) else json.dumps(text, ensure_ascii=False)
 
@@ -116,13 +107,12 @@ def configure(
     json_lines: bool = False,
     rotation: Rotation | None = None,
 ) -> None:
-    """Write the lines of all loggers to `outputs`: STREAMS or file names. `rotation` limits the
-    size of the files.
+    """Send all logging to `outputs`, which are STREAMS or file paths.
 
-    Raises OSError for a file that cannot be opened. Then the loggers have not changed.
+    Raises OSError if a file cannot be opened, leaving the current configuration in place.
     """
     handlers = [_handler(output, rotation) for output in dict.fromkeys(outputs)]
-    # If a line cannot be written, for instance to a closed pipe, the member goes on without it.
+    # Drop lines that cannot be written, for example to a closed pipe, and keep running.
     logging.raiseExceptions = False
     for handler in handlers:
         handler.setFormatter(JsonFormatter(node) if json_lines else KeyValueFormatter(node))
@@ -134,7 +124,7 @@ def _handler(output: str, rotation: Rotation | None) -> logging.Handler:
         return logging.StreamHandler(sys.stdout)
     if output in STREAMS:
         return logging.StreamHandler(sys.stderr)
-    # Most members write no log file, and these imports take 5 ms of each start.
+    # Imported here because they add 5 ms to startup and most members log to stderr.
     from logging.handlers import WatchedFileHandler
 
     from esker.node.runtime.log_rotation import RotatingFile

@@ -1,6 +1,4 @@
-"""Messages to the service manager, such as systemd. A unit with `Type=notify` has started when its
-process says so.
-"""
+"""The sd_notify protocol, which tells a `Type=notify` systemd unit that the member is ready."""
 
 from __future__ import annotations
 
@@ -14,7 +12,7 @@ log = logging.getLogger("esker.member")
 
 
 def notify_ready() -> None:
-    """Say that this member serves clients, if a service manager waits for that."""
+    """Report readiness to the service manager, if there is one."""
     path = os.environ.get("NOTIFY_SOCKET", "")
     if not path:
         return

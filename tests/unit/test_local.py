@@ -58,7 +58,7 @@ def test_flags_of_the_command_line_have_priority(tmp_path: Path) -> None:
 def test_flags_that_members_cannot_share() -> None:
     with pytest.raises(LocalError, match=r"--name differs from member to member\n.*--wal-dir"):
         read_flags(["--name=x", "--wal-dir=y"])
-    with pytest.raises(LocalError, match="there is no flag --frobnicate"):
+    with pytest.raises(LocalError, match="unknown flag --frobnicate"):
         read_flags(["--frobnicate=x"])
 
 
@@ -67,7 +67,7 @@ WRONG = [
     ("[member]\n", "unknown tables member"),
     ("[flags]\n", r"\[members\] names nobody"),
     ('[members]\na = "http://127.0.0.1:1"\n', 'a must be { client = "URL", peer = "URL" }'),
-    (GOOD.replace("max-txn-ops", "max-ops"), "a: --max-ops: there is no flag --max-ops"),
+    (GOOD.replace("max-txn-ops", "max-ops"), "a: --max-ops: unknown flag --max-ops"),
     (GOOD.replace(":4", ":4/x"), "b: --listen-peer-urls: URL .* must not contain a path"),
 ]
 

@@ -1,4 +1,4 @@
-"""etcd's YAML file: its sections, its kinds of values, and its priority over all flags."""
+"""etcd's YAML file: sections, value types, and precedence over all flags."""
 
 from __future__ import annotations
 
@@ -73,16 +73,16 @@ def test_file_replaces_flags_and_variables(tmp_path: Path) -> None:
     config = read(path, "name: file\n", "--name=flag", "--max-wals=3", ETCD_MAX_TXN_OPS="8")
     assert (config.name, config.max_txn_ops) == ("file", 128)
     assert config.notes == (
-        f"no effect, because the file {path} replaces them: --max-wals, --name, ETCD_MAX_TXN_OPS",
+        f"ignored because {path} replaces them: --max-wals, --name, ETCD_MAX_TXN_OPS",
     )
 
 
-def test_unknown_keys_are_noted(tmp_path: Path) -> None:
+def test_unknown_keys_get_a_warning(tmp_path: Path) -> None:
     path = tmp_path / "etcd.yml"
     config = read(path, "frobnicate: 1\nclient-transport-security: {ca-file: x}\n")
     assert config.notes == (
-        f"{path}: frobnicate is not a setting of etcd: ignored",
-        f"{path}: client-transport-security: ca-file is not a setting of etcd: ignored",
+        f"{path}: frobnicate is not an etcd setting and is ignored",
+        f"{path}: client-transport-security: ca-file is not an etcd setting and is ignored",
     )
 
 
@@ -92,18 +92,18 @@ def test_a_file_without_settings(text: str, tmp_path: Path) -> None:
 
 
 WRONG = [
-    ("max-txn-ops: many\n", ": max-txn-ops: 'many' is not a whole number"),
+    ("max-txn-ops: many\n", ": max-txn-ops: 'many' is not an integer"),
     ("max-txn-ops: {a: 1}\n", ": max-txn-ops: expected a value or a list of values"),
     ("client-cert-auth: maybe\n", ": client-cert-auth: 'maybe' is neither true nor false"),
     ("name = 'toml'\n", "has no settings of the form `name: value`"),
-    ("a: b: c\n", "is not YAML (the name of a TOML file must end in .toml): mapping values"),
-    ("discovery-config: {token: x}\n", "esker asks no discovery service"),
+    ("a: b: c\n", "is not valid YAML (a TOML file must end in .toml): mapping values"),
+    ("discovery-config: {token: x}\n", "esker has no discovery"),
 ]
 
 
-@pytest.mark.parametrize(("text", "fault"), WRONG)
-def test_faults_of_the_file(text: str, fault: str, tmp_path: Path) -> None:
+@pytest.mark.parametrize(("text", "message"), WRONG)
+def test_invalid_file(text: str, message: str, tmp_path: Path) -> None:
     with pytest.raises(ConfigError) as caught:
         read(tmp_path / "etcd.yml", text)
-    (found,) = caught.value.faults
-    assert str(tmp_path / "etcd.yml") in found and fault in found
+    (found,) = caught.value.errors
+    assert str(tmp_path / "etcd.yml") in found and message in found

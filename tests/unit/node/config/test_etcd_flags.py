@@ -39,7 +39,7 @@ def test_all_defaults_together(path: Path) -> None:
 
 
 def other_defaults(flags: Iterable[str]) -> dict[str, str]:
-    """Return the settings whose default in etcd means something else than that of esker."""
+    """Return the settings whose default in etcd differs in meaning from ours."""
     usual, found = load([], {}), {}
     for flag in flags:
         written, _, text = flag.removeprefix("--").partition("=")
@@ -77,24 +77,24 @@ def test_lists_agree_with_the_help_of_etcd(release: Release) -> None:
     assert sorted(flags - set(FLAGS)) == []
 
 
-def test_a_flag_without_effect_is_noted() -> None:
+def test_ignored_flag_gets_a_warning() -> None:
     config = load(["--enable-v2", "--max-wals", "3"], {"ETCD_ENABLE_PPROF": "true"})
     assert config.notes == (
         "--enable-v2 has no effect: esker has only the v3 API",
-        "--max-wals has no effect: a member deletes the files that it no longer needs",
+        "--max-wals has no effect: obsolete files are deleted automatically",
         "ETCD_ENABLE_PPROF has no effect: there is no profiler",
     )
 
 
-def test_discovery_is_history_once_there_is_data(tmp_path: Path) -> None:
+def test_discovery_is_ignored_once_there_is_data(tmp_path: Path) -> None:
     (tmp_path / "member").mkdir()
     config = load([f"--data-dir={tmp_path}", "--discovery=https://discovery.example/x"], {})
     assert config.notes[0].startswith("--discovery has no effect: ")
 
 
-def test_certificates_without_tls_are_noted() -> None:
+def test_client_cert_auth_without_tls_gets_a_warning() -> None:
     (note,) = load(["--client-cert-auth"], {}).notes
-    assert note == "--client-cert-auth has no effect: no URL to listen on begins with https://"
+    assert note == "--client-cert-auth has no effect: no listen URL uses https://"
 
 
 def test_help_lists_every_flag() -> None:
@@ -104,6 +104,6 @@ def test_help_lists_every_flag() -> None:
     assert "object at" not in usage() and "MISSING" not in usage()
 
 
-def test_page_about_settings_is_complete() -> None:
-    """After a change of the flags: `python -m esker.node.config.usage >docs/settings.md`."""
+def test_settings_page_is_up_to_date() -> None:
+    """After changing a flag, run `python -m esker.node.config.usage >docs/settings.md`."""
     assert (ROOT / "docs/settings.md").read_text() == page() + "\n"

@@ -1,4 +1,4 @@
-"""etcd's flags as tables: their sources, the refused values, and the texts of the errors."""
+"""Flags: sources, precedence, invalid values and error messages."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ from esker.node.config.load import ConfigError, load
 from esker.node.config.settings import NO_QUOTA_BYTES, NodeConfig, read_retention
 
 
-def faults(*arguments: str, **environment: str) -> list[str]:
+def errors(*arguments: str, **environment: str) -> list[str]:
     with pytest.raises(ConfigError) as caught:
         load(arguments, environment)
-    return caught.value.faults
+    return caught.value.errors
 
 
-# Defaults, as etcd has them (but for our own name in the directory, and snapshot-count as in 3.6)
+# Defaults: the same as in etcd 3.6, except for the data directory
 
 DEFAULTS = {
     "name": "default",
@@ -57,7 +57,7 @@ def test_default(name: str) -> None:
     assert getattr(load([], {}), name) == DEFAULTS[name]
 
 
-# One spelling after the other
+# Accepted spellings
 
 ACCEPTED = [
     (["--name=n1"], "name", "n1"),
@@ -131,16 +131,16 @@ def test_accepted(arguments: list[str], field: str, value: object) -> None:
     assert getattr(load(arguments, {}), field) == value
 
 
-def test_a_quota_without_its_unit_is_remarked() -> None:
+def test_tiny_quota_gets_a_warning() -> None:
     assert load(["--quota-backend-bytes=4"], {}).notes == (
-        "--quota-backend-bytes: 4 bytes have room for hardly any data; the number is in bytes",
+        "--quota-backend-bytes: 4 is a very small quota; the unit is bytes",
     )
 
 
-# Wrong values and their errors
+# Invalid values
 
-REFUSED = [
-    (["--heartbeat-interval=x"], "--heartbeat-interval: 'x' is not a whole number"),
+REJECTED = [
+    (["--heartbeat-interval=x"], "--heartbeat-interval: 'x' is not an integer"),
     (["--heartbeat-interval=0"], "--heartbeat-interval: 0 is out of range: it must be at least 1"),
     (
         ["--heartbeat-interval=300"],
@@ -155,7 +155,7 @@ REFUSED = [
         "--quota-backend-bytes: 99999999999999999999 is out of range: it must be at most"
         " 9223372036854775807",
     ),
-    (["--quota-backend-bytes=4GB"], "--quota-backend-bytes: '4GB' is not a whole number"),
+    (["--quota-backend-bytes=4GB"], "--quota-backend-bytes: '4GB' is not an integer"),
     (
         ["--auto-compaction-retention=99999999h"],
         "--auto-compaction-retention: '99999999h' is longer than 292 years",
@@ -174,13 +174,13 @@ REFUSED = [
     ),
     (
         ["--auto-compaction-quota-percent=0.5"],
-        "--auto-compaction-quota-percent: '0.5' is not a whole number",
+        "--auto-compaction-quota-percent: '0.5' is not an integer",
     ),
     (
         ["--auto-compaction-mode=size"],
         "--auto-compaction-mode: 'size' is not one of periodic, revision, space",
     ),
-    (["--max-txn-ops=1.5"], "--max-txn-ops: '1.5' is not a whole number"),
+    (["--max-txn-ops=1.5"], "--max-txn-ops: '1.5' is not an integer"),
     (
         ["--bcrypt-cost=32"],
         "--bcrypt-cost: 32 is out of range: it must be between 4 and 31",
@@ -198,13 +198,13 @@ REFUSED = [
     (["--data-dir"], "--data-dir: needs a value"),
     (["n1"], "'n1' is not a flag"),
     (["--"], "'--' is not a flag"),
-    (["--nonsense", "3"], "--nonsense: there is no flag --nonsense"),
-    (["--proxy=on"], "--proxy: 'on' is not possible: esker is no proxy"),
-    (["--feature-gates=Speed=true"], "--feature-gates: etcd has no feature gate 'Speed'"),
+    (["--nonsense", "3"], "--nonsense: unknown flag --nonsense"),
+    (["--proxy=on"], "--proxy: 'on' is not supported: esker has no proxy mode"),
+    (["--feature-gates=Speed=true"], "--feature-gates: unknown feature gate 'Speed'"),
     (
         ["--discovery-srv=example.org"],
-        "--discovery-srv: 'example.org' is not possible: esker asks no discovery service: name the"
-        " members with --initial-cluster",
+        "--discovery-srv: 'example.org' is not supported: esker has no discovery; list the"
+        " members in --initial-cluster",
     ),
     (
         ["--enable-log-rotation"],
@@ -212,17 +212,17 @@ REFUSED = [
     ),
     (
         ["--log-rotation-config-json={"],
-        "--log-rotation-config-json: '{' is not JSON: Expecting property name enclosed in double"
-        " quotes: line 1 column 2 (char 1)",
+        "--log-rotation-config-json: '{' is not valid JSON: Expecting property name enclosed in"
+        " double quotes: line 1 column 2 (char 1)",
     ),
     (
         ['--log-rotation-config-json={"maxsize": "1"}'],
-        "--log-rotation-config-json: 'maxsize' is none of the settings maxsize, maxage, maxbackups,"
-        " localtime, compress",
+        "--log-rotation-config-json: invalid setting 'maxsize'; expected maxsize, maxage,"
+        " maxbackups, localtime, compress",
     ),
     (
         ["--auth-token=jwt,x=y"],
-        "--auth-token: 'x=y' is none of sign-method=, pub-key=, priv-key=, ttl=",
+        "--auth-token: 'x=y' is not one of sign-method=, pub-key=, priv-key=, ttl=",
     ),
     (
         ["--compact-hash-check-enabled", "--compact-hash-check-time=0"],
@@ -232,7 +232,7 @@ REFUSED = [
         ["--config-file=/nowhere/x.toml"],
         "config-file: cannot read /nowhere/x.toml: No such file or directory",
     ),
-    (["--name=a,b"], "--name: 'a,b' must be a word without = and ,"),
+    (["--name=a,b"], "--name: 'a,b' must not be empty or contain '=' or ','"),
     (["--name=\udcff", "--data-dir=\udcfe"], "--name: '\\udcff' is not UTF-8"),
     (["--initial-cluster-token=\udcff"], "--initial-cluster-token: '\\udcff' is not UTF-8"),
     (
@@ -245,7 +245,7 @@ REFUSED = [
     ),
     (
         ["--listen-metrics-urls=http://localhost:2379"],
-        "http://localhost:2379 is listened on twice",
+        "http://localhost:2379 appears twice among the listen URLs",
     ),
     (["--listen-peer-urls="], "--listen-peer-urls: needs at least one URL"),
     (
@@ -266,18 +266,18 @@ REFUSED = [
     ),
     (
         ["--listen-peer-urls=https://127.0.0.1:1"],
-        "--peer-cert-file and --peer-key-file are needed to listen on https (or --peer-auto-tls)",
+        "--peer-cert-file and --peer-key-file are required to listen on https (or --peer-auto-tls)",
     ),
     (
         ["--trusted-ca-file=/nowhere/ca", "--auto-tls", "--listen-client-urls=https://127.0.0.1:1"],
-        "--trusted-ca-file: there is no file /nowhere/ca",
+        "--trusted-ca-file: no such file: /nowhere/ca",
     ),
 ]
 
 
-@pytest.mark.parametrize(("arguments", "fault"), REFUSED)
-def test_refused(arguments: list[str], fault: str) -> None:
-    assert fault in faults(*arguments)
+@pytest.mark.parametrize(("arguments", "message"), REJECTED)
+def test_rejected(arguments: list[str], message: str) -> None:
+    assert message in errors(*arguments)
 
 
 URLS = [
@@ -296,10 +296,10 @@ URLS = [
 ]
 
 
-@pytest.mark.parametrize(("url", "fault"), URLS)
+@pytest.mark.parametrize(("url", "message"), URLS)
 @pytest.mark.parametrize("flag", ["advertise-client-urls", "initial-advertise-peer-urls"])
-def test_refused_url(flag: str, url: str, fault: str) -> None:
-    assert faults(f"--{flag}={url}") == [f"--{flag}: {fault}"]
+def test_rejected_url(flag: str, url: str, message: str) -> None:
+    assert errors(f"--{flag}={url}") == [f"--{flag}: {message}"]
 
 
 # The initial cluster
@@ -325,11 +325,11 @@ def test_initial_cluster_is_read() -> None:
 CLUSTERS = [
     (
         ["--name=n4", f"--initial-cluster={THREE}"],
-        "--initial-cluster: does not name this member 'n4'; it names n1, n2",
+        "--initial-cluster: does not include this member 'n4'; it lists n1, n2",
     ),
     (
         ["--name=n1", f"--initial-cluster={THREE}"],
-        "--initial-cluster: gives n1 http://10.0.0.1:2380, but --initial-advertise-peer-urls is"
+        "--initial-cluster: lists n1 at http://10.0.0.1:2380, but --initial-advertise-peer-urls is"
         " http://localhost:2380",
     ),
     (
@@ -343,17 +343,17 @@ CLUSTERS = [
     ),
     (
         ["--initial-cluster="],
-        "--initial-cluster: does not name this member 'default'; it names no member",
+        "--initial-cluster: does not include this member 'default'; it lists no members",
     ),
 ]
 
 
-@pytest.mark.parametrize(("arguments", "fault"), CLUSTERS)
-def test_initial_cluster_refused(arguments: list[str], fault: str) -> None:
-    assert faults(*arguments) == [fault]
+@pytest.mark.parametrize(("arguments", "message"), CLUSTERS)
+def test_initial_cluster_rejected(arguments: list[str], message: str) -> None:
+    assert errors(*arguments) == [message]
 
 
-def test_initial_cluster_is_history_once_there_is_data(tmp_path: Path) -> None:
+def test_initial_cluster_is_ignored_once_there_is_data(tmp_path: Path) -> None:
     (tmp_path / "member").mkdir()
     for cluster in (THREE, "unreadable"):
         arguments = ["--name=n4", f"--data-dir={tmp_path}", f"--initial-cluster={cluster}"]
@@ -380,40 +380,40 @@ def test_file_may_be_named_by_the_environment(tmp_path: Path) -> None:
     assert config.listen_metrics_urls == ("http://[::1]:8", "http://[::1]:9")
 
 
-def test_toml_faults_name_file_and_key(tmp_path: Path) -> None:
+def test_toml_errors_name_file_and_key(tmp_path: Path) -> None:
     file = tmp_path / "c.toml"
     file.write_text("nam = 1\nproxy = true\nname = 1.5\nmax-txn-ops = 0\n[log-level]\n")
-    assert faults(f"--config-file={file}") == [
-        f"{file}: nam: there is no flag --nam",
-        f"{file}: name: expected text, a whole number, a boolean or a list of text",
-        f"{file}: log-level: expected text, a whole number, a boolean or a list of text",
+    assert errors(f"--config-file={file}") == [
+        f"{file}: nam: unknown flag --nam",
+        f"{file}: name: expected a string, an integer, a boolean or a list of strings",
+        f"{file}: log-level: expected a string, an integer, a boolean or a list of strings",
         f"{file}: max-txn-ops: 0 is out of range: it must be at least 1",
-        f"{file}: proxy: 'true' is not possible: esker is no proxy",
+        f"{file}: proxy: 'true' is not supported: esker has no proxy mode",
     ]
 
 
 def test_broken_toml(tmp_path: Path) -> None:
     file = tmp_path / "c.toml"
     file.write_text("name = \n")
-    (fault,) = faults(f"--config-file={file}")
-    assert fault.startswith(f"config-file: {file} is not TOML: ")
+    (message,) = errors(f"--config-file={file}")
+    assert message.startswith(f"config-file: {file} is not valid TOML: ")
 
 
-def test_environment_of_others_is_noted_not_refused() -> None:
+def test_unknown_variable_only_gets_a_warning() -> None:
     config = load([], {"ETCD_PORT": "tcp://10.0.0.1:2379", "ETCD_NAME": "", "ETCDCTL_API": "3"})
     assert config.name == "default"
-    assert config.notes == ("environment variable ETCD_PORT is not a flag of etcd: ignored",)
+    assert config.notes == ("ignoring unknown environment variable ETCD_PORT",)
 
 
-def test_environment_fault_names_the_variable() -> None:
-    assert faults(ETCD_MAX_TXN_OPS="many") == ["ETCD_MAX_TXN_OPS: 'many' is not a whole number"]
+def test_environment_error_names_the_variable() -> None:
+    assert errors(ETCD_MAX_TXN_OPS="many") == ["ETCD_MAX_TXN_OPS: 'many' is not an integer"]
 
 
-# All at once
+# Several errors
 
 
-def test_every_fault_is_told_at_once() -> None:
-    found = faults(
+def test_all_errors_are_reported_together() -> None:
+    found = errors(
         "--feature-gates=x",
         "--max-txn-ops=0",
         "--heartbeat-interval=300",
@@ -422,7 +422,7 @@ def test_every_fault_is_told_at_once() -> None:
         ETCD_METRICS="all",
         ETCD_PROXY="readonly",
     )
-    assert [fault.split(":")[0] for fault in found] == [
+    assert [message.split(":")[0] for message in found] == [
         "--feature-gates",
         "--frobnicate",
         "--max-txn-ops",
@@ -433,9 +433,9 @@ def test_every_fault_is_told_at_once() -> None:
     ]
 
 
-def test_a_value_that_does_not_read_is_one_fault() -> None:
-    assert faults("--election-timeout=soon", "--heartbeat-interval=500") == [
-        "--election-timeout: 'soon' is not a whole number"
+def test_unparsable_value_causes_only_one_error() -> None:
+    assert errors("--election-timeout=soon", "--heartbeat-interval=500") == [
+        "--election-timeout: 'soon' is not an integer"
     ]
 
 
@@ -465,5 +465,5 @@ def test_peer_urls_are_compared_after_resolving_names() -> None:
     arguments = ["--name=n1", "--initial-advertise-peer-urls=http://127.0.0.1:1"]
     load([*arguments, "--initial-cluster=n1=http://localhost:1"], {})
     for other in ("http://localhost:2", "https://localhost:1", "http://127.0.0.2:1"):
-        (fault,) = faults(*arguments, f"--initial-cluster=n1={other}")
-        assert other in fault
+        (message,) = errors(*arguments, f"--initial-cluster=n1={other}")
+        assert other in message

@@ -140,22 +140,22 @@ REFUSED = [
     (["--key-file=CERT"], "--cert-file and --key-file must be given together"),
     (["--client-cert-auth"], "--client-cert-auth: needs --trusted-ca-file"),
     (["--client-crl-file=CERT"], "--client-crl-file: needs --trusted-ca-file"),
-    (["--peer-crl-file=/nowhere"], "--peer-crl-file: there is no file /nowhere"),
+    (["--peer-crl-file=/nowhere"], "--peer-crl-file: no such file: /nowhere"),
     (["--peer-cert-allowed-cn=x"], "--peer-cert-allowed-cn: needs --peer-trusted-ca-file"),
     (["--client-cert-allowed-hostname=x"], "-hostname: needs --trusted-ca-file"),
     (
         ["--peer-cert-allowed-cn=x", "--peer-cert-allowed-hostname=x"],
-        "--peer-cert-allowed-cn and --peer-cert-allowed-hostname exclude one another",
+        "--peer-cert-allowed-cn and --peer-cert-allowed-hostname are mutually exclusive",
     ),
     (["--tls-min-version=TLS1.1"], "'TLS1.1' is not one of TLS1.2, TLS1.3"),
     (
         ["--tls-min-version=TLS1.3", "--tls-max-version=TLS1.2"],
         "--tls-min-version: TLS1.3 is above --tls-max-version (TLS1.2)",
     ),
-    (["--cipher-suites=TLS_NONE"], "--cipher-suites: there is no suite 'TLS_NONE' of TLS 1.2"),
+    (["--cipher-suites=TLS_NONE"], "--cipher-suites: unknown TLS 1.2 cipher suite 'TLS_NONE'"),
     (
         [f"--cipher-suites={SUITE}", "--tls-min-version=TLS1.3"],
-        "--cipher-suites: those of TLS 1.3 cannot be chosen",
+        "--cipher-suites: TLS 1.3 cipher suites are not configurable",
     ),
 ]
 

@@ -1,4 +1,4 @@
-"""wait_for_result: a caller that waits for a report gets each result exactly once."""
+"""Awaiting a callback with wait_for_result."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Any
 from esker.node.runtime.callbacks import wait_for_result
 
 
-async def test_installation_that_was_stopped_hears_no_more() -> None:
+async def test_result_after_cancellation_is_ignored() -> None:
     """The driver cancels it on stop; the backend's report may still come."""
     reports: list[Any] = []
     waiting = asyncio.create_task(wait_for_result(reports.append))

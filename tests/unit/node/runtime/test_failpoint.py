@@ -1,4 +1,4 @@
-"""Arming, counting, dying and waiting."""
+"""Failpoints: arming, counting hits, exiting and sleeping."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ for turn in range(1, 6):
 
 
 def survived(failpoints: str) -> tuple[int, int]:
-    """(exit code, how many turns a process began) with `failpoints` armed."""
+    """(exit code, number of iterations started) with `failpoints` armed."""
     done = subprocess.run(
         [sys.executable, "-c", DIE],
         env={**os.environ, "ESKER_FAILPOINTS": failpoints},
@@ -51,7 +51,7 @@ def test_exit_ends_the_process_at_the_chosen_hit(
     assert survived(failpoints) == expected
 
 
-def test_nothing_armed_is_a_function_that_does_nothing() -> None:
+def test_hit_is_a_no_op_without_failpoints() -> None:
     assert read_failpoints({}) is ignore
     assert read_failpoints({"ESKER_FAILPOINTS": " ; "}) is ignore
 
@@ -72,13 +72,13 @@ WRONG = ["nowhere=exit", "wal.before_sync", "wal.before_sync=die", "wal.before_s
 
 
 @pytest.mark.parametrize("failpoints", WRONG)
-def test_unknown_names_and_actions_are_refused(failpoints: str) -> None:
+def test_unknown_names_and_actions_are_rejected(failpoints: str) -> None:
     with pytest.raises(UnknownFailpoint) as caught:
         read_failpoints({"ESKER_FAILPOINTS": failpoints})
     assert failpoints.partition("=")[0] in str(caught.value)
 
 
-def test_an_unregistered_name_is_our_fault() -> None:
+def test_hitting_an_unregistered_name_fails_an_assertion() -> None:
     hit = read_failpoints({"ESKER_FAILPOINTS": "wal.before_sync=exit"})
     with pytest.raises(AssertionError, match="nowhere is hit but not registered"):
         hit("nowhere")

@@ -1,4 +1,4 @@
-"""Lines of the log: one record, one line, every value readable back."""
+"""Log formats and log files."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def test_line() -> None:
     )
 
 
-def test_json_line_begins_as_the_line_of_etcd() -> None:
+def test_json_line_starts_with_etcds_keys() -> None:
     made = record(logging.WARNING, "slow %s", "disk", filename="wal.py", lineno=7, seconds=1.5)
     assert json.loads(JsonFormatter("n1").format(made)) == {
         "level": "warn",
@@ -98,7 +98,7 @@ def test_quoted(value: object, text: str) -> None:
 
 @pytest.fixture
 def root() -> Iterator[logging.Logger]:
-    """The root logger, put back as it was."""
+    """The root logger, restored afterwards."""
     logger = logging.getLogger()
     handlers, level = logger.handlers[:], logger.level
     logger.handlers[:] = []
@@ -110,9 +110,7 @@ def root() -> Iterator[logging.Logger]:
 
 
 @pytest.mark.parametrize("level", LEVELS)
-def test_configure_writes_from_its_level_on(
-    level: str, tmp_path: Path, root: logging.Logger
-) -> None:
+def test_configure_filters_by_level(level: str, tmp_path: Path, root: logging.Logger) -> None:
     file = tmp_path / "log"
     configure(level=level, outputs=[str(file), str(file)], node="n1")
     for name in ("debug", "info", "warning", "error", "critical"):
@@ -124,9 +122,7 @@ def test_configure_writes_from_its_level_on(
     )
 
 
-def test_a_file_that_cannot_be_opened_leaves_the_loggers(
-    tmp_path: Path, root: logging.Logger
-) -> None:
+def test_unopenable_file_leaves_logging_unchanged(tmp_path: Path, root: logging.Logger) -> None:
     configure(level="info", outputs=["stderr"], node="n1")
     before = root.handlers[:]
     with pytest.raises(OSError, match="nowhere"):
@@ -134,7 +130,7 @@ def test_a_file_that_cannot_be_opened_leaves_the_loggers(
     assert root.handlers == before
 
 
-def test_a_renamed_file_is_replaced(tmp_path: Path, root: logging.Logger) -> None:
+def test_renamed_file_is_reopened(tmp_path: Path, root: logging.Logger) -> None:
     file = tmp_path / "log"
     configure(level="info", outputs=[str(file)], node="n1")
     logging.getLogger("esker.test").info("first")
@@ -144,9 +140,7 @@ def test_a_renamed_file_is_replaced(tmp_path: Path, root: logging.Logger) -> Non
     assert "second" in file.read_text()
 
 
-def test_a_large_file_is_renamed_compressed_and_deleted(
-    tmp_path: Path, root: logging.Logger
-) -> None:
+def test_rotation_compresses_and_prunes_backups(tmp_path: Path, root: logging.Logger) -> None:
     file = tmp_path / "esker.log"
     rotation = Rotation(maxsize=1, maxbackups=2, compress=True)
     configure(level="info", outputs=[str(file)], node="n1", rotation=rotation)
