@@ -1,14 +1,11 @@
-"""Access control on one member: which user sent a request, and which keys that user may read.
+"""Identifies the user behind a request, and authorizes requests that bypass the log.
 
-Users, roles and permissions are replicated (`node.apply.auth_store`). The auth revision is a number
-that grows with each change of them. The apply module checks the permissions of a write when it
-executes the write's log entry. A read has no log entry, so this module checks it: the member checks
-the user's permissions, reads, and then checks that the auth revision is still the same. If the auth
-revision has changed, the client gets an error instead of the result.
+Users, roles and permissions are replicated (`node.apply.auth_store`), and every change to them
+increments the auth revision. A write is authorized when its entry is applied. A read has no entry,
+so the member checks permissions, reads, and then verifies that the auth revision has not changed.
+If it has, the client gets an error instead of the result.
 
-A caller is the user who sent a request, together with the auth revision at which a member
-identified that user. A `done` callback is a function that receives the result of a request, or its
-error.
+A `Caller` is a user plus the auth revision at which the member identified that user.
 """
 
 from __future__ import annotations
@@ -34,13 +31,13 @@ if TYPE_CHECKING:
 
 
 class AccessControl:
-    """Identifies the users of this member's clients, and checks their permissions.
+    """Identifies this member's clients and checks their permissions.
 
-    `signed` makes and recognises signed tokens (JWT). It is None unless the settings ask for them.
+    `signed` issues and verifies JWTs, and is None unless --auth-token selects them.
     """
 
     def __init__(self, config: NodeConfig, store: AuthStore, applied: Callable[[], int]) -> None:
-        """`applied()` returns the index of the newest entry that this member has applied."""
+        """`applied()` returns this member's applied index."""
         self.store = store
         self._simple = SimpleTokens(
             store, config.auth_token_ttl, asyncio.get_running_loop().time, applied
@@ -55,20 +52,20 @@ class AccessControl:
 
     @property
     def revision(self) -> int:
-        """Return the auth revision."""
+        """The auth revision."""
         return self.store.revision
 
     def sweep(self) -> None:
-        """Delete expired tokens. Call this from time to time."""
+        """Delete expired tokens. Call periodically."""
         self._simple.sweep()
 
-    # -- which user sent a request
+    # -- identification
 
     def identify(self, token: str, common_name: str) -> Identity:
-        """Return the user of a token. Without a token, return the user that a certificate names.
+        """Return the token's user or, without a token, the user named by the client certificate.
 
-        Raises UserEmpty without either of them, InvalidAuthToken or AuthOldRevision for a token
-        that is not valid, and PermissionDenied when the certificate names an unknown user.
+        Raises UserEmpty if there is neither, InvalidAuthToken or AuthOldRevision for a bad token,
+        and PermissionDenied if the certificate names an unknown user.
         """
         if token:
             return self._tokens.identify(token)
@@ -79,60 +76,56 @@ class AccessControl:
         return Identity(common_name, self.store.revision)
 
     def ahead(self, token: str) -> bool:
-        """Return whether the token is newer than this member's state. Then the member must apply
-        more entries before it can check the token.
-        """
+        """Whether the member must apply more entries before it can verify this token."""
         return bool(token) and self._tokens.ahead(token)
 
     def current(self, caller: Caller) -> Caller:
-        """Return `caller` with the present auth revision.
+        """Return `caller` with the current auth revision.
 
-        Raises AuthOldRevision when the user's token is no longer valid. A request is never valid
-        for longer than the token that it came with.
+        Raises AuthOldRevision if the token has been invalidated, because a request must not outlive
+        its token.
         """
         store = self.store
         if caller is None or not caller.user or caller.revision >= store.revision:
             return caller
-        if not self._tokens.lasting or not store.is_login_valid(*caller):
+        if not self._tokens.survives_auth_changes or not store.is_login_valid(*caller):
             raise errors.AuthOldRevision
         return Identity(caller.user, store.revision)
 
-    # -- the permissions of requests that have no log entry
+    # -- authorization of requests that bypass the log
 
     def require_root(self, identity: Caller) -> None:
-        """Raise PermissionDenied unless the user has the role root, and UserEmpty if there is no
-        user. While authentication is off, do nothing.
+        """Raise PermissionDenied unless the user has the root role, or UserEmpty if there is no
+        user. Does nothing while authentication is disabled.
         """
         if not self.enabled:
             return
         if identity is None:
             raise errors.UserEmpty
-        # The members themselves, whose user name is empty, have all rights of root.
+        # An empty user name is a member acting on its own behalf, which has root's permissions.
         if identity.user and not self.store.is_root(identity.user):
             raise errors.PermissionDenied
 
     def check_read(self, caller: Caller, request: RangeRequest | TxnRequest) -> None:
         """Raise PermissionDenied unless `caller` may read these keys now. Raises UserEmpty if
-        there is no user, and AuthOldRevision if the user's token is no longer valid.
+        there is no user, and AuthOldRevision if the token has been invalidated.
         """
         self.store.check(self.current(caller), request)
 
     def check_range(self, identity: Caller, key: bytes, range_end: bytes) -> None:
-        """Raise an error, as `check_read` does, unless the user may read all keys of [key,
-        range_end).
-        """
+        """Like `check_read`, for the keys in [key, range_end)."""
         self.check_read(identity, RangeRequest(key, range_end))
 
     def check_lease(self, identity: Caller, lease: int) -> None:
-        """Raise an error, as `check_read` does, unless the user may write all keys of `lease`.
+        """Like `check_read`, but requires write permission on every key attached to `lease`.
 
-        A lease may have 100,000 keys, and a client may send hundreds of renewals at once. So the
-        result for a lease is kept until a key is attached to a lease or detached.
+        A lease may have 100,000 keys and hundreds of concurrent renewals, so the result is cached
+        until any key is attached to a lease or detached.
         """
         self.store.check(identity, LeaseRevokeRequest(lease))
 
     def check_keys(self, identity: Caller, keys: Collection[bytes]) -> None:
-        """Raise an error, as `check_read` does, unless the user may read all of `keys`."""
+        """Like `check_read`, for each of `keys`."""
         store = self.store
         if not store.enabled:
             return
@@ -145,9 +138,8 @@ class AccessControl:
             raise errors.PermissionDenied
 
     def fail_if_auth_changed(self, done: Done) -> Done:
-        """Return a callback that passes the result on to `done`. It passes on AuthOldRevision
-        instead if users, roles or permissions have changed since this call, or if authentication
-        was switched on or off.
+        """Wrap `done` so that it receives AuthOldRevision instead of the result if, in the
+        meantime, the auth revision changed or authentication was enabled or disabled.
         """
         store = self.store
         before = store.enabled, store.revision
@@ -162,11 +154,11 @@ class AccessControl:
 def _signed_tokens(config: NodeConfig, store: AuthStore) -> SignedTokens | None:
     if config.auth_token == "simple":
         return None
-    # Import this only if the setting asks for it: the cryptography package takes long to import.
+    # Imported here because the cryptography package is slow to import.
     from esker.node.auth.jwt import SignedTokens
     from esker.node.config.jwt_option import read_signing
 
     signing = read_signing(config.auth_token)
-    if signing.guessable:
-        log.warning("the secret that signs tokens is short", extra={"method": signing.method})
+    if signing.weak_secret:
+        log.warning("the JWT signing secret is too short", extra={"method": signing.method})
     return SignedTokens(store, signing, time.time)

@@ -1,11 +1,9 @@
-"""Signed tokens (JWT): a member recognises a token by its signature. So the members need not store
-a list of tokens, and other programs can create tokens, too.
+"""JSON Web Tokens. Members verify them by signature and store nothing, so other programs can issue
+tokens too.
 
-The flag is the same as in etcd:
-`--auth-token=jwt,sign-method=RS256,pub-key=FILE,priv-key=FILE,ttl=10m`. The content of a token, its
-claims, is also the same: `username`, `revision`, `exp`. `revision` is the auth revision, a number
-that grows with each change of users, roles and permissions. A token is valid until it expires, or
-until the auth revision changes.
+The flag is etcd's: `--auth-token=jwt,sign-method=RS256,pub-key=FILE,priv-key=FILE,ttl=10m`. So are
+the claims: `username`, `revision` (the auth revision) and `exp`. A token is valid until it expires
+or the auth revision changes.
 """
 
 from __future__ import annotations
@@ -26,16 +24,14 @@ if TYPE_CHECKING:
     from esker.node.apply.auth_store import AuthStore
 
 TOKEN_BYTES_MAX = 8 << 10
-"""The tokens of a member have a few hundred bytes. A longer text is refused without parsing."""
+"""Real tokens are a few hundred bytes. Anything longer than this is rejected without parsing."""
 
 _REVISION_MAX = 2**63 - 1
 _CACHED_TOKENS_MAX = 4096
 
 
 class TokenClaims(msgspec.Struct, omit_defaults=True):
-    """The content of a token. `exp` is the time at which it expires, and `nbf` the time before
-    which it is not valid, in seconds since 1970. Programs in Go may write the numbers as floats.
-    """
+    """`exp` (expiry) and `nbf` (not before) are Unix times. Go programs may send floats."""
 
     username: str
     revision: int | float
@@ -44,22 +40,19 @@ class TokenClaims(msgspec.Struct, omit_defaults=True):
 
 
 class _AnyLengthHmac(HMACAlgorithm):
-    """HMAC with a secret of any length, as in etcd. If the secret is short, the member logs a
-    warning when it starts.
-    """
+    """HMAC that accepts a secret of any length, as etcd does. A short one is logged at startup."""
 
     def check_key_length(self, key: Any) -> None:
         return None
 
 
 class SignedTokens:
-    """Creates and checks the tokens of one signing method.
+    """Issues and verifies JWTs with one signing method.
 
-    `lasting` is False, because a token ends when users, roles or permissions change. Verified
-    claims are cached, because verifying a signature takes longer than serving a request.
+    Verified claims are cached, because verifying a signature takes longer than serving a request.
     """
 
-    lasting = False
+    survives_auth_changes = False
 
     def __init__(self, store: AuthStore, signing: Signing, wall: Callable[[], float]) -> None:
         self._store = store
@@ -73,9 +66,7 @@ class SignedTokens:
         self._cached_claims = lru_cache(_CACHED_TOKENS_MAX)(self._read)
 
     def sign(self, user: str, revision: int) -> str:
-        """Return a token for `user` at the auth revision `revision`. Raises VerifyOnly if there
-        is no private key.
-        """
+        """Issue a token at auth revision `revision`. Raises VerifyOnly without a private key."""
         signing = self._signing
         if signing.private is None:
             raise VerifyOnly
@@ -85,7 +76,7 @@ class SignedTokens:
         )
 
     def identify(self, token: str) -> Identity:
-        """Return the user of a token. Raises InvalidAuthToken or AuthOldRevision."""
+        """Return the token's user. Raises InvalidAuthToken or AuthOldRevision."""
         claims = self._cached_claims(token)
         if not claims.nbf <= self._wall() < claims.exp:
             raise InvalidAuthToken
@@ -96,7 +87,7 @@ class SignedTokens:
         return Identity(claims.username, int(claims.revision))
 
     def ahead(self, token: str) -> bool:
-        """Return whether the token has an auth revision that this member has not applied yet."""
+        """Whether this member has yet to apply the token's auth revision."""
         try:
             claims = self._cached_claims(token)
         except InvalidAuthToken:
@@ -104,9 +95,7 @@ class SignedTokens:
         return claims.revision > self._store.revision
 
     def _read(self, token: str) -> TokenClaims:
-        """Return the claims of a token. Raises InvalidAuthToken if its signature or its content
-        is wrong.
-        """
+        """Verify a token and return its claims. Raises InvalidAuthToken."""
         if len(token) > TOKEN_BYTES_MAX:
             raise InvalidAuthToken
         method = self._signing.method

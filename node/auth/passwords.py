@@ -1,10 +1,8 @@
-"""Passwords: hashes passwords with bcrypt, and compares passwords with hashes.
+"""Password hashing and verification with bcrypt.
 
-bcrypt is slow on purpose, so it runs in threads of its own. It releases the interpreter's lock, so
-the event loop can run at the same time. The answer for an unknown user takes as long as the answer
-for a wrong password. Otherwise clients could find out which users exist.
-
-The cost is bcrypt's measure of this slowness: a cost that is higher by one doubles the time.
+bcrypt is deliberately slow (each step of its cost doubles the time), so it runs in worker threads,
+where it releases the GIL. An unknown user takes as long to reject as a wrong password, so that
+timing does not reveal which users exist.
 """
 
 from __future__ import annotations
@@ -22,13 +20,11 @@ from esker.node.api.errors import InvalidArgument
 Result = TypeVar("Result")
 
 PASSWORD_BYTES_MAX = 72
-"""bcrypt reads only so many bytes of a password. Some versions of it ignore the other bytes
-without an error.
-"""
+"""bcrypt uses only this many bytes of a password, and some versions silently ignore the rest."""
 
 CLIENT_HASH_COST_MAX = 16
-"""The highest accepted cost of a hash that a client sends. A comparison at this cost takes about
-four seconds. It cannot be interrupted, and there are few threads.
+"""Maximum cost of a hash supplied by a client. Verifying at this cost ties up one of the few worker
+threads for about four seconds, and cannot be interrupted.
 """
 
 _WORKERS = 2
@@ -42,50 +38,45 @@ class Passwords:
 
     def __init__(self, cost: int) -> None:
         self._cost = cost
-        # A text in the form of a hash. No password has this hash.
-        self._impossible = b"$2b$%02d$" % cost + b"." * 53
+        # Well-formed, but not the hash of any password.
+        self._dummy_hash = b"$2b$%02d$" % cost + b"." * 53
         self._pool = ThreadPoolExecutor(_WORKERS, "esker-bcrypt")
 
     async def hash(self, password: str) -> bytes:
-        """Return a new hash with a new salt. Raises InvalidArgument for a password that is too
-        long.
-        """
+        """Hash a password with a fresh salt. Raises InvalidArgument if it is too long."""
         text = password.encode()
         if len(text) > PASSWORD_BYTES_MAX:
-            raise InvalidArgument(f"a password has at most {PASSWORD_BYTES_MAX} bytes")
+            raise InvalidArgument(f"password must be at most {PASSWORD_BYTES_MAX} bytes")
         return await self._run(lambda: bcrypt.hashpw(text, bcrypt.gensalt(self._cost)))
 
     async def matches(self, password: str, hashed: bytes) -> bool:
-        """Return whether `hashed` is the hash of `password`. An empty `hashed` stands for an
-        unknown user. Then the result is False, but takes the same time as a comparison.
+        """Whether `password` matches `hashed`. For an unknown user, pass an empty `hashed`: the
+        result is False, but takes just as long.
         """
         text = password.encode()
-        against = hashed or self._impossible
-        # bcrypt compares only the first bytes of a long password. They could be the password of the
-        # user, so a password that is too long never matches.
+        against = hashed or self._dummy_hash
+        # bcrypt truncates long passwords, and the truncated part might match. Reject them instead.
         fits = len(text) <= PASSWORD_BYTES_MAX
-        same = await self._run(lambda: _is_of(text[:PASSWORD_BYTES_MAX], against))
+        same = await self._run(lambda: _verify(text[:PASSWORD_BYTES_MAX], against))
         return same and fits and bool(hashed)
 
     def check_client_hash(self, hashed: bytes) -> None:
-        """Raise InvalidArgument for a hash that is not in bcrypt's format, or that takes too
-        long to compare.
-        """
+        """Raise InvalidArgument unless this is a bcrypt hash with an acceptable cost."""
         if not _HASH.fullmatch(hashed) or not 4 <= int(hashed[4:6]) <= CLIENT_HASH_COST_MAX:
             raise InvalidArgument(
-                f"a hash that is not bcrypt's, of cost 4 to {CLIENT_HASH_COST_MAX}"
+                f"hashed password must be a bcrypt hash with cost 4 to {CLIENT_HASH_COST_MAX}"
             )
 
     async def _run(self, work: Callable[[], Result]) -> Result:
         return await asyncio.get_running_loop().run_in_executor(self._pool, work)
 
     def close(self) -> None:
-        """Cancel the jobs that have not begun."""
+        """Cancel the jobs that have not started."""
         self._pool.shutdown(wait=False, cancel_futures=True)
 
 
-def _is_of(password: bytes, hashed: bytes) -> bool:
+def _verify(password: bytes, hashed: bytes) -> bool:
     try:
         return bcrypt.checkpw(password, hashed)
     except ValueError:
-        return False  # The text has the form of a hash, but bcrypt does not accept it.
+        return False  # It looks like a hash, but bcrypt rejects it.

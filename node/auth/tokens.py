@@ -1,14 +1,13 @@
-"""Simple tokens: a client that has logged in sends such a token with each request, instead of its
-password. A token has 16 random letters and a number. Members keep the tokens only in memory.
+"""Simple tokens, which a client sends with each request after logging in. They live only in memory.
 
-    dQwKvXcYbZnMaSpE.1742     the letters, a dot, the index of the entry that logged the user in
+    dQwKvXcYbZnMaSpE.1742     a secret of 16 random letters, and the index of the login's entry
 
-An entry is one record of the replicated log. The member that has checked the password chooses the
-letters and proposes an entry with their digest (SHA-256). Every member that applies this entry can
-then recognise the token. The index tells a member whether it has applied the entry already.
+The member that verified the password picks the secret and proposes an entry with its SHA-256
+digest, so every member that applies the entry recognizes the token. The index tells a member
+whether it has applied that entry yet.
 
-A member deletes a token that it has not received for some time, the TTL. So if a client always uses
-the same member, the other members no longer recognise its token after a while, as in etcd.
+Each member expires a token that it has not seen for the TTL. As in etcd, if a client always uses
+the same member, the others eventually forget its token.
 """
 
 from __future__ import annotations
@@ -28,21 +27,18 @@ if TYPE_CHECKING:
     from esker.node.apply.auth_store import AuthStore
 
 _LETTERS = 16
-_TEXT = re.compile(rf"([A-Za-z]{{{_LETTERS}}})\.(\d{{1,19}})", re.ASCII)
+_TOKEN = re.compile(rf"([A-Za-z]{{{_LETTERS}}})\.(\d{{1,19}})", re.ASCII)
 _SWEEP_MAX = 1000
 
 
 class SimpleTokens:
-    """The tokens that this member knows, by digest and index.
+    """The tokens that this member knows, by (digest, index).
 
-    - `lasting`: a token stays valid when roles or permissions change.
-    - `_known`: the user of each token, and the time at which the token is deleted. All tokens have
-      the same TTL, so the times ascend.
-    - `applied()`: returns the index of the newest applied entry. This member knows the tokens of
-      all entries up to this index.
+    - `_known`: each token's user and expiry time. All have the same TTL, so the times ascend.
+    - `applied()`: the applied index. This member has seen every token issued up to it.
     """
 
-    lasting = True
+    survives_auth_changes = True
 
     def __init__(
         self,
@@ -58,18 +54,16 @@ class SimpleTokens:
         self._known: OrderedDict[tuple[bytes, int], tuple[Identity, float]] = OrderedDict()
 
     def admit(self, user: str, digest: bytes, index: int) -> None:
-        """Add the token of a login: the entry at `index` has logged `user` in, and `digest` is
-        the digest of the letters.
-        """
-        self._keep((digest, index), Identity(user, self._store.revision))
+        """Record the token issued to `user` by the entry at `index`."""
+        self._refresh((digest, index), Identity(user, self._store.revision))
 
-    def _keep(self, key: tuple[bytes, int], login: Identity) -> None:
+    def _refresh(self, key: tuple[bytes, int], login: Identity) -> None:
         self._known[key] = (login, self._now() + self._ttl_seconds)
         self._known.move_to_end(key)
 
     def identify(self, token: str) -> Identity:
-        """Return the user of a token. Raises InvalidAuthToken."""
-        text = _TEXT.fullmatch(token)
+        """Return the token's user. Raises InvalidAuthToken."""
+        text = _TOKEN.fullmatch(token)
         if text is None:
             raise InvalidAuthToken
         key = digest_of(text[1]), int(text[2])
@@ -80,16 +74,16 @@ class SimpleTokens:
         if deadline <= self._now() or not self._store.is_login_valid(*login):
             del self._known[key]
             raise InvalidAuthToken
-        self._keep(key, login)
+        self._refresh(key, login)
         return Identity(login.user, self._store.revision)
 
     def ahead(self, token: str) -> bool:
-        """Return whether the token names an entry that this member has not applied yet."""
-        text = _TEXT.fullmatch(token)
+        """Whether this member has yet to apply the entry that issued the token."""
+        text = _TOKEN.fullmatch(token)
         return text is not None and int(text[2]) > self._applied()
 
     def sweep(self) -> None:
-        """Delete expired tokens, a limited number at a time."""
+        """Delete a bounded number of expired tokens."""
         now = self._now()
         for _ in range(min(_SWEEP_MAX, len(self._known))):
             key, (_, deadline) = next(iter(self._known.items()))
@@ -103,12 +97,10 @@ class SimpleTokens:
 
 
 def new_token_secret() -> str:
-    """Return random letters for a token."""
+    """Return the random part of a new token."""
     return "".join(secrets.choice(string.ascii_letters) for _ in range(_LETTERS))
 
 
-def digest_of(letters: str) -> bytes:
-    """Return the digest of the letters. The log and the memory contain only the digest, so that
-    the token cannot be read there.
-    """
-    return hashlib.sha256(letters.encode()).digest()
+def digest_of(secret: str) -> bytes:
+    """Hash a token's secret. Only the digest is stored, so the log and memory leak no tokens."""
+    return hashlib.sha256(secret.encode()).digest()

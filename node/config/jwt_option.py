@@ -32,7 +32,7 @@ class Signing:
     ttl_seconds: float = TTL_SECONDS
 
     @property
-    def guessable(self) -> bool:
+    def weak_secret(self) -> bool:
         """Whether the HMAC secret is shorter than the hash, and so too weak (RFC 7518, 3.2)."""
         return self.method in HMAC_METHODS and 8 * len(self.private) < int(self.method[2:])
 

@@ -1,20 +1,17 @@
-"""LeaseClock: the leader measures the time of all leases, renews them, and revokes the expired
-leases.
+"""The leader's lease clock: renews leases and revokes the expired ones.
 
-    elected ─► first entry of the new term applied ─► the clock runs ─► another member leads
+    elected ─► first entry of the new term applied ─► clock runs ─► leadership lost
                                                           │
-                  a lease expires ─► a read proves that this member still leads ─► revoke (log)
+                    a lease expires ─► a read index confirms leadership ─► revoke (log)
 
-Grants and revokes are entries of the log. A renewal is not: it only changes a time in the leader's
-memory. So the next leader does not know the renewals, and gives each lease its full time (TTL)
-again. For long leases this would be too much. From time to time the leader therefore writes to the
-log how much time they have left. Such an entry is a checkpoint.
+Grants and revokes go through the log. A renewal only updates a deadline in the leader's memory, so
+a new leader resets every lease to its full TTL. That would extend long leases too much, so the
+leader periodically checkpoints their remaining TTL to the log.
 
-The next leader may have renewed a lease that this member believes to be expired. So an entry that
-ends or shortens a lease names the term of the leader that proposed it, and has no effect in any
-other term.
+A newer leader may have renewed a lease that this member considers expired. Every entry that expires
+or shortens a lease therefore carries its proposer's term, and has no effect in any other term.
 
-A beat is the regular check for expired leases, 20 times a second.
+A beat is the check for expired leases, which runs 20 times a second.
 """
 
 from __future__ import annotations
@@ -38,26 +35,24 @@ log = logging.getLogger("esker.leases")
 
 _BEAT_SECONDS = 0.05
 _REVOKES_MAX = 50
-"""The largest number of revokes that wait for their answer. With 20 beats a second, at most 1000
-leases are revoked in a second.
-"""
+"""Maximum revokes in flight. At 20 beats a second, this allows 1000 revokes a second."""
 _CHECKPOINT_MS = 500
 _CHECKPOINTS_MAX = 500
-"""Every 500 ms the leader writes the checkpoints that are due, at most 500 in one entry."""
+"""Every 500 ms the leader proposes the checkpoints that are due, at most 500 per entry."""
 _LATE_HEARTBEATS, _LATE_MS = 3, 150
-"""If the process did not run for so many heartbeats or milliseconds, whichever is longer, the
-cluster may have elected another leader meanwhile.
+"""If the process stalls for this many heartbeats or milliseconds, whichever is longer, another
+leader may have been elected.
 """
 _LONG_PAUSE_MS = 1000
 
 
 class RunningTime:
-    """The time in ms, by a clock that stands still during long pauses of this process. No client
-    can renew its lease while the process does not run, so all leases live longer by such a pause.
+    """A millisecond clock that skips long pauses of this process. Clients cannot renew during a
+    pause, so it must not count against their leases.
 
-    - `pauses`: how many pauses of the process were noticed, also short ones.
-    - `_beat_at`: the newest time at which this process was certainly running.
-    - `_stood_ms`: how long this clock has stood still.
+    - `pauses`: the number of pauses detected, short ones included.
+    - `_beat_at`: the last time the process was known to be running.
+    - `_skipped_ms`: the total time skipped.
 
     `on_long_pause(ms)` is called after each long pause.
     """
@@ -65,51 +60,49 @@ class RunningTime:
     def __init__(
         self, seconds: Callable[[], float], late_ms: int, on_long_pause: Callable[[int], None]
     ) -> None:
-        """`seconds()` reads a clock that never goes back."""
+        """`seconds()` reads a monotonic clock."""
         self.pauses = 0
         self._seconds = seconds
         self._late_ms = late_ms
         self._on_long_pause = on_long_pause
-        self._stood_ms = 0
+        self._skipped_ms = 0
         self._beat_at = int(seconds() * 1000)
 
     def now(self) -> int:
-        now = int(self._seconds() * 1000) - self._stood_ms
+        now = int(self._seconds() * 1000) - self._skipped_ms
         gap = now - self._beat_at
         if gap <= self._late_ms:
             return now
         self.pauses += 1
         if gap > _LONG_PAUSE_MS:
-            self._stood_ms += gap
+            self._skipped_ms += gap
             self._on_long_pause(gap)
         else:
             self._beat_at = now
         return self._beat_at
 
     def beat(self) -> int:
-        """Return the time. Call this regularly while the process runs."""
+        """Record that the process is running, and return the time. Call regularly."""
         self._beat_at = self.now()
         return self._beat_at
 
     def turn_back(self, ms: int) -> None:
-        """Give all leases `ms` more, because their clients could not renew them."""
-        self._stood_ms += ms
+        """Extend all leases by `ms`, during which clients could not renew them."""
+        self._skipped_ms += ms
         self._beat_at -= ms
 
 
 class LeaseClock:
-    """Measures the time of all leases while this member is the leader.
+    """Tracks the time of all leases while this member is the leader.
 
-    - `term`: the term that this member was elected for; 0 while another member leads.
-    - `expiry`: the times of all leases. It is empty until the first entry of `term` is applied,
-      because only then does this member know everything that earlier leaders decided.
-    - `changed`: an event for callers that wait for a change. When the leader changes or the clock
-      starts, this event is set, and a new event takes its place.
-    - `_ended`: by lease, the event that renewals of an expired lease wait for. It is set when the
-      lease is revoked, or when it is no longer certain that the lease has expired.
-    - `_proved_pauses`: how many pauses of the process had happened when a majority last confirmed
-      that this member is the leader.
-    - `_revoking`: how many leases are being revoked.
+    - `term`: the term in which this member leads, or 0.
+    - `expiry`: the lease deadlines. Empty until the first entry of `term` is applied, because only
+      then does this member know everything that earlier leaders committed.
+    - `changed`: set, and replaced by a new event, when the leader changes or the clock starts.
+    - `_ended`: per expired lease, an event that its renewals wait on. It is set when the lease is
+      revoked, or when its expiry is no longer certain.
+    - `_proved_pauses`: the pause count when a quorum last confirmed this member's leadership.
+    - `_revoking`: the number of revokes in flight.
     """
 
     def __init__(
@@ -136,11 +129,11 @@ class LeaseClock:
         replica.role_observers.append(self.role_changed)
         replica.term_observers.append(self.term_applied)
 
-    # -- changes of the leader
+    # -- leader changes
 
     def role_changed(self, leads: bool, term: int) -> None:
-        """Stop the clock, unless this member is still the leader of the same term. If it was
-        elected for a new term, `term_applied` starts the clock again.
+        """Stop the clock unless this member still leads the same term. After an election win,
+        `term_applied` restarts it.
         """
         if self.term and not (leads and term == self.term):
             run_in_slices(self.expiry.demote())
@@ -149,9 +142,7 @@ class LeaseClock:
         self._announce_change()
 
     def term_applied(self, term: int) -> None:
-        """Start the clock, if this member was elected for `term`: the first entry of `term` is
-        applied.
-        """
+        """The first entry of `term` is applied: start the clock if this member leads that term."""
         if term != self.term or self.expiry.leading:
             return
         begun = self.now()
@@ -160,8 +151,8 @@ class LeaseClock:
         self._promote(LongWork(self.expiry.promote(leases, begun, extend)), term, begun)
 
     def _promote(self, work: LongWork[None], term: int, begun: int) -> None:
-        """Enter the leases into `expiry`, some of them in each turn of the event loop. The leases
-        do not age meanwhile, because clients cannot renew them yet.
+        """Load the leases into `expiry`, one slice per loop iteration. They do not age meanwhile,
+        because clients cannot renew them yet.
         """
         if term != self.term:
             return
@@ -169,7 +160,7 @@ class LeaseClock:
             asyncio.get_running_loop().call_soon(self._promote, work, term, begun)
             return
         self._time.turn_back(self.now() - begun)
-        log.info("counting the time of leases", extra={"leases": len(self.expiry), "term": term})
+        log.info("started tracking lease expiry", extra={"leases": len(self.expiry), "term": term})
         self._announce_change()
 
     def _announce_change(self) -> None:
@@ -177,9 +168,7 @@ class LeaseClock:
         self.changed = asyncio.Event()
 
     def _release_ended(self) -> None:
-        """Wake the renewals that wait for the revoke of an expired lease. They check again
-        whether the lease has expired.
-        """
+        """Wake the renewals that are waiting for a revoke, so that they recheck their leases."""
         for ended in self._ended.values():
             ended.set()
         self._ended.clear()
@@ -201,12 +190,12 @@ class LeaseClock:
 
     def _paused(self, ms: int) -> None:
         if self.expiry.leading:
-            log.warning("leases live longer by a pause of this process", extra={"ms": ms})
+            log.warning("the process was paused; extending all leases", extra={"ms": ms})
             self._release_ended()
 
     @property
     def _doubtful(self) -> bool:
-        """Whether the process has paused since the newest proof that this member is the leader."""
+        """Whether the process has paused since its leadership was last confirmed."""
         return self._time.pauses != self._proved_pauses
 
     async def run(self) -> None:
@@ -216,7 +205,7 @@ class LeaseClock:
             self.beat()
 
     def beat(self) -> None:
-        """Revoke expired leases, and write checkpoints when it is time for them."""
+        """Revoke expired leases, and propose any checkpoints that are due."""
         now = self._time.beat()
         if self.expiry.leading:
             self._revoke_expired(now)
@@ -225,8 +214,8 @@ class LeaseClock:
                 self._write_checkpoints(now)
 
     def _revoke_expired(self, now: int) -> None:
-        """Prove that this member is still the leader, and then revoke the expired leases. If a
-        revoke fails, it is tried again after the request timeout.
+        """Confirm leadership, then revoke the expired leases. A failed revoke is retried after the
+        request timeout.
         """
         retry_ms = int(self._consensus.request_timeout * 1000)
         found = self.expiry.expired(now, _REVOKES_MAX - self._revoking, retry_ms)
@@ -234,8 +223,8 @@ class LeaseClock:
 
         def proved(error: object) -> None:
             for number in found:
-                sure = error is None and term == self.term
-                if sure and self.expiry.standing(number, self.now()) is Standing.EXPIRED:
+                confirmed = error is None and term == self.term
+                if confirmed and self.expiry.standing(number, self.now()) is Standing.EXPIRED:
                     self._consensus.propose(LeaseExpireRequest(number, term), revoked, CLUSTER)
                 else:
                     self._revoking -= 1
@@ -243,7 +232,7 @@ class LeaseClock:
         def revoked(result: object) -> None:
             self._revoking -= 1
             if isinstance(result, Exception):
-                log.debug("a lease was not revoked", extra={"error": repr(result)})
+                log.debug("failed to revoke lease", extra={"error": repr(result)})
             else:
                 self.expired_total += 1
 
@@ -252,25 +241,23 @@ class LeaseClock:
             self._consensus.linearizable(proved)
 
     def _write_checkpoints(self, now: int) -> None:
-        """Write to the log how much time the long leases have left. If this fails, the next
-        checkpoints of these leases contain the right time.
+        """Checkpoint the remaining TTL of long leases. A failure needs no retry, because the next
+        checkpoint supersedes it.
         """
 
         def written(result: object) -> None:
             if isinstance(result, Exception):
-                log.debug("lease checkpoints were not written", extra={"error": repr(result)})
+                log.debug("failed to checkpoint leases", extra={"error": repr(result)})
 
         checkpoints = self.expiry.checkpoints(now, _CHECKPOINTS_MAX)
         if checkpoints:
             request = LeaseCheckpointRequest(checkpoints, self.term)
             self._consensus.propose(request, written, CLUSTER)
 
-    # -- renewals and remaining times
+    # -- renewal
 
     def renew_now(self, number: int) -> int | None:
-        """Renew a lease and return its TTL, if this member can do so without waiting. Otherwise
-        return None and change nothing.
-        """
+        """Renew a lease and return its TTL, or return None if that would require waiting."""
         now = self.now()
         ttl = None if self._doubtful else self.expiry.renew(number, now)
         if ttl is not None:
@@ -278,9 +265,7 @@ class LeaseClock:
         return ttl
 
     async def renew(self, number: int) -> int:
-        """Renew a lease and return its TTL. Return 0 if the lease does not exist. Raises
-        NotLeader.
-        """
+        """Renew a lease and return its TTL, or 0 if it does not exist. Raises NotLeader."""
         all_known = False
         while True:
             ttl = self.renew_now(number)
@@ -293,7 +278,7 @@ class LeaseClock:
             elif standing is Standing.EXPIRED:
                 await self._ended.setdefault(number, asyncio.Event()).wait()
             elif standing is Standing.CHECKPOINTED:
-                await self._take_back_checkpoints(number)
+                await self._clear_checkpoints(number)
             elif standing is Standing.UNKNOWN:
                 if all_known:
                     return 0
@@ -301,9 +286,7 @@ class LeaseClock:
                 all_known = True
 
     async def prove(self) -> None:
-        """Return when the clock runs and this member has proved that it is the leader. Raises
-        NotLeader.
-        """
+        """Wait until the clock is running and leadership is confirmed. Raises NotLeader."""
         await self._running()
         await self._prove()
         if not self.expiry.leading:
@@ -316,18 +299,17 @@ class LeaseClock:
             await self.changed.wait()
 
     async def _prove(self) -> None:
-        """Prove with a linearizable read that this member is the leader. If `term` is still the
-        same after the read, this member was the leader until now, and it knows all leases that
-        were granted before the read.
+        """Confirm leadership with a linearizable read. If `term` is unchanged afterwards, this
+        member has led until now, and knows every lease granted before the read.
         """
         term, pauses = self.term, self._time.pauses
         await wait_for_result(self._consensus.linearizable)
         if term == self.term:
             self._proved_pauses = pauses
 
-    async def _take_back_checkpoints(self, number: int) -> None:
-        """Delete the checkpoints of a lease from the replicated state before the lease is
-        renewed. Otherwise the next leader would give the lease less than its TTL.
+    async def _clear_checkpoints(self, number: int) -> None:
+        """Clear a lease's replicated checkpoint before renewing it. Otherwise the next leader would
+        give it less than its TTL.
         """
         written = self.expiry.written(number)
         request = LeaseCheckpointRequest([LeaseCheckpoint(number)], self.term)

@@ -1,8 +1,7 @@
-"""Leases: renews leases and returns how much time they have left. A client can ask any member for
-this.
+"""Serves lease keep-alive and time-to-live requests on any member.
 
-Only the leader measures the time of leases (`node.lease.expiry`), and answers from its memory.
-Every other member asks the leader on behalf of the client.
+Only the leader tracks lease time (`expiry`), and it responds from memory. Other members forward the
+request to it.
 """
 
 from __future__ import annotations
@@ -26,13 +25,11 @@ from esker.raft.core.types import NONE
 from esker.raft.net.transport import CallFailed, PeerUnavailable
 
 BATCH_MAX = 256
-"""The largest number of renewals in one question to the leader."""
+"""Maximum renewals in one RPC to the leader."""
 
 _RETRY_SECONDS = 0.1
-_ASK_AGAIN = (errors.NotLeader, errors.NoLeader, PeerUnavailable, CallFailed)
-"""After these errors nothing has changed, and the cluster may soon have a new leader. So ask
-again.
-"""
+_RETRYABLE = (errors.NotLeader, errors.NoLeader, PeerUnavailable, CallFailed)
+"""These errors leave the state unchanged, and there may soon be a new leader."""
 
 
 class Renewal(msgspec.Struct):
@@ -40,9 +37,7 @@ class Renewal(msgspec.Struct):
 
 
 class Renewed(msgspec.Struct):
-    """The TTLs of the renewed leases, in the order of the question; 0 for a lease that does not
-    exist.
-    """
+    """The renewed leases' TTLs, in request order; 0 for a lease that does not exist."""
 
     TTLs: list[int]
 
@@ -52,20 +47,18 @@ class TimeToLiveRequest(msgspec.Struct):
 
 
 class TimeToLiveReply(msgspec.Struct):
-    """The time that a lease has left, and the time that it was granted for. Both are in seconds.
-    A `TTL` of -1 means that the lease does not exist.
-    """
+    """The remaining and granted TTLs in seconds. `TTL` is -1 if the lease does not exist."""
 
     TTL: int
     granted_ttl: int = 0
 
 
 class Leases:
-    """Answers the requests about leases that do not go through the log.
+    """Serves the lease requests that bypass the log.
 
-    - `clock`: measures the time of leases while this member is the leader.
-    - `ttl_min`: the shortest TTL of a lease, in seconds. It is one and a half election timeouts,
-      because a client cannot renew its lease during an election.
+    - `clock`: tracks lease time while this member is the leader.
+    - `ttl_min`: the minimum TTL in seconds. It is 1.5 election timeouts, because clients cannot
+      renew during an election.
     """
 
     def __init__(
@@ -77,80 +70,79 @@ class Leases:
         *,
         seconds: Callable[[], float],
     ) -> None:
-        """`seconds()` reads a clock that never goes back."""
+        """`seconds()` reads a monotonic clock."""
         self.clock = LeaseClock(config, consensus, replica, seconds)
         self.ttl_min = -(-3 * config.election_timeout // 2000)
         self._consensus = consensus
         self._lessor = replica.applier.lessor
         self._peer_rpc = peer_rpc
         self._election_seconds = config.election_timeout / 1e3
-        peer_rpc.answer(PeerMethod.LEASE_RENEW, Renewal, partial(self._serve, self._renewed))
+        peer_rpc.answer(PeerMethod.LEASE_RENEW, Renewal, partial(self._serve, self._handle_renew))
         peer_rpc.answer(
-            PeerMethod.LEASE_TIME_TO_LIVE, TimeToLiveRequest, partial(self._serve, self._time_left)
+            PeerMethod.LEASE_TIME_TO_LIVE,
+            TimeToLiveRequest,
+            partial(self._serve, self._handle_time_left),
         )
 
-    async def renew(self, numbers: Sequence[int]) -> list[int]:
-        """Renew at most BATCH_MAX leases. Return their TTLs, with 0 for a lease that does not
-        exist.
+    async def renew(self, lease_ids: Sequence[int]) -> list[int]:
+        """Renew up to BATCH_MAX leases and return their TTLs; 0 for a lease that does not exist.
 
         Raises NoLeader, RequestTimedOut, and the errors of a linearizable read.
         """
-        question = Renewal(list(numbers))
-        answer = await self._ask_leader(PeerMethod.LEASE_RENEW, question, Renewed, self._renewed)
-        return answer.TTLs
+        request = Renewal(list(lease_ids))
+        response = await self._call_leader(
+            PeerMethod.LEASE_RENEW, request, Renewed, self._handle_renew
+        )
+        return response.TTLs
 
-    async def time_left(self, number: int) -> TimeToLiveReply:
-        """Return how much time a lease has left by the leader's clock. Raises the same errors as
-        `renew`.
-        """
-        question = TimeToLiveRequest(number)
+    async def time_left(self, lease_id: int) -> TimeToLiveReply:
+        """Return a lease's remaining time by the leader's clock. Raises like `renew`."""
+        request = TimeToLiveRequest(lease_id)
         kind = PeerMethod.LEASE_TIME_TO_LIVE
-        return await self._ask_leader(kind, question, TimeToLiveReply, self._time_left)
+        return await self._call_leader(kind, request, TimeToLiveReply, self._handle_time_left)
 
     def soonest_first(self) -> Steps[list[int]]:
-        """Return the ids of all leases in steps. The leader returns them in the order in which they
-        expire.
-        """
+        """Collect all lease IDs in steps. On the leader they are sorted by expiry."""
         expiry = self.clock.expiry
         return expiry.soonest_first() if expiry.leading else self._lessor.soonest_first()
 
-    # -- the leader's answers
+    # -- handlers on the leader
 
-    async def _renewed(self, question: Renewal) -> Renewed:
-        return Renewed([await self.clock.renew(number) for number in question.IDs])
+    async def _handle_renew(self, request: Renewal) -> Renewed:
+        return Renewed([await self.clock.renew(lease_id) for lease_id in request.IDs])
 
-    async def _time_left(self, question: TimeToLiveRequest) -> TimeToLiveReply:
-        number, clock = question.ID, self.clock
+    async def _handle_time_left(self, request: TimeToLiveRequest) -> TimeToLiveReply:
+        lease_id, clock = request.ID, self.clock
         await clock.prove()
         now = clock.now()
-        if clock.expiry.standing(number, now) is Standing.UNKNOWN:
+        if clock.expiry.standing(lease_id, now) is Standing.UNKNOWN:
             return TimeToLiveReply(-1)
-        granted = self._lessor.get(number).TTL
-        return TimeToLiveReply(clock.expiry.remaining(number, now), granted)
+        granted = self._lessor.get(lease_id).TTL
+        return TimeToLiveReply(clock.expiry.remaining(lease_id, now), granted)
 
-    # -- questions to the leader
+    # -- RPCs to the leader
 
-    async def _ask_leader(
+    async def _call_leader(
         self,
         kind: PeerMethod,
-        question: Question,
-        answer: type[Answer],
-        here: Callable[[Question], Awaitable[Answer]],
+        request: Question,
+        response_type: type[Answer],
+        handler: Callable[[Question], Awaitable[Answer]],
     ) -> Answer:
-        """Return the leader's answer to `question`. If this member is the leader, `here`
-        answers. If the leader changes before it has answered, ask the new leader.
+        """Send `request` to the leader, or pass it to `handler` if that is this member. Retry when
+        the leader changes.
         """
         consensus = self._consensus
         try:
             async with asyncio.timeout(consensus.request_timeout):
                 while True:
                     changed, leader = self.clock.changed, consensus.leader
-                    with suppress(*_ASK_AGAIN):
+                    with suppress(*_RETRYABLE):
                         if self.clock.term:
-                            return await here(question)
+                            return await handler(request)
                         if leader not in (NONE, consensus.member_id):
                             return await self._peer_rpc.ask(
-                                leader, kind, question, answer, self._election_seconds
+                                leader, kind, request, response_type, self._election_seconds
                             )
                     with suppress(TimeoutError):
                         async with asyncio.timeout(_RETRY_SECONDS):
@@ -161,13 +153,11 @@ class Leases:
             raise errors.RequestTimedOut from None
 
     async def _serve(
-        self, here: Callable[[Question], Awaitable[Answer]], question: Question
+        self, handler: Callable[[Question], Awaitable[Answer]], request: Question
     ) -> Answer:
-        """Return the answer of `here`, or raise CallFailed before the member that has asked stops
-        waiting.
-        """
+        """Run `handler` for a peer, and raise CallFailed before that peer would time out."""
         try:
             async with asyncio.timeout(self._election_seconds):
-                return await here(question)
+                return await handler(request)
         except (errors.ApplyError, TimeoutError) as error:
             raise CallFailed(repr(error)) from error

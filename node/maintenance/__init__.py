@@ -1,1 +1,5 @@
-"""Long operations on the database: defragmentation, hashes, snapshots, corruption checks."""
+"""Long-running database maintenance.
+
+operations        defragmentation, hashes, and copies for `snapshot save`
+corruption_check  compares hashes between members and raises the CORRUPT alarm
+"""

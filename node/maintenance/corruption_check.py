@@ -1,23 +1,20 @@
-"""Corruption checks: compare the data of the members. All members must hold the same data, but a
-damaged disk or a bug can change the data of one member without any error.
+"""Detects members whose data has silently diverged because of a bad disk or a bug.
 
-Each member computes a hash of its rows up to one revision (`mvcc.hash_kv`), and one member compares
-the hashes. Two hashes can be compared if they have the same revision and the same compact revision,
-which is the revision up to which old history was deleted. There are three checks. All are off by
-default, because a hash reads every row:
+Each member hashes its rows up to a given revision (`mvcc.hash_kv`), and one member compares the
+results. Hashes are comparable only if both the revision and the compact revision match. All three
+checks are off by default, because a hash reads every row:
 
-    initial         made by each member before it serves clients; it stops if it differs
-    periodic        made by the leader, for the present state of all members
-    compact hash    made by the leader, for the state just before a compaction
+    initial       run by each member before it serves clients; it exits on a mismatch
+    periodic      run by the leader, on the current state
+    compact hash  run by the leader, on the state just before a compaction
 
-For the compact hash check, each member hashes the history at the start of each compaction, and
-keeps the hash. So the comparison does not depend on later writes and compactions.
+For the last one, every member hashes its history at the start of each compaction and keeps the
+result, so later writes and compactions do not affect the comparison.
 
-The leader raises a CORRUPT alarm for each member that differs from the majority of all members. If
-no hash has a majority, nothing shows which member is wrong. Then the alarm has the member id 0. If
-a member does not answer, or does not have the revision, the check ignores that member and writes
-this to its log output. A wrong address in the settings causes no false alarm, because the transport
-refuses connections to members of other clusters.
+The leader raises a CORRUPT alarm for each member that disagrees with the majority. If no hash has a
+majority, the culprit is unknown and the alarm has member ID 0. A member that does not respond or
+lacks the revision is logged and skipped. A misconfigured peer URL cannot cause a false alarm,
+because the transport rejects members of other clusters.
 """
 
 from __future__ import annotations
@@ -47,24 +44,22 @@ from esker.raft.net.transport import CallFailed, PeerUnavailable
 
 log = logging.getLogger("esker.corruption")
 
-_ASK_SECONDS = 60.0
-"""How long a peer may take to answer. It has to read all its rows."""
+_HASH_TIMEOUT_SECONDS = 60.0
+"""How long a peer may take to respond. It has to read all its rows."""
 _CONNECT_SECONDS = 3.0
-"""How long a starting member tries to reach a peer. The peer may be starting, too."""
+"""How long a starting member retries a peer, which may be starting too."""
 _RETRY_SECONDS = 0.1
 _UNHASHABLE = (Compacted, FutureRevision, SnapshotExpired)
 
 
 class CorruptMember(BootstrapError):
-    """Raised at the start of a member whose data differ from the data of another member. It must
-    not serve clients.
-    """
+    """The initial check found that this member's data differs from a peer's. It must not serve."""
 
 
 class HashRequest(msgspec.Struct):
-    """Asks a member for the hash of its data up to `revision`.
+    """Requests the hash of a member's data up to `revision`.
 
-    The revision of a compaction has one hash from before it and another from after it.
+    A compaction's revision has one hash from before the compaction and another from after it.
     `compact_revision` selects the one that the caller can compare.
     """
 
@@ -73,11 +68,10 @@ class HashRequest(msgspec.Struct):
 
 
 class HashReply(msgspec.Struct):
-    """The answer to a HashRequest.
+    """The response to a HashRequest.
 
-    `hash` is None if the member cannot read that revision. `compact_revision` is the compact
-    revision at the time of the hash. `current_rev` and `compact_rev` are the newest revision and
-    the compact revision at the time of the answer, which can be later.
+    `hash` is None if the member cannot read that revision. `compact_revision` belongs to the hash.
+    `current_rev` and `compact_rev` are as of the response, which may be later.
     """
 
     hash: int | None
@@ -87,11 +81,11 @@ class HashReply(msgspec.Struct):
 
 
 class Comparison(NamedTuple):
-    """The result of asking all members.
+    """The result of querying all members.
 
-    - `hashes`: the hash of each member that could be compared, by member id; also of this member.
+    - `hashes`: the comparable hashes by member ID, including this member's.
     - `ahead`: the members that report a newer revision than this leader has.
-    - `complete`: whether `hashes` has all members.
+    - `complete`: whether `hashes` covers every member.
     """
 
     hashes: dict[int, int]
@@ -100,10 +94,9 @@ class Comparison(NamedTuple):
 
 
 class CorruptionCheck:
-    """Runs the checks that this member has to make, and computes the hashes that other members ask
-    for.
+    """Runs this member's checks, and serves its peers' hash requests.
 
-    - `_checked_to`: the revision of the newest compaction whose hashes were compared.
+    - `_checked_to`: the revision of the last compaction whose hashes were compared.
     """
 
     def __init__(
@@ -123,10 +116,10 @@ class CorruptionCheck:
         self._peer_rpc = peer_rpc
         self._loop = asyncio.get_running_loop()
         self._checked_to = 0
-        peer_rpc.answer(PeerMethod.HASH_KV, HashRequest, self._answer)
+        peer_rpc.answer(PeerMethod.HASH_KV, HashRequest, self._handle_hash)
 
     async def run(self) -> None:
-        """Run the checks that the settings ask for, until the task is cancelled."""
+        """Run the configured periodic checks until cancelled."""
         config = self._config
         async with asyncio.TaskGroup() as tasks:
             if config.corrupt_check_time:
@@ -137,28 +130,26 @@ class CorruptionCheck:
     # -- the checks
 
     async def check_at_start(self) -> None:
-        """Compare the data of this member with the data of the other members. Raises
-        CorruptMember if any other member has different data.
-        """
+        """Run the initial check. Raises CorruptMember if any peer has different data."""
         own = await self._hash(0)
         if own is None:
             return
-        compared = await self._compare(own, patience=_CONNECT_SECONDS)
+        compared = await self._compare(own, retry_seconds=_CONNECT_SECONDS)
         others = {member: value for member, value in compared.hashes.items() if value != own.hash}
         if others:
             raise CorruptMember(
-                f"the data of this member differ at revision {own.revision} from those of"
+                f"this member's data at revision {own.revision} differs from that of"
                 f" {', '.join(f'{member:x}' for member in others)} (hash {own.hash}, theirs"
-                f" {', '.join(map(str, others.values()))}). If most others agree with each other,"
+                f" {', '.join(map(str, others.values()))}). If most of the others agree,"
                 " remove this member, empty its data directory, and add it again"
             )
         log.info(
-            "this member's data are those of the others",
+            "initial corruption check passed",
             extra={"rev": own.revision, "compared": len(compared.hashes) - 1},
         )
 
     async def check_now(self) -> None:
-        """Make the periodic check, if this member is the leader."""
+        """Run the periodic check, if this member is the leader."""
         if not self._consensus.is_leader:
             return
         own = await self._hash(0)
@@ -172,10 +163,10 @@ class CorruptionCheck:
         self._alarm([*suspects, *compared.ahead], own)
 
     async def check_compactions(self) -> None:
-        """Compare the hashes of the newest compaction that all members have finished. Each
-        compaction is compared once.
+        """Compare the hashes of the latest compaction that all members have finished, unless that
+        has been done already.
         """
-        # Copy the list: another compaction may finish while the other members are asked.
+        # Copy the list: another compaction may finish while we wait for the peers.
         for own in reversed(list(self._replica.store.compaction_hashes)):
             if not self._consensus.is_leader or own.revision <= self._checked_to:
                 return
@@ -191,90 +182,92 @@ class CorruptionCheck:
             if self._alarms.raised(member, AlarmType.CORRUPT):
                 continue
             where = {"rev": own.revision, "compacted": own.compact_revision}
-            log.error("members hold different data", extra={"member": f"{member:x}", **where})
+            log.error("data inconsistency detected", extra={"member": f"{member:x}", **where})
             request = AlarmRequest(AlarmAction.ACTIVATE, member, AlarmType.CORRUPT)
-            self._consensus.propose(request, _log_refusal, CLUSTER)
+            self._consensus.propose(request, _log_alarm_failure, CLUSTER)
 
     # -- hashes
 
     async def _hash(self, revision: int, compact_revision: int | None = None) -> HashKV | None:
-        """Return the hash of this member's data up to `revision` (0: the newest). Return None if
-        a compaction or a snapshot has removed that revision, or if it does not exist yet.
+        """Hash this member's data up to `revision` (0: the latest). Return None if that revision is
+        in the future, or was removed by a compaction or snapshot.
         """
         try:
             return await self._database.hash_kv(revision, compact_revision)
         except _UNHASHABLE as error:
-            log.info("not hashed", extra={"rev": revision, "error": str(error)})
+            log.info("cannot hash this revision", extra={"rev": revision, "error": str(error)})
             return None
 
-    async def _answer(self, question: HashRequest) -> HashReply:
-        if question.revision < 1:
-            raise CallFailed(f"revision {question.revision} has no hash")
-        value = await self._hash(question.revision, question.compact_revision)
+    async def _handle_hash(self, request: HashRequest) -> HashReply:
+        if request.revision < 1:
+            raise CallFailed(f"revision {request.revision} has no hash")
+        value = await self._hash(request.revision, request.compact_revision)
         store = self._replica.store
         if value is None:
             return HashReply(None, 0, store.current_rev, store.compact_rev)
         return HashReply(value.hash, value.compact_revision, store.current_rev, store.compact_rev)
 
-    # -- asking the other members
+    # -- querying peers
 
-    async def _compare(self, own: HashKV, patience: float = 0.0) -> Comparison:
-        """Ask all other members for their hash. Try for `patience` seconds to reach each of
-        them.
-        """
+    async def _compare(self, own: HashKV, retry_seconds: float = 0.0) -> Comparison:
+        """Collect the peers' hashes, retrying unreachable peers for `retry_seconds` seconds."""
         own_id = self._consensus.member_id
         others = [each.ID for each in self._members.list() if own_id != each.ID]
-        answered = await asyncio.gather(*(self._ask(each, own, patience) for each in others))
-        answers = dict(zip(others, answered, strict=True))
+        results = await asyncio.gather(
+            *(self._request_hash(each, own, retry_seconds) for each in others)
+        )
+        replies = dict(zip(others, results, strict=True))
         hashes = {own_id: own.hash}
-        for member, answer in answers.items():
-            if answer is not None and answer.hash is not None:
-                if answer.compact_revision == own.compact_revision:
-                    hashes[member] = answer.hash
+        for member, reply in replies.items():
+            if reply is not None and reply.hash is not None:
+                if reply.compact_revision == own.compact_revision:
+                    hashes[member] = reply.hash
                 else:
-                    log.info("not comparable", extra={"peer": f"{member:x}", "rev": own.revision})
-        return Comparison(hashes, await self._ahead(answers), len(hashes) == len(others) + 1)
+                    fields = {"peer": f"{member:x}", "rev": own.revision}
+                    log.info("skipping a peer with a different compact revision", extra=fields)
+        return Comparison(hashes, await self._ahead(replies), len(hashes) == len(others) + 1)
 
-    async def _ahead(self, answers: Mapping[int, HashReply | None]) -> list[int]:
-        """Return the members that are ahead of the log: they reported a newer revision or
-        compact revision than this leader has after a linearizable read. Such a revision cannot
-        come from the log that all members share.
+    async def _ahead(self, replies: Mapping[int, HashReply | None]) -> list[int]:
+        """Return the members that reported a newer revision or compact revision than this leader
+        has after a linearizable read. Such a revision cannot have come from the shared log.
         """
         if not self._consensus.is_leader:
             return []
         try:
             await wait_for_result(self._consensus.linearizable)
         except errors.ApplyError as error:
-            log.info("no longer sure to lead", extra={"error": repr(error)})
+            log.info("failed to confirm leadership", extra={"error": repr(error)})
             return []
         store = self._replica.store
         return [
             member
-            for member, answer in answers.items()
-            if answer is not None
-            and (answer.current_rev > store.current_rev or answer.compact_rev > store.compact_rev)
+            for member, reply in replies.items()
+            if reply is not None
+            and (reply.current_rev > store.current_rev or reply.compact_rev > store.compact_rev)
         ]
 
-    async def _ask(self, member: int, own: HashKV, patience: float) -> HashReply | None:
+    async def _request_hash(
+        self, member: int, own: HashKV, retry_seconds: float
+    ) -> HashReply | None:
         calls = self._peer_rpc
-        question = HashRequest(own.revision, own.compact_revision)
-        deadline = self._loop.time() + patience
+        request = HashRequest(own.revision, own.compact_revision)
+        deadline = self._loop.time() + retry_seconds
         while True:
             try:
                 return await calls.ask(
-                    member, PeerMethod.HASH_KV, question, HashReply, _ASK_SECONDS
+                    member, PeerMethod.HASH_KV, request, HashReply, _HASH_TIMEOUT_SECONDS
                 )
             except (PeerUnavailable, CallFailed) as error:
                 if self._loop.time() >= deadline:
                     fields = {"peer": f"{member:x}", "error": str(error)}
-                    log.warning("a member gives no hash and is passed over", extra=fields)
+                    log.warning("skipping a peer that returned no hash", extra=fields)
                     return None
             await asyncio.sleep(_RETRY_SECONDS)
 
 
 def differing(hashes: Mapping[int, int], members: int) -> list[int]:
-    """Return the members whose hash differs from the hash of the majority. `members` is the number
-    of all members. Return [0] if there is no majority.
+    """Return the members whose hash differs from the majority's, or [0] if there is no majority.
+    `members` is the cluster size.
 
         >>> differing({1: 5, 2: 5, 3: 6}, 3), differing({1: 5, 2: 6}, 3), differing({1: 5, 2: 5}, 3)
         ([3], [0], [])
@@ -291,9 +284,9 @@ def _comparable(one: HashKV, other: HashKV) -> bool:
     return (one.revision, one.compact_revision) == (other.revision, other.compact_revision)
 
 
-def _log_refusal(result: object) -> None:
+def _log_alarm_failure(result: object) -> None:
     if isinstance(result, Exception):
-        log.warning("the alarm was not raised", extra={"error": repr(result)})
+        log.warning("failed to raise the CORRUPT alarm", extra={"error": repr(result)})
 
 
 async def _every(interval_ms: int, check: Callable[[], Awaitable[None]]) -> None:

@@ -1,9 +1,4 @@
-"""Long work on the database of one member: defragment it, hash it, copy it. Operators and other
-members ask for it. It runs beside the event loop, so that clients do not have to wait.
-
-A view shows the database as it was at one moment, while later writes go on. To defragment is to
-rewrite the file without its unused pages.
-"""
+"""Defragments, hashes and copies the database in background threads, without blocking clients."""
 
 from __future__ import annotations
 
@@ -28,25 +23,21 @@ from esker.node.runtime.callbacks import wait_for_callback, wait_for_result
 log = logging.getLogger("esker.maintenance")
 
 HASHES_MAX = 2
-"""The number of hashes that are computed at the same time; further requests wait. Each hash
-needs a view of the database, and LMDB has few of them.
-"""
+"""Maximum concurrent hashes; further requests wait. Each needs one of LMDB's few reader slots."""
 COPIES_MAX = 4
-"""The largest number of copies for clients, finished or not, that exist at the same time. Each
-copy takes as much disk space as the database.
-"""
+"""Maximum copies for clients, finished or not. Each takes as much disk space as the database."""
 _HASH_ROWS = 1000
 _OWN_META = (b"consistentIndex", b"confState")
-"""Rows that record how far this member has applied the log. They can differ between two members
-with equal data, so the hash of the whole database leaves them out.
+"""Rows that record this member's position in the log. They can differ between members with equal
+data, so the whole-database hash skips them.
 """
 
 
 class MaintenanceOperations:
-    """Defragments, hashes and copies the database. None of this blocks the event loop.
+    """Defragments, hashes and copies the database without blocking the event loop.
 
-    - `_copying`: the number of copies that are being made.
-    - `_copies`: finished copies that are not deleted yet.
+    - `_copying`: the number of copies in progress.
+    - `_copies`: finished copies that have not been deleted yet.
     """
 
     def __init__(self, backend: LmdbBackend, replica: Replica) -> None:
@@ -63,30 +54,28 @@ class MaintenanceOperations:
         return self._backend.size()
 
     async def defragment(self) -> None:
-        """Copy all used pages to a new file, and replace the old file by it. Requests are served
-        meanwhile. Raises CopyFailed when the disk has no room, for instance.
+        """Rewrite the database file without its free pages, while still serving requests. Raises
+        CopyFailed, for example if the disk is full.
 
-        A second call waits for the first. So the request of an operator succeeds when the member
-        has just begun to defragment by itself.
-
-        The copy also waits for the compactions that this member has applied. Otherwise it would
-        contain the rows that they have not deleted yet, and the file would stay large.
+        Concurrent calls queue, so an operator's request succeeds even if an automatic
+        defragmentation has just started. Pending compactions finish first; otherwise the new file
+        would contain the rows that they are about to delete.
         """
         backend, compactor = self._backend, self._replica.compactor
         async with self._defragmenting:
             if not compactor.idle:
                 await wait_for_callback(compactor.barrier)
             before = backend.size().size
-            with _no_copy():
+            with _copy_errors():
                 await wait_for_result(backend.defragment)
             log.info("defragmented", extra={"before": before, "after": backend.size().size})
 
     async def hash_kv(self, revision: int, compact_revision: int | None = None) -> HashKV:
-        """Return the hash of the history up to `revision` (0: the newest). The hashes of two
-        members can be compared if both members have compacted up to the same revision.
+        """Hash the history up to `revision` (0: the latest). Two members' hashes are comparable if
+        they have the same compact revision.
 
-        As in etcd, the revision of a recent compaction keeps the hash that it had before. With
-        `compact_revision`, that hash is returned only if it has this compact revision.
+        As in etcd, the revision of a recent compaction keeps its pre-compaction hash. With
+        `compact_revision`, that hash is returned only if its compact revision matches.
         """
         store = self._replica.store
         for value in store.compaction_hashes:
@@ -101,42 +90,41 @@ class MaintenanceOperations:
             store = replica.store
             at = store.check_revision(revision)
             compacted = store.compact_rev
-            view = await self._view_of_now()
-            # The view may be later than `at`. But no compaction may have happened since, and the
-            # view must belong to this store: a snapshot replaces the rows before it replaces the
-            # store.
+            view = await self._current_view()
+            # The view may be newer than `at`, but there must have been no compaction since. It must
+            # also belong to this store: installing a snapshot replaces the rows before the store.
             replaced = replica.installing or replica.store is not store
             if store.compact_rev == compacted and not replaced:
                 break
             view.close()
         try:
             steps = store.hash_kv(view, at)
-            return await self._loop.run_in_executor(None, _last, steps)
+            return await self._loop.run_in_executor(None, _run_to_completion, steps)
         finally:
             view.close()
 
-    async def _view_of_now(self) -> View:
-        """Return a view that shows all entries applied so far, and perhaps a few later entries."""
+    async def _current_view(self) -> View:
+        """Return a view that includes at least every entry applied so far."""
         backend = self._backend
         await wait_for_callback(backend.force_commit)
         return backend.snapshot("hash")
 
     async def hash(self) -> int:
-        """Return the CRC-32 of all tables as of the newest commit to disk. Only tests can
-        compare it between members: under load, two members never commit after the same entry.
+        """Return the CRC-32 of all tables as of the last commit. Only tests can compare it between
+        members, because under load they commit at different entries.
         """
         async with self._hashing:
-            view = await self._view_of_now()
+            view = await self._current_view()
             try:
                 return await self._loop.run_in_executor(None, _hash_tables, view)
             finally:
                 view.close()
 
     async def open_copy(self) -> Copy:
-        """Return a copy of the present database without unused pages. The caller must close it.
+        """Return a defragmented copy of the current database. The caller must close it.
 
-        Raises TooManyRequests when there are COPIES_MAX copies already, and CopyFailed when the
-        disk has no room, for instance.
+        Raises TooManyRequests if COPIES_MAX copies exist, or CopyFailed, for example if the disk is
+        full.
         """
         backend = self._backend
         await wait_for_callback(backend.force_commit)
@@ -147,12 +135,11 @@ class MaintenanceOperations:
         copying = self._loop.run_in_executor(None, backend.open_copy)
         copying.add_done_callback(self._copied)
         try:
-            with _no_copy():
+            with _copy_errors():
                 return await asyncio.shield(copying)
         except asyncio.CancelledError:
-            # The client has closed its connection, but the thread still writes the copy. Delete the
-            # copy when it is finished.
-            copying.add_done_callback(_close_unwanted)
+            # The client has disconnected, but the thread is still writing. Delete the copy later.
+            copying.add_done_callback(_close_abandoned)
             raise
 
     def _copied(self, copying: asyncio.Future[Copy]) -> None:
@@ -162,24 +149,22 @@ class MaintenanceOperations:
 
 
 @contextmanager
-def _no_copy() -> Iterator[None]:
-    """Replace an error of the disk or the database by CopyFailed, which tells the client the
-    reason.
-    """
+def _copy_errors() -> Iterator[None]:
+    """Turn disk and database errors into CopyFailed, whose message reaches the client."""
     try:
         yield
     except (OSError, lmdb.Error, BackendFailed, CorruptionError) as error:
-        log.warning("no copy of the database", extra={"error": str(error)})
+        log.warning("failed to copy the database", extra={"error": str(error)})
         raise errors.CopyFailed(str(error)) from error
 
 
-def _close_unwanted(copying: asyncio.Future[Copy]) -> None:
+def _close_abandoned(copying: asyncio.Future[Copy]) -> None:
     if not copying.cancelled() and copying.exception() is None:
         copying.result().close()
 
 
-def _last(steps: Iterator[HashKV | None]) -> HashKV:
-    """Run all steps of a hash, and return its result. Call this in a thread of the pool."""
+def _run_to_completion(steps: Iterator[HashKV | None]) -> HashKV:
+    """Run a hash to completion. Blocks, so call it in a worker thread."""
     result = None
     for result in steps:  # noqa: B007
         pass

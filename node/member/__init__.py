@@ -1,1 +1,9 @@
-"""Builds a member from its parts, runs it, and shuts it down."""
+"""Builds a member from its parts, runs it, and shuts it down. In reading order:
+
+build        opens the disk and the network, and creates the replica and the Raft driver
+parts        creates the objects that serve requests
+client_port  creates the services and the server in front of them
+run          starts and stops everything, with `shutdown` and `step_down`
+metrics      what /metrics reports
+seams        the disk, network and randomness, which the simulation replaces
+"""

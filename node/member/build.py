@@ -1,8 +1,7 @@
-"""Opening: reads the disk of a member, and creates the member from its parts.
+"""Opens a member's data directory and assembles the member.
 
-This module exists because the order matters: settings and certificates, disk, store and apply
-module, network, raft, services. When `open_member` returns, the member has not sent anything yet,
-and serves no clients.
+The order matters: certificates, disk, store and applier, network, Raft, services. When
+`open_member` returns, the member has sent no Raft messages and is not serving clients.
 """
 
 from __future__ import annotations
@@ -46,34 +45,34 @@ from esker.raft.net.tcp_transport import TcpTransport
 from esker.raft.wal.thread import WalThread
 
 _MAP_BYTES_MIN = 128 << 30
-"""The smallest limit for the size of the database, whatever the quota is.
+"""Minimum LMDB map size, whatever the quota.
 
-A member applies committed writes even if they exceed its quota. If a write from the log did not fit
-into the database, this member would stop, and would stop again after every start. The limit uses
-addresses, but no disk space and no memory. During a defragmentation the member needs these
-addresses twice. They still fit into the 39 bits of address that small machines have.
+Committed writes are applied even if they exceed the quota. If one did not fit in the map, the
+member would crash, and crash again on every restart. The map uses address space, but no disk or
+memory. Defragmentation needs two maps, which still fit in the 39-bit address space of small
+machines.
 """
 _MAP_BYTES_MAX = 16 << 40
-"""The largest limit for the size of the database. Some operators write "no quota" as a very
-large number, but a process has only 128 TiB of addresses.
+"""Maximum LMDB map size. Some operators use a huge quota to mean "none", but a process has only
+128 TiB of address space.
 """
 
 
 async def open_member(config: NodeConfig, seams: Seams, shutdown: Shutdown) -> RunningMember:
-    """Open the member that `config` describes, or create it.
+    """Open the member that `config` describes, creating it if needed.
 
-    Raises OSError, BootstrapError, CorruptWal or another error when that is not possible.
+    Raises OSError, BootstrapError or CorruptWal, among others.
     """
     asyncio.get_running_loop().set_exception_handler(partial(_unhandled, shutdown))
     config = with_auto_tls(config)
-    return await _Opening(config, seams, shutdown).member()
+    return await _Builder(config, seams, shutdown).member()
 
 
 def _unhandled(
     shutdown: Shutdown, loop: asyncio.AbstractEventLoop, context: dict[str, Any]
 ) -> None:
-    """Handle an error of a callback that no task waits for. An AssertionError means that the
-    state of the member is wrong, so it stops the member. Other errors are only logged.
+    """Handle an exception that no task awaits. An AssertionError means corrupt state and stops the
+    member. Anything else is logged.
     """
     error = context.get("exception")
     if isinstance(error, AssertionError):
@@ -82,8 +81,8 @@ def _unhandled(
         loop.default_exception_handler(context)
 
 
-class _Opening:
-    """The steps that create a member."""
+class _Builder:
+    """The steps of `open_member`."""
 
     def __init__(self, config: NodeConfig, seams: Seams, shutdown: Shutdown) -> None:
         self._config = config
@@ -95,8 +94,7 @@ class _Opening:
 
     async def member(self) -> RunningMember:
         config, seams = self._config, self._seams
-        # Read the certificates first. If they cannot be read, the start fails before it has written
-        # anything.
+        # Load the certificates first, so that a bad one fails startup before anything is written.
         tls, sockets = client_listener(config), peer_sockets(config)
         opener = Opener(
             seams.disk,
@@ -157,7 +155,7 @@ class _Opening:
         return backend
 
     async def _restore(self, opened: Opened) -> Replica:
-        """Read the state from the database. Other tasks can run meanwhile."""
+        """Load the state from the database, yielding to other tasks."""
         backend, hit = opened.backend, self._seams.hit
         store = Store(backend, hit=hit)
         for _ in store.restore():
@@ -194,15 +192,12 @@ class _Opening:
     def _join_raft(
         self, opened: Opened, replica: Replica, transport: TcpTransport
     ) -> tuple[Parts, WalThread]:
-        """Connect raft's driver with the replica, the log and the transport, and create the
-        other parts.
-        """
+        """Wire the Raft driver to the replica, the WAL and the transport, and create the rest."""
         config, seams, histograms = self._config, self._seams, self._histograms
         identity, loop = opened.identity, self._loop
 
         def wal_failed(error: BaseException) -> None:
-            # Stop the driver before anything else: it must not acknowledge entries that are not on
-            # disk.
+            # Stop the driver first: it must not acknowledge entries that are not on disk.
             driver.fail(error)
 
         wal: WalThread = seams.wal_thread(

@@ -1,8 +1,8 @@
-"""Parts: the objects of one member that serve requests, and the function that creates them.
+"""The objects that serve a member's requests, and `compose`, which creates them.
 
-Each object gets only the few other objects that it uses, in its constructor. `compose` is the only
-function that knows all of them. `node.member.build` opens the disk and the network for them,
-`node.member.client_port` creates the services that use them, and `node.member.run` runs them.
+Each object gets only its own dependencies, through its constructor; only `compose` knows them all.
+`build` opens the disk and the network for them, `client_port` creates the services on top, and
+`run` runs them.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ from esker.raft.net.tcp_transport import TcpTransport
 class Parts(NamedTuple):
     """The objects that the API, /metrics and the health checks use.
 
-    `log_bytes()` returns how many bytes this process has written to the log.
+    `log_bytes()` returns the bytes that this process has written to the WAL.
     """
 
     config: NodeConfig
@@ -72,7 +72,7 @@ class Parts(NamedTuple):
     space_diagnosis: SpaceDiagnosis
 
     def sweep(self) -> None:
-        """Answer or close everything whose deadline has passed. Call this every 50 ms."""
+        """Expire everything whose deadline has passed. Call every 50 ms."""
         self.consensus.sweep()
         self.reader.answers.sweep()
         self.access.sweep()
@@ -80,7 +80,7 @@ class Parts(NamedTuple):
         self.replica.backend.poll()
 
     def stop(self) -> None:
-        """Refuse new requests, and answer the waiting requests with an error."""
+        """Reject new requests, and fail the pending ones."""
         self.passwords.close()
         self.consensus.stop()
         self.reader.answers.refuse_all(errors.Stopped())
@@ -157,7 +157,7 @@ def compose(
 
 
 def _policy(config: NodeConfig, replica: Replica, quota: Quota) -> Policy | None:
-    """Return the policy of the automatic compaction, or None if it is off."""
+    """Return the auto-compaction policy, or None if auto-compaction is disabled."""
     mode, retention = config.compaction
     if mode == "space" and retention:
         return BySpace(

@@ -1,9 +1,8 @@
-"""Member: runs one member, from the start of raft to the end of its last task.
+"""Runs a member, from starting Raft to the end of its last task.
 
-A member starts raft, tells the cluster its name and client URLs, and then serves clients. To stop,
-it hands its leadership over, and then does the same steps in the reverse order. Every long-lived
-task belongs to one task group, so an error in any task stops the member. `node.member.build`
-creates the member.
+A member starts Raft, publishes its name and client URLs, and then serves clients. To stop, it
+transfers leadership and undoes those steps in reverse. All long-lived tasks share one task group,
+so an error in any of them stops the member.
 """
 
 from __future__ import annotations
@@ -31,7 +30,7 @@ _PUBLISH_WAIT_SECONDS = 5.0
 
 
 class RunningMember:
-    """One member of the cluster. `run` returns after `shutdown.stop()`, and raises the error after
+    """A cluster member. `run` returns after `shutdown.stop()`, and raises after
     `shutdown.fail(error)`.
     """
 
@@ -47,9 +46,7 @@ class RunningMember:
         jitter: Callable[[int], int],
         guard_files: Callable[[], Coroutine[Any, Any, None]],
     ) -> None:
-        """`port` accepts clients, with the certificates of `tls`. `jitter(n)` returns a random
-        number below `n`.
-        """
+        """`port` accepts clients, using `tls`. `jitter(n)` returns a random number below `n`."""
         self.parts = parts
         self._wal = wal
         self._port = port
@@ -61,9 +58,7 @@ class RunningMember:
         self._published = asyncio.Event()
 
     async def run(self, serving: Callable[[], None] = lambda: None) -> None:
-        """Take part in the cluster and serve clients until the member has to stop. Call `serving`
-        when the member accepts clients.
-        """
+        """Run until shutdown. Call `serving` once the member accepts clients."""
         parts, shutdown = self.parts, self._shutdown
         self._wal.start()
         await parts.driver.start()
@@ -74,9 +69,9 @@ class RunningMember:
                 if shutdown.error is None:
                     members = parts.replica.applier.members
                     await self._step_down.hand_over(parts.consensus, members, parts.driver)
-                    # Stop the watches only now. This ends the waiting requests for locks and
-                    # elections, and each of them then proposes to delete its key. During the
-                    # transfer of the leadership the leader would drop these proposals.
+                    # Stop watches only now. That fails pending lock and election requests, which
+                    # then propose deleting their keys, and a leader drops proposals while it
+                    # transfers leadership.
                     parts.watches.stop()
                     await self._port.stop()
                 for task in running:
@@ -114,11 +109,10 @@ class RunningMember:
             self._port.sweep()
 
     async def _serve_clients(self, serving: Callable[[], None]) -> None:
-        """Accept clients as soon as the cluster knows this member's name and client URLs.
+        """Start accepting clients once this member's name and client URLs are published.
 
-        Without a quorum the cluster cannot learn them. Then the member accepts clients after a few
-        seconds, because it can still answer some requests. A member that was removed accepts no
-        clients.
+        Publishing needs a quorum. Without one, start after a few seconds anyway, because some
+        requests can still be served. A removed member never accepts clients.
         """
         parts, config = self.parts, self.parts.config
         try:

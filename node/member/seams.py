@@ -1,8 +1,7 @@
-"""Seams: the functions and classes through which a member uses the disk, the network and random
-numbers, in one value.
+"""A member's access to the disk, the network and randomness, bundled in one value.
 
-The defaults use the real disk and the real network. A simulation passes other functions and
-classes, and so runs the same member without a disk and a network.
+The defaults are the real ones. The simulation substitutes its own, and so runs the same member code
+without a disk or a network.
 """
 
 from __future__ import annotations
@@ -29,14 +28,14 @@ from esker.raft.wal.wal import Wal
 
 
 class Seams(NamedTuple):
-    """The replaceable functions and classes. Most fields have the name of their default.
+    """The injectable dependencies. Most fields are named after their default.
 
-    - `hit(name)`: is called at each failpoint (`node.runtime.failpoint`).
+    - `hit(name)`: called at each failpoint (`node.runtime.failpoint`).
     - `jitter(n)`: returns a random number below `n`.
-    - `copy_state(backend)`: returns a copy of the state for a peer. It blocks.
-    - `faults(path, snapshot)`: returns the faults of a received state. It blocks, too.
+    - `copy_state(backend)`: copies the database for a peer. Blocks.
+    - `faults(path, snapshot)`: lists the problems with a received database. Blocks.
     - `port`: accepts clients.
-    - `settle`: is called once, when all parts of the member exist.
+    - `settle`: called once, after the member is built.
     """
 
     hit: Callable[[str], None]

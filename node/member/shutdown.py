@@ -1,8 +1,7 @@
-"""Shutdown: tells the parts of a member that the member has to stop, and keeps the error that is
-the reason.
+"""The member's shutdown signal, and the error that triggered it, if any.
 
-Any part can report an error that the member cannot survive. The member waits for this report or for
-a signal, and then stops in a fixed order.
+Any part can report a fatal error. The member waits for that or for a signal, and then stops in a
+fixed order.
 """
 
 from __future__ import annotations
@@ -17,17 +16,14 @@ from esker.raft.wal.replay import WalError
 
 log = logging.getLogger("esker.member")
 
-_OUTSIDE = (OSError, WalError, BackendFailed, CorruptMember)
-"""Errors of the disk, the network or the data. They are logged without their stack trace, which
-would not help the operator.
-"""
+_EXTERNAL_ERRORS = (OSError, WalError, BackendFailed, CorruptMember)
+"""Disk, network and data errors. They are logged without a traceback, which would not help."""
 
 
 class Shutdown:
-    """Whether the member has to stop, and why.
+    """Whether the member must stop, and why.
 
-    `begun` is set when the member has to stop. `error` is the first reported error. It is None
-    while the member runs, and after a signal.
+    `begun` is set when shutdown starts. `error` is the first fatal error, or None if there is none.
     """
 
     def __init__(self) -> None:
@@ -35,13 +31,13 @@ class Shutdown:
         self.begun = asyncio.Event()
 
     def stop(self) -> None:
-        """Ask the member to stop in order, without an error."""
+        """Request a graceful shutdown."""
         self.begun.set()
 
     def fail(self, error: BaseException) -> None:
-        """Stop the member because of an error that it cannot survive."""
+        """Shut down because of a fatal error."""
         if self.error is None:
             self.error = error
-            trace = None if isinstance(error, _OUTSIDE) else error
-            log.critical("the member stops", exc_info=trace, extra={"error": logs.reason(error)})
+            trace = None if isinstance(error, _EXTERNAL_ERRORS) else error
+            log.critical("stopping on error", exc_info=trace, extra={"error": logs.reason(error)})
         self.begun.set()

@@ -1,6 +1,5 @@
-"""StepDown: the steps that a member takes before it stops. A leader hands its leadership over,
-so that clients need not wait for an election. A member that was removed from the cluster goes on
-for a while, so that the other members learn of the removal.
+"""The last steps before a shutdown. A leader transfers leadership, so that clients need not wait
+for an election. A removed member lingers, so that its peers learn of the removal.
 """
 
 from __future__ import annotations
@@ -30,56 +29,53 @@ _TRANSFER_SECONDS = 2.0
 class StepDown:
     """Stops this member after its removal from the cluster.
 
-    A member learns from the log that it is removed. It must not stop at once. Another member may
-    not know yet that the removal is committed, or may have lost this knowledge in a crash, and can
-    learn it from the messages of this member. So this member stops when another member says that it
-    is removed, or after a while.
+    A member that applies its own removal must not stop immediately. A peer may not know yet that
+    the removal is committed, or may have forgotten it in a crash, and needs this member's messages
+    to find out. So the member stops when a peer confirms the removal, or after a timeout.
 
-    - `_timer`: stops the member after that while. It is None until the log removes this member.
-    - `_told`: whether another member has said that this member is removed.
+    - `_timer`: that timeout; None until the removal is applied.
+    - `_confirmed`: a peer has confirmed the removal, or the timeout has passed.
     """
 
     def __init__(self, config: NodeConfig, shutdown: Shutdown) -> None:
         elections = _WAIT_ELECTIONS * config.election_timeout / 1e3
         self._wait_seconds = max(_WAIT_SECONDS, elections)
         self._shutdown = shutdown
-        self._told = False
+        self._confirmed = False
         self._timer: asyncio.TimerHandle | None = None
 
     @property
     def begun(self) -> bool:
-        """Whether the log has removed this member. Then it no longer serves clients."""
+        """Whether this member has applied its own removal, and so no longer serves clients."""
         return self._timer is not None
 
     def removed_by_log(self) -> None:
-        """Start the timer that stops this member, because this member has applied its own
-        removal.
-        """
+        """This member has applied its own removal: start the timeout."""
         if self._timer is None:
             loop = asyncio.get_running_loop()
             self._timer = loop.call_later(self._wait_seconds, self.removed_by_peer)
 
     def removed_by_peer(self) -> None:
-        """Stop this member, because another member says that it is removed, or because the timer
-        has ended.
-        """
-        log.error("this member was removed from the cluster and stops")
-        self._told = True
+        """A peer has confirmed the removal, or the timeout has passed: stop."""
+        log.error("this member was removed from the cluster; stopping")
+        self._confirmed = True
         self._shutdown.stop()
 
     async def hand_over(self, consensus: Consensus, members: Members, driver: RaftDriver) -> None:
-        """Make another voter the leader, so that clients need not wait for an election.
+        """Transfer leadership to another voter, so that clients need not wait for an election.
 
-        A removed leader does not choose the next leader. The chosen member would need the vote of
-        this member, which may have stopped by then. So a removed leader waits until it is no longer
-        the leader. By then the other members know of its removal.
+        A removed leader does not pick a successor, which would need the vote of a member that may
+        be gone by then. Instead it waits until it has lost leadership, which means that its peers
+        know of the removal.
         """
 
         def is_removed_leader() -> bool:
-            return consensus.is_leader and (self._told or members.is_removed(consensus.member_id))
+            return consensus.is_leader and (
+                self._confirmed or members.is_removed(consensus.member_id)
+            )
 
         if not await wait_until_true(lambda: not is_removed_leader(), _TRANSFER_SECONDS):
-            log.warning("stopping as leader: the others do not answer")
+            log.warning("stopping as leader: peers are not responding")
             return
         target = driver.successor() if consensus.is_leader else NONE
         if target == NONE:
@@ -88,7 +84,9 @@ class StepDown:
             async with asyncio.timeout(_TRANSFER_SECONDS):
                 await consensus.transfer_leadership(target)
         except (errors.ApplyError, TimeoutError) as error:
-            log.warning("stopping as leader", extra={"error": repr(error)})
+            log.warning(
+                "stopping as leader: leadership transfer failed", extra={"error": repr(error)}
+            )
 
     def close(self) -> None:
         if self._timer is not None:

@@ -1,1 +1,8 @@
-"""Joining, reconfiguring, and keeping track of the other members."""
+"""Cluster membership at runtime. The replicated member list is in `node.apply.members`.
+
+join         how a member without data finds its cluster
+publish      announces this member's name and client URLs
+peers        which members to connect to, even when the local log is stale
+reconfigure  add, remove, promote and update, with quorum safety checks
+forward      calls other members on behalf of a client
+"""

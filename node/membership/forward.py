@@ -1,4 +1,4 @@
-"""Asks other members on behalf of a client that can reach only this one, such as a browser."""
+"""Calls other members on behalf of a client that can reach only this one, such as a browser."""
 
 from __future__ import annotations
 
@@ -13,34 +13,33 @@ from esker.raft.net.transport import CallFailed, PeerUnavailable
 
 
 class MemberForwarder:
-    """The questions without content that members ask each other for their clients."""
+    """Sends and serves the argument-less RPCs that members forward for their clients."""
 
     def __init__(self, members: Members, peer_rpc: PeerRpc) -> None:
         self._members = members
         self._peer_rpc = peer_rpc
 
     async def ask(
-        self, member: int, kind: PeerMethod, answer: type[Answer], seconds: float
+        self, member: int, kind: PeerMethod, response_type: type[Answer], seconds: float
     ) -> Answer:
-        """Return the answer of `member`.
+        """Call `member` and return its response.
 
-        Raises MemberNotFound if the cluster has no such member, and MemberUnreachable if the member
-        does not answer within `seconds`, or refuses.
+        Raises MemberNotFound, or MemberUnreachable if the call fails or takes over `seconds`.
         """
         if self._members.get(member) is None:
             raise errors.MemberNotFound
         try:
-            return await self._peer_rpc.ask(member, kind, EmptyMessage(), answer, seconds)
+            return await self._peer_rpc.ask(member, kind, EmptyMessage(), response_type, seconds)
         except (PeerUnavailable, CallFailed) as error:
-            raise errors.MemberUnreachable(f"member {member:x} does not answer: {error}") from error
+            raise errors.MemberUnreachable(f"member {member:x} is unreachable: {error}") from error
 
     def answer(self, kind: PeerMethod, handler: Callable[[], Awaitable[Any]]) -> None:
-        """Use `handler()` to answer all questions of this kind."""
+        """Register `handler` for this RPC."""
 
-        async def answer(_question: EmptyMessage) -> Any:
+        async def serve(_request: EmptyMessage) -> Any:
             try:
                 return await handler()
             except errors.ApplyError as error:
                 raise CallFailed(str(error)) from error
 
-        self._peer_rpc.answer(kind, EmptyMessage, answer)
+        self._peer_rpc.answer(kind, EmptyMessage, serve)

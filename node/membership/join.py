@@ -1,12 +1,10 @@
-"""Joining: a member without data asks the other members, before it starts, whether it belongs to
-their cluster.
+"""Before its first start, a member without data asks its peers whether it belongs to their cluster.
 
-A member that joins a running cluster learns its own id and the id of the cluster from the members
-in its settings.
+A member that joins a running cluster learns its member ID and the cluster ID this way.
 
-A member that was part of the cluster and has lost its disk must not start again with the same id.
-It may have voted, and it may have acknowledged entries, but it no longer knows this. So the start
-is refused. An operator has to remove the member and add it again, as a new member with a new id.
+A member that has lost its disk must not come back under its old ID, because it has forgotten its
+votes and the entries it acknowledged. Startup fails, and the operator has to remove the member and
+add it again under a new ID.
 """
 
 from __future__ import annotations
@@ -27,15 +25,13 @@ from esker.raft.net.sockets import PeerUrl, Sockets, listen
 
 log = logging.getLogger("esker.joining")
 
-_ANSWER_SECONDS = 1.0
-_TRIES = 20
-_PAUSE_SECONDS = 0.5
+_TIMEOUT_SECONDS = 1.0
+_ATTEMPTS = 20
+_RETRY_SECONDS = 0.5
 
 
-class Found(NamedTuple):
-    """The id and the members of a running cluster, as described by the member with the newest
-    log.
-    """
+class RunningCluster(NamedTuple):
+    """A running cluster, as described by the member with the most recent log."""
 
     cluster: int
     members: list[Member]
@@ -43,9 +39,9 @@ class Found(NamedTuple):
     def member_at(self, urls: set[str], token: str) -> Member | None:
         """Return the member that has one of these peer URLs, or None.
 
-        The id of a first member is computed from its first URLs. So this also finds a first member
-        that had these URLs when the cluster was new, and has other URLs now. If no URL is equal,
-        the names of hosts are resolved, because an operator may have added an IP address.
+        An initial member's ID is derived from its original URLs, so it is found even if its URLs
+        have changed since. As a last resort host names are resolved, because the operator may have
+        added the member by IP address.
         """
         first_id = new_id(urls, token)
         for each in self.members:
@@ -55,8 +51,8 @@ class Found(NamedTuple):
         return next((each for each in self.members if same_addresses(own, each.peerURLs)), None)
 
 
-class _Refusal(asyncio.Protocol):
-    """Closes each connection at once. The other member tries again."""
+class _AbortConnection(asyncio.Protocol):
+    """Aborts every connection. The peer will retry."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         assert isinstance(transport, asyncio.Transport)
@@ -64,18 +60,18 @@ class _Refusal(asyncio.Protocol):
 
 
 async def find_cluster(config: NodeConfig, sockets: Sockets) -> MemberIdentity | None:
-    """Return the identity of this member in a running cluster. Return None when this member has
-    data already, or when it is a member of a new cluster.
+    """Return this member's identity in a running cluster, or None if it already has data or is
+    bootstrapping a new cluster.
 
-    Raises BootstrapError when this member does not belong to the cluster, or when it has lost its
-    data. Raises OSError when a member without data cannot listen for its peers.
+    Raises BootstrapError if the member is not in the cluster or has lost its data, and OSError if
+    it cannot listen on its peer URLs.
     """
     if os.path.exists(Directories.of(config).wal):  # noqa: ASYNC240 - nothing is served yet
         return None
     for url in config.listen_peer_urls:
-        # Find a wrong address now. The first start writes the peer URLs of all members to the data
-        # directory, so a later start with the right address would not replace the wrong one.
-        (await listen(sockets, PeerUrl.parse(url), _Refusal)).close()
+        # Catch a wrong address now. The first start persists every member's peer URLs, so fixing
+        # the flag afterwards would have no effect.
+        (await listen(sockets, PeerUrl.parse(url), _AbortConnection)).close()
     own = set(config.initial_cluster[config.name])
     token = config.initial_cluster_token
     others = [
@@ -85,9 +81,9 @@ async def find_cluster(config: NodeConfig, sockets: Sockets) -> MemberIdentity |
         if not own.intersection(urls)
     ]
     if config.initial_cluster_state == "new":
-        older = await _ask(others, sockets)
-        if older is not None:
-            _refuse_lost(config, older, older.member_at(own, token))
+        existing = await _discover(others, sockets)
+        if existing is not None:
+            _reject_lost_data(config, existing, existing.member_at(own, token))
         return None
     found = await _wait_for_cluster(others, sockets, own, token)
     member = found.member_at(own, token)
@@ -96,7 +92,7 @@ async def find_cluster(config: NodeConfig, sockets: Sockets) -> MemberIdentity |
             f"cluster {found.cluster:x} has no member with the peer URLs"
             f" {', '.join(sorted(own))}: add it first, with `eskerctl member add`"
         )
-    _refuse_lost(config, found, member)
+    _reject_lost_data(config, found, member)
     known = {url for each in found.members for url in each.peerURLs}
     unknown = sorted(
         url
@@ -105,49 +101,49 @@ async def find_cluster(config: NodeConfig, sockets: Sockets) -> MemberIdentity |
     )
     if unknown:
         raise BootstrapError(
-            f"--initial-cluster names {', '.join(unknown)}, which no member of cluster"
-            f" {found.cluster:x} has; its members have {', '.join(sorted(known))}"
+            f"--initial-cluster lists {', '.join(unknown)}, but cluster {found.cluster:x} has no"
+            f" such peer URL; its members are at {', '.join(sorted(known))}"
         )
     log.info("joining", extra={"cluster": f"{found.cluster:x}", "member": f"{member.ID:x}"})
     peers = [(each.ID, each.peerURLs) for each in found.members]
     return MemberIdentity(member.ID, found.cluster, token, peers)
 
 
-async def _wait_for_cluster(urls: list[str], sockets: Sockets, own: set[str], token: str) -> Found:
-    """Return the cluster at `urls` as soon as it has a member at `own`. Return it without this
-    member after the last try. Raises BootstrapError if no member has answered.
+async def _wait_for_cluster(
+    urls: list[str], sockets: Sockets, own: set[str], token: str
+) -> RunningCluster:
+    """Poll `urls` until the cluster has a member at `own`, or the attempts run out, and return the
+    cluster either way. Raises BootstrapError if no member ever responded.
     """
     found = None
-    for _ in range(_TRIES):
-        found = await _ask(urls, sockets) or found
+    for _ in range(_ATTEMPTS):
+        found = await _discover(urls, sockets) or found
         if found is not None and found.member_at(own, token) is not None:
             return found
-        await asyncio.sleep(_PAUSE_SECONDS)
+        await asyncio.sleep(_RETRY_SECONDS)
     if found is None:
         raise BootstrapError(
-            "--initial-cluster-state is existing, but no member answers at"
+            "--initial-cluster-state is existing, but no member responds at"
             f" {', '.join(urls) or 'any other URL of --initial-cluster'}"
         )
     return found
 
 
-async def _ask(urls: list[str], sockets: Sockets) -> Found | None:
-    """Ask the members at all URLs, and return the newest description of the cluster. The log of
-    some members may be old.
-    """
-    answers = await discover(urls, sockets, seconds=_ANSWER_SECONDS)
-    described = [(read_description(answer.description), answer.cluster) for answer in answers]
+async def _discover(urls: list[str], sockets: Sockets) -> RunningCluster | None:
+    """Query all URLs and return the most recent description, since some members may be lagging."""
+    replies = await discover(urls, sockets, seconds=_TIMEOUT_SECONDS)
+    described = [(read_description(reply.description), reply.cluster) for reply in replies]
     if not described:
         return None
     newest, cluster = max(described, key=lambda each: each[0].index)
-    return Found(cluster, newest.members)
+    return RunningCluster(cluster, newest.members)
 
 
-def _refuse_lost(config: NodeConfig, found: Found, member: Member | None) -> None:
+def _reject_lost_data(config: NodeConfig, found: RunningCluster, member: Member | None) -> None:
     if member is not None and member.name:
         raise BootstrapError(
             f"member {member.ID:x} ({member.name}) of cluster {found.cluster:x} has started"
-            f" before, but {config.data_dir} is empty: its data are lost, and with them what it"
-            " promised. Remove it (`eskerctl member remove`), add it again (`eskerctl member add`),"
+            f" before, but {config.data_dir} is empty. It cannot safely rejoin without its data."
+            " Remove it (`eskerctl member remove`), add it again (`eskerctl member add`),"
             " and start it with --initial-cluster-state=existing"
         )

@@ -1,11 +1,9 @@
-"""Peers: the other members, to which this member connects. It implements
-`raft.net.transport.Membership`.
+"""The set of peers to connect to. Implements `raft.net.transport.Membership`.
 
-This member finds the members and their URLs in the log. But its log may be old, if the member did
-not run for a while. Perhaps the cluster has new members since, or members have new URLs, and only
-these members can send it the missing entries. So the members send each other a description: the
-list of members, and the index of the log entry that it belongs to. This member uses a description
-as long as its own log has not reached that index.
+The member list normally comes from the log, but after downtime the local log is stale: the only
+members that can send the missing entries may be new, or have new URLs. Members therefore exchange a
+`Description`: their member list and the log index it reflects. A member uses a received description
+until its own log reaches that index.
 """
 
 from __future__ import annotations
@@ -20,8 +18,8 @@ from esker.node.storage.bootstrap import MemberIdentity
 
 
 class Description(msgspec.Struct):
-    """The members of the cluster after the log entry `index`. `origin` is the random number of
-    the cluster (`node.apply.members.Members`).
+    """The member list as of log entry `index`. `origin` is the cluster's random identifier (see
+    `node.apply.members.Members`).
     """
 
     index: int
@@ -33,11 +31,11 @@ read_description = msgspec.msgpack.Decoder(Description).decode
 
 
 class Peers:
-    """The peers of this member.
+    """This member's peers.
 
-    - `_newer`: the newest description, until this member's log has reached its index. A member that
-      joins a running cluster begins with the members that it has found.
-    - `applied()`: the index of the newest entry that `members` contains.
+    - `_newer`: the most recent description, kept until the local log reaches its index. A joining
+      member starts with the members that it discovered.
+    - `applied()`: the index of the last entry reflected in `members`.
     """
 
     def __init__(
@@ -49,10 +47,8 @@ class Peers:
         removed_by_log: Callable[[], None],
         removed_by_peer: Callable[[], None],
     ) -> None:
-        """Begin with the members that are known at the start.
-
-        `removed_by_log` is called when an entry of the log has removed this member, and
-        `removed_by_peer` when another member says that this member was removed.
+        """`removed_by_log` is called when this member applies its own removal, and
+        `removed_by_peer` when a peer reports that removal.
         """
         self.peers: dict[int, list[str]] = {}
         self.was_removed = removed_by_peer
@@ -62,8 +58,8 @@ class Peers:
         self._removed_by_log = removed_by_log
         self._newer = Description(0, [Member(ID, peerURLs=urls) for ID, urls in identity.peers])
         self._observers: list[Callable[[], None]] = []
-        members.observe(self._follow)
-        self._follow()
+        members.observe(self._update)
+        self._update()
 
     def knows(self, member: int) -> bool:
         return member in self.peers
@@ -79,13 +75,11 @@ class Peers:
         return msgspec.msgpack.encode(Description(self._applied(), members.list(), members.origin))
 
     def learn(self, sender: int, description: bytes) -> None:
-        """Use the description that the member `sender` has sent, if it is newer than this member's
-        log.
+        """Adopt `sender`'s description if it is newer than the local log.
 
-        Raises ValueError if the sender has another origin. It then belongs to an older cluster with
-        the same settings, and its connection must be closed. A new cluster has no origin at first,
-        so its members cannot recognise such a sender. Until the cluster has an origin, they ignore
-        the descriptions of unknown members.
+        Raises ValueError, and the connection must be closed, if the sender has a different origin:
+        it belongs to an earlier cluster with the same flags. A new cluster has no origin at first
+        and cannot detect such senders, so until then it ignores descriptions from unknown members.
         """
         if not description:
             return
@@ -98,10 +92,10 @@ class Peers:
             return
         if newer.index > max(self._applied(), self._newer.index):
             self._newer = newer
-            self._follow()
+            self._update()
 
-    def _follow(self) -> None:
-        """Compute the peers again, because the membership or the description has changed."""
+    def _update(self) -> None:
+        """Recompute the peers after the member list or the description has changed."""
         members = self._members
         if members.get(self._own) is not None and self._applied() >= self._newer.index:
             self._newer = Description(0, [])

@@ -1,6 +1,4 @@
-"""Publication: writes the name and the client URLs of this member to the log, so that clients
-can learn them from any member.
-"""
+"""Replicates this member's name and client URLs, so that clients can get them from any member."""
 
 from __future__ import annotations
 
@@ -23,11 +21,10 @@ _RETRY_SECONDS = 0.05
 async def publish(
     config: NodeConfig, consensus: Consensus, replica: Replica, jitter: Callable[[int], int]
 ) -> None:
-    """Return when this member has applied an entry with its present name and client URLs. Propose
-    the entry as soon as there is a leader, and again until it is applied.
+    """Propose this member's name and client URLs, retrying until the entry is applied locally.
 
-    The first member that is published also gives the whole cluster a random number, its origin
-    (`node.apply.members.Members`). `jitter(n)` returns a random number below `n`.
+    The first member to publish also sets the cluster's random origin (see
+    `node.apply.members.Members`). `jitter(n)` returns a random number below `n`.
     """
     urls, origin = list(config.advertise_client_urls), jitter(1 << 63) + 1
     request = MemberAttributesRequest(consensus.member_id, config.name, urls, origin)
@@ -35,10 +32,10 @@ async def publish(
     replica.role_observers.append(lambda leads, term: role_changed.set())
 
     def is_known() -> bool:
-        present = members.get(consensus.member_id)
-        if present is None or not members.origin:
+        member = members.get(consensus.member_id)
+        if member is None or not members.origin:
             return False
-        return (present.name, present.clientURLs) == (config.name, urls)
+        return (member.name, member.clientURLs) == (config.name, urls)
 
     while not is_known():
         role_changed.clear()
@@ -48,5 +45,5 @@ async def publish(
         try:
             await consensus.ask(request)
         except errors.ApplyError as error:
-            log.info("could not publish this member yet", extra={"error": repr(error)})
+            log.info("failed to publish this member; retrying", extra={"error": repr(error)})
             await asyncio.sleep(_RETRY_SECONDS)

@@ -1,15 +1,11 @@
-"""Changes of the membership: checks a change before it is proposed, and waits for its result.
+"""Membership changes: safety checks, forwarding to the leader, and waiting for the result.
 
-Two modules check a change. The apply module decides whether the change is *allowed*. It knows only
-the list of members, so that every member decides in the same way. This module decides whether the
-change is *safe*: whether the cluster keeps a quorum, whether the members are connected, and whether
-a learner has caught up. Only the leader knows this, because it exchanges messages with all members.
+`node.apply` decides whether a change is *valid*, using only the member list, so that all members
+agree. This module decides whether it is *safe*: the cluster keeps its quorum, the members are
+connected, and a learner has caught up. Only the leader knows that.
 
-A voter is a member that votes. A learner only receives the log, until it is promoted to a voter.
-
-A client can ask any member for a change. That member asks the leader, and the leader makes one
-change at a time. Each change adds, removes or promotes a single member. Raft's joint
-configurations, which change several members at once, are not used.
+Any member accepts a change and forwards it to the leader, which makes one change at a time. Each
+adds, removes or promotes a single member; joint consensus is not used.
 """
 
 from __future__ import annotations
@@ -37,12 +33,12 @@ from esker.raft.driver.driver import RaftDriver
 from esker.raft.net.transport import CallFailed, PeerUnavailable, Transport
 
 _CONNECTED_SECONDS = 5.0
-"""This member treats another member as connected when their stream has been open for this long."""
+"""A peer counts as connected once its stream has been open this long."""
 _CAUGHT_UP_SHARE = 0.9
 """A learner has caught up when it has this share of the leader's log."""
 _RETRY_SECONDS = 0.05
 
-_REFUSALS: dict[str, type[errors.ApplyError]] = {
+_ERRORS: dict[str, type[errors.ApplyError]] = {
     cls.__name__: cls
     for cls in (
         errors.InvalidArgument,
@@ -61,15 +57,11 @@ _REFUSALS: dict[str, type[errors.ApplyError]] = {
         errors.Unhealthy,
     )
 }
-"""The errors with which the leader may refuse a change that another member asks for. The answer
-contains the name of the error.
-"""
+"""The errors that the leader may return for a forwarded change, by the name sent on the wire."""
 
 
 class ChangeRequest(msgspec.Struct, omit_defaults=True):
-    """Asks the leader for a change. ADD uses `peerURLs` and `isLearner`. The other kinds use
-    `ID`.
-    """
+    """A change forwarded to the leader. ADD uses `peerURLs` and `isLearner`; the rest use `ID`."""
 
     kind: ChangeKind
     ID: int = 0
@@ -78,9 +70,8 @@ class ChangeRequest(msgspec.Struct, omit_defaults=True):
 
 
 class ChangeReply(msgspec.Struct, omit_defaults=True):
-    """The leader's answer: the members after the change, and the index of the entry that made
-    the change. If the leader has refused the change, `refusal` is the name of the error, and
-    `why` its text.
+    """The leader's response: the new member list and the index of the change. If it was rejected,
+    `refusal` is the error's class name and `why` its message.
     """
 
     index: int = 0
@@ -91,10 +82,10 @@ class ChangeReply(msgspec.Struct, omit_defaults=True):
 
 
 class MemberChanges:
-    """Adds, removes, promotes and updates members of the cluster.
+    """Adds, removes, promotes and updates members.
 
-    Every call returns after this member has applied the change. Each call may raise NoLeader,
-    Stopped or RequestTimedOut. After RequestTimedOut the change may still be made.
+    Each call returns once this member has applied the change, and may raise NoLeader, Stopped or
+    RequestTimedOut. After RequestTimedOut the change may still take effect.
     """
 
     def __init__(
@@ -117,142 +108,137 @@ class MemberChanges:
         self._changing = asyncio.Lock()
         self.promoted_total = 0
         self.promotions_rejected: Counter[type[errors.ApplyError]] = Counter()
-        peer_rpc.answer(PeerMethod.CHANGE_MEMBERS, ChangeRequest, self._answer)
+        peer_rpc.answer(PeerMethod.CHANGE_MEMBERS, ChangeRequest, self._handle_change)
 
     async def add(self, peer_urls: Sequence[str], *, is_learner: bool) -> MembersResponse:
-        """Add a member that is not started yet.
+        """Add a member that has not started yet.
 
         Raises MemberUrlsInvalid, PeerUrlExists, TooManyLearners, NotEnoughStarted or Unhealthy.
         """
         check_peer_urls(peer_urls)
-        question = ChangeRequest(ChangeKind.ADD, 0, list(peer_urls), is_learner)
-        return await self._at_leader(question)
+        request = ChangeRequest(ChangeKind.ADD, 0, list(peer_urls), is_learner)
+        return await self._at_leader(request)
 
-    async def remove(self, number: int) -> MembersResponse:
-        """Remove a member for ever: its id is never used again.
+    async def remove(self, member_id: int) -> MembersResponse:
+        """Remove a member permanently: its ID is never reused.
 
         Raises MemberNotFound, NotEnoughStarted or Unhealthy.
         """
-        return await self._at_leader(ChangeRequest(ChangeKind.REMOVE, number))
+        return await self._at_leader(ChangeRequest(ChangeKind.REMOVE, member_id))
 
-    async def promote(self, number: int) -> MembersResponse:
-        """Make a learner that has caught up a voter.
+    async def promote(self, member_id: int) -> MembersResponse:
+        """Promote a learner that has caught up.
 
         Raises MemberNotFound, NotLearner, LearnerNotReady, NotEnoughStarted or Unhealthy.
         """
-        return await self._at_leader(ChangeRequest(ChangeKind.PROMOTE, number))
+        return await self._at_leader(ChangeRequest(ChangeKind.PROMOTE, member_id))
 
-    async def update(self, number: int, peer_urls: Sequence[str]) -> MembersResponse:
-        """Replace the peer URLs of a member. Raises MemberNotFound, MemberUrlsInvalid or
-        PeerUrlExists.
-        """
-        self._present(number)
+    async def update(self, member_id: int, peer_urls: Sequence[str]) -> MembersResponse:
+        """Set a member's peer URLs. Raises MemberNotFound, MemberUrlsInvalid or PeerUrlExists."""
+        self._existing(member_id)
         check_peer_urls(peer_urls)
-        request = MemberUpdateRequest(number, list(peer_urls))
+        request = MemberUpdateRequest(member_id, list(peer_urls))
         response: MembersResponse = await self._consensus.ask(request)
         return response
 
-    # -- questions to the leader
+    # -- forwarding to the leader
 
-    async def _at_leader(self, question: ChangeRequest) -> MembersResponse:
-        """Let the leader make the change. If there is none, or it steps down before proposing the
-        change, wait for the next leader.
+    async def _at_leader(self, request: ChangeRequest) -> MembersResponse:
+        """Have the leader make the change. If there is none, or it steps down before proposing the
+        change, wait for the next one.
         """
         consensus = self._consensus
         deadline = self._loop.time() + consensus.request_timeout
         while self._loop.time() < deadline:
             with suppress(errors.NotLeader):
                 if consensus.is_leader:
-                    return await self._lead(question)
+                    return await self._lead(request)
                 if consensus.leader != NONE:
-                    return await self._ask(consensus.leader, question)
+                    return await self._forward(consensus.leader, request)
             await asyncio.sleep(_RETRY_SECONDS)
         raise errors.NoLeader
 
-    async def _ask(self, leader: int, question: ChangeRequest) -> MembersResponse:
+    async def _forward(self, leader: int, request: ChangeRequest) -> MembersResponse:
         seconds = self._consensus.request_timeout
         try:
-            answer = await self._peer_rpc.ask(
-                leader, PeerMethod.CHANGE_MEMBERS, question, ChangeReply, seconds
+            reply = await self._peer_rpc.ask(
+                leader, PeerMethod.CHANGE_MEMBERS, request, ChangeReply, seconds
             )
         except (PeerUnavailable, CallFailed) as error:
-            if (question.kind, question.ID) != (ChangeKind.REMOVE, leader):
+            if (request.kind, request.ID) != (ChangeKind.REMOVE, leader):
                 raise errors.RequestTimedOut from error
-            # The change removes the leader itself. The other members close their connections to the
-            # leader as soon as they have applied the change, and the leader may not have answered
-            # by then.
+            # The leader is removing itself. Its peers disconnect as soon as they apply the change,
+            # possibly before it has responded.
             await self._until(lambda: self._members.is_removed(leader))
             return MembersResponse(self._members.list())
-        if answer.refusal:
-            raise _REFUSALS.get(answer.refusal, errors.RequestTimedOut)(answer.why)
-        await self._until(lambda: self._consensus.applied_index >= answer.index)
-        return MembersResponse(answer.members, answer.member)
+        if reply.refusal:
+            raise _ERRORS.get(reply.refusal, errors.RequestTimedOut)(reply.why)
+        await self._until(lambda: self._consensus.applied_index >= reply.index)
+        return MembersResponse(reply.members, reply.member)
 
     async def _until(self, applied: Callable[[], bool]) -> None:
         if not await wait_until_true(applied, self._consensus.request_timeout):
             raise errors.RequestTimedOut
 
-    async def _answer(self, question: ChangeRequest) -> ChangeReply:
-        """Make a change for a client of another member, if this member is the leader."""
+    async def _handle_change(self, request: ChangeRequest) -> ChangeReply:
+        """Handle a change forwarded by a peer."""
         try:
             if not self._consensus.is_leader:
                 raise errors.NotLeader
-            response = await self._lead(question)
+            response = await self._lead(request)
         except errors.ApplyError as error:
             return ChangeReply(refusal=type(error).__name__, why=str(error))
         return ChangeReply(self._consensus.applied_index, response.members, response.member)
 
-    # -- changes made by the leader
+    # -- on the leader
 
-    async def _lead(self, question: ChangeRequest) -> MembersResponse:
-        """Check the change and make it, one change at a time. After NotLeader nothing was
-        proposed.
-        """
+    async def _lead(self, request: ChangeRequest) -> MembersResponse:
+        """Check and make a change, one at a time. NotLeader means that nothing was proposed."""
         try:
             async with asyncio.timeout(self._consensus.request_timeout), self._changing:
-                if question.kind == ChangeKind.ADD:
-                    return await self._lead_add(question)
-                if question.kind == ChangeKind.REMOVE:
-                    return await self._lead_remove(question.ID)
-                return await self._lead_promote(question.ID)
+                if request.kind == ChangeKind.ADD:
+                    return await self._lead_add(request)
+                if request.kind == ChangeKind.REMOVE:
+                    return await self._lead_remove(request.ID)
+                return await self._lead_promote(request.ID)
         except TimeoutError as error:
             raise errors.RequestTimedOut from error
 
-    async def _lead_add(self, question: ChangeRequest) -> MembersResponse:
-        urls = question.peerURLs
+    async def _lead_add(self, request: ChangeRequest) -> MembersResponse:
+        urls = request.peerURLs
         check_peer_urls(urls)
         members = self._members.list()
         taken = {url for member in members for url in member.peerURLs}
         if not taken.isdisjoint(urls):
             raise errors.PeerUrlExists
-        if question.isLearner:
+        if request.isLearner:
             if sum(member.isLearner for member in members) >= self._config.max_learners:
                 raise errors.TooManyLearners
         elif self._config.strict_reconfig_check:
             check_adding(self._voters())
         salt = f"{self._consensus.request_id():016x}"
-        number = new_id(urls, self._config.initial_cluster_token, salt)
+        member_id = new_id(urls, self._config.initial_cluster_token, salt)
         return await self._change(
-            ChangeKind.ADD, Member(number, peerURLs=urls, isLearner=question.isLearner)
+            ChangeKind.ADD, Member(member_id, peerURLs=urls, isLearner=request.isLearner)
         )
 
-    async def _lead_remove(self, number: int) -> MembersResponse:
-        member = self._present(number)
+    async def _lead_remove(self, member_id: int) -> MembersResponse:
+        member = self._existing(member_id)
         if self._config.strict_reconfig_check and not member.isLearner:
-            # The removed voter is not counted, even if it is connected. It could help to commit the
-            # change, and then stop, while too few of the remaining voters are connected.
-            check_quorum(self._voters(without=number))
+            # Do not count the departing voter, even if it is connected. It could help commit the
+            # change and then stop, leaving too few connected voters.
+            check_quorum(self._voters(without=member_id))
         return await self._change(ChangeKind.REMOVE, member)
 
-    async def _lead_promote(self, number: int) -> MembersResponse:
+    async def _lead_promote(self, member_id: int) -> MembersResponse:
         try:
-            member = self._present(number)
+            member = self._existing(member_id)
             if not member.isLearner:
                 raise errors.NotLearner
-            if not member.name or not self._caught_up(number):
+            if not member.name or not self._caught_up(member_id):
                 raise errors.LearnerNotReady
             if self._config.strict_reconfig_check:
-                reachable = self._transport.active_since(number) is not None
+                reachable = self._transport.active_since(member_id) is not None
                 check_promoting(self._voters(), reachable=reachable)
             response = await self._change(ChangeKind.PROMOTE, member)
         except errors.ApplyError as error:
@@ -261,8 +247,8 @@ class MemberChanges:
         self.promoted_total += 1
         return response
 
-    def _present(self, number: int) -> Member:
-        member = self._members.get(number)
+    def _existing(self, member_id: int) -> Member:
+        member = self._members.get(member_id)
         if member is None:
             raise errors.MemberNotFound
         return member
@@ -274,15 +260,15 @@ class MemberChanges:
             if not member.isLearner and without != member.ID
         ]
 
-    def _connected(self, number: int) -> bool:
-        if number == self._consensus.member_id:
+    def _connected(self, member_id: int) -> bool:
+        if member_id == self._consensus.member_id:
             return True
-        since = self._transport.active_since(number)
+        since = self._transport.active_since(member_id)
         return since is not None and self._loop.time() - since >= _CONNECTED_SECONDS
 
-    def _caught_up(self, number: int) -> bool:
+    def _caught_up(self, member_id: int) -> bool:
         matches = self._driver.matches()
-        own, learner = matches.get(self._consensus.member_id), matches.get(number)
+        own, learner = matches.get(self._consensus.member_id), matches.get(member_id)
         if own is None or learner is None:
             return False
         return learner > 0 and learner >= own * _CAUGHT_UP_SHARE
@@ -298,7 +284,7 @@ class MemberChanges:
 
 
 def conf_change_of(change: MemberChange) -> ConfChange:
-    """Return the change of raft's configuration that belongs to a change of the membership."""
+    """Return the Raft configuration change for a membership change."""
     member = change.member
     if change.kind == ChangeKind.REMOVE:
         kind = ConfChangeType.REMOVE
@@ -310,18 +296,17 @@ def conf_change_of(change: MemberChange) -> ConfChange:
 
 
 class Voter(NamedTuple):
-    """Whether a voter was ever started, and whether it is connected to this member."""
+    """Whether a voter has ever started, and whether it is connected to this member."""
 
     started: bool
     connected: bool
 
 
 def check_adding(voters: Sequence[Voter]) -> None:
-    """Check whether the cluster would still have a quorum after a new voter is added. The new voter
-    does not run yet.
+    """Check that the cluster keeps its quorum after adding a voter that is not running yet.
 
-    Raises NotEnoughStarted or Unhealthy. A single started voter may always get a second voter,
-    because the cluster could not grow otherwise.
+    Raises NotEnoughStarted or Unhealthy. A lone started voter may always add a second, or the
+    cluster could never grow.
     """
     if len(voters) == 1 and voters[0].started:
         return
@@ -329,8 +314,8 @@ def check_adding(voters: Sequence[Voter]) -> None:
 
 
 def check_promoting(voters: Sequence[Voter], *, reachable: bool) -> None:
-    """Check whether the cluster would still have a quorum after a learner becomes a voter. The
-    learner runs already. `reachable` says whether it is connected to this member.
+    """Check that the cluster keeps its quorum after promoting a running learner. `reachable` says
+    whether the learner is connected to this member.
 
     Raises NotEnoughStarted or Unhealthy.
     """

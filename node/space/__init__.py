@@ -1,1 +1,9 @@
-"""Keeps a member under its quota, and explains what fills it."""
+"""Keeps a member under its quota, and explains what fills it.
+
+auto_compactor  proposes compactions by age or revision count, or by space with `policy`
+auto_defrag     returns free pages to the file system when the member is quiet
+alarm           raises and clears the NOSPACE alarm
+diagnosis       explains that alarm in the log and in error details
+reports         runs `esker.analyzer` on the live database
+samples         a day of size samples for the console's forecast
+"""

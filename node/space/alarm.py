@@ -1,9 +1,7 @@
-"""SpaceAlarm: raises the NOSPACE alarm when this member has no room for a request, and clears it
-when there is room again.
+"""Raises the NOSPACE alarm when a request would exceed the quota, and clears it when there is room.
 
-The quota limits the data of a member, without the free pages of its database file. The alarm is
-replicated. As long as it is raised, every member refuses requests that make the database grow.
-Deletes and compactions make room.
+The quota counts bytes in use, not free pages. The alarm is replicated: while it is raised, every
+member rejects requests that grow the database. Deletes and compactions still work.
 """
 
 from __future__ import annotations
@@ -27,13 +25,13 @@ CLEAR_SHARE = 0.8
 
 
 class SpaceAlarm:
-    """Proposes the changes of this member's alarm.
+    """Proposes raising and clearing this member's alarm.
 
-    - `_proposed`: a change is proposed and not answered yet.
-    - `_ours`: the alarm was raised because of the quota, or before the start of this process. An
-      alarm that an operator raises while this process runs is not cleared automatically.
-    - `_caught_up`: this process has applied all entries that were committed before its start.
-      Before that, an alarm of the previous process may still be in the log.
+    - `_proposed`: a proposal is in flight.
+    - `_ours`: the alarm was raised by the quota, or before this process started. An alarm that an
+      operator raises while this process runs is not cleared automatically.
+    - `_caught_up`: every entry committed before startup is applied. Until then, an alarm from the
+      previous process may still be in the log.
     """
 
     def __init__(
@@ -56,7 +54,7 @@ class SpaceAlarm:
     def check(self) -> None:
         """Clear the alarm if enough of the quota is free."""
         if not self._caught_up:
-            self._consensus.linearizable(self._look)
+            self._consensus.linearizable(self._adopt_alarm)
             return
         member = self._consensus.member_id
         used_bytes = self._database.size().in_use
@@ -67,39 +65,41 @@ class SpaceAlarm:
             and self._alarms.raised(member, AlarmType.NOSPACE)
         ):
             log.info(
-                "clearing the alarm, because there is room again",
+                "clearing the NOSPACE alarm: enough space is free again",
                 extra={"in_use": used_bytes, "quota": self._quota.bytes},
             )
             self._propose(AlarmAction.DEACTIVATE)
 
-    def _look(self, error: object) -> None:
-        """Look for an alarm that was raised before the start of this process."""
+    def _adopt_alarm(self, error: object) -> None:
+        """Take ownership of an alarm that was raised before this process started."""
         if error is None and not self._caught_up:
             self._caught_up = True
             self._ours |= self._alarms.raised(self._consensus.member_id, AlarmType.NOSPACE)
             self._check_soon()
 
     def _check_soon(self) -> None:
-        """Check in the next turn of the event loop. The apply module calls this function while it
-        executes entries, and must finish them before a new proposal.
+        """Check in the next loop iteration. The caller may be applying entries, and must finish
+        before anything new is proposed.
         """
         asyncio.get_running_loop().call_soon(self.check)
 
     def _raise(self) -> None:
         member = self._consensus.member_id
         if not self._proposed and not self._alarms.raised(member, AlarmType.NOSPACE):
-            log.warning("the quota is used up: raising an alarm", extra={"member": f"{member:x}"})
+            log.warning(
+                "quota exceeded; raising the NOSPACE alarm", extra={"member": f"{member:x}"}
+            )
             self._ours = True
             self._propose(AlarmAction.ACTIVATE)
 
     def _propose(self, action: AlarmAction) -> None:
         self._proposed = True
         request = AlarmRequest(action, self._consensus.member_id, AlarmType.NOSPACE)
-        self._consensus.propose(request, partial(self._answered, action), CLUSTER)
+        self._consensus.propose(request, partial(self._proposal_done, action), CLUSTER)
 
-    def _answered(self, action: AlarmAction, result: object) -> None:
+    def _proposal_done(self, action: AlarmAction, result: object) -> None:
         self._proposed = False
         if isinstance(result, Exception):
-            log.warning("the alarm was not changed", extra={"error": repr(result)})
+            log.warning("failed to update the NOSPACE alarm", extra={"error": repr(result)})
         elif action is AlarmAction.DEACTIVATE:
             self._ours = False

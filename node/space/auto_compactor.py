@@ -1,17 +1,16 @@
-"""Automatic compaction: deletes old history by its age or by the number of revisions. Without it
-the database would grow with every write.
+"""Automatic compaction, without which the database grows with every write.
 
-A policy decides when to compact, and up to which revision. There are two policies: `Periodic` and
-`ByRevision`. They read no clock. Their caller, `AutoCompactor`, gives them the newest revision and
-the time, in milliseconds of a clock that never goes back.
+A `Policy` decides when to compact and to which revision: `Periodic`, `ByRevision`, or
+`policy.BySpace`. Policies read no clock; `AutoCompactor` passes them the current revision and the
+monotonic time in milliseconds.
 
-The policy of every member records how the revisions grow, but only the leader proposes compactions.
+Every member samples the revision, but only the leader proposes compactions.
 
-    Periodic, P = 5 s (a sample each 0.5 s, revisions a b c ...)
+    Periodic, retention 5 s (a sample every 0.5 s, revisions a b c ...)
 
     seconds    0    0.5  1.0  ...  5.0            5.5  ...  10.0
     samples    a    b    c         k              l         u
-                                   proposes a (5 s old)     proposes j (of 4.5 s, 5.5 s old)
+                                   proposes a (5 s old)     proposes j (from 4.5 s, 5.5 s old)
 """
 
 from __future__ import annotations
@@ -31,9 +30,7 @@ from esker.node.replication.replica import Replica
 log = logging.getLogger("esker.compaction")
 
 INTERVAL_MAX_MS = 3_600_000
-"""The longest time between two compactions, even if more history is kept. Otherwise each
-compaction would have to delete very many rows.
-"""
+"""Compact at least this often, however long the retention, to keep each compaction small."""
 SAMPLES_PER_INTERVAL = 10
 REVISION_CHECK_MS = 300_000
 
@@ -41,22 +38,17 @@ REVISION_CHECK_MS = 300_000
 class Policy(Protocol):
     """Decides when to compact.
 
-    `AutoCompactor` calls `tick` regularly. It calls `succeeded` when the revision that `tick`
-    returned is compacted.
+    `AutoCompactor` calls `tick` regularly, and `succeeded` once the returned revision is compacted.
     """
 
     paused: bool
-    """True while this member is not the leader. Then `tick` returns None, but still records the
-    revision.
-    """
+    """True unless this member leads. `tick` then returns None, but still samples the revision."""
 
     wait_ms: float
-    """The time between two calls of `tick`."""
+    """The interval between ticks."""
 
     def tick(self, now_ms: float, revision: int) -> int | None:
-        """Return the revision to compact now, or None. `revision` is the newest revision of the
-        store.
-        """
+        """Given the current revision, return the revision to compact now, or None."""
 
     def succeeded(self, target: int, now_ms: float) -> None:
         """Record that `target` is compacted, by this proposal or by an earlier one."""
@@ -71,15 +63,14 @@ class _Sample(NamedTuple):
 
 
 class Periodic:
-    """Keeps the history of the newest `retention_ms` milliseconds.
+    """Keeps the last `retention_ms` milliseconds of history.
 
-    A sample is the newest revision at some time. The policy keeps the samples of one retention
-    period and one more, so the revision of the oldest sample may be compacted.
+    It holds one retention period of (time, revision) samples plus one more, so the oldest sample's
+    revision is safe to compact.
 
-    The first compaction comes after a whole retention period. Each later compaction comes one
-    interval after the previous compaction, even if another member proposed that. So a new leader,
-    which has its own samples, does not repeat the compaction of the old leader. After a failed
-    proposal the next tick tries again, with the oldest sample of that time.
+    The first compaction comes after a full retention period. Later ones come one interval after the
+    previous compaction, whichever member proposed it, so a new leader does not repeat the old
+    leader's. After a failed proposal, the next tick retries with the oldest sample at that time.
     """
 
     def __init__(self, retention_ms: int, now_ms: float, revision: int) -> None:
@@ -99,10 +90,10 @@ class Periodic:
         return target
 
     def _due(self, now_ms: float) -> int | None:
-        """Return the revision of the oldest sample, or None if it is too early to compact.
+        """Return the oldest sample's revision, or None if it is too early to compact.
 
-        The age of the sample must be checked. All samples can be too young after a start, and also
-        after the machine was suspended, when many ticks follow each other at once.
+        The age check is needed after startup, and after a suspend, when many ticks arrive in a
+        burst: in both cases every sample can be too recent.
         """
         oldest = self._samples[0]
         if now_ms - oldest.taken_ms < self._retention_ms:
@@ -120,7 +111,7 @@ class Periodic:
 
 
 class ByRevision:
-    """Keeps the newest `retention` revisions. It checks their number every five minutes."""
+    """Keeps the last `retention` revisions, checking every five minutes."""
 
     def __init__(self, retention: int) -> None:
         assert retention > 0, retention
@@ -137,7 +128,7 @@ class ByRevision:
         self._last_target = target
 
     def compaction_applied(self, now_ms: float) -> None:
-        """Do nothing: this policy does not depend on the time of the previous compaction."""
+        """This policy does not depend on when the last compaction happened."""
 
 
 def new_policy(mode: str, retention: int, now_ms: float, revision: int) -> Policy | None:
@@ -153,9 +144,7 @@ def new_policy(mode: str, retention: int, now_ms: float, revision: int) -> Polic
 
 
 class AutoCompactor:
-    """Asks a policy when to compact, and proposes the compactions. Without a policy it does
-    nothing.
-    """
+    """Proposes the compactions that a policy asks for. Does nothing without a policy."""
 
     def __init__(self, policy: Policy | None, consensus: Consensus, replica: Replica) -> None:
         self._policy = policy
@@ -183,12 +172,12 @@ class AutoCompactor:
         self._policy.compaction_applied(_now_ms())
 
     async def _compact(self, target: int) -> bool:
-        """Propose to compact `target`. Return whether `target` is compacted now."""
+        """Propose a compaction at `target`. Return whether `target` is now compacted."""
         log.info("starting auto compaction", extra={"rev": target})
         try:
             await self._consensus.ask(CompactionRequest(target))
         except Compacted:
-            log.info("auto compaction was not needed any more", extra={"rev": target})
+            log.info("skipped auto compaction: already compacted", extra={"rev": target})
         except (ApplyError, FutureRevision) as error:
             log.warning("auto compaction failed", extra={"rev": target, "error": repr(error)})
             return False

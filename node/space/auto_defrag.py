@@ -1,11 +1,10 @@
-"""AutoDefrag: returns free pages of this member's database to the disk.
+"""Defragments this member's database automatically, returning free pages to the file system.
 
-A compaction makes pages free, but the file keeps its size. A defragmentation copies the pages in
-use to a new file, and the old file is deleted. Clients can read and write meanwhile, but the copy
-makes the disk busy. So each member waits until it has applied few entries for 30 seconds.
+Compaction frees pages but does not shrink the file. Defragmentation does not block clients, but it
+loads the disk, so a member waits until it has been quiet for 30 seconds.
 
-This happens only if the automatic compaction has the mode `space`, which is the default. In the
-other modes, an operator starts the defragmentation, as in etcd.
+This runs only in the default auto-compaction mode, `space`. In the other modes the operator
+defragments, as in etcd.
 """
 
 from __future__ import annotations
@@ -25,20 +24,19 @@ log = logging.getLogger("esker.space")
 CHECK_SECONDS = 5.0
 FREE_BYTES_MIN = 16 << 20
 FREE_SHARE = 0.5
-"""A defragmentation begins when this share of the file is free, and at least FREE_BYTES_MIN."""
+"""Defragment when at least this share of the file, and at least FREE_BYTES_MIN, is free."""
 QUIET_CHECKS = 6
 QUIET_ENTRIES = 50
-"""A member is quiet when it has applied fewer entries than this between two checks, QUIET_CHECKS
-times in a row.
-"""
+"""A member is quiet after QUIET_CHECKS consecutive intervals with fewer entries than this."""
 
 
 class AutoDefrag:
-    """
-    - `_defragments`: whether this member defragments its database without being asked.
-    - `_quiet`: the number of quiet checks in a row.
+    """The periodic space check.
+
+    - `samples`: the bytes in use over the last day.
+    - `_enabled`: whether to defragment automatically.
+    - `_quiet`: the number of consecutive quiet checks.
     - `_applied`: the applied index at the last check.
-    - `samples`: the size of the data in use during the last day.
     """
 
     def __init__(
@@ -51,7 +49,7 @@ class AutoDefrag:
         self._consensus = consensus
         self._alarm = alarm
         self._database = database
-        self._defragments = config.compaction[0] == "space"
+        self._enabled = config.compaction[0] == "space"
         self._quiet = 0
         self._applied = 0
         self.samples = SpaceSamples()
@@ -63,14 +61,12 @@ class AutoDefrag:
             await self.check()
 
     async def check(self) -> None:
-        """Clear the NOSPACE alarm if there is room again, record the size of the data, and
-        defragment the database if this is useful now.
-        """
+        """Clear the NOSPACE alarm if possible, sample the size, and defragment if worthwhile."""
         self._alarm.check()
         self.samples.add(asyncio.get_running_loop().time(), self._database.size().in_use)
         applied, self._applied = self._applied, self._consensus.applied_index
         self._quiet = self._quiet + 1 if self._applied - applied < QUIET_ENTRIES else 0
-        if self._defragments and self._quiet >= QUIET_CHECKS and self._is_sparse():
+        if self._enabled and self._quiet >= QUIET_CHECKS and self._is_sparse():
             self._quiet = 0
             await self._defragment()
 
@@ -83,4 +79,4 @@ class AutoDefrag:
         try:
             await self._database.defragment()
         except ApplyError as error:
-            log.warning("free pages were not returned to the disk", extra={"error": repr(error)})
+            log.warning("automatic defragmentation failed", extra={"error": repr(error)})

@@ -1,9 +1,8 @@
-"""SpaceDiagnosis: says why the database is full, in the log and beside the error of each refused
-request.
+"""Explains why the database is full, in the log and in the error details of rejected requests.
 
-The sizes are known at once. To find the largest prefix, a process of its own reads the database
-(`node/space/reports.py`), which takes some seconds. It does so when the alarm NOSPACE is raised,
-and every few minutes while it stays, because an operator deletes keys meanwhile.
+The sizes are available immediately. Finding the largest prefix takes a separate process some
+seconds (`reports`). That runs when the NOSPACE alarm is raised, and again every few minutes while
+it lasts, because the operator may be deleting keys.
 """
 
 from __future__ import annotations
@@ -26,19 +25,19 @@ from esker.node.space.reports import SpaceReports
 log = logging.getLogger("esker.space")
 
 CHECK_SECONDS = 1.0
-AGAIN_SECONDS = 300.0
-"""The time between two analyses for the same alarm."""
+REANALYZE_SECONDS = 300.0
+"""The interval between analyses for the same alarm."""
 MAIN_SHARE = 0.5
-"""A part of a prefix is named instead of the prefix if it has more than this share of its bytes."""
+"""Report a longer prefix instead of its parent if it has more than this share of the bytes."""
 PREFIX_LENGTH_MAX = 200
 
 
 class SpaceDiagnosis:
-    """
-    - `_found`: the facts that the analysis has found. It is empty before the end of the analysis,
-      and without an alarm.
-    - `_next`: the time of the next analysis.
-    - `_logged`: the log has the reason for the present alarm.
+    """Explains the current NOSPACE alarm.
+
+    - `_found`: the last analysis's findings; empty before that, and without an alarm.
+    - `_next`: when the next analysis is due.
+    - `_logged`: the current alarm has been explained in the log.
     """
 
     def __init__(
@@ -59,11 +58,10 @@ class SpaceDiagnosis:
         self._logged = False
 
     def facts(self) -> dict[str, str]:
-        """Return the facts for a client, sizes in bytes. The names of keys are left out while
-        authentication is on, because the client may have no permission to read them.
+        """Return the error details for a client, with sizes in bytes. The prefix is omitted while
+        authentication is enabled, because the client may not be allowed to read it.
 
-        If there is room, an operator has raised the alarm. Then the sizes explain nothing, and the
-        result is empty.
+        If there is room, an operator raised the alarm and sizes explain nothing, so return none.
         """
         if self._database.size().in_use < CLEAR_SHARE * self._quota.bytes:
             return {}
@@ -85,21 +83,21 @@ class SpaceDiagnosis:
                 self._found, self._next, self._logged = {}, 0.0, False
             elif now() >= self._next:
                 await self._explain()
-                self._next = now() + AGAIN_SECONDS
+                self._next = now() + REANALYZE_SECONDS
 
     async def _explain(self) -> None:
         try:
             _, report = await self._reports.report(b"", progress=False)
         except ApplyError as error:
-            log.warning("the database was not analysed", extra={"error": str(error)})
+            log.warning("failed to analyze the database", extra={"error": str(error)})
             return
-        self._found = found_in(json.loads(report))
+        self._found = findings(json.loads(report))
         if not self._logged:
-            log.warning(sentence(self._known()))
+            log.warning(log_message(self._known()))
             self._logged = True
 
 
-def found_in(report: Mapping[str, Any]) -> dict[str, str]:
+def findings(report: Mapping[str, Any]) -> dict[str, str]:
     """Return the bytes that a compaction would free, and the largest prefix with its bytes."""
     largest = report["tree"]
     while parts := largest["parts"]:
@@ -115,12 +113,11 @@ def found_in(report: Mapping[str, Any]) -> dict[str, str]:
     }
 
 
-def sentence(facts: Mapping[str, str]) -> str:
-    """Return the facts as a sentence for the log."""
+def log_message(facts: Mapping[str, str]) -> str:
     size = {name: human_bytes(int(facts[name])) for name in facts if name != "largest_prefix"}
-    prefix = f"the prefix {facts['largest_prefix']!r}" if facts["largest_prefix"] else "all keys"
+    prefix = f"prefix {facts['largest_prefix']!r}" if facts["largest_prefix"] else "the keyspace"
     return (
-        f"clients cannot write, because of the alarm NOSPACE: {size['in_use']} of the quota"
-        f" of {size['quota']} are in use, of which a compaction frees"
-        f" {size['reclaimable']}, and {prefix} has {size['largest_prefix_bytes']}"
+        f"NOSPACE alarm blocks writes: {size['in_use']} of the {size['quota']} quota is in use,"
+        f" compaction would free {size['reclaimable']},"
+        f" and {prefix} holds {size['largest_prefix_bytes']}"
     )

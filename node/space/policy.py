@@ -1,18 +1,16 @@
-"""Compaction by space: keeps as much history as fits into a share of the quota.
+"""The `space` compaction policy: keeps as much history as fits in a share of the quota.
 
     quota      |---------------------------------------------------------|
-    in use     |  live data  |  history ..............  |                 the quota is 60 % full
-    limit      |----------------------------|                             by default, half of it
-    after it   |  live data  |  history ..  |
+    in use     |  live data  |  history ..............  |                 60% of the quota
+    limit      |----------------------------|                             50% by default
+    afterwards |  live data  |  history ..  |
 
-The policy cannot know how much of the data is history. So it assumes that the history has the same
-size everywhere, and compacts the share that is too much. If this frees too little, the next check
-compacts again.
+The policy cannot tell how much of the data is history. It assumes that all revisions are equally
+large and compacts the excess share. If that frees too little, the next check compacts again.
 
-Clients need recent history: a watch that was interrupted continues from the last revision that it
-has seen. So the history of the last minutes stays, unless the database would become full. The
-history of the last seconds always stays. An age that the operator has set is never shortened, even
-if the database becomes full.
+Clients need recent history to resume interrupted watches, so the last few minutes are kept unless
+the database is about to fill up, and the last few seconds always are. A retention set by the
+operator is never shortened, even if the database fills up.
 """
 
 from __future__ import annotations
@@ -26,33 +24,32 @@ from esker.node.config.settings import FLOOR_MS, URGENT_SHARE
 
 CHECK_MS = 2_000
 GOAL_SHARE = 0.8
-"""The share of the limit that remains in use, if there is enough history to compact."""
+"""Compact down to this share of the limit, if there is enough history."""
 STEP_SHARE = 0.02
-"""After a compaction, the data must grow by this share of the quota before the next one.
-Otherwise a database with much live data would be compacted at each check, without any effect.
+"""The data must grow by this share of the quota between compactions. Otherwise a database that is
+mostly live data would be compacted at every check, to no effect.
 """
 URGENT_PAUSE_MS = 60_000
-"""Above URGENT_SHARE, new history is compacted after this time, even if the data do not grow. It
-may consist of deletes, and only a compaction frees the space of deleted keys.
+"""Above URGENT_SHARE, compact this often even without growth. The new history may be deletes, and
+only compaction frees the space of deleted keys.
 """
 
 URGENT_FLOOR_MS = 10_000
 
 
 class BySpace:
-    """Implements `Policy` (auto_compactor.py).
+    """Implements `auto_compactor.Policy`.
 
-    - `quota()`: the quota of the database in bytes.
+    - `quota()`, `used()`: the quota and the bytes in use.
     - `share`: the share of the quota above which history is compacted.
-    - `floor_ms`: younger history is never compacted. None means FLOOR_MS, and URGENT_FLOOR_MS above
-      URGENT_SHARE.
-    - `used()`: the bytes of the database that are in use.
-    - `compacted()`: the revision of the last compaction, or a number below 1.
-    - `idle()`: whether the rows of all compactions are deleted. Before that, `used` is too large.
-    - `_compacting`: a compaction was proposed, and the next idle check shows its effect.
+    - `floor_ms`: never compact history younger than this. None means FLOOR_MS, or URGENT_FLOOR_MS
+      above URGENT_SHARE.
+    - `compacted()`: the compact revision, or a number below 1.
+    - `idle()`: whether all compactions have finished. Until then, `used()` is too high.
+    - `_compacting`: a compaction was proposed, and the next idle check will show its effect.
     - `_settled`: the bytes in use after the last compaction; 0 if there was none.
     - `_compacted_ms`: the time of the last compaction.
-    - `_samples`: (time, newest revision) of the checks within the floor, and one check before it.
+    - `_samples`: (time, revision) for each check within the floor, plus one before it.
     """
 
     def __init__(
@@ -108,4 +105,4 @@ class BySpace:
         self._compacted_ms = now_ms
 
     def compaction_applied(self, now_ms: float) -> None:
-        """Do nothing: the next check looks at the space that is in use."""
+        """The next check looks at the bytes in use, so there is nothing to record."""

@@ -1,11 +1,11 @@
-"""SpaceReports: says what fills the database of this member, while the member runs.
+"""Reports what fills a running member's database.
 
-A second process reads the database, which LMDB allows. So the event loop and its clients do not
-have to wait, even if the database has gigabytes. `esker/analyzer` is the program of this process.
+LMDB allows readers in other processes, so `esker.analyzer` runs as a child process, and even a
+database of many gigabytes does not stall the event loop.
 
-    request ──► queue ──► process ──► report, which is kept for KEPT_SECONDS
+    request ──► queue ──► process ──► report, cached for CACHE_SECONDS
 
-A report is not kept after a compaction or a defragmentation, because its sizes are wrong then.
+A compaction or defragmentation invalidates the cached reports.
 """
 
 from __future__ import annotations
@@ -22,26 +22,26 @@ from esker.node.api.errors import AnalysisFailed, TooManyRequests
 from esker.node.runtime.callbacks import wait_for_callback
 from esker.node.runtime.interpreter import environment
 
-KEPT_SECONDS = 30.0
-"""A report is this old at most. Several people can look at the same report, and each analysis takes
-a core for seconds.
+CACHE_SECONDS = 30.0
+"""How long a report is cached. Each analysis uses a core for seconds, and several people may be
+looking at the same report.
 """
 WAITING_MAX = 8
-"""The number of analyses that may wait for their turn. They run one after the other."""
+"""Maximum queued analyses. They run one at a time."""
 PROGRESS_SECONDS = 1.0
-"""A client that asks for the progress gets an answer after this time at the latest."""
+"""A client that asks for progress gets a response within this time."""
 
 _READ_BYTES = 1 << 16
 _REASON_MAX = 500
 
 
 class Analysis:
-    """The analysis of the keys below one prefix.
+    """The analysis of the keys under one prefix.
 
     - `percent`: how much of the database has been read.
-    - `report`: the report as JSON, or the reason why there is none.
-    - `ended_at`: when the report was made; None before.
-    - `cleanups`: the result of `SpaceReports._cleanups` when the analysis began to read.
+    - `report`: the report as JSON, or the error.
+    - `ended_at`: when the analysis finished, or None.
+    - `cleanups`: the value of `SpaceReports._cleanups()` when it started.
     """
 
     def __init__(self) -> None:
@@ -53,10 +53,10 @@ class Analysis:
 
 
 class SpaceReports:
-    """Runs one analysis at a time. `data_dir` is the directory of this member. `store()` returns
-    its present store, because a snapshot from the leader replaces the store.
+    """Runs one analysis at a time. `store()` returns the current store, which changes when a
+    snapshot is installed.
 
-    - `_analyses`: the analyses that wait, run, or ended a short time ago, by prefix.
+    - `_analyses`: the queued, running and cached analyses, by prefix.
     """
 
     def __init__(
@@ -76,15 +76,13 @@ class SpaceReports:
     async def report(
         self, prefix: bytes, *, progress: bool, fresh: bool = False
     ) -> tuple[int, bytes]:
-        """Return 100 and the report for the keys below `prefix`, as JSON.
+        """Return (100, the JSON report for the keys under `prefix`).
 
-        With `progress`, wait only for PROGRESS_SECONDS. If the analysis has not ended then, return
-        how much percent of the database it has read, and an empty report.
+        With `progress`, wait at most PROGRESS_SECONDS, and return (percent done, b"") if the
+        analysis is still running. With `fresh`, always start a new analysis.
 
-        With `fresh`, make a new analysis, even if there is a recent report or a running analysis.
-
-        Raises TooManyRequests if too many other analyses wait, and AnalysisFailed if the database
-        cannot be read.
+        Raises TooManyRequests if the queue is full, and AnalysisFailed if the database cannot be
+        read.
         """
         analysis = self._analysis(prefix, fresh)
         try:
@@ -97,11 +95,11 @@ class SpaceReports:
         return 100, analysis.report
 
     def _analysis(self, prefix: bytes, fresh: bool) -> Analysis:
-        """Return the analysis that a client gets now. Begin a new one if there is none."""
-        oldest = self._seconds() - KEPT_SECONDS
+        """Return the cached or pending analysis of `prefix`, or queue a new one."""
+        oldest = self._seconds() - CACHE_SECONDS
         for other, old in list(self._analyses.items()):
             if old.ended_at is None:
-                # If each compaction restarted the analysis, a large database might get no report.
+                # If every compaction restarted it, a large database might never get a report.
                 continue
             if old.ended_at < oldest or old.cleanups != self._cleanups():
                 del self._analyses[other]
@@ -113,7 +111,7 @@ class SpaceReports:
         return self._analyses[prefix]
 
     def _cleanups(self) -> tuple[int, int]:
-        """Return a value that changes at the end of each compaction and each defragmentation."""
+        """Return a value that changes whenever a compaction or defragmentation finishes."""
         return self._store().finished_compact_rev, self._backend.info().generation
 
     async def run(self) -> None:
@@ -121,13 +119,13 @@ class SpaceReports:
         while True:
             prefix, analysis = await self._queue.get()
             analysis.cleanups = self._cleanups()
-            # The newest writes are only in memory until the next commit.
+            # Recent writes are invisible to the child process until they are committed.
             await wait_for_callback(self._backend.force_commit)
-            analysis.report = await self._analyse(prefix, analysis)
+            analysis.report = await self._analyze(prefix, analysis)
             analysis.ended_at = self._seconds()
             analysis.ended.set()
 
-    async def _analyse(self, prefix: bytes, analysis: Analysis) -> bytes | AnalysisFailed:
+    async def _analyze(self, prefix: bytes, analysis: Analysis) -> bytes | AnalysisFailed:
         command = (sys.executable, "-P", "-m", "esker.analyzer", self._data_dir, prefix.hex())
         try:
             process = await asyncio.create_subprocess_exec(
@@ -138,7 +136,7 @@ class SpaceReports:
                 stderr=PIPE,
             )
         except OSError as error:
-            return AnalysisFailed(f"no process for the analysis: {error.strerror}")
+            return AnalysisFailed(f"cannot start the analyzer: {error.strerror}")
         try:
             return await _output(process, analysis)
         finally:
@@ -156,7 +154,7 @@ async def _output(process: Process, analysis: Analysis) -> bytes | AnalysisFaile
         numbers, report, _ = output.partition(b"{")
         if numbers and not report:
             analysis.percent = int(numbers.split()[-1])
-    why = (await process.stderr.read()).decode(errors="replace").strip()
+    stderr = (await process.stderr.read()).decode(errors="replace").strip()
     if await process.wait():
-        return AnalysisFailed(f"the analysis of the database has failed: {why[-_REASON_MAX:]}")
+        return AnalysisFailed(f"database analysis failed: {stderr[-_REASON_MAX:]}")
     return output[output.index(b"{") :].rstrip()

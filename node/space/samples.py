@@ -1,7 +1,6 @@
-"""SpaceSamples: how many bytes of the database were in use in the last hours.
+"""A day of samples of the bytes in use, for the web console's forecast.
 
-The web console draws its forecast from these samples. They are in memory only, so they begin again
-when the member starts.
+The samples are kept only in memory, so a restart clears them.
 """
 
 from __future__ import annotations
@@ -14,16 +13,16 @@ SAMPLES_MAX = 24 * 60
 
 
 class SpaceSamples:
-    """Keeps one sample a minute. Times are those of the event loop, in seconds."""
+    """Keeps one sample a minute. Times are event loop seconds."""
 
     def __init__(self) -> None:
         self._samples: deque[tuple[float, int]] = deque(maxlen=SAMPLES_MAX)
 
     def add(self, now: float, in_use: int) -> None:
-        """Keep this size, if the last sample is a minute old."""
+        """Record this size, unless the last sample is less than a minute old."""
         if not self._samples or now >= self._samples[-1][0] + SAMPLE_SECONDS:
             self._samples.append((now, in_use))
 
     def ages(self, now: float) -> list[tuple[int, int]]:
-        """Return each sample as its age in seconds and its size, the oldest first."""
+        """Return (age in seconds, size) for each sample, oldest first."""
         return [(round(now - at), in_use) for at, in_use in self._samples]

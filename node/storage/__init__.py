@@ -1,1 +1,9 @@
-"""The data directory: creating, opening and restoring it, and compacting the database."""
+"""The data directory.
+
+bootstrap          creates or opens it, and checks that the WAL and the database match
+restore            creates it from a snapshot file; `etcd_files` converts etcd's format
+force_new_cluster  recovers from permanent quorum loss
+compactor          deletes compacted revisions in the background
+peer_snapshot      copies the database for a lagging peer
+file_guard         stops the member if its files are deleted
+"""

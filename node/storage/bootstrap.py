@@ -1,16 +1,15 @@
-"""Opening a data directory: for a new cluster, for a new member, and at every later start.
+"""Creates or opens a member's data directory.
 
-    <data-dir>/member/wal/        the log; its metadata name the member and its cluster
+    <data-dir>/member/wal/        the WAL; its metadata identifies the member and the cluster
     <data-dir>/member/snap/       received snapshots that are not installed yet
     <data-dir>/member/backend/    the database
 
-The log and the database must fit together, also after a crash. So this module creates them in a
-fixed order, and checks at each start that they belong together.
+The WAL and the database must match even after a crash, so they are created in a fixed order and
+checked against each other at every start.
 
-All members of a new cluster begin with the same state: the list of its members, at index 1 of term
-1. A member writes this state to its database before it creates its log. If it crashes between these
-two steps, there is no log, and the next start repeats both. So if the log exists, the first state
-is in the database.
+All members of a new cluster start from the same initial state: the member list, at index 1 of term
+1. It goes into the database before the WAL is created. A crash in between leaves no WAL, and the
+next start repeats both steps. So if the WAL exists, the database has the initial state.
 """
 
 from __future__ import annotations
@@ -41,22 +40,20 @@ log = logging.getLogger("esker.bootstrap")
 FIRST_INDEX = 1
 FIRST_TERM = 1
 ETCD_DATABASE = "db"
-"""The name of etcd's database, in the directory in which esker has received snapshots."""
+"""The name of etcd's database file in member/snap/."""
 
 
 class BootstrapError(Exception):
-    """The member cannot start from this data directory with these settings. The text gives the
-    reason and the solution.
+    """The member cannot start with this data directory and these flags. The message says why, and
+    what to do.
     """
 
 
 class MemberIdentity(NamedTuple):
-    """The member and the cluster that a data directory belongs to. It is stored as the metadata of
-    the log.
+    """The member and cluster that a data directory belongs to, stored as the WAL's metadata.
 
-    `peers` is only used by a member that joins a running cluster. It lists the members that the new
-    member has found, as (member id, peer URLs). The new member sends messages to them until it
-    receives a snapshot, which contains the list of all members.
+    `peers` is used only when joining a running cluster. It lists the discovered members as (ID,
+    peer URLs), and stands in for the member list until the first snapshot arrives.
     """
 
     member_id: int
@@ -69,18 +66,16 @@ class MemberIdentity(NamedTuple):
 
     @classmethod
     def unpack(cls, data: bytes) -> MemberIdentity:
-        """Return the identity in these bytes. Raises BootstrapError when they are not the
-        metadata of a log.
-        """
+        """Decode WAL metadata. Raises BootstrapError if it is malformed."""
         try:
             stored = msgpack.unpackb(data)
             return cls(*(stored[name] for name in cls._fields))
         except (ValueError, TypeError, KeyError, msgpack.UnpackException) as error:
-            raise BootstrapError(f"the log's metadata cannot be read: {error}") from error
+            raise BootstrapError(f"cannot read the WAL's metadata: {error}") from error
 
 
 class Opened(NamedTuple):
-    """An opened data directory: its log, its database and its received snapshots."""
+    """An open data directory."""
 
     identity: MemberIdentity
     wal: Wal
@@ -90,11 +85,10 @@ class Opened(NamedTuple):
 
 
 class Directories(NamedTuple):
-    """The paths of one member's directories.
+    """The paths of a member's directories.
 
-    The log always has a new directory of its own within --wal-dir. --wal-dir itself may exist
-    already, for instance as the mount point of another disk. So the log's directory can be created
-    in one step: after a crash it is complete, or it does not exist.
+    --wal-dir may already exist, for example as a mount point. The WAL gets its own subdirectory so
+    that it can be created atomically: after a crash it is either complete or absent.
     """
 
     wal: str
@@ -112,11 +106,10 @@ class Directories(NamedTuple):
 
 
 class Opener(NamedTuple):
-    """The functions that open the log, the database and the snapshots. A simulation replaces them.
+    """How to open the WAL, the database and the snapshots. The simulation substitutes its own.
 
-    `faults(path, snapshot)` lists the faults of a received database. `observe_snapshot` is called
-    for each received snapshot, with the seconds that its sync took and the seconds from its first
-    byte until it was durable.
+    `faults(path, snapshot)` lists the problems with a received database. `observe_snapshot` gets
+    two durations for each received snapshot, in seconds: its fsync, and first byte to durable.
     """
 
     disk: Disk
@@ -135,21 +128,20 @@ class Opener(NamedTuple):
 async def open_data(
     config: NodeConfig, opener: Opener, *, joining: MemberIdentity | None, source: str = ""
 ) -> Opened:
-    """Open the data of this member, or create them.
+    """Open this member's data directory, creating it if needed.
 
-    Raises BootstrapError, CorruptWal or OSError. No data are lost then.
+    Raises BootstrapError, CorruptWal or OSError, without losing any data.
 
-    `joining` is the identity of this member in a cluster that runs already. `source` is the digest
-    of the snapshot from which a new cluster is restored. Both are ignored when there is a log
-    already.
+    `joining` is this member's identity in a running cluster. `source` is the digest of the snapshot
+    that a new cluster is restored from. Both are ignored if a WAL exists.
 
-    The directory is locked until the log is open, because the log has a lock of its own. So two
-    processes cannot create the same member.
+    The directory stays locked until the WAL, which has its own lock, is open. This keeps two
+    processes from creating the same member.
     """
     disk, directories = opener.disk, Directories.of(config)
     if disk.exists(os.path.join(directories.snap, ETCD_DATABASE)):
         raise BootstrapError(
-            f"{config.data_dir} holds the data of etcd. Convert them to a new directory with"
+            f"{config.data_dir} contains etcd data. Convert it into a new directory with"
             f" `eskerctl snapshot restore {os.path.join(directories.snap, ETCD_DATABASE)}"
             " --skip-hash-check --data-dir ...`, or copy the keys from the running etcd with"
             " `eskerctl make-mirror`"
@@ -159,7 +151,7 @@ async def open_data(
     try:
         lock = disk.lock(os.path.dirname(directories.backend))
     except BlockingIOError as error:
-        raise BootstrapError(f"another process uses {config.data_dir}") from error
+        raise BootstrapError(f"{config.data_dir} is in use by another process") from error
     try:
         if disk.exists(directories.wal):
             return await _reopen(config, opener, directories)
@@ -169,15 +161,15 @@ async def open_data(
 
 
 def _make_directory(disk: Disk, path: str) -> None:
-    """Create a directory and its parents, and sync them. Otherwise a crash could remove the
-    directory together with a log that was synced.
+    """Create a directory and its parents durably. Otherwise a crash could lose the directory, and
+    a synced WAL with it.
     """
     path = os.path.abspath(path)
     if disk.exists(path):
         return
     parent = os.path.dirname(path)
     _make_directory(disk, parent)
-    with contextlib.suppress(FileExistsError):  # Another process may create the same member.
+    with contextlib.suppress(FileExistsError):  # Another process may be creating the same member.
         disk.make_dir(path)
     disk.sync_dir(parent)
 
@@ -195,8 +187,8 @@ def _create(
         index = backend.applied()[0]
         backend.close()
         raise BootstrapError(
-            f"{directories.backend} holds a database at index {index}, but there is no log in"
-            f" {directories.wal}: was the log lost? Remove the member, empty its data directory,"
+            f"{directories.backend} contains a database at index {index}, but there is no WAL in"
+            f" {directories.wal}. If the WAL was lost, remove the member, empty its data directory,"
             " and add it again"
         )
     if joining is not None:
@@ -204,23 +196,22 @@ def _create(
         wal = opener.wal.create(disk, directories.wal, identity.pack(), hit=opener.hit)
         state = WalState(identity.pack(), HardState(), Snapshot(), [])
     else:
-        identity, first = _found(config, backend, source)
-        # `close` writes and syncs all rows. The backend that is opened next reads only what is on
-        # disk, as after a crash.
+        identity, first = _write_initial_state(config, backend, source)
+        # `close` commits and syncs. Reopening reads only what is on disk, as after a crash.
         backend.close()
         backend = opener.backend(directories.backend)
         if backend.applied() != (FIRST_INDEX, FIRST_TERM):
-            raise BootstrapError(f"the first state could not be written to {directories.backend}")
+            raise BootstrapError(f"failed to write the initial state to {directories.backend}")
         wal = opener.wal.create(disk, directories.wal, identity.pack(), hit=opener.hit)
         wal.append(first.hard_state, [], first.snapshot, sync=True)
         state = first
     return Opened(identity, wal, state, backend, opener.snapshotter(directories))
 
 
-def _found(
+def _write_initial_state(
     config: NodeConfig, backend: LmdbBackend, source: str
 ) -> tuple[MemberIdentity, WalState]:
-    """Write the first state of a new cluster. It is durable after the backend was closed."""
+    """Write a new cluster's initial state. It becomes durable when the backend is closed."""
     token = config.initial_cluster_token
     members = Members(backend)
     members.restore()
@@ -230,8 +221,8 @@ def _found(
         backend.end_entries(FIRST_INDEX, FIRST_TERM)
     elif members.list() != first:
         raise BootstrapError(
-            f"an earlier start with another --initial-cluster was cut short in {config.data_dir};"
-            " empty the data directory and start again"
+            f"{config.data_dir} is left over from an interrupted start with a different"
+            " --initial-cluster; empty the data directory and start again"
         )
     own = sorted(config.initial_cluster[config.name])
     member_id = next(member.ID for member in first if member.peerURLs == own)
@@ -243,23 +234,22 @@ def _found(
 
 async def _reopen(config: NodeConfig, opener: Opener, directories: Directories) -> Opened:
     wal, state = opener.wal.open(opener.disk, directories.wal, hit=opener.hit)
-    with contextlib.ExitStack() as refused:
-        refused.callback(wal.close)
+    with contextlib.ExitStack() as on_error:
+        on_error.callback(wal.close)
         identity = MemberIdentity.unpack(state.metadata)
         backend = opener.backend(directories.backend)
-        refused.callback(_close_quietly, backend)
+        on_error.callback(_close_quietly, backend)
         snapshotter = opener.snapshotter(directories)
         await _adopt_snapshot(state, directories, backend, snapshotter)
         members = Members(backend)
         members.restore()
         if members.cluster_id not in (0, identity.cluster_id):
             raise BootstrapError(
-                f"{directories.backend} belongs to cluster {members.cluster_id:x}, but the log in"
-                f" {directories.wal} to {identity.cluster_id:x}"
+                f"{directories.backend} belongs to cluster {members.cluster_id:x}, but the WAL in"
+                f" {directories.wal} belongs to cluster {identity.cluster_id:x}"
             )
         if state.snapshot.index == 0 and backend.applied()[0] == FIRST_INDEX and not state.entries:
-            # The first start was interrupted after it had created the log, and before it had
-            # written the first state to it.
+            # The first start crashed between creating the WAL and writing the initial state to it.
             snapshot = Snapshot(FIRST_INDEX, FIRST_TERM, members.conf_state)
             hard_state = HardState(FIRST_TERM, 0, FIRST_INDEX)
             wal.append(hard_state, [], snapshot, sync=True)
@@ -268,68 +258,68 @@ async def _reopen(config: NodeConfig, opener: Opener, directories: Directories) 
             if members.get(identity.member_id) is None:
                 raise BootstrapError(
                     f"--force-new-cluster: {config.data_dir} belongs to member"
-                    f" {identity.member_id:x}, which is no member of its cluster any more"
+                    f" {identity.member_id:x}, which was removed from its cluster"
                 )
             state = force_new_cluster(wal, state, backend, members, identity.member_id)
-            # `close` writes and syncs the changed rows.
+            # `close` commits and syncs the changed rows.
             backend.close()
             backend = opener.backend(directories.backend)
-        refused.pop_all()
+        on_error.pop_all()
     return Opened(identity, wal, state, backend, snapshotter)
 
 
 def _close_quietly(backend: LmdbBackend) -> None:
-    with contextlib.suppress(BackendFailed):  # The start has already failed for another reason.
+    with contextlib.suppress(BackendFailed):  # Startup has already failed for another reason.
         backend.close()
 
 
 def check_snapshot_file(path: str, snapshot: Snapshot) -> list[str]:
-    """Return the faults of a received database as texts. The list is empty for a good database."""
+    """Return the problems with a received database, or an empty list."""
     faults = check(path)
     if not faults and applied_in_file(path) != (snapshot.index, snapshot.term):
         index, term = applied_in_file(path)
-        faults = [f"it holds the state of {index}, term {term}, not of {snapshot.index}"]
+        faults = [f"it contains the state at index {index}, term {term}, not at {snapshot.index}"]
     return faults
 
 
 async def _adopt_snapshot(
     state: WalState, directories: Directories, backend: LmdbBackend, snapshotter: Snapshotter
 ) -> None:
-    """Install the snapshot that the log names, if a crash has prevented the installation. Then
-    delete all received files. If this raises BootstrapError, nothing has changed.
+    """Install the snapshot recorded in the WAL if a crash interrupted that, then delete all
+    received files. On BootstrapError, nothing has changed.
     """
     index = backend.applied()[0]
     wanted = state.snapshot.index
     if index < wanted:
-        file = _received(wanted, index, directories, snapshotter)
+        file = _find_snapshot(wanted, index, directories, snapshotter)
         await wait_for_result(lambda done: backend.install(file.path, done))
-        log.info("installed a snapshot from before the restart", extra={"index": wanted})
+        log.info("finished an interrupted snapshot installation", extra={"index": wanted})
     newest = snapshotter.newest()
     if newest is not None:
-        # The log does not name these files, so a leader may send the same snapshot again. The old
-        # file may be damaged by then, and must not be installed instead of the new one.
+        # The WAL does not reference these files, so the leader may resend the same snapshot. The
+        # old file may be damaged by then, and must not be installed in place of the new one.
         snapshotter.purge(newest.index)
 
 
-def _received(
+def _find_snapshot(
     wanted: int, index: int, directories: Directories, snapshotter: Snapshotter
 ) -> SnapshotFile:
-    """Return the received snapshot of index `wanted`, for a database at `index`. Raises
-    BootstrapError if there is no such snapshot, or if it is damaged.
+    """Find the received snapshot at index `wanted`, for a database at `index`. Raises
+    BootstrapError if it is missing or damaged.
     """
     files = snapshotter.files_of(wanted)
     if not files:
         raise BootstrapError(
-            f"the log begins after the snapshot of index {wanted}, but the database in"
-            f" {directories.backend} is at index {index}, and {directories.snap} does not hold that"
-            " snapshot: the database is older than its log. Remove the member, empty its data"
-            " directory, and add it again (`eskerctl member replace`)"
+            f"the WAL starts after the snapshot at index {wanted}, but the database in"
+            f" {directories.backend} is at index {index}, and that snapshot is not in"
+            f" {directories.snap}: the database is older than the WAL. Remove the member, empty its"
+            " data directory, and add it again (`eskerctl member replace`)"
         )
     for file in files:
         if snapshotter.intact(file):
             return file
     raise BootstrapError(
-        f"the log begins after the snapshot of index {wanted}, which is damaged: the bytes of"
-        f" {files[0].path} are not those that were received. Remove the member, empty its data"
+        f"the WAL starts after the snapshot at index {wanted}, which is damaged:"
+        f" {files[0].path} has changed since it was received. Remove the member, empty its data"
         " directory, and add it again (`eskerctl member replace`)"
     )

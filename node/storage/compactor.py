@@ -1,13 +1,11 @@
-"""Compactor: deletes the rows of compacted revisions, in batches with pauses between them, so that
-clients do not have to wait.
+"""Deletes the rows of compacted revisions in the background, in small batches.
 
-When a compaction is applied, the store refuses to read the old revisions at once, and writes to the
-database that the compaction is scheduled. The compactor deletes the rows afterwards, one compaction
-at a time. Before it begins, it waits until the scheduled compaction is on disk. So if the member is
-killed before all rows are deleted, it finishes the same compaction after its next start.
+Applying a compaction makes the old revisions unreadable immediately, and marks the compaction as
+scheduled in the database. The compactor waits until that marker is durable and then deletes the
+rows, so a member that is killed halfway resumes the same compaction after its restart.
 
-A job is the work of one compaction (`mvcc.compaction.Compaction`). A barrier calls a function when
-all earlier jobs are finished.
+Jobs (`mvcc.compaction.Compaction`) run one at a time. A barrier is a callback that runs once all
+earlier jobs have finished.
 """
 
 from __future__ import annotations
@@ -25,35 +23,34 @@ from esker.node.runtime.histograms import Histograms
 log = logging.getLogger("esker.compaction")
 
 SLICE_ROWS_MIN, SLICE_ROWS_MAX = 25, 1000
-"""A slice is the rows that are deleted in one turn of the event loop. A row takes 5 to 10 us, so a
-client hardly notices the smallest slice. For each value that clients have overwritten since the
-last slice, two more rows are deleted. Otherwise busy clients could fill the database faster than
-the compactor frees it.
+"""Rows deleted per loop iteration. A row takes 5 to 10 us, so clients hardly notice the smallest
+slice. Each value overwritten since the last slice adds two rows to the next, or busy clients could
+fill the database faster than the compactor frees it.
 """
 ROWS_PER_SECOND = 15_000
-"""If other work makes the turns of the loop long, the slices grow to keep about this speed."""
+"""When other work makes loop iterations long, slices grow to sustain about this rate."""
 SLICE_PAUSE_SECONDS = 0.001
-"""The pause after a slice while clients write. A write needs several turns of the loop, and should
-not meet a slice in each of them. There is no such pause while another job or a barrier waits.
+"""The pause after each slice while clients are writing. A write spans several loop iterations and
+should not wait for a slice in each. The pause is skipped while another job or a barrier is queued.
 """
 QUIET_SECONDS = 0.5
-"""After this time without a new entry of the log, the compactor assumes that no client writes.
+"""After this long without a new log entry, assume that no client is writing.
 
-The compaction itself counts as such an entry. A loop without pauses keeps the interpreter's lock
-from the thread of the log, so the first put of each compaction would wait for about 10 ms.
+The compaction's own entry counts. A loop that never pauses starves the WAL thread of the GIL, which
+would delay the first put during each compaction by about 10 ms.
 """
 
 
 class _Item(NamedTuple):
-    job: Any  # The job; None for a barrier.
+    job: Any  # None for a barrier.
     done: Callable[[], None] | None
 
 
 class Compactor:
-    """Runs the jobs of compactions in the order in which they were applied.
+    """Runs compaction jobs in the order they were applied.
 
-    - `rows_deleted`: the number of rows deleted since the start.
-    - `_generation`: how often the store was replaced. The job of a replaced store is dropped.
+    - `rows_deleted`: the total since startup.
+    - `_generation`: incremented when the store is replaced, which abandons the running job.
     """
 
     def __init__(
@@ -78,30 +75,24 @@ class Compactor:
 
     @property
     def idle(self) -> bool:
-        """Return whether no job is running or queued. Then all rows that compactions had to
-        delete are deleted.
-        """
+        """Whether every applied compaction has finished deleting its rows."""
         running = self._running
         return (running is None or running.job is None) and all(
             item.job is None for item in self._queue
         )
 
     def submit(self, job: Any) -> None:
-        """Add the job of a compaction that was just applied to the queue."""
+        """Queue the job of a compaction that was just applied."""
         self._queue.append(_Item(job, None))
         self._wake.set()
 
     def barrier(self, done: Callable[[], None]) -> None:
-        """Call `done()` when all jobs submitted so far are finished, and this is recorded on
-        disk.
-        """
+        """Call `done()` once all jobs submitted so far are finished and durable."""
         self._queue.append(_Item(None, done))
         self._wake.set()
 
     def reset(self) -> None:
-        """Drop all jobs, because the store was replaced. Call the callbacks of all barriers at
-        once.
-        """
+        """Drop all jobs and release all barriers, because the store was replaced."""
         self._generation += 1
         items, self._queue = list(self._queue), deque()
         for item in items:
@@ -137,7 +128,7 @@ class Compactor:
             log.info("finished compaction", extra={"rev": job.revision, "took_ms": round(took_ms)})
 
     async def _delete_rows(self, job: Any, generation: int) -> None:
-        """Delete the rows of a job in slices, with a longer pause after each `batch_rows` rows."""
+        """Delete a job's rows in slices, with a longer pause after every `batch_rows` rows."""
         loop = asyncio.get_running_loop()
         left, wanted = self._batch_rows, SLICE_ROWS_MIN
         applied, quiet_at = self._backend.applied(), loop.time() + QUIET_SECONDS

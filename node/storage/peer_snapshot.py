@@ -1,6 +1,4 @@
-"""A copy of the database file for a peer. The leader sends it to a member that needs entries
-which the log no longer has.
-"""
+"""The database copy that a leader sends to a peer whose next entries are no longer in the log."""
 
 from __future__ import annotations
 
@@ -16,9 +14,9 @@ from esker.raft.core.types import ConfState, Snapshot
 
 
 class StateCopy:
-    """A copy of the database as of one commit. It implements `raft.net.transport.SnapshotSource`.
+    """A copy of the database as of one commit. Implements `raft.net.transport.SnapshotSource`.
 
-    `close` deletes the file. All methods block, so they are called in a thread of the pool.
+    All methods block, so call them in a worker thread. `close` deletes the file.
     """
 
     def __init__(self, copy: Copy) -> None:
@@ -28,9 +26,7 @@ class StateCopy:
         self.snapshot = Snapshot(copy.index, copy.term, _conf_state_in(copy.path))
 
     def read(self, limit: int) -> bytes:
-        """Return the next bytes of the file, at most `limit`. At the end of the file, return no
-        bytes.
-        """
+        """Read up to `limit` bytes. Return b"" at the end of the file."""
         return self._file.read(limit)
 
     def close(self) -> None:
@@ -39,8 +35,8 @@ class StateCopy:
 
 
 def copy_state(backend: LmdbBackend) -> StateCopy:
-    """Copy the database. This takes seconds per gigabyte. Raises OSError when the disk has no
-    room. Then the peer has to wait.
+    """Copy the database, which takes seconds per gigabyte. Raises OSError if the disk is full, in
+    which case the peer has to wait.
     """
     try:
         return StateCopy(backend.open_copy())
@@ -49,8 +45,8 @@ def copy_state(backend: LmdbBackend) -> StateCopy:
 
 
 def _conf_state_in(path: str) -> ConfState:
-    """Return raft's configuration at the index of the copy. It may be newer than the
-    configuration that the driver knew when it asked for the copy.
+    """Return the Raft configuration as of the copy. It may be newer than the one that the driver
+    had when it requested the copy.
     """
     with open_file(path) as env, env.begin() as txn:
         row = txn.get(CONF_STATE, db=env.open_db(META.encode(), txn=txn, create=False))

@@ -1,14 +1,11 @@
-"""Restoring: creates the data directory of one member of a new cluster from a snapshot file. An
-operator needs this after the loss of a whole cluster, or to move from etcd to esker. The snapshot
-may be a file of esker or of etcd.
+"""Creates a new cluster member's data directory from an esker or etcd snapshot, for disaster
+recovery or migration.
 
-The keys, their history and the leases are kept. The members of the old cluster, its alarms and its
-log index are removed. Then the same code as for any new cluster creates the member. So all members
-that are restored from the same file, with the same --initial-cluster and token, begin with the same
-state.
+Keys, history and leases are kept. The old cluster's members, alarms and log index are dropped, and
+the normal bootstrap code then creates the member. All members restored from the same file, with the
+same --initial-cluster and token, therefore start from the same state.
 
-The member is created in a temporary directory within the data directory. It gets its final path
-when it is complete.
+The member is built in a temporary subdirectory and renamed into place when it is complete.
 """
 
 from __future__ import annotations
@@ -50,17 +47,15 @@ from esker.raft.wal.wal import Wal
 
 GENERATION = "00000001"
 BUILDING = "restoring"
-"""The temporary directory, within the data directory."""
+"""The temporary subdirectory of the data directory."""
 PAGE_BYTES = 512
-"""The size of a database is a multiple of this number. In a snapshot file, a digest follows the
-database.
-"""
+"""A database's size is a multiple of this. Any remainder in a snapshot file is its digest."""
 SPARE_BYTES = 1 << 30
 TABLES_MAX = 32
 
 
 class RestoreError(Exception):
-    """The snapshot was not restored. The text gives the reason."""
+    """The restore failed. The message says why."""
 
 
 def restore_snapshot(
@@ -75,17 +70,15 @@ def restore_snapshot(
     bump_revision: int = 0,
     advance: Advance = lambda done, left: None,
 ) -> None:
-    """Create a member in `data_dir` (and `wal_dir`, if not empty) from the snapshot at `path`. On
-    return, the member is durable.
+    """Durably create a member in `data_dir` (and `wal_dir`, if set) from the snapshot at `path`.
 
-    The other arguments are the flags of the same names. With `bump_revision`, the new cluster
-    begins with a higher revision, and all older revisions are compacted. `advance` is called while
-    a file of etcd is converted. After RestoreError or OSError `data_dir` has not changed.
+    The other arguments match the flags of the same names. With `bump_revision`, the new cluster
+    starts at a higher revision and all older ones are compacted. `advance` reports progress while
+    an etcd file is converted. On RestoreError or OSError, `data_dir` is unchanged.
     """
-    # Create the member within `data_dir`. A disk may be mounted at `data_dir`, and a mount point
-    # cannot be replaced by another directory.
+    # Build inside `data_dir`, which may be a mount point and so cannot be replaced by a rename.
     building = os.path.join(data_dir, BUILDING)
-    there = os.path.isdir(data_dir)
+    existed = os.path.isdir(data_dir)
     settings = {
         "name": name,
         "data-dir": building,
@@ -100,28 +93,26 @@ def restore_snapshot(
         raise RestoreError(str(error)) from error
     directories = Directories.of(config)
     if wal_dir and os.path.exists(directories.wal):
-        raise RestoreError(f"there is a log in wal-dir {wal_dir}")
+        raise RestoreError(f"wal-dir {wal_dir} already contains a WAL")
     shutil.rmtree(building, ignore_errors=True)
     try:
-        _place(path, directories.backend, bump_revision, advance)
-        asyncio.run(_found(config, _digest(path, bump_revision)))
+        _copy_database(path, directories.backend, bump_revision, advance)
+        asyncio.run(_bootstrap(config, _digest(path, bump_revision)))
         os.rename(os.path.join(building, "member"), os.path.join(data_dir, "member"))
     except (BootstrapError, ConversionError, MvccError, lmdb.Error) as error:
         raise RestoreError(str(error)) from error
     finally:
         shutil.rmtree(building, ignore_errors=True)
-        if not there:
-            # The directory is empty only if the restore has failed.
+        if not existed:
+            # The directory is empty only if the restore failed.
             with contextlib.suppress(OSError):
                 os.rmdir(data_dir)
     sync_path(data_dir)
     sync_path(os.path.dirname(os.path.abspath(data_dir)))
 
 
-def _place(path: str, backend: str, bump_revision: int, advance: Advance) -> None:
-    """Copy the database to `backend`, as its first generation, and remove the data of the old
-    cluster.
-    """
+def _copy_database(path: str, backend: str, bump_revision: int, advance: Advance) -> None:
+    """Copy the database into `backend` as its first generation, without the old cluster's state."""
     directory = os.path.join(backend, GENERATION)
     os.makedirs(directory, mode=0o700)
     data = os.path.join(directory, "data.mdb")
@@ -135,7 +126,7 @@ def _place(path: str, backend: str, bump_revision: int, advance: Advance) -> Non
     with lmdb.open(
         directory, mode=0o600, map_size=2 * size + SPARE_BYTES, max_dbs=TABLES_MAX
     ) as environment:
-        _forget_cluster(environment, path)
+        _drop_cluster_state(environment, path)
         if bump_revision:
             _bump_revision(environment, bump_revision)
         environment.sync(True)
@@ -147,12 +138,12 @@ def _place(path: str, backend: str, bump_revision: int, advance: Advance) -> Non
         sync_path(written)
 
 
-def _forget_cluster(environment: lmdb.Environment, path: str) -> None:
+def _drop_cluster_state(environment: lmdb.Environment, path: str) -> None:
     with environment.begin(write=True) as txn:
         names = {bytes(name).decode() for name in txn.cursor().iternext(values=False)}
         needed = {META, ALARM, CLUSTER, MEMBERS, MEMBERS_REMOVED}
         if not needed <= names:
-            raise RestoreError(f"{path} is not a snapshot of esker")
+            raise RestoreError(f"{path} is not an esker snapshot")
         for name in needed - {META}:
             txn.drop(environment.open_db(name.encode(), txn=txn), delete=False)
         meta = environment.open_db(META.encode(), txn=txn)
@@ -161,11 +152,11 @@ def _forget_cluster(environment: lmdb.Environment, path: str) -> None:
 
 
 def _bump_revision(environment: lmdb.Environment, bump: int) -> None:
-    """Increase the current revision, and schedule a compaction at the new one.
+    """Raise the current revision, and schedule a compaction at the new one.
 
-    The old cluster may have confirmed writes after the snapshot. Clients that have seen their
-    revisions would miss the first events of the new cluster, or would take old data for new. With a
-    higher revision, their watches end with the error `compacted`, and they read everything again.
+    The old cluster may have acknowledged writes after the snapshot. Clients that saw those
+    revisions would miss the new cluster's first events, or mistake stale data for current. After
+    the bump their watches fail with `compacted`, and they reload everything.
     """
     with environment.begin(write=True) as txn:
         meta = environment.open_db(META.encode(), txn=txn)
@@ -180,17 +171,16 @@ def _bump_revision(environment: lmdb.Environment, bump: int) -> None:
 
 
 def _digest(path: str, bump_revision: int) -> str:
-    """Return the digest of the snapshot, and the increase of the revision if there is one. The id
-    of the new cluster depends on them. So a member of the old cluster that still runs, or a member
-    that was restored with other data, is not mistaken for a member of the new cluster.
+    """Return the snapshot's digest, plus the revision bump if any. The new cluster ID is derived
+    from it, so neither a surviving old member nor one restored from other data can join.
     """
     with open(path, "rb") as file:
         digest = hashlib.file_digest(file, "sha256").hexdigest()
     return f"{digest}+{bump_revision}" if bump_revision else digest
 
 
-async def _found(config: NodeConfig, source: str) -> None:
-    """Write the first state of the new cluster to the copied database, and create the log."""
+async def _bootstrap(config: NodeConfig, source: str) -> None:
+    """Write the new cluster's initial state to the copied database, and create the WAL."""
     loop = asyncio.get_running_loop()
 
     def open_backend(path: str) -> LmdbBackend:

@@ -108,7 +108,7 @@ def test_a_bit_in_the_database_of_a_stopped_member(cluster: Cluster) -> None:
     damaged.flags["initial-corrupt-check"] = "true"
     damaged.start()
     assert damaged.wait_exit() == 1
-    assert "the data of this member differ" in damaged.log()
+    assert "this member's data at revision" in damaged.log()
     del damaged.flags["initial-corrupt-check"]
     nobody = eskerctl.run("member", "replace", "n9", at=eskerctl.all_of(cluster))
     assert nobody.code != 0

@@ -194,12 +194,12 @@ def test_two_processes_found_one_data_directory(tmp_path: Path) -> None:
 
 def lose_log(member: Member) -> list[object]:
     shutil.rmtree(wal_of(member))
-    return [wal_of(member), backend_of(member), "was the log lost?"]
+    return [wal_of(member), backend_of(member), "If the WAL was lost"]
 
 
 def lose_database(member: Member) -> list[object]:
     shutil.rmtree(backend_of(member))
-    return [backend_of(member), "older than its log"]
+    return [backend_of(member), "older than the WAL"]
 
 
 def empty_segment(member: Member) -> list[object]:

@@ -159,10 +159,10 @@ def test_a_member_that_differs_at_the_start_does_not_serve(new_cluster: NewClust
     assert bad.stop() == 0
     bad.start()
     bad.wait_healthy()
-    assert "this member's data are those of the others" in bad.log()
+    assert "initial corruption check passed" in bad.log()
     assert bad.stop() == 0
     corrupt(bad)
     bad.start()
     assert bad.wait_exit() == 1
-    assert "the data of this member differ" in bad.log()
+    assert "this member's data at revision" in bad.log()
     assert cluster.wait_leader().client.put(b"the others", b"go on")

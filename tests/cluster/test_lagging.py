@@ -81,7 +81,7 @@ def test_a_wiped_member_is_told_the_solution_and_returns_by_snapshot(new_cluster
     wiped.wipe()
     wiped.start()
     assert wiped.wait_exit() == 1
-    assert "its data are lost" in wiped.log()
+    assert "cannot safely rejoin without its data" in wiped.log()
     write(cluster, "meanwhile")
 
     remove(cluster, wiped)

@@ -27,7 +27,7 @@ def test_one_survivor_forms_a_new_cluster_that_grows_again(
     survivor.flags["force-new-cluster"] = "true"
     survivor.start()
     survivor.wait_healthy()
-    assert "goes on alone" in survivor.log()
+    assert "forced a new one-member cluster" in survivor.log()
     assert survivor.id == ids[2]
     assert [int(member["ID"]) for member in survivor.client.members()] == [ids[2]]
     assert survivor.client.revision() == revision

@@ -173,7 +173,7 @@ def test_a_refused_write_says_what_fills_the_database(new_cluster) -> None:
     assert found["largest_prefix"] == "churn/"
     assert int(found["quota"]) == QUOTA_BYTES
     assert int(found["reclaimable"]) > QUOTA_BYTES // 2
-    assert cluster[0].log().count("clients cannot write, because of the alarm NOSPACE") == 1
+    assert cluster[0].log().count("NOSPACE alarm blocks writes") == 1
 
 
 @pytest.mark.timeout(240)

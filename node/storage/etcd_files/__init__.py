@@ -1,6 +1,5 @@
-"""Converts snapshots between etcd and esker, in both directions. So a cluster can move from etcd to
-esker with its whole history, and back.
+"""Converts snapshots between etcd and esker, so a cluster can migrate either way with its history.
 
-`rows.py` translates the rows, and `convert.py` reads and writes the files. `esker/bbolt` knows the
-format of etcd's files.
+`rows` translates the rows, and `convert` reads and writes the files. etcd's file format is in
+`esker.bbolt`.
 """

@@ -1,7 +1,7 @@
-"""Converts a snapshot file of etcd to a snapshot file of esker, and back.
+"""Converts snapshot files between etcd's format and esker's.
 
-Both functions read and write one part of the file after another, so they need little memory for any
-file. The new file has no digest yet. `append_digest` adds it.
+Both directions stream, so memory use does not depend on the file's size. The output has no digest
+until `append_digest` adds it.
 """
 
 from __future__ import annotations
@@ -24,27 +24,25 @@ from esker.node.storage.etcd_files.rows import BUCKETS, EMPTY_BUCKETS, FROM_ETCD
 
 SPARE_BYTES = 1 << 30
 BATCH_BYTES = 16 << 20
-"""The rows of one transaction. LMDB keeps them in memory until the commit."""
+"""Bytes per LMDB transaction. LMDB holds them in memory until the commit."""
 HEAD_BYTES = 512
 
 Advance = Callable[[int, int], None]
-"""Called with the number of bytes that were converted since the last call, and the number of bytes
-that are left at most.
-"""
+"""Progress callback: (bytes converted since the last call, upper bound on the bytes left)."""
 
 
 class ConversionError(Exception):
-    """The file cannot be converted. The text gives the place and the reason."""
+    """The file cannot be converted. The message says where and why."""
 
 
 def is_etcd_file(path: str) -> bool:
-    """Return whether the file at `path` is a database or a snapshot of etcd."""
+    """Whether `path` is an etcd database or snapshot."""
     with open(path, "rb") as file:
         return is_bbolt(file.read(HEAD_BYTES))
 
 
 def to_esker(source: str, target: str, advance: Advance) -> None:
-    """Write the data of etcd's file `source` to a new file in esker's format, and sync it.
+    """Convert the etcd file `source` into a new, synced file in esker's format.
 
     Raises ConversionError if `source` is damaged.
     """
@@ -102,7 +100,7 @@ def _translated(opened: BboltFile, table: str) -> Iterator[Row]:
 
 
 def _batches(rows: Iterable[Row]) -> Iterator[tuple[list[Row], int]]:
-    """Yield the rows in lists, each with the size of its rows."""
+    """Yield (batch of rows, its size in bytes)."""
     batch: list[Row] = []
     size = 0
     for row in rows:
@@ -115,7 +113,7 @@ def _batches(rows: Iterable[Row]) -> Iterator[tuple[list[Row], int]]:
 
 
 def to_etcd(source: str, target: str, advance: Advance) -> None:
-    """Write the data of esker's snapshot `source` to a new file in etcd's format, and sync it.
+    """Convert the esker snapshot `source` into a new, synced file in etcd's format.
 
     Raises ConversionError if `source` is damaged.
     """
@@ -125,7 +123,7 @@ def to_etcd(source: str, target: str, advance: Advance) -> None:
         nonlocal left
         start, more = b"", True
         while more:
-            # LMDB maps the file into memory. Closing it after each batch frees this memory.
+            # Reopen the file for each batch, so that the mapped pages are released.
             with open_file(source) as environment:
                 rows = environment.open_db(table.encode(), create=False)
                 with environment.begin(db=rows) as txn:
@@ -153,7 +151,7 @@ def to_etcd(source: str, target: str, advance: Advance) -> None:
 
 
 def append_digest(path: str) -> None:
-    """Append the SHA-256 of a file to it, as `snapshot save` does, and sync the file."""
+    """Append the file's SHA-256, as `snapshot save` does, and sync it."""
     with open(path, "r+b") as file:
         digest = hashlib.file_digest(file, "sha256").digest()
         file.seek(0, os.SEEK_END)

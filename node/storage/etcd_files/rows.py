@@ -1,4 +1,4 @@
-"""The rows of etcd's database, and the same rows in esker's database.
+"""Translates rows between etcd's database and esker's.
 
     etcd's bucket    key                        value
     key              revision                   KeyValue (protobuf)
@@ -10,11 +10,11 @@
     authUsers        name                       EtcdUser (protobuf)
     authRoles        name                       EtcdRole (protobuf)
 
-esker has the same tables with other values (`node/apply/schema.py`, `mvcc/record.py`). Both write
-revisions and lease ids in the same way.
+esker has the same tables, with differently encoded values (`node/apply/schema.py`,
+`mvcc/record.py`). Revisions and lease IDs are encoded identically.
 
-All other rows describe the members of a cluster and the position in its log. They are left out,
-because a restore creates a new cluster with a new log.
+All other rows describe the membership and the log position. They are dropped, because a restore
+creates a new cluster with a new log.
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ Row = tuple[bytes, bytes]
 
 
 class EtcdKeyValue(ApiMessage, gc=False):
-    """A put. The record of a delete has only the key."""
+    """A put, or a tombstone, which has only the key."""
 
     key: bytes = b""
     create_revision: int = 0
@@ -99,9 +99,9 @@ BUCKETS = {
     LEASE: b"lease",
     META: b"meta",
 }
-"""The names of etcd's buckets for the tables that are converted."""
+"""etcd's bucket name for each converted table."""
 EMPTY_BUCKETS = (b"cluster", b"members", b"members_removed")
-"""The buckets that etcd expects, although a restore empties them."""
+"""Buckets that etcd requires, although a restore empties them."""
 
 _REVISIONS = {
     b"finishedCompactRev": FINISHED_COMPACTED_REV,
@@ -128,8 +128,7 @@ def _keys_from_etcd(rows: Iterable[Row]) -> Iterator[Row]:
         elif record:
             yield key, encode_put(kv.create_revision, kv.version, kv.lease, kv.key, kv.value)
         else:
-            # `etcdutl snapshot restore --bump-revision` writes a row without any content, so that
-            # the cluster continues at a higher revision.
+            # `etcdutl snapshot restore --bump-revision` writes an empty row to raise the revision.
             yield key, encode_put(main, 1, 0, b"", b"")
 
 
@@ -182,8 +181,8 @@ FROM_ETCD: Mapping[str, Callable[[Iterable[Row]], Iterator[Row]]] = {
     LEASE: _leases_from_etcd,
     META: _meta_from_etcd,
 }
-"""For each table the function that translates the rows of etcd's bucket. The rows must be in order,
-and so are the results. The functions raise an error if a row is damaged.
+"""The translator for each table. Given sorted rows, it yields sorted rows, and raises on a damaged
+one.
 """
 
 # To etcd

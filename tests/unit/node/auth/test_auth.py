@@ -1,4 +1,4 @@
-"""Authentication on the asked member: letting in, and what happens when users change meanwhile."""
+"""Logging in, and requests that race with changes to users and roles."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ async def member() -> AsyncIterator[LoneMember]:
 
 
 async def authenticate(member: LoneMember, name: str, password: str) -> tuple[int, str]:
-    """(status, token or the error's text)."""
+    """Return the status, and the token or the error message."""
     status, body = await member.ask("/auth/authenticate", {"name": name, "password": password})
     return status, body.get("token") or body["message"]
 
@@ -69,7 +69,7 @@ async def authenticate(member: LoneMember, name: str, password: str) -> tuple[in
 FAILED = (400, "etcdserver: authentication failed, invalid user ID or password")
 
 
-async def test_a_password_is_worth_a_token(member: LoneMember) -> None:
+async def test_correct_password_gets_a_token(member: LoneMember) -> None:
     status, token = await authenticate(member, "alice", ALICE_PASSWORD)
     assert status == 200
     for text in (token, "Bearer " + token):
@@ -108,7 +108,7 @@ async def test_authenticating_fails_while_authentication_is_off(member: LoneMemb
 
 
 def changing_meanwhile(member: LoneMember, *changes: Any) -> None:
-    """The next passwords are compared while these changes are applied, one by each."""
+    """Apply one of these changes during each of the next password checks."""
     matches = member.parts.passwords.matches
     left = list(changes)
 
@@ -121,18 +121,18 @@ def changing_meanwhile(member: LoneMember, *changes: Any) -> None:
     member.parts.passwords.matches = slow  # type: ignore[method-assign]
 
 
-async def test_users_that_change_meanwhile_are_looked_at_again(member: LoneMember) -> None:
+async def test_login_is_rechecked_if_the_user_changes_meanwhile(member: LoneMember) -> None:
     changing_meanwhile(member, AuthRoleAddRequest("b"), AuthRoleAddRequest("c"))
     assert (await authenticate(member, "alice", ALICE_PASSWORD))[0] == 200
 
 
-async def test_a_user_that_is_deleted_meanwhile_is_not_let_in(member: LoneMember) -> None:
+async def test_login_fails_if_the_user_is_deleted_meanwhile(member: LoneMember) -> None:
     changing_meanwhile(member, AuthUserDeleteRequest("alice"))
     assert await authenticate(member, "alice", ALICE_PASSWORD) == FAILED
 
 
-async def test_a_change_between_password_and_log_is_seen(member: LoneMember) -> None:
-    """The entry that lets in was written before the change, and comes after it."""
+async def test_change_between_password_check_and_apply_is_detected(member: LoneMember) -> None:
+    """The login entry is proposed before the change, but is applied after it."""
     propose = member.driver.propose
     changes = [AuthRoleAddRequest("b")]
     running = []
@@ -159,7 +159,7 @@ async def test_an_empty_new_password_locks_the_user_out(member: LoneMember) -> N
         assert (await authenticate(member, "alice", password))[0] == answer
 
 
-async def test_a_hash_may_be_brought_along(member: LoneMember) -> None:
+async def test_client_may_supply_a_password_hash(member: LoneMember) -> None:
     token = await member.record_login("root")
     hashed = b64encode(bcrypt.hashpw(b"brought", bcrypt.gensalt(4))).decode()
     body = {"name": "carol", "hashedPassword": hashed}
@@ -174,7 +174,7 @@ async def test_a_hash_may_be_brought_along(member: LoneMember) -> None:
 @pytest.mark.parametrize(
     ("path", "body", "text"),
     [
-        ("user/add", {"name": "x", "password": "p" * 73}, "a password has at most 72 bytes"),
+        ("user/add", {"name": "x", "password": "p" * 73}, "password must be at most 72 bytes"),
         ("user/add", {"name": "x" * 256, "password": "p"}, "a name of more than 255 bytes"),
         ("user/add", {"name": "", "password": "p"}, "user name is empty"),
         ("user/add", {"name": "alice", "password": "p"}, "user name already exists"),
@@ -189,7 +189,7 @@ async def test_a_hash_may_be_brought_along(member: LoneMember) -> None:
         ("role/grant", {"name": "a", "perm": {"key": "YQ==", "permType": "ALL"}}, "ALL"),
     ],
 )
-async def test_a_refused_change_has_no_effect(
+async def test_a_rejected_change_has_no_effect(
     member: LoneMember, path: str, body: dict[str, Any], text: str
 ) -> None:
     token = await member.record_login("root")
@@ -200,7 +200,7 @@ async def test_a_refused_change_has_no_effect(
     assert member.auth.revision == before
 
 
-async def test_half_a_character_is_malformed(member: LoneMember) -> None:
+async def test_lone_surrogate_is_malformed(member: LoneMember) -> None:
     for body in ({"name": "\ud800"}, {"name": "alice", "password": "\udfff"}):
         status, answer = await member.ask("/auth/authenticate", body)
         assert (status, answer["code"]) == (400, 3)
@@ -218,7 +218,7 @@ async def test_status_and_lists(member: LoneMember) -> None:
     assert "enabled" not in (await member.ask("/auth/status"))[1]
 
 
-# -- the identity of a client
+# -- identifying clients
 
 
 @pytest.mark.parametrize("header", ["Authorization", "Grpc_Metadata_Token", "grpc_metadata_token"])
@@ -230,7 +230,7 @@ async def test_headers_that_carry_a_token(member: LoneMember, header: str, schem
     assert (await member.ask("/auth/user/list", {}, **{header: scheme + "bogus.1"}))[0] == 401
 
 
-async def test_a_certificate_stands_for_its_user(member: LoneMember) -> None:
+async def test_certificate_identifies_its_user(member: LoneMember) -> None:
     auth = member.auth
     assert auth.identify("", "bob") == Identity("bob", auth.revision)
     with pytest.raises(errors.PermissionDenied):
@@ -247,7 +247,7 @@ async def test_a_certificate_stands_for_its_user(member: LoneMember) -> None:
     ("origin", "status"),
     [({}, 200), ({"Origin": "http://console"}, 200), ({"Origin": "http://evil"}, 400)],
 )
-async def test_a_web_page_has_no_use_of_its_readers_certificate(
+async def test_web_page_cannot_use_the_browsers_certificate(
     origin: dict[str, str], status: int
 ) -> None:
     member = LoneMember(cors=("*", "http://console"))
@@ -264,7 +264,7 @@ async def test_a_web_page_has_no_use_of_its_readers_certificate(
     await member.stop()
 
 
-async def test_an_asker_is_who_they_were_after_a_role_change(member: LoneMember) -> None:
+async def test_caller_keeps_its_identity_after_a_role_change(member: LoneMember) -> None:
     auth = member.auth
     token = await member.record_login("alice")
     caller = auth.identify(token, "")
@@ -306,7 +306,7 @@ async def test_checked_leases(member: LoneMember) -> None:
         auth.check_lease(caller._replace(revision=1), 7)
 
 
-async def test_many_renewals_look_at_the_keys_of_a_lease_once(
+async def test_lease_permission_check_is_cached(
     member: LoneMember, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     auth, lessor = member.auth, member.parts.replica.applier.lessor
@@ -319,7 +319,7 @@ async def test_many_renewals_look_at_the_keys_of_a_lease_once(
     assert looks == [7]
 
 
-# -- reads that no log sees
+# -- reads, which bypass the log
 
 
 async def wait_for_result(ask: Callable[..., None], request: Any, caller: Identity | None) -> Any:
@@ -337,7 +337,7 @@ READS = [
 
 
 @pytest.mark.parametrize("request_", READS)
-async def test_a_read_is_judged_when_it_is_done(member: LoneMember, request_: Any) -> None:
+async def test_read_is_authorized_when_it_executes(member: LoneMember, request_: Any) -> None:
     parts = member.parts
     ask = parts.reader.read
     caller = member.auth.identify(await member.record_login("alice"), "")
@@ -351,7 +351,7 @@ async def test_a_read_is_judged_when_it_is_done(member: LoneMember, request_: An
     assert isinstance(await wait_for_result(ask, request_, caller), errors.AuthOldRevision)
 
 
-async def test_a_long_read_during_which_rights_change_is_no_answer(member: LoneMember) -> None:
+async def test_long_read_fails_if_permissions_change(member: LoneMember) -> None:
     everything = Permission(PermissionType.READ, b"a", b"\0")
     await member.change(
         AuthRoleGrantPermissionRequest("a", everything),
@@ -367,7 +367,7 @@ async def test_a_long_read_during_which_rights_change_is_no_answer(member: LoneM
     assert isinstance(await reading, errors.AuthOldRevision)
 
 
-async def test_a_long_read_during_which_it_is_switched_on_is_no_answer(member: LoneMember) -> None:
+async def test_long_read_fails_if_auth_is_enabled_meanwhile(member: LoneMember) -> None:
     """The client has no user, and may read nothing from then on."""
     await member.change(
         AuthDisableRequest(),
@@ -380,7 +380,7 @@ async def test_a_long_read_during_which_it_is_switched_on_is_no_answer(member: L
     assert isinstance(await reading, errors.AuthOldRevision)
 
 
-async def test_a_read_begun_before_it_was_switched_on_is_refused(member: LoneMember) -> None:
+async def test_read_started_before_auth_was_enabled_is_rejected(member: LoneMember) -> None:
     await member.change(AuthDisableRequest())
     member.driver.confirms = False
     reading = asyncio.ensure_future(
@@ -410,7 +410,7 @@ async def test_a_put_that_a_role_change_overtakes_is_proposed_again(member: Lone
 
 
 async def test_roles_change_under_ten_writers(member: LoneMember) -> None:
-    """Each token outlives the changes, so nobody hears of them; and no right lasts longer."""
+    """Tokens survive the changes, so no client sees an error, and revoked permissions are gone."""
     token, root = await member.record_login("alice"), await member.record_login("root")
 
     async def write(number: int) -> set[int]:
@@ -430,7 +430,7 @@ async def test_roles_change_under_ten_writers(member: LoneMember) -> None:
     assert member.parts.replica.store.current_rev == 41
 
 
-def test_messages_with_passwords_show_none() -> None:
+def test_passwords_are_hidden_in_messages() -> None:
     for message in (
         AuthenticateRequest("alice", ALICE_PASSWORD),
         AuthUserAddRequest("alice", ALICE_PASSWORD, None, "hash-secret"),

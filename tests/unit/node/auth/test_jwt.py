@@ -1,4 +1,4 @@
-"""Signed tokens: the flag, and a table of forgeries."""
+"""JWTs: the --auth-token flag, and a table of forgeries."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ SECRET = b"a secret of more than sixty-four bytes, so that every method is conte
 
 @cache
 def key_of(method: str, which: int) -> Any:
-    """A private key that goes with `method`; another one for another `which`."""
+    """Return a private key for `method`, a different one for each `which`."""
     curves = {"ES256": ec.SECP256R1(), "ES384": ec.SECP384R1(), "ES512": ec.SECP521R1()}
     if method in curves:
         return ec.generate_private_key(curves[method])
@@ -59,7 +59,7 @@ def public_pem(method: str, which: int = 0) -> bytes:
 
 
 def flag(folder: Path, method: str, *, private: bool = True, public: bool = True) -> str:
-    """The value of --auth-token, its files written."""
+    """Write the key files and return the value of --auth-token."""
     text = f"jwt,sign-method={method},ttl=10m"
     if method.startswith("HS"):
         (folder / "secret").write_bytes(SECRET)
@@ -88,7 +88,7 @@ class Member:
 
 
 @pytest.mark.parametrize("method", METHODS)
-def test_every_method_signs_and_recognises(tmp_path: Path, method: str) -> None:
+def test_every_method_signs_and_verifies(tmp_path: Path, method: str) -> None:
     member = Member(flag(tmp_path, method))
     token = member.tokens.sign("alice", REVISION)
     assert member.identify(token) == Identity("alice", REVISION)
@@ -106,7 +106,7 @@ def test_with_the_public_key_alone_nothing_is_signed(tmp_path: Path, method: str
         member.tokens.sign("bob", REVISION)
 
 
-def test_a_token_ends_with_its_time(tmp_path: Path) -> None:
+def test_token_expires(tmp_path: Path) -> None:
     member = Member(flag(tmp_path, "ES256"))
     token = member.tokens.sign("alice", REVISION)
     for _ in range(2):
@@ -117,7 +117,7 @@ def test_a_token_ends_with_its_time(tmp_path: Path) -> None:
             member.identify(token)
 
 
-def test_a_token_ends_with_the_next_change_of_users_or_roles(tmp_path: Path) -> None:
+def test_auth_change_invalidates_tokens(tmp_path: Path) -> None:
     member = Member(flag(tmp_path, "ES256"))
     token = member.tokens.sign("alice", REVISION)
     assert member.identify(token).user == "alice"
@@ -126,7 +126,7 @@ def test_a_token_ends_with_the_next_change_of_users_or_roles(tmp_path: Path) -> 
         member.identify(token)
 
 
-def test_a_member_that_lags_behind_takes_a_newer_token(tmp_path: Path) -> None:
+def test_lagging_member_accepts_a_newer_token(tmp_path: Path) -> None:
     member = Member(flag(tmp_path, "ES256"))
     assert member.identify(member.tokens.sign("alice", REVISION + 1)).revision == REVISION + 1
 
@@ -226,7 +226,7 @@ def trusting(tmp_path_factory: pytest.TempPathFactory) -> Member:
 
 
 @pytest.mark.parametrize("name", FORGERIES)
-def test_a_forgery_is_refused_at_once(trusting: Member, name: str) -> None:
+def test_forgery_is_rejected_immediately(trusting: Member, name: str) -> None:
     for _ in range(2):
         with pytest.raises(InvalidAuthToken):
             trusting.identify(FORGERIES[name]())
@@ -250,7 +250,7 @@ def test_the_original_of_the_forged_tokens_is_valid(trusting: Member) -> None:
         st.binary(max_size=20),
     )
 )
-def test_no_text_is_a_token_by_chance(text: str) -> None:
+def test_random_strings_are_not_tokens(text: str) -> None:
     store: Any = SimpleNamespace(revision=REVISION, has_user=lambda name: True)
     signing: Any = SimpleNamespace(method="EdDSA", public=key_of("EdDSA", 0).public_key())
     tokens = SignedTokens(store, signing, lambda: NOW)
@@ -283,7 +283,7 @@ def test_no_text_is_a_token_by_chance(text: str) -> None:
         (",RS256", "'RS256' is not one of"),
     ],
 )
-def test_errors_of_the_flag(tmp_path: Path, options: str, fault: str) -> None:
+def test_invalid_flag(tmp_path: Path, options: str, fault: str) -> None:
     files = {
         "private": private_pem("RS256"),
         "public": public_pem("RS256"),
@@ -297,16 +297,16 @@ def test_errors_of_the_flag(tmp_path: Path, options: str, fault: str) -> None:
         read_signing("jwt" + options.format(**paths))
 
 
-def test_a_short_secret_is_taken_but_noted(tmp_path: Path) -> None:
+def test_short_secret_is_accepted_but_flagged(tmp_path: Path) -> None:
     (tmp_path / "secret").write_bytes(b"x" * 31)
     value = f"jwt,sign-method=HS256,priv-key={tmp_path / 'secret'}"
-    assert read_signing(value).guessable
-    assert not read_signing(flag(tmp_path, "HS512")).guessable
+    assert read_signing(value).weak_secret
+    assert not read_signing(flag(tmp_path, "HS512")).weak_secret
     (tmp_path / "secret").write_bytes(b"short")
     member = Member(value)
     assert member.identify(member.tokens.sign("alice", REVISION)).user == "alice"
 
 
-def test_five_minutes_unless_told(tmp_path: Path) -> None:
+def test_default_ttl_is_five_minutes(tmp_path: Path) -> None:
     (tmp_path / "secret").write_bytes(SECRET)
     assert read_signing(f"jwt,sign-method=HS256,priv-key={tmp_path / 'secret'}").ttl_seconds == 300

@@ -11,7 +11,7 @@ from esker.node.auth import passwords
 from esker.node.auth.passwords import Passwords
 
 
-async def test_a_hash_is_of_its_password_only() -> None:
+async def test_hash_matches_only_its_password() -> None:
     worker = Passwords(4)
     hashed = await worker.hash("p\0ss é")
     assert hashed.startswith(b"$2b$04$")
@@ -36,7 +36,7 @@ async def test_an_unknown_user_has_no_password(password: str) -> None:
     worker.close()
 
 
-async def test_a_hash_that_nothing_has_matches_nothing() -> None:
+async def test_invalid_hash_matches_nothing() -> None:
     worker = Passwords(4)
     for hashed in (b"$2b$99$" + b"a" * 53, b"$2b$04$" + b"~" * 53, b"junk"):
         assert not await worker.matches("x", hashed)
@@ -70,7 +70,7 @@ async def test_unknown_users_take_as_long_as_known_ones(monkeypatch: pytest.Monk
     worker.close()
 
 
-async def test_a_password_is_not_cut() -> None:
+async def test_long_password_is_not_truncated() -> None:
     worker = Passwords(4)
     longest = await worker.hash("x" * 72)
     assert await worker.matches("x" * 72, longest)

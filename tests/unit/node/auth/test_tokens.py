@@ -1,4 +1,4 @@
-"""Simple tokens, over a clock that moves when told."""
+"""Simple tokens, with a fake clock."""
 
 from __future__ import annotations
 
@@ -52,13 +52,13 @@ class Member:
             return False
 
 
-def test_the_letters_of_a_token_are_random() -> None:
+def test_token_secret_is_random() -> None:
     letters = {new_token_secret() for _ in range(100)}
     assert len(letters) == 100
     assert all(re.fullmatch(r"[A-Za-z]{16}", each) for each in letters)
 
 
-def test_a_token_says_whether_its_member_has_come_so_far() -> None:
+def test_token_can_be_ahead_of_the_member() -> None:
     member = Member()
     token = member.record_login("alice")
     letters, index = token.split(".")
@@ -77,7 +77,7 @@ def test_a_token_says_whether_its_member_has_come_so_far() -> None:
     assert not member.knows(f"{letters}.{int(index) + 1}")
 
 
-def test_a_token_stands_for_the_present_state_of_its_user() -> None:
+def test_token_reflects_the_current_auth_revision() -> None:
     member = Member()
     token = member.record_login("alice")
     revision = member.machine.auth.revision
@@ -86,7 +86,7 @@ def test_a_token_stands_for_the_present_state_of_its_user() -> None:
     assert member.tokens.identify(token) == Identity("alice", revision + 1)
 
 
-def test_a_token_lives_from_its_last_use() -> None:
+def test_use_extends_a_tokens_ttl() -> None:
     member = Member()
     used, unused = member.record_login("alice"), member.record_login("alice")
     member.now += TTL - 1
@@ -100,7 +100,7 @@ def test_a_token_lives_from_its_last_use() -> None:
     assert len(member.tokens._known) == 0
 
 
-def test_expired_tokens_are_forgotten_though_nobody_asks() -> None:
+def test_sweep_deletes_expired_tokens() -> None:
     member = Member()
     for _ in range(1500):
         member.record_login("alice")
@@ -127,7 +127,7 @@ def test_expired_tokens_are_forgotten_though_nobody_asks() -> None:
         [AuthDisableRequest(), AuthEnableRequest()],
     ],
 )
-def test_the_end_of_a_token(requests: list[object]) -> None:
+def test_changes_that_invalidate_a_token(requests: list[object]) -> None:
     member = Member()
     token = member.record_login("alice")
     assert member.knows(token)
@@ -135,7 +135,7 @@ def test_the_end_of_a_token(requests: list[object]) -> None:
     assert not member.knows(token)
 
 
-def test_a_token_outlives_what_happens_to_others() -> None:
+def test_token_survives_unrelated_changes() -> None:
     member = Member()
     token = member.record_login("alice")
     done(
@@ -152,7 +152,7 @@ def test_a_token_outlives_what_happens_to_others() -> None:
     "forged",
     ["", "x", "abcdefghijklmnop.7", "\xe9\xe9.7", "\udcff.7", "a" * 100_000, "Bearer x", "\0"],
 )
-def test_invalid_tokens_are_refused(forged: str) -> None:
+def test_invalid_tokens_are_rejected(forged: str) -> None:
     member = Member()
     token = member.record_login("alice")
     for text in (forged, token[:-1], token + " ", token.lower()):
@@ -160,7 +160,7 @@ def test_invalid_tokens_are_refused(forged: str) -> None:
     assert member.knows(token)
 
 
-def test_no_member_remembers_the_text() -> None:
+def test_token_secret_is_not_stored() -> None:
     member = Member()
     token = member.record_login("alice")
     assert token not in repr(vars(member.tokens))

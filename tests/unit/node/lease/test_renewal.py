@@ -1,6 +1,4 @@
-"""The leases of one member: when the leader revokes them, how clients renew them through any
-member, and how a change of the leader affects both.
-"""
+"""Lease expiry on the leader, renewal through any member, and both across leader changes."""
 
 from __future__ import annotations
 
@@ -54,7 +52,7 @@ async def test_without_proof_nothing_is_revoked(server: FakeServer) -> None:
 
 
 async def test_a_proof_of_another_term_does_not_count(server: FakeServer) -> None:
-    """A leader was paused. Another member is elected, and confirms the read of the first one."""
+    """The leader pauses. Another member is elected, and confirms the old leader's read."""
     server.lead()
     server.lessor.grant(7, 2)
     server.pass_time(2.6)
@@ -68,7 +66,7 @@ async def test_a_proof_of_another_term_does_not_count(server: FakeServer) -> Non
     assert server.leases.clock.expiry.remaining(7, int(server.now * 1000)) == 3
 
 
-async def test_fifty_revokes_at_most_wait_for_their_answer(server: FakeServer) -> None:
+async def test_at_most_fifty_revokes_are_in_flight(server: FakeServer) -> None:
     server.lead()
     for number in range(1, 121):
         server.lessor.grant(number, 2)
@@ -83,7 +81,7 @@ async def test_fifty_revokes_at_most_wait_for_their_answer(server: FakeServer) -
     assert revoked == list(range(1, 121))
 
 
-async def test_refused_revokes_are_tried_again(server: FakeServer) -> None:
+async def test_failed_revokes_are_retried(server: FakeServer) -> None:
     def refuse(request: Any, done: Any, caller: Any) -> None:
         done(errors.TooManyRequests())
 
@@ -100,7 +98,7 @@ async def test_refused_revokes_are_tried_again(server: FakeServer) -> None:
     assert len(server.proposed) == 50
 
 
-async def test_a_leader_counts_only_when_its_term_is_applied(server: FakeServer) -> None:
+async def test_clock_starts_only_when_the_term_is_applied(server: FakeServer) -> None:
     server.lessor.grant(7, 10)
     server.leases.clock.term_applied(1)
     server.leader = OWN
@@ -111,8 +109,8 @@ async def test_a_leader_counts_only_when_its_term_is_applied(server: FakeServer)
     assert server.leases.clock.renew_now(7) == 10
 
 
-async def test_a_new_leader_enters_very_many_leases_in_slices(server: FakeServer) -> None:
-    """The time that this takes does not count."""
+async def test_new_leader_loads_many_leases_in_slices(server: FakeServer) -> None:
+    """The loading time does not count against the leases."""
     for number in range(1, 3001):
         server.lessor.grant(number, 10)
     server.lead()
@@ -194,7 +192,7 @@ async def test_a_renewal_of_an_unknown_lease_waits_for_all_committed_entries(
     assert await renewal == [30, 0]
 
 
-async def test_a_renewal_that_waits_when_the_leader_changes_asks_the_next_leader(
+async def test_pending_renewal_moves_to_the_new_leader(
     server: FakeServer,
 ) -> None:
     server.lead()
@@ -208,7 +206,7 @@ async def test_a_renewal_that_waits_when_the_leader_changes_asks_the_next_leader
     assert server.lessor.exists(7)
 
 
-async def test_a_follower_asks_again_until_a_leader_answers(server: FakeServer) -> None:
+async def test_follower_retries_until_a_leader_responds(server: FakeServer) -> None:
     server.follow()
     server.peer_rpc.answers = [PeerUnavailable("gone"), CallFailed("NotLeader()"), Renewed([9])]
     renewal = asyncio.create_task(server.leases.renew([7]))
@@ -219,7 +217,7 @@ async def test_a_follower_asks_again_until_a_leader_answers(server: FakeServer) 
     assert len(server.peer_rpc.asked) == 3
 
 
-async def test_without_a_leader_a_renewal_ends_after_the_request_timeout(
+async def test_renewal_times_out_without_a_leader(
     server: FakeServer,
 ) -> None:
     server.request_timeout = 0.02
@@ -232,7 +230,7 @@ async def test_without_a_leader_a_renewal_ends_after_the_request_timeout(
         await server.leases.time_left(7)
 
 
-async def test_a_renewal_waits_until_the_new_leader_counts_the_time(server: FakeServer) -> None:
+async def test_renewal_waits_for_the_new_leaders_clock(server: FakeServer) -> None:
     server.lessor.grant(7, 10)
     server.leader = OWN
     server.leases.clock.role_changed(True, 2)
@@ -260,9 +258,9 @@ async def test_a_checkpointed_lease_is_renewed_through_the_log(server: FakeServe
     assert server.lessor.get(7).remaining_ttl == 0
 
 
-async def test_a_checkpoint_under_way_is_taken_back_too(server: FakeServer) -> None:
-    """The log first gets the checkpoint and then the entry that takes it back. Without the second
-    entry the next leader would give the lease less than its TTL.
+async def test_checkpoint_in_flight_is_cleared_too(server: FakeServer) -> None:
+    """The log gets the checkpoint, then the entry that clears it. Without the second entry, the
+    next leader would give the lease less than its TTL.
     """
     server.lead()
     server.lessor.grant(7, 60)
@@ -276,10 +274,10 @@ async def test_a_checkpoint_under_way_is_taken_back_too(server: FakeServer) -> N
     assert await renewal == [60]
 
 
-# -- questions of other members
+# -- RPCs from peers
 
 
-async def test_a_leader_answers_other_members_and_a_follower_refuses(server: FakeServer) -> None:
+async def test_only_the_leader_serves_lease_rpcs(server: FakeServer) -> None:
     renew = server.peer_rpc.handlers[PeerMethod.LEASE_RENEW]
     left = server.peer_rpc.handlers[PeerMethod.LEASE_TIME_TO_LIVE]
     with pytest.raises(CallFailed, match="NotLeader"):
@@ -295,7 +293,7 @@ async def test_a_leader_answers_other_members_and_a_follower_refuses(server: Fak
     assert await asked == TimeToLiveReply(10, 10)
 
 
-async def test_the_time_that_is_left_by_the_clock_of_the_leader(server: FakeServer) -> None:
+async def test_time_to_live_uses_the_leaders_clock(server: FakeServer) -> None:
     async def left(number: int) -> TimeToLiveReply:
         asked = asyncio.create_task(server.leases.time_left(number))
         await turns()
@@ -315,6 +313,6 @@ async def test_the_time_that_is_left_by_the_clock_of_the_leader(server: FakeServ
     assert finish(server.leases.soonest_first()) == [8, 7]
 
 
-def test_the_shortest_ttl_is_one_and_a_half_elections() -> None:
+def test_minimum_ttl_is_one_and_a_half_election_timeouts() -> None:
     found = [FakeServer(election).leases.ttl_min for election in (1000, 200, 667, 668)]
     assert found == [2, 1, 2, 2]

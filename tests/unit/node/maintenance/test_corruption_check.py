@@ -1,4 +1,4 @@
-"""Corruption checks: which member is suspected, and which answers may be compared."""
+"""Corruption checks: which hashes are comparable, and which member is blamed."""
 
 from __future__ import annotations
 
@@ -42,12 +42,12 @@ OWN, B, C = 1, 2, 3
     ],
 )
 def test_members_that_differ(hashes: dict[int, int], members: int, suspects: list[int]) -> None:
-    """A majority is one of all members, not only of those that answered."""
+    """The majority is counted over all members, not only those that responded."""
     assert differing(hashes, members) == suspects
 
 
 class FakeCluster:
-    """The parts of the leader of three members, at revision 20. `answers`: those of the others."""
+    """The leader of three members, at revision 20. `answers` holds its peers' responses."""
 
     def __init__(self) -> None:
         self.member_id, self.is_leader = OWN, True
@@ -123,7 +123,7 @@ async def test_equal_members_raise_nothing() -> None:
         (CallFailed("no"), []),
     ],
 )
-async def test_one_answer_among_good_ones(
+async def test_one_odd_response_among_good_ones(
     answer: HashReply | Exception, suspects: list[int]
 ) -> None:
     cluster = FakeCluster()
@@ -144,14 +144,14 @@ async def test_an_alarm_is_raised_once() -> None:
     assert await checked(cluster) == []
 
 
-async def test_a_hash_that_changes_by_itself_accuses_its_member() -> None:
+async def test_unstable_hash_blames_its_own_member() -> None:
     cluster = FakeCluster()
     cluster.own = [HashKV(5, 20, 10, 20), HashKV(6, 20, 10, 20)]
     assert await checked(cluster) == [OWN]
 
 
 @pytest.mark.parametrize("error", [Compacted(20, 21), FutureRevision(20, 19)])
-async def test_a_compaction_between_the_hashes_is_no_failure(error: Exception) -> None:
+async def test_compaction_between_hashes_is_not_a_failure(error: Exception) -> None:
     cluster = FakeCluster()
     cluster.own = [HashKV(5, 20, 10, 20), error]
     assert await checked(cluster) == []
@@ -167,12 +167,12 @@ async def test_only_the_leader_checks() -> None:
     assert cluster.asked == []
 
 
-async def test_at_the_start_any_other_history_is_refused() -> None:
+async def test_initial_check_fails_on_any_mismatch() -> None:
     cluster = FakeCluster()
     await check_of(cluster).check_at_start()
     cluster = FakeCluster()
     cluster.answers[B] = HashReply(6, 10, 20, 10)
-    with pytest.raises(CorruptMember, match="differ at revision 20 from those of 2"):
+    with pytest.raises(CorruptMember, match="at revision 20 differs from that of 2"):
         await check_of(cluster).check_at_start()
 
 
@@ -190,7 +190,7 @@ async def test_the_newest_compaction_hash_is_compared_once() -> None:
 
 
 async def test_a_compaction_may_end_while_others_are_compared() -> None:
-    """The others are asked about compactions 3 and 2, and number 4 comes between."""
+    """Compaction 4 finishes between the queries about compactions 3 and 2."""
     cluster = FakeCluster()
     check = check_of(cluster)
     cluster.store.compaction_hashes.extend(

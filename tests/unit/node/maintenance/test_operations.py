@@ -1,4 +1,4 @@
-"""Long work on the database: it leaves nothing behind when its caller goes away."""
+"""Defragmentation, hashes and copies, and their cleanup when the caller goes away."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from esker.node.storage.compactor import Compactor
 
 
 class Bench:
-    """The database work on a real backend. The replica is a fake."""
+    """MaintenanceOperations with a real backend and a fake replica."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
@@ -97,7 +97,7 @@ async def test_abandoned_hash_leaves_the_commit_to_others(bench: Bench) -> None:
     assert asking.cancelled()
 
 
-async def test_hash_without_a_free_view_is_refused(bench: Bench) -> None:
+async def test_hash_without_a_free_view_is_rejected(bench: Bench) -> None:
     bench.write(1)
     views = [bench.backend.snapshot() for _ in range(VIEWS_MAX)]
     asking = asyncio.create_task(bench.work.hash())
@@ -109,7 +109,7 @@ async def test_hash_without_a_free_view_is_refused(bench: Bench) -> None:
         view.close()
 
 
-async def test_copy_of_a_client_that_left_is_removed(bench: Bench) -> None:
+async def test_copy_is_deleted_when_its_client_disconnects(bench: Bench) -> None:
     bench.write(1)
     asking = asyncio.create_task(bench.work.open_copy())
     await bench.copying.wait()
@@ -122,9 +122,7 @@ async def test_copy_of_a_client_that_left_is_removed(bench: Bench) -> None:
     assert list(bench.path.glob("*.tmp")) == []
 
 
-async def test_an_error_of_the_disk_is_told_to_the_client(
-    bench: Bench, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_disk_error_reaches_the_client(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
     bench.write(1)
     bench.may_copy.set()
     full = OSError(errno.ENOSPC, "No space left on device", str(bench.path))
@@ -142,7 +140,7 @@ async def test_an_error_of_the_disk_is_told_to_the_client(
 
 
 class FakeStore:
-    """Its hash is a text that says which history was hashed."""
+    """Its hash is a string that says which history was hashed."""
 
     def __init__(self, name: str) -> None:
         self.name = name

@@ -1,4 +1,4 @@
-"""The end and the opening of a member."""
+"""Member startup and shutdown."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from esker.node.member.shutdown import Shutdown
 
 
 def settings(path: Path, **flags: str) -> list[str]:
-    """The flags of a member that is alone in its cluster."""
+    """The flags for a one-member cluster."""
     return [
         f"--data-dir={path}",
         "--listen-peer-urls=http://127.0.0.2:0",
@@ -28,7 +28,7 @@ def settings(path: Path, **flags: str) -> list[str]:
     ]
 
 
-async def test_a_broken_invariant_in_a_callback_ends_the_member(
+async def test_failed_assertion_in_a_callback_stops_the_member(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     def fail(error: Exception) -> None:
@@ -48,9 +48,9 @@ async def test_a_broken_invariant_in_a_callback_ends_the_member(
 
 
 @pytest.mark.parametrize("quota", ["-1", "1000000", str(10**14), str(2**63 - 2)])
-async def test_writes_of_other_members_find_room(quota: str, tmp_path: Path) -> None:
-    """Only the member that a client asks checks its quota. Every other member must have room for
-    the write, also if its own quota is lower.
+async def test_replicated_writes_fit_despite_a_lower_quota(quota: str, tmp_path: Path) -> None:
+    """Only the member that receives a write checks its quota. Every other member must have room
+    for the write, even if its own quota is lower.
     """
     config = load(settings(tmp_path, quota_backend_bytes=quota), {})
     shutdown = Shutdown()
@@ -62,7 +62,7 @@ async def test_writes_of_other_members_find_room(quota: str, tmp_path: Path) -> 
 
 
 async def test_a_wrong_peer_address_leaves_no_data(tmp_path: Path) -> None:
-    """The data directory would keep the wrong address, also after a start with the right one."""
+    """The data directory would keep the wrong address even after the flag is fixed."""
     flags = [
         "--initial-advertise-peer-urls=http://203.0.113.1:1",
         "--initial-cluster=default=http://203.0.113.1:1",

@@ -1,4 +1,4 @@
-"""Questions to other members on behalf of clients, and their failures."""
+"""RPCs that a member forwards for its clients, and their failures."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from esker.raft.net.transport import CallFailed, PeerUnavailable
 
 
 class Wire:
-    """A transport that leads back to the same member. With `cut`, it has no connection."""
+    """A loopback transport. With `cut`, it is disconnected."""
 
     cut = False
     calls: PeerRpc
@@ -32,7 +32,7 @@ def connected() -> tuple[Wire, MemberForwarder]:
     return wire, MemberForwarder(members, wire.calls)
 
 
-async def test_an_answer() -> None:
+async def test_successful_call() -> None:
     _, others = connected()
 
     async def told() -> MemberRequest:
@@ -44,7 +44,7 @@ async def test_an_answer() -> None:
         await others.ask(2, PeerMethod.STATUS, MemberRequest, 1.0)
 
 
-async def test_the_client_learns_why_there_is_no_answer() -> None:
+async def test_client_learns_why_the_call_failed() -> None:
     wire, others = connected()
 
     async def refused() -> EmptyMessage:

@@ -1,4 +1,4 @@
-"""The place that a member without data finds among the others."""
+"""How a member without data finds its identity in a cluster."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from esker.raft.net.sockets import PlainSockets
 
 CLUSTER = 7
 FIRST = new_id(["http://n3:1"], NodeConfig().initial_cluster_token)
-"""The id of n3 if it has founded the cluster."""
+"""n3's ID as an initial member."""
 OTHERS = [Member(1, "n1", ["http://n1:1"]), Member(2, "n2", ["http://n2:1"])]
 
 
@@ -32,9 +32,7 @@ def ours(number: int, name: str = "", url: str = "http://n3:1") -> Member:
 async def place(
     monkeypatch: pytest.MonkeyPatch, root: Path, found: list[tuple[int, Member]]
 ) -> MemberIdentity | None:
-    """The place of n3. Each of the others has a log of another length and knows n3 as another
-    member.
-    """
+    """Find n3's identity. Each peer has a log of a different length, and its own record of n3."""
 
     async def discover(_urls: Iterable[str], *_: Any, **__: Any) -> list[Answer]:
         answer = Answer(VERSION, Verdict.ACCEPTED, CLUSTER)
@@ -58,7 +56,7 @@ async def place(
 async def test_a_member_that_was_replaced_starts_as_the_new_one(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path, backwards: bool
 ) -> None:
-    """Another member, whose log is old, still lists the member that was removed."""
+    """A lagging peer still lists the removed member."""
     found = [(10, ours(FIRST, "n3")), (12, ours(4))]
     identity = await place(monkeypatch, tmp_path, found[::-1] if backwards else found)
     assert identity is not None and identity.member_id == 4
@@ -66,10 +64,10 @@ async def test_a_member_that_was_replaced_starts_as_the_new_one(
 
 @pytest.mark.parametrize("late", [ours(FIRST, "n3"), ours(FIRST, "n3", "http://moved:1")])
 @pytest.mark.parametrize("backwards", [False, True])
-async def test_a_member_that_has_started_before_is_refused(
+async def test_a_member_that_has_started_before_is_rejected(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path, late: Member, backwards: bool
 ) -> None:
-    """Another member, whose log is old, does not know yet that this member has started."""
+    """A lagging peer does not know yet that this member has started."""
     found = [(10, ours(FIRST)), (12, late)]
     with pytest.raises(BootstrapError, match="has started before"):
         await place(monkeypatch, tmp_path, found[::-1] if backwards else found)

@@ -1,4 +1,4 @@
-"""The members that a member connects to, also when its own log is old."""
+"""Which peers a member connects to, including when its own log is stale."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ class Stage:
 ALL = tuple(member(number) for number in (1, 3, 4, 5))
 
 
-def test_a_description_counts_until_the_log_has_caught_up() -> None:
+def test_description_is_used_until_the_log_catches_up() -> None:
     stage = Stage()
     assert stage.known == {2, 3}
     stage.peers.learn(4, describe(10, *ALL))
@@ -98,7 +98,7 @@ def test_a_new_cluster_without_its_origin_ignores_unknown_members() -> None:
     assert stage.known == {2, 3, 4, 5}
 
 
-def test_members_of_an_older_cluster_are_refused() -> None:
+def test_members_of_an_older_cluster_are_rejected() -> None:
     """Until one of the two knows its origin, they cannot be told apart."""
     stage = Stage()
     with pytest.raises(ValueError, match="belongs to another cluster"):
@@ -109,7 +109,7 @@ def test_members_of_an_older_cluster_are_refused() -> None:
     Stage(origin=0).peers.learn(2, describe(20, *ALL, origin=ORIGIN + 1))
 
 
-def test_a_member_that_joins_begins_with_the_members_that_it_found() -> None:
+def test_joining_member_starts_with_the_discovered_peers() -> None:
     stage = Stage(joins=True)
     assert stage.known == {2, 3}
     stage.peers.learn(4, describe(20, member(1), member(2, "http://new:1"), member(4)))
@@ -120,7 +120,7 @@ def test_a_member_that_joins_begins_with_the_members_that_it_found() -> None:
     assert stage.known == {4}
 
 
-def test_a_member_that_has_moved_is_tried_at_both_places() -> None:
+def test_moved_member_is_tried_at_both_urls() -> None:
     stage = Stage()
     stage.peers.learn(2, describe(20, member(1), member(2, "http://new:1"), member(3)))
     assert stage.peers.peers[2] == ["http://n2:1", "http://new:1"]
@@ -139,7 +139,7 @@ def test_a_member_learns_of_its_own_removal() -> None:
     assert stage.removed == ["log", "peer"]
 
 
-def test_descriptions_that_cannot_be_read() -> None:
+def test_malformed_descriptions() -> None:
     stage = Stage()
     stage.peers.learn(2, b"")
     assert stage.known == {2, 3}

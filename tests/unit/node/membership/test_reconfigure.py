@@ -1,6 +1,4 @@
-"""Changes of the membership: which ones would cost the quorum, which member makes them, and what
-happens to a change when its caller has left before the answer comes.
-"""
+"""Membership changes: quorum checks, forwarding to the leader, and callers that give up."""
 
 from __future__ import annotations
 
@@ -46,7 +44,7 @@ URLS = ["http://b:1"]
 UP, NEW, DOWN = Voter(True, True), Voter(False, False), Voter(True, False)
 
 
-# -- changes that would cost the quorum
+# -- quorum checks
 
 
 @pytest.mark.parametrize(
@@ -68,7 +66,7 @@ UP, NEW, DOWN = Voter(True, True), Voter(False, False), Voter(True, False)
     ],
 )
 def test_adding_a_voter(voters: list[Voter], error: type[Exception] | None) -> None:
-    """It does not run yet, and counts for the size of the quorum only."""
+    """It is not running yet, so it only raises the size of the quorum."""
     _expect(error, lambda: check_adding(voters))
 
 
@@ -88,7 +86,7 @@ def test_adding_a_voter(voters: list[Voter], error: type[Exception] | None) -> N
 def test_promoting_a_learner(
     voters: list[Voter], reachable: bool, error: type[Exception] | None
 ) -> None:
-    """It runs, and counts for the quorum as well as for its size."""
+    """It is running, so it counts toward the quorum and also raises its size."""
     _expect(error, lambda: check_promoting(voters, reachable=reachable))
 
 
@@ -211,7 +209,7 @@ async def start_adding(changes: MemberChanges) -> asyncio.Task[MembersResponse]:
 
 
 @pytest.mark.parametrize("result", [Stopped(), MembersResponse([])])
-async def test_an_answer_without_a_caller_is_dropped(result: object) -> None:
+async def test_result_is_dropped_if_the_caller_has_left(result: object) -> None:
     cluster = FakeCluster()
     task = await start_adding(changes_of(cluster))
     task.cancel()
@@ -221,7 +219,7 @@ async def test_an_answer_without_a_caller_is_dropped(result: object) -> None:
 
 
 @pytest.mark.parametrize(("number", "error"), [(1, MemberUrlsInvalid), (5, MemberNotFound)])
-async def test_an_update_asks_for_the_member_before_its_urls(
+async def test_update_checks_the_member_before_the_urls(
     number: int, error: type[Exception]
 ) -> None:
     cluster = FakeCluster()
@@ -229,7 +227,7 @@ async def test_an_update_asks_for_the_member_before_its_urls(
         await changes_of(cluster).update(number, [])
 
 
-async def test_refusals_of_a_leader() -> None:
+async def test_changes_that_the_leader_rejects() -> None:
     cluster = FakeCluster()
     changes = changes_of(cluster)
     cluster.match = 89
@@ -251,7 +249,7 @@ async def test_refusals_of_a_leader() -> None:
     assert changes.promotions_rejected == {LearnerNotReady: 2, NotLearner: 1}
 
 
-async def test_changes_go_one_after_the_other() -> None:
+async def test_changes_are_serialized() -> None:
     cluster = FakeCluster()
     changes = changes_of(cluster)
     first, second = await start_adding(changes), await start_adding(changes)
@@ -276,8 +274,8 @@ async def test_a_change_that_raft_cannot_take_yet_is_proposed_again() -> None:
     assert changes.promoted_total == 1
 
 
-async def test_a_leader_elsewhere_is_asked_and_its_answer_waited_for() -> None:
-    """A real leader's own answer, over the wire's bytes."""
+async def test_change_is_forwarded_to_the_leader() -> None:
+    """The response comes from a real leader, encoded as on the wire."""
     leading = FakeCluster()
     changes_of(leading)
     asked = FakeCluster(leader=3)
@@ -293,7 +291,7 @@ async def test_a_leader_elsewhere_is_asked_and_its_answer_waited_for() -> None:
 
 
 @pytest.mark.parametrize("error", [NotLearner, errors.InvalidArgument, Unhealthy])
-async def test_a_refusal_elsewhere_is_the_same_refusal_here(error: type[Exception]) -> None:
+async def test_leaders_error_is_passed_on(error: type[Exception]) -> None:
     async def refuse(_body: bytes) -> bytes:
         return encode(ChangeReply(refusal=error.__name__, why="why"))
 
@@ -303,7 +301,7 @@ async def test_a_refusal_elsewhere_is_the_same_refusal_here(error: type[Exceptio
         await changes_of(cluster).promote(2)
 
 
-async def test_an_answer_that_does_not_come_leaves_the_outcome_open() -> None:
+async def test_lost_response_leaves_the_outcome_unknown() -> None:
     async def lose(_body: bytes) -> bytes:
         raise PeerUnavailable
 

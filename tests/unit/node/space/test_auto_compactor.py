@@ -27,7 +27,7 @@ HOUR = 60 * MINUTE
 
 
 class Clock:
-    """Milliseconds that only `run` moves; the revision is one more, so a target tells its age."""
+    """A clock that only `run` advances. The revision is the time plus 1, so it reveals its age."""
 
     def __init__(self, policy: Periodic, *, now_ms: int = 0) -> None:
         self.now_ms: float = now_ms
@@ -107,7 +107,7 @@ def test_a_new_leader_does_not_repeat_what_the_old_one_did() -> None:
     assert [when for when, _ in clock.proposed] == [11 * HOUR, 12 * HOUR]
 
 
-def test_leadership_lost_and_won_back_keeps_the_pace() -> None:
+def test_regaining_leadership_keeps_the_schedule() -> None:
     clock = Clock.leading(HOUR)
     clock.run(HOUR)
     clock.policy.paused = True
@@ -117,7 +117,7 @@ def test_leadership_lost_and_won_back_keeps_the_pace() -> None:
     assert [when for when, _ in clock.proposed] == [HOUR, 2 * HOUR]
 
 
-def test_a_compaction_by_hand_does_not_cut_history_short() -> None:
+def test_manual_compaction_does_not_shorten_the_retention() -> None:
     clock = Clock.leading(24 * HOUR)
     clock.run(HOUR)
     clock.policy.compaction_applied(clock.now_ms)
@@ -254,7 +254,7 @@ async def test_the_task_proposes_as_leader_only(monkeypatch: pytest.MonkeyPatch)
     assert log.proposed == [21, 31], "at 31 s and 41 s, each 11 s old"
 
 
-async def test_already_compacted_is_success_and_other_refusals_are_not(
+async def test_already_compacted_is_success_and_other_errors_are_not(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     log = Log(ByRevision(100), monkeypatch, sleeps=3)
@@ -268,7 +268,7 @@ async def test_already_compacted_is_success_and_other_refusals_are_not(
     assert log.proposed[3:] == [1101]
 
 
-async def test_an_applied_compaction_is_noted_with_the_present_time(
+async def test_applied_compaction_is_recorded_with_the_current_time(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     log = Log(Periodic(10 * SECOND, 0, 1), monkeypatch, sleeps=15)
@@ -281,7 +281,7 @@ async def test_an_applied_compaction_is_noted_with_the_present_time(
     assert log.proposed == []
 
 
-async def test_an_error_of_ours_ends_the_task(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_internal_error_ends_the_task(monkeypatch: pytest.MonkeyPatch) -> None:
     log = Log(ByRevision(100), monkeypatch, sleeps=3)
     log.lead()
     log.error = KeyError("ours")

@@ -1,4 +1,4 @@
-"""A member that clears its alarm and shrinks its file. The database is replaced by two numbers."""
+"""Clearing the NOSPACE alarm and automatic defragmentation, with a fake database."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ class Rig:
         self.keeper = AutoDefrag(parts.config, parts.consensus, alarm, database)
 
     async def fill(self) -> None:
-        """Let the quota refuse a request."""
+        """Have the quota reject a request."""
         for refused in self.admission.full_observers:
             refused()
         await self.member.change()
@@ -93,8 +93,8 @@ async def test_alarms_that_an_operator_or_another_member_raised_stay(
 
 
 async def test_an_alarm_from_before_the_start_is_cleared_even_if_it_is_still_in_the_log() -> None:
-    """A member was killed at once after it had raised its alarm. Its database does not have the
-    alarm yet, so the next process finds the alarm in the log, after its start.
+    """The member was killed right after raising its alarm. The database does not have the alarm
+    yet, so the next process only learns of it from the log, after startup.
     """
     rig = Rig()
     rig.database.value = BackendSize(QUOTA, 0)
@@ -156,14 +156,14 @@ async def test_few_free_pages_stay(free: int) -> None:
     assert rig.database.defragmented == 0
 
 
-async def test_with_the_modes_of_etcd_the_file_stays_as_it_is() -> None:
+async def test_etcds_compaction_modes_do_not_defragment() -> None:
     rig = Rig(auto_compaction_mode="periodic")
     rig.database.value = BackendSize(QUOTA, 0)
     await rig.wait_quietly()
     assert rig.database.defragmented == 0
 
 
-async def test_a_full_disk_does_not_end_the_keeper() -> None:
+async def test_full_disk_does_not_stop_the_task() -> None:
     rig = Rig()
     rig.database.value = BackendSize(QUOTA, 0)
     rig.database.disk_is_full = True

@@ -1,4 +1,4 @@
-"""A refused write says why the database is full, over JSON and over gRPC."""
+"""A rejected write says why the database is full, over JSON and over gRPC."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from esker.node.api.messages import (
     PutRequest,
 )
 from esker.node.space import diagnosis as space_diagnosis
-from esker.node.space.diagnosis import SpaceDiagnosis, found_in
+from esker.node.space.diagnosis import SpaceDiagnosis, findings
 from tests.protobuf_messages import google
 from tests.unit.node.lone_member import MEMBER, LoneMember
 
@@ -107,7 +107,7 @@ async def details(full: Full) -> Any:
     return detail["metadata"]
 
 
-async def test_the_sizes_are_known_at_once_and_the_rest_after_the_analysis(full: Full) -> None:
+async def test_sizes_come_immediately_and_the_rest_after_the_analysis(full: Full) -> None:
     sizes = {"quota": str(QUOTA), "in_use": str(QUOTA)}
     assert await details(full) == sizes
     await full.set_alarm(AlarmAction.ACTIVATE)
@@ -118,7 +118,7 @@ async def test_the_sizes_are_known_at_once_and_the_rest_after_the_analysis(full:
 async def test_sizes_are_left_out_if_there_is_room(
     full: Full, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Then an operator has raised the alarm, and the answer is that of etcd."""
+    """An operator must have raised the alarm, so the response is the same as etcd's."""
     await full.set_alarm(AlarmAction.ACTIVATE)
     size = BackendSize(QUOTA, QUOTA // 2)
     monkeypatch.setattr(full.member.parts.replica.backend, "size", lambda: size)
@@ -136,25 +136,25 @@ async def test_each_alarm_is_explained_once(full: Full, caplog: pytest.LogCaptur
         assert full.reports.asked == times
         await full.set_alarm(AlarmAction.DEACTIVATE)
         await full.explain()
-    lines = [line for line in caplog.messages if "clients cannot write" in line]
+    lines = [line for line in caplog.messages if "NOSPACE alarm blocks writes" in line]
     assert lines == 2 * [
-        "clients cannot write, because of the alarm NOSPACE: 3.1 MB of the quota of 3.1 MB are in"
-        " use, of which a compaction frees 1.0 MB, and the prefix '/jobs/old/' has 42 MB"
+        "NOSPACE alarm blocks writes: 3.1 MB of the 3.1 MB quota is in use,"
+        " compaction would free 1.0 MB, and prefix '/jobs/old/' holds 42 MB"
     ]
 
 
-async def test_an_alarm_that_stays_is_examined_again(
+async def test_persistent_alarm_is_analyzed_again(
     full: Full, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """The operator deletes keys meanwhile, so the first figures become wrong."""
-    monkeypatch.setattr(space_diagnosis, "AGAIN_SECONDS", 0)
+    """The operator may be deleting keys, which makes the first figures stale."""
+    monkeypatch.setattr(space_diagnosis, "REANALYZE_SECONDS", 0)
     await full.set_alarm(AlarmAction.ACTIVATE)
     await full.explain()
     assert full.reports.asked > 1
-    assert sum("clients cannot write" in line for line in caplog.messages) == 1
+    assert sum("NOSPACE alarm blocks writes" in line for line in caplog.messages) == 1
 
 
-async def test_a_failed_analysis_is_not_repeated_at_once(
+async def test_failed_analysis_is_not_retried_immediately(
     full: Full, caplog: pytest.LogCaptureFixture
 ) -> None:
     full.reports.failure = AnalysisFailed("no process")
@@ -162,11 +162,11 @@ async def test_a_failed_analysis_is_not_repeated_at_once(
     caplog.set_level(logging.WARNING)
     await full.explain()
     assert full.reports.asked == 1
-    assert "the database was not analysed" in caplog.messages
+    assert "failed to analyze the database" in caplog.messages
     assert set(await details(full)) == {"quota", "in_use"}
 
 
-async def test_names_of_keys_are_not_shown_while_authentication_is_on(full: Full) -> None:
+async def test_prefix_is_hidden_while_authentication_is_enabled(full: Full) -> None:
     await full.set_alarm(AlarmAction.ACTIVATE)
     await full.explain()
     assert "largest_prefix" in full.explanation.facts()
@@ -176,13 +176,13 @@ async def test_names_of_keys_are_not_shown_while_authentication_is_on(full: Full
 
 def test_a_prefix_is_named_instead_of_a_part_that_has_less_than_half() -> None:
     tree = part("", 100, part("/a/", 60, part("/a/1/", 20), part("/a/2/", 20), part("/a/3/", 20)))
-    assert found_in({"compaction_frees": 0, "tree": tree})["largest_prefix"] == "/a/"
+    assert findings({"compaction_frees": 0, "tree": tree})["largest_prefix"] == "/a/"
 
 
 @pytest.mark.parametrize("root", ["", "/"])
 def test_the_largest_prefix_is_named_even_if_it_has_less_than_half(root: str) -> None:
     tree = part(root, 100, part("/a/", 30), part("/b/", 40), part("/c/", 30))
-    found = found_in({"compaction_frees": 0, "tree": tree})
+    found = findings({"compaction_frees": 0, "tree": tree})
     assert (found["largest_prefix"], found["largest_prefix_bytes"]) == ("/b/", "40")
 
 
@@ -213,7 +213,7 @@ def rpc_messages() -> tuple[Any, Any]:
 
 
 @pytest.mark.filterwarnings("ignore::DeprecationWarning")
-async def test_a_client_of_grpc_gets_the_standard_message(full: Full) -> None:
+async def test_grpc_client_gets_standard_error_details(full: Full) -> None:
     await full.set_alarm(AlarmAction.ACTIVATE)
     await full.explain()
     async with grpc.aio.insecure_channel("{}:{}".format(*full.member.address)) as channel:

@@ -78,7 +78,7 @@ def test_the_last_minutes_stay_unless_the_database_would_become_full() -> None:
     assert min(database.ages) >= FLOOR_MS
 
 
-def test_a_floor_that_is_set_counts_even_if_the_database_becomes_full() -> None:
+def test_explicit_retention_holds_even_if_the_database_fills_up() -> None:
     database = Database(live=2 * MIB, floor_ms=3_600_000)
     database.run(90, puts_per_second=100)
     assert database.most_used > QUOTA
@@ -86,7 +86,7 @@ def test_a_floor_that_is_set_counts_even_if_the_database_becomes_full() -> None:
 
 
 @pytest.mark.parametrize("share", [0.1, 0.3, 0.7])
-def test_the_data_stay_near_their_share_of_the_quota(share: float) -> None:
+def test_usage_stays_near_the_limit(share: float) -> None:
     database = Database(live=2 * MIB, share=share)
     database.run(240, puts_per_second=20)
     assert database.most_used / QUOTA == pytest.approx(share, abs=0.02)
@@ -113,7 +113,7 @@ async def test_the_flags_decide_what_a_full_member_compacts_after_a_minute(
     assert policy.tick(60_000, 1000) == target
 
 
-def test_live_data_are_not_compacted_again_and_again() -> None:
+def test_live_data_does_not_cause_repeated_compactions() -> None:
     """With 40 of 64 MiB live, a compaction frees little. So it must not come at every check."""
     database = Database(live=40 * MIB)
     database.run(600, puts_per_second=5)
@@ -122,7 +122,7 @@ def test_live_data_are_not_compacted_again_and_again() -> None:
 
 
 def test_deleted_keys_free_their_space_in_a_full_database() -> None:
-    """The cluster refuses writes, but not deletes. So the data do not grow after the deletes."""
+    """A full cluster accepts only deletes, so the data does not grow after them."""
     database = Database(live=QUOTA)
     database.run(10, puts_per_second=0)
     database.revision += 3

@@ -79,16 +79,16 @@ async def test_the_report_has_the_newest_writes(member: Member) -> None:
     assert [key["key"] for key in below["top_keys"]] == ["/config/a"]  # type: ignore[attr-defined]
 
 
-async def test_a_report_is_kept_for_a_short_time(member: Member) -> None:
+async def test_report_is_cached_briefly(member: Member) -> None:
     member.put(b"a", 1)
     reports = await asyncio.gather(member.report(), member.report())
     member.put(b"a", 1)
     assert [*reports, await member.report()] == [reports[0]] * 3
-    member.now += space_reports.KEPT_SECONDS + 1
+    member.now += space_reports.CACHE_SECONDS + 1
     assert (await member.report())["revisions"] == 2
 
 
-async def test_a_fresh_report_replaces_the_kept_report(member: Member) -> None:
+async def test_fresh_report_replaces_the_cached_one(member: Member) -> None:
     member.put(b"a", 1)
     await member.report()
     member.put(b"a", 1)
@@ -103,11 +103,11 @@ async def test_the_report_survives_a_defragmentation(member: Member) -> None:
     member.backend.defragment(lambda error: done.set())
     assert (await member.report())["revisions"] == 100
     await done.wait()
-    member.now += space_reports.KEPT_SECONDS + 1
+    member.now += space_reports.CACHE_SECONDS + 1
     assert (await member.report())["revisions"] == 100
 
 
-async def test_no_report_is_kept_after_a_compaction(member: Member) -> None:
+async def test_compaction_invalidates_cached_reports(member: Member) -> None:
     member.put(b"a", 100)
     compaction = member.store.compact(member.store.current_rev)
     assert (await member.report())["revisions"] == 100
@@ -115,7 +115,7 @@ async def test_no_report_is_kept_after_a_compaction(member: Member) -> None:
     assert (await member.report())["revisions"] == 1
 
 
-async def test_no_report_is_kept_after_a_defragmentation(member: Member) -> None:
+async def test_defragmentation_invalidates_cached_reports(member: Member) -> None:
     member.put(b"a", 1)
     await member.report()
     member.put(b"a", 1)
@@ -125,13 +125,13 @@ async def test_no_report_is_kept_after_a_defragmentation(member: Member) -> None
     assert (await member.report())["revisions"] == 2
 
 
-async def test_a_database_that_cannot_be_read_is_named(member: Member, tmp_path: Path) -> None:
+async def test_error_names_an_unreadable_database(member: Member, tmp_path: Path) -> None:
     (tmp_path / "member" / "backend" / "CURRENT").write_text("00000077\n")
     with pytest.raises(AnalysisFailed, match="00000077: No such file"):
         await member.report()
 
 
-async def test_too_many_waiting_analyses_are_refused(
+async def test_too_many_waiting_analyses_are_rejected(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(space_reports, "PROGRESS_SECONDS", 0)

@@ -1,4 +1,4 @@
-"""Bootstrap: the data that must be durable before a member answers for the first time."""
+"""Bootstrap: the data that must be durable before a member first responds."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ from tests.unit.mvcc.backends import quick_folder
 
 
 class WatchedDisk(OsDisk):
-    """A disk that notes the directories that were synced."""
+    """A disk that records which directories were synced."""
 
     def __init__(self) -> None:
         self.synced: set[str] = set()
@@ -53,7 +53,7 @@ def close(opened: Opened) -> None:
     opened.backend.close()
 
 
-async def test_every_new_name_on_the_way_to_the_data_is_durable(tmp_path: Path) -> None:
+async def test_every_created_directory_is_durable(tmp_path: Path) -> None:
     data, wal = tmp_path / "new" / "data", tmp_path / "logs" / "a" / "wal"
     config = load(["--name=a", f"--data-dir={data}", f"--wal-dir={wal}"], {})
     disk = WatchedDisk()
@@ -63,8 +63,8 @@ async def test_every_new_name_on_the_way_to_the_data_is_durable(tmp_path: Path) 
 
 
 @pytest.mark.parametrize("name", ["logs", "logs/", "there"])
-async def test_the_log_may_have_a_disk_of_its_own(name: str, tmp_path: Path) -> None:
-    """The directory where the disk is mounted exists before the first start, and is empty."""
+async def test_wal_may_be_on_a_separate_disk(name: str, tmp_path: Path) -> None:
+    """The mount point exists before the first start, and is empty."""
     (tmp_path / "there").mkdir()
     flags = [f"--data-dir={tmp_path / 'data'}", f"--wal-dir={tmp_path}/{name}"]
     for _ in range(2):
@@ -83,10 +83,10 @@ async def test_the_token_matters_only_for_a_new_cluster(tmp_path: Path) -> None:
         close(opened)
 
 
-async def test_data_of_etcd_are_named(tmp_path: Path) -> None:
+async def test_etcd_data_directory_is_recognized(tmp_path: Path) -> None:
     (tmp_path / "member/snap").mkdir(parents=True)
     (tmp_path / "member/snap/db").write_bytes(b"etcd's")
-    with pytest.raises(BootstrapError, match=r"holds the data of etcd.*make-mirror"):
+    with pytest.raises(BootstrapError, match=r"contains etcd data.*make-mirror"):
         await open_data(load([f"--data-dir={tmp_path}"], {}), opener(OsDisk()), joining=None)
     assert files_below(tmp_path) == [tmp_path / "member/snap/db"]
 
@@ -98,7 +98,7 @@ async def test_only_the_owner_can_read_the_files(tmp_path: Path) -> None:
     assert {path.stat().st_mode & 0o777 for path in files} == {0o600}
 
 
-# -- a received snapshot that a crash kept from the database
+# -- a crash between receiving a snapshot and installing it
 
 LEASE = "lease"
 RECEIVED = Snapshot(900, 4, ConfState(voters=(1,)))
@@ -114,8 +114,8 @@ def data() -> Iterator[Path]:
 
 @pytest.fixture
 async def unadopted(data: Path) -> Unadopted:
-    """`unadopted(*values)` is a member that died after the log's mark and before the install, with
-    one received file of RECEIVED for each value.
+    """`unadopted(*values)` is a member that crashed between the WAL's snapshot marker and the
+    install, with one received file of RECEIVED per value.
     """
     close(await reopened(data))
     wal, state = Wal.open(OsDisk(), str(data / "member" / "wal"))
@@ -153,7 +153,7 @@ def flip(file: SnapshotFile) -> None:
 
 
 def contents(data: Path) -> dict[str, bytes]:
-    """All files except LMDB's table of readers."""
+    """All files except LMDB's reader table."""
     files = [path for path in (data / "member").rglob("*") if path.is_file()]
     return {str(path): path.read_bytes() for path in files if path.name != "lock.mdb"}
 
@@ -167,7 +167,7 @@ async def test_received_snapshot_is_adopted(data: Path, unadopted: Unadopted) ->
     close(opened)
 
 
-async def test_damaged_snapshot_is_refused_and_nothing_changes(
+async def test_damaged_snapshot_is_rejected_and_nothing_changes(
     data: Path, unadopted: Unadopted
 ) -> None:
     (file,) = unadopted(b"1")
@@ -182,7 +182,7 @@ async def test_damaged_snapshot_is_refused_and_nothing_changes(
     close(await reopened(data))
 
 
-async def test_one_whole_file_of_two_is_enough(data: Path, unadopted: Unadopted) -> None:
+async def test_one_intact_file_of_two_is_enough(data: Path, unadopted: Unadopted) -> None:
     """Two leaders sent the same state, but the bytes of their files differ."""
     files = unadopted(b"1", b"2")
     assert len(files) == 2
@@ -193,7 +193,7 @@ async def test_one_whole_file_of_two_is_enough(data: Path, unadopted: Unadopted)
     close(opened)
 
 
-async def test_a_file_that_the_log_does_not_name_is_removed(
+async def test_snapshot_file_unknown_to_the_wal_is_deleted(
     data: Path, unadopted: Unadopted
 ) -> None:
     """The same state may be received again, and then its file is not checked again."""

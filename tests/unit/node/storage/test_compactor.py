@@ -12,7 +12,7 @@ from esker.node.storage.compactor import QUIET_SECONDS, SLICE_PAUSE_SECONDS, Com
 
 
 class FakeBackend:
-    """Commits when told; keeps the order of what happened."""
+    """Commits on demand, and records the order of events."""
 
     def __init__(self) -> None:
         self.events: list[str] = []
@@ -76,7 +76,7 @@ async def reached(compactor: Compactor) -> None:
     await asyncio.wait_for(event.wait(), 5)
 
 
-async def test_jobs_run_one_after_the_other_in_order(running) -> None:
+async def test_jobs_run_serially_in_order(running) -> None:
     compactor, backend = running
     compactor.submit(FakeJob(backend, 5, 2))
     compactor.submit(FakeJob(backend, 9, 1))
@@ -87,7 +87,7 @@ async def test_jobs_run_one_after_the_other_in_order(running) -> None:
     assert steps == ["step 5", "step 5", "step 9"]
 
 
-async def test_the_scheduled_mark_is_durable_before_the_first_row_goes(running) -> None:
+async def test_scheduled_marker_is_durable_before_any_row_is_deleted(running) -> None:
     compactor, backend = running
     backend.automatic = False
     compactor.submit(FakeJob(backend, 5, 1))
@@ -100,7 +100,7 @@ async def test_the_scheduled_mark_is_durable_before_the_first_row_goes(running) 
     assert backend.events[:2] == ["commit", "step 5"]
 
 
-async def test_a_barrier_is_answered_after_the_finished_mark_is_durable(running) -> None:
+async def test_barrier_fires_after_the_finished_marker_is_durable(running) -> None:
     compactor, backend = running
     compactor.submit(FakeJob(backend, 5, 1))
     await reached(compactor)
@@ -108,7 +108,7 @@ async def test_a_barrier_is_answered_after_the_finished_mark_is_durable(running)
     assert backend.events[-1] == "commit"
 
 
-async def test_reset_answers_queued_waiters_and_ends_the_running_job(running) -> None:
+async def test_reset_releases_barriers_and_abandons_the_running_job(running) -> None:
     compactor, backend = running
     answered = []
     compactor.submit(FakeJob(backend, 5, 1_000_000))
@@ -181,7 +181,7 @@ async def test_pauses_begin_with_the_first_slice_and_end_when_no_client_writes(
 async def test_a_waiting_compaction_does_not_count_as_work(
     running: tuple[Compactor, FakeBackend],
 ) -> None:
-    """Two hashes at once once waited for each other for ever."""
+    """Two concurrent hashes used to deadlock."""
     compactor, backend = running
     backend.automatic = False
     seen: list[bool] = []
@@ -195,7 +195,7 @@ async def test_a_waiting_compaction_does_not_count_as_work(
     assert seen == [True, True]
 
 
-async def test_the_end_of_each_job_is_told_when_it_is_durable(
+async def test_each_job_is_reported_finished_once_durable(
     running: tuple[Compactor, FakeBackend],
 ) -> None:
     compactor, backend = running

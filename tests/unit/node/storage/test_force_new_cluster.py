@@ -67,7 +67,7 @@ def adding(index: int, number: int) -> Entry:
     return Entry(1, index, EntryType.CONF_CHANGE, data)
 
 
-async def test_all_of_the_log_stays_but_for_changes_of_the_membership(tmp_path: Path) -> None:
+async def test_whole_log_is_kept_except_membership_changes(tmp_path: Path) -> None:
     first = await opened(tmp_path)
     log = [Entry(1, 2), Entry(1, 3, EntryType.NORMAL, b"put"), adding(4, 77), Entry(1, 5, 0, b"x")]
     first.wal.append(HardState(1, B, 3), log, None, sync=True)
@@ -113,5 +113,5 @@ async def test_a_removed_member_cannot_be_started_with_the_flag(tmp_path: Path) 
     members.apply(MemberChange(1, ChangeKind.REMOVE, Member(OWN)))
     first.backend.end_entries(1, 1)
     close(first)
-    with pytest.raises(BootstrapError, match="no member of its cluster any more"):
+    with pytest.raises(BootstrapError, match="was removed from its cluster"):
         await opened(tmp_path, "--force-new-cluster")

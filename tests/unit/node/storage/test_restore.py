@@ -1,4 +1,4 @@
-"""Restoring: a data directory from a snapshot, at any place that the operator chooses."""
+"""Restoring a data directory from a snapshot."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ CLUSTER = {
 
 
 def start(*flags: str) -> None:
-    """Open the data directory as a member with these flags does, and close it."""
+    """Open and close the data directory, as a member with these flags would."""
 
     async def run() -> None:
         opener = Opener(OsDisk(), open_backend, Wal, check_snapshot_file)
@@ -63,7 +63,7 @@ def snapshot(tmp_path: Path) -> str:
 def test_a_restored_member_starts(
     data_dir: str, wal_dir: str, snapshot: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Also in a directory that exists already: a directory with a mounted disk always does."""
+    """The directory may already exist, as a mount point always does."""
     home = tmp_path / "home"
     (home / "there").mkdir(parents=True)
     monkeypatch.chdir(home / "there" if data_dir == "." else home)
@@ -91,14 +91,14 @@ def restored(source: Path, data_dir: Path, bump_revision: int = 0) -> tuple[Stor
     return asyncio.run(run())
 
 
-def test_a_snapshot_of_etcd(tmp_path: Path) -> None:
+def test_restoring_an_etcd_snapshot(tmp_path: Path) -> None:
     store, _ = restored(unpack("mixed-3.6", tmp_path), tmp_path / "new")
     assert (store.current_rev, store.compact_rev, len(store.index.live)) == (724, 200, 182)
     assert len(set(store.leases.values())) == 5
     start(f"--data-dir={tmp_path / 'new'}", "--initial-cluster-token=new")
 
 
-def test_a_higher_revision(tmp_path: Path) -> None:
+def test_bump_revision(tmp_path: Path) -> None:
     """All older revisions are compacted. A member that was restored without the higher revision
     belongs to another cluster.
     """

@@ -47,7 +47,7 @@ def hash_kv(path: Path) -> int:
 
 
 @pytest.mark.parametrize("name", HASH_KV)
-def test_there_and_back(name: str, tmp_path: Path) -> None:
+def test_round_trip(name: str, tmp_path: Path) -> None:
     source, ours, back = unpack(name, tmp_path), tmp_path / "ours", tmp_path / "back"
     progress: list[tuple[int, int]] = []
     to_esker(str(source), str(ours), lambda done, left: progress.append((done, left)))
@@ -61,7 +61,7 @@ def test_there_and_back(name: str, tmp_path: Path) -> None:
     assert check_etcd_file(str(back)) is None
 
 
-def test_damaged_rows_are_refused(tmp_path: Path) -> None:
+def test_damaged_rows_are_rejected(tmp_path: Path) -> None:
     data = read("lock-3.6")
     leaf = next(leaf for leaf in BboltFile(data).leaves(b"key") if len(leaf.rows) > 9)
     damaged = tmp_path / "damaged"
