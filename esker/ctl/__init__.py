@@ -1,7 +1,7 @@
-"""`eskerctl`: the commands of etcdctl over HTTP/JSON. It is a client. Except for `snapshot
-restore`, it imports nothing of the server.
+"""`eskerctl`: etcdctl's commands over HTTP/JSON. Only the commands that work on files import server
+code.
 
-`client` sends calls to members, `watching` continues a watch after its connection breaks, `load`
-writes with many connections at once, `options` defines the flags of every command, and `output` the
-four formats. Each other file contains one group of commands.
+`client` sends requests, `watching` resumes a watch after a disconnect, `load` generates write load,
+`options` defines the global flags and `output` the output formats. Most other modules hold one
+command group each.
 """

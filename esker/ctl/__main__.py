@@ -1,7 +1,4 @@
-"""Runs the command line of eskerctl, and turns each error into a line of text and an exit code.
-
-The installed command calls `main`.
-"""
+"""eskerctl's entry point: registers the commands and maps errors to messages and exit codes."""
 
 from __future__ import annotations
 
@@ -33,7 +30,7 @@ from esker.ctl import (
 )
 from esker.ctl.client import AuthenticationFailed, CallError
 from esker.ctl.discovery import LookupFailed
-from esker.ctl.options import BAD_ARGUMENTS, BAD_CONNECTION, ERROR, WORDS, Command, Group
+from esker.ctl.options import ARGS, BAD_ARGUMENTS, BAD_CONNECTION, ERROR, Command, Group
 from esker.ctl.tls import BadFile
 
 API_VERSION = "3.6"
@@ -46,20 +43,20 @@ def cli() -> None:
 
 @cli.command("version", cls=Command)
 def show_version() -> None:
-    """Show the versions of this program and of its API."""
+    """Show the eskerctl and API versions."""
     try:
         number = version("esker")
-    except PackageNotFoundError:  # The program runs from a source tree and is not installed.
+    except PackageNotFoundError:  # Running from a source checkout.
         number = "not installed"
     click.echo(f"eskerctl version: {number}")
     click.echo(f"API version: {API_VERSION}")
 
 
 @cli.command("help", cls=Command)
-@WORDS
-def show_help(words: Sequence[str]) -> None:
-    """Show the help of a command: help <command>."""
-    cli.main([*words, "--help"], prog_name="eskerctl", standalone_mode=False)
+@ARGS
+def show_help(args: Sequence[str]) -> None:
+    """Show help for a command: help <command>."""
+    cli.main([*args, "--help"], prog_name="eskerctl", standalone_mode=False)
 
 
 for command in (
@@ -93,46 +90,44 @@ cli.add_command(kv.compaction, "compact")
 
 
 def main(arguments: Sequence[str] | None = None) -> None:
-    """Run one command, and exit with the exit code that etcdctl would use."""
+    """Run one command and exit with the code that etcdctl would use."""
     sys.exit(run(arguments))
 
 
 def run(arguments: Sequence[str] | None = None) -> int:
-    """Run one command, and return its exit code. Errors are printed to stderr as one line,
-    `Error: ...`.
-    """
+    """Run one command and return its exit code. Errors go to stderr as `Error: ...`."""
     try:
         code = cli.main(arguments, prog_name="eskerctl", standalone_mode=False)
     except click.exceptions.Abort:
-        return _complain("interrupted", ERROR)
+        return _print_error("interrupted", ERROR)
     except click.exceptions.NoArgsIsHelpError as error:
         click.echo(error.format_message())
         return 0
     except click.UsageError as error:
-        return _complain(error.format_message(), ERROR)
+        return _print_error(error.format_message(), ERROR)
     except click.ClickException as error:
-        return _complain(error.format_message(), error.exit_code)
+        return _print_error(error.format_message(), error.exit_code)
     except BadFile as error:
-        return _complain(str(error), BAD_ARGUMENTS)
+        return _print_error(str(error), BAD_ARGUMENTS)
     except LookupFailed as error:
-        return _complain(str(error), ERROR)
+        return _print_error(str(error), ERROR)
     except AuthenticationFailed as error:
-        return _complain(str(error), BAD_CONNECTION)
+        return _print_error(str(error), BAD_CONNECTION)
     except CallError as error:
-        _complain(str(error), ERROR)
+        _print_error(str(error), ERROR)
         if "quota" in error.facts:
             click.echo(quota.explanation(error.facts), err=True)
         if error.message.endswith("user name is empty"):
-            click.echo("Authentication is on: log in with --user NAME:PASSWORD.", err=True)
+            click.echo("Authentication is enabled: log in with --user NAME:PASSWORD.", err=True)
         return ERROR
     except BrokenPipeError:
-        # The program that reads the output has closed it, as in `eskerctl get ... | head`.
+        # The reader closed the pipe, as in `eskerctl get ... | head`.
         sys.stderr.close()
         return ERROR
     return code if isinstance(code, int) else 0
 
 
-def _complain(message: str, code: int) -> int:
+def _print_error(message: str, code: int) -> int:
     click.echo(f"Error: {message}", err=True)
     return code
 

@@ -1,6 +1,4 @@
-"""The commands `auth enable|disable|status`: switch authentication on or off for the whole
-cluster.
-"""
+"""`auth enable|disable|status`: turn authentication on or off for the whole cluster."""
 
 from __future__ import annotations
 
@@ -9,8 +7,8 @@ from collections.abc import Sequence
 import click
 
 from esker.ctl.client import CallError, Client
-from esker.ctl.options import WORDS, Group, client, no_words
-from esker.ctl.output import emit_answer, header_fields
+from esker.ctl.options import ARGS, Group, new_client, require_no_args
+from esker.ctl.output import emit_response, header_fields
 
 ROOT_WITHOUT_ROLE = "etcdserver: root user does not have root role"
 
@@ -21,49 +19,47 @@ def auth() -> None:
 
 
 @auth.command("enable")
-@WORDS
-def enable(words: Sequence[str]) -> None:
-    """Require a login for all requests. The user root must exist and have a password."""
-    no_words(words, "auth enable command does not accept any arguments")
-    _enable(client())
+@ARGS
+def enable(args: Sequence[str]) -> None:
+    """Require authentication for all requests. The root user must exist and have a password."""
+    require_no_args(args, "auth enable command does not accept any arguments")
+    _enable(new_client())
     click.echo("Authentication Enabled")
 
 
-def _enable(caller: Client) -> None:
-    """Enable authentication. If the user root does not have the role root yet, grant this role
-    first.
-    """
+def _enable(client: Client) -> None:
+    """Enable authentication, first granting the root role to the root user if necessary."""
     try:
-        caller.call("auth/enable", {})
+        client.call("auth/enable", {})
         return
     except CallError as error:
         if error.message != ROOT_WITHOUT_ROLE:
             raise
     try:
-        caller.call("auth/role/add", {"name": "root"})
+        client.call("auth/role/add", {"name": "root"})
     except CallError as error:
         if error.message != "etcdserver: role name already exists":
             raise
-    caller.call("auth/user/grant", {"user": "root", "role": "root"})
-    caller.call("auth/enable", {})
+    client.call("auth/user/grant", {"user": "root", "role": "root"})
+    client.call("auth/enable", {})
 
 
 @auth.command("disable")
-@WORDS
-def disable(words: Sequence[str]) -> None:
-    """Allow all requests without a login."""
-    no_words(words, "auth disable command does not accept any arguments")
-    client().call("auth/disable", {})
+@ARGS
+def disable(args: Sequence[str]) -> None:
+    """Allow all requests without authentication."""
+    require_no_args(args, "auth disable command does not accept any arguments")
+    new_client().call("auth/disable", {})
     click.echo("Authentication Disabled")
 
 
 @auth.command("status")
-@WORDS
-def status(words: Sequence[str]) -> None:
-    """Show whether authentication is enabled, and the revision of users and roles."""
-    no_words(words, "auth status command does not accept any arguments")
-    answer = client(table=False).call("auth/status", {})
-    enabled, revision = answer.get("enabled", False), int(answer.get("authRevision", 0))
+@ARGS
+def status(args: Sequence[str]) -> None:
+    """Show whether authentication is enabled, and the auth revision."""
+    require_no_args(args, "auth status command does not accept any arguments")
+    response = new_client(table=False).call("auth/status", {})
+    enabled, revision = response.get("enabled", False), int(response.get("authRevision", 0))
     lines = [f"Authentication Status: {str(enabled).lower()}", f"AuthRevision: {revision}"]
-    fields = [*header_fields(answer), ("Enabled", enabled), ("AuthRevision", revision)]
-    emit_answer("AuthStatusResponse", answer, lines, fields)
+    fields = [*header_fields(response), ("Enabled", enabled), ("AuthRevision", revision)]
+    emit_response("AuthStatusResponse", response, lines, fields)

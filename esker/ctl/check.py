@@ -1,6 +1,4 @@
-"""The commands `check perf|datascale`: write many keys, and report how well the cluster handles
-them.
-"""
+"""`check perf|datascale`: write many keys and report how the cluster copes."""
 
 from __future__ import annotations
 
@@ -17,7 +15,7 @@ import click
 from esker.ctl.client import CallError, Client, b64
 from esker.ctl.kv import prefix_end
 from esker.ctl.load import Measured, Plan, put_all
-from esker.ctl.options import BAD_FEATURE, BAD_INPUT, ERROR, Group, client, fail
+from esker.ctl.options import BAD_FEATURE, BAD_INPUT, ERROR, Group, fail, new_client
 from esker.ctl.progress import counting
 
 AUTO_COMPACT = click.option("--auto-compact", is_flag=True, help="compact afterwards")
@@ -26,18 +24,16 @@ LOAD = click.option("--load", default="s", help="s(mall), m(edium), l(arge) or x
 
 KEY_BYTES, VALUE_BYTES = 256, 1024
 PERF_SECONDS = 60
-ANSWER_SECONDS = 10.0
-"""The time that the last answers may take after the last request was sent."""
+DRAIN_SECONDS = 10.0
+"""How long to wait for outstanding responses after the last request is sent."""
 
-SLOWEST_SECONDS, DEVIATION_SECONDS, RATE_SHARE = 0.5, 0.1, 0.9
-"""The limits for a pass: the slowest request, the standard deviation, and the share of the
-requested rate that the cluster must reach.
-"""
+SLOWEST_SECONDS, DEVIATION_SECONDS, RATE_FRACTION = 0.5, 0.1, 0.9
+"""Pass thresholds: maximum latency, standard deviation, and fraction of the target rate."""
 
 
 @click.group("check", cls=Group)
 def check() -> None:
-    """Check whether the cluster can carry a load."""
+    """Check the cluster's performance under load."""
 
 
 class Load(NamedTuple):
@@ -63,19 +59,17 @@ def _load(name: str, loads: dict[str, Load]) -> Load:
     return loads[known]
 
 
-def _refuse_keys(caller: Client, prefix: bytes) -> None:
-    """Refuse a prefix that already has keys, because the command deletes all keys under the
-    prefix at the end.
-    """
+def _require_empty_prefix(client: Client, prefix: bytes) -> None:
+    """Fail if the prefix already has keys, since the cleanup deletes everything under it."""
     body = {"key": b64(prefix), "range_end": b64(prefix_end(prefix)), "limit": 1}
-    if caller.call("kv/range", body).get("kvs"):
+    if client.call("kv/range", body).get("kvs"):
         name = prefix.decode("utf-8", "replace")
         message = f'prefix "{name}" has keys. Delete with eskerctl del --prefix {name} first'
         fail(message, BAD_INPUT)
 
 
 def _puts(prefix: bytes) -> Iterator[bytes]:
-    """Yield the bodies of puts without end, each with a new key."""
+    """Yield an endless sequence of put request bodies, each with a new key."""
     value = b64(os.urandom(VALUE_BYTES))
     for _ in count():
         key = b64(prefix + os.urandom(KEY_BYTES))
@@ -87,41 +81,40 @@ def _puts(prefix: bytes) -> Iterator[bytes]:
 
 @check.command("perf")
 @LOAD
-@click.option("--prefix", default="/etcdctl-check-perf/", help="where to write")
+@click.option("--prefix", default="/etcdctl-check-perf/", help="prefix of the test keys")
 @AUTO_COMPACT
 @AUTO_DEFRAG
 def perf(load: str, prefix: str, auto_compact: bool, auto_defrag: bool) -> None:
-    """Write for a minute, and check the speed. Writes per second: small 150, medium 1000, large
-    8000, xl 15000.
+    """Write for one minute and check throughput and latency.
+
+    Writes per second: small 150, medium 1000, large 8000, xl 15000.
     """
-    wanted = _load(load, PERF)
-    under = os.fsencode(prefix)
-    caller = client()
-    _refuse_keys(caller, under)
-    moments = takewhile(lambda at: at < PERF_SECONDS, (n / wanted.amount for n in count()))
-    plan = Plan(_puts(under), moments, wanted.clients, PERF_SECONDS + ANSWER_SECONDS)
-    measured = _written(caller, plan, wanted.amount * PERF_SECONDS)
-    _tidied(caller, under, auto_compact, auto_defrag)
-    if not _verdict(measured, wanted.amount):
+    workload = _load(load, PERF)
+    key_prefix = os.fsencode(prefix)
+    client = new_client()
+    _require_empty_prefix(client, key_prefix)
+    send_times = takewhile(lambda at: at < PERF_SECONDS, (n / workload.amount for n in count()))
+    plan = Plan(_puts(key_prefix), send_times, workload.clients, PERF_SECONDS + DRAIN_SECONDS)
+    measured = _run_load(client, plan, workload.amount * PERF_SECONDS)
+    _clean_up(client, key_prefix, auto_compact, auto_defrag)
+    if not _report_results(measured, workload.amount):
         raise click.exceptions.Exit(ERROR)
 
 
-def _written(caller: Client, plan: Plan, total: int) -> Measured:
+def _run_load(client: Client, plan: Plan, total: int) -> Measured:
     with counting("writes") as progress:
         progress.advance(0, remaining=total)
-        return put_all(caller, plan, lambda: progress.advance(1))
+        return put_all(client, plan, lambda: progress.advance(1))
 
 
-def _verdict(measured: Measured, amount: int) -> bool:
-    """Print for each limit whether the cluster has kept it. Return True if it has kept all of
-    them.
-    """
-    good = not measured.errors
-    for problem, times in measured.errors.items():
-        click.echo(f"FAIL: ERROR({problem}) -> {times}")
+def _report_results(measured: Measured, amount: int) -> bool:
+    """Print PASS or FAIL for each threshold, and return whether all of them passed."""
+    all_passed = not measured.errors
+    for error, occurrences in measured.errors.items():
+        click.echo(f"FAIL: ERROR({error}) -> {occurrences}")
     checks = (
         (
-            measured.rate >= amount * RATE_SHARE,
+            measured.rate >= amount * RATE_FRACTION,
             f"Throughput is {measured.rate:.0f} writes/s",
             f"Throughput too low: {measured.rate:.0f} writes/s",
         ),
@@ -136,27 +129,25 @@ def _verdict(measured: Measured, amount: int) -> bool:
             f"Stddev too high: {measured.deviation:f}s",
         ),
     )
-    for passed, praise, blame in checks:
-        click.echo(f"PASS: {praise}" if passed else f"FAIL: {blame}")
-        good = good and passed
-    click.echo("PASS" if good else "FAIL")
-    return good
+    for passed, pass_text, fail_text in checks:
+        click.echo(f"PASS: {pass_text}" if passed else f"FAIL: {fail_text}")
+        all_passed = all_passed and passed
+    click.echo("PASS" if all_passed else "FAIL")
+    return all_passed
 
 
-def _tidied(caller: Client, prefix: bytes, compact: bool, defrag: bool) -> None:
-    """Delete the written keys. With `compact` and `defrag`, also compact the history and
-    defragment the endpoints.
-    """
-    patient = caller.changed(command_seconds=None)
+def _clean_up(client: Client, prefix: bytes, compact: bool, defrag: bool) -> None:
+    """Delete the test keys, then optionally compact and defragment."""
+    untimed = client.with_settings(command_seconds=None)
     body = {"key": b64(prefix), "range_end": b64(prefix_end(prefix))}
-    revision = int(patient.call("kv/deleterange", body)["header"]["revision"])
+    revision = int(untimed.call("kv/deleterange", body)["header"]["revision"])
     if compact:
         click.echo(f"Compacting with revision {revision}")
-        patient.call("kv/compaction", {"revision": revision, "physical": True})
+        untimed.call("kv/compaction", {"revision": revision, "physical": True})
         click.echo(f"Compacted with revision {revision}")
-    for endpoint in caller.settings.endpoints if defrag else ():
+    for endpoint in client.settings.endpoints if defrag else ():
         click.echo(f'Defragmenting "{endpoint}"')
-        patient.call("maintenance/defragment", {}, endpoint)
+        untimed.call("maintenance/defragment", {}, endpoint)
         click.echo(f'Defragmented "{endpoint}"')
 
 
@@ -167,38 +158,40 @@ _RESIDENT = re.compile(rb"^process_resident_memory_bytes (\S+)$", re.MULTILINE)
 
 @check.command("datascale")
 @LOAD
-@click.option("--prefix", default="/etcdctl-check-datascale/", help="where to write")
+@click.option("--prefix", default="/etcdctl-check-datascale/", help="prefix of the test keys")
 @AUTO_COMPACT
 @AUTO_DEFRAG
 def datascale(load: str, prefix: str, auto_compact: bool, auto_defrag: bool) -> None:
-    """Write many keys, and show how much the memory of the first endpoint has grown."""
-    wanted = _load(load, SCALE)
-    under = os.fsencode(prefix)
-    caller = client()
-    caller = caller.changed(endpoints=caller.settings.endpoints[:1])
-    _refuse_keys(caller, under)
-    before = _resident(caller)
+    """Write many keys and report the first endpoint's memory growth."""
+    workload = _load(load, SCALE)
+    key_prefix = os.fsencode(prefix)
+    client = new_client()
+    client = client.with_settings(endpoints=client.settings.endpoints[:1])
+    _require_empty_prefix(client, key_prefix)
+    before = _resident_bytes(client)
     click.echo(
-        f"Start data scale check for work load [{wanted.amount} key-value pairs, "
-        f"{VALUE_BYTES} bytes per key-value, {wanted.clients} concurrent clients]."
+        f"Start data scale check for work load [{workload.amount} key-value pairs, "
+        f"{VALUE_BYTES} bytes per key-value, {workload.clients} concurrent clients]."
     )
-    moments = (0.0 for _ in range(wanted.amount))
-    plan = Plan(_puts(under), moments, wanted.clients, ANSWER_SECONDS + wanted.amount / 50)
-    measured = _written(caller, plan, wanted.amount)
-    grown = (_resident(caller) - before) / 1e6
-    _tidied(caller, under, auto_compact, auto_defrag)
-    for problem, times in measured.errors.items():
-        click.echo(f"FAIL: ERROR({problem}) -> {times}")
+    send_times = (0.0 for _ in range(workload.amount))
+    plan = Plan(
+        _puts(key_prefix), send_times, workload.clients, DRAIN_SECONDS + workload.amount / 50
+    )
+    measured = _run_load(client, plan, workload.amount)
+    growth_mb = (_resident_bytes(client) - before) / 1e6
+    _clean_up(client, key_prefix, auto_compact, auto_defrag)
+    for error, occurrences in measured.errors.items():
+        click.echo(f"FAIL: ERROR({error}) -> {occurrences}")
     if measured.errors:
         raise click.exceptions.Exit(ERROR)
-    click.echo(f"PASS: Approximate system memory used : {grown:.2f} MB.")
+    click.echo(f"PASS: Approximate system memory used : {growth_mb:.2f} MB.")
 
 
-def _resident(caller: Client) -> float:
-    """Return the memory in bytes that the process of the first endpoint uses."""
+def _resident_bytes(client: Client) -> float:
+    """Return the resident set size of the first endpoint."""
     found = None
     with suppress(CallError):
-        found = _RESIDENT.search(caller.page("/metrics", caller.settings.endpoints[0]))
+        found = _RESIDENT.search(client.get_page("/metrics", client.settings.endpoints[0]))
     if found is None:
         fail("could not read process_resident_memory_bytes from /metrics")
     return float(found[1])

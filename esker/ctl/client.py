@@ -1,8 +1,4 @@
-"""Sends calls to members over HTTP/JSON. All commands of eskerctl use this module.
-
-An endpoint is the URL of a member, as the user writes it. This module tries the endpoints in turn,
-and handles deadlines, TLS and tokens. The answer to a streaming call consists of many messages.
-"""
+"""eskerctl's HTTP/JSON client: endpoint failover, deadlines, TLS, auth tokens and streams."""
 
 from __future__ import annotations
 
@@ -18,11 +14,11 @@ from dataclasses import dataclass, field, replace
 from typing import Any, NamedTuple
 from urllib.parse import urlsplit
 
-from esker.ctl.tls import Files, explained, make_context
+from esker.ctl.tls import Files, describe_error, make_context
 from esker.raft.net.sockets import enable_keepalive
 
 UNKNOWN, UNAVAILABLE = 2, 14
-LEADERLESS = (
+LEADERLESS_ERRORS = (
     "etcdserver: no leader",
     "etcdserver: leader changed",
     "etcdserver: request timed out",
@@ -30,20 +26,16 @@ LEADERLESS = (
 )
 DEADLINE = "context deadline exceeded"
 
-STALE = ("etcdserver: invalid auth token", "etcdserver: revision of auth store is old")
-"""The errors that a member returns when a token is no longer valid. The client must log in again to
-get a new token.
-"""
+STALE_TOKEN_ERRORS = ("etcdserver: invalid auth token", "etcdserver: revision of auth store is old")
+"""Errors that mean the token is no longer valid and the client must authenticate again."""
 
 RETRY_SECONDS = (0.05, 1.0)
-"""The pause before a broken stream is opened again: the first pause and the longest pause. The
-pauses grow up to 1 s, because the members need about 1 s to elect a new leader.
-"""
+"""Initial and maximum backoff before reopening a stream. An election takes about 1 s."""
 
 
 class CallError(Exception):
-    """Raised when the answer to a call is an error. `message` is the server's text. `facts` are
-    those that esker adds to some errors.
+    """An error response. `message` is the server's text; `facts` is the metadata that esker
+    attaches to some errors.
     """
 
     def __init__(
@@ -61,35 +53,31 @@ class CallError(Exception):
 
 
 class Unreachable(CallError):
-    """Raised when no endpoint has answered in time. The cluster may still have executed a write."""
+    """No endpoint responded in time. A write may still have been applied."""
 
     def __init__(self, reasons: Sequence[str]) -> None:
         super().__init__(f"{DEADLINE} ({'; '.join(reasons)})", 0, 4)
 
 
-def passes(error: CallError) -> bool:
-    """Return whether the call is worth repeating, because no endpoint has answered or the member
-    had no leader.
+def is_retryable(error: CallError) -> bool:
+    """Return whether the error is transient: no endpoint responded, or there was no leader.
 
-    Errors of locks and elections always have the code UNKNOWN, so this function compares their
-    text.
+    Lock and election errors always have code UNKNOWN, so they are matched by message.
     """
     return (
         isinstance(error, Unreachable)
         or error.code == UNAVAILABLE
-        or error.message.startswith(LEADERLESS)
+        or error.message.startswith(LEADERLESS_ERRORS)
     )
 
 
 class AuthenticationFailed(CallError):
-    """Raised when the user name or the password is wrong."""
+    """The user name or password is wrong."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class Settings:
-    """The settings that are needed to reach the cluster. If `command_seconds` is None, a call
-    has no deadline.
-    """
+    """Connection settings. If `command_seconds` is None, requests have no deadline."""
 
     endpoints: tuple[str, ...] = ("127.0.0.1:2379",)
     command_seconds: float | None = 5.0
@@ -99,7 +87,7 @@ class Settings:
     files: Files = field(default_factory=Files)
     skip_verify: bool = False
     secure: bool = False
-    """Whether endpoints without `http://` or `https://` use TLS, even if there are no files."""
+    """Use TLS for endpoints without a scheme, even if no TLS files are set."""
     user: str = ""
     password: str = field(default="", repr=False)
 
@@ -113,7 +101,7 @@ def unb64(text: str) -> bytes:
 
 
 class Address(NamedTuple):
-    """The host and the port of an endpoint, and the headers that each request to it needs."""
+    """An endpoint's host and port, and the headers that requests to it need."""
 
     host: str
     port: int
@@ -122,10 +110,9 @@ class Address(NamedTuple):
 
 
 class Client:
-    """Sends each call to the first endpoint that can be reached, in the given order. Raises
-    CallError if the call fails.
+    """Sends each request to the first reachable endpoint, and raises CallError on failure.
 
-    The constructor raises BadFile if the files for TLS cannot be used.
+    The constructor raises BadFile if the TLS files are unusable.
     """
 
     def __init__(self, settings: Settings) -> None:
@@ -133,24 +120,23 @@ class Client:
         self._context = self._new_context() if any(settings.files) else None
         self._tokens: dict[str, str] = {}
 
-    def changed(self, **changes: Any) -> Client:
-        """Return a copy of this client with other settings. Both clients share their tokens."""
+    def with_settings(self, **changes: Any) -> Client:
+        """Return a client with different settings that shares this client's tokens."""
         other = Client(replace(self.settings, **changes))
         other._tokens = self._tokens
         return other
 
     def call(self, path: str, body: Mapping[str, Any], endpoint: str | None = None) -> Any:
-        """Send a call and return the answer. Without `endpoint`, the call goes to the first
-        endpoint that can be reached.
-        """
+        """Send a unary request to `endpoint`, or to the first reachable one."""
         with self.open(path, [body], endpoint, self.settings.command_seconds) as call:
-            return call.answer()
+            return call.read()
 
-    def forgets(self, message: str) -> bool:
-        """Return whether an error is about the token. If so, delete the token, so that a second
-        attempt logs in again.
+    def invalidate_token(self, message: str) -> bool:
+        """If `message` reports a stale token, drop the cached tokens and return True.
+
+        The next request then authenticates again.
         """
-        if not self._tokens or not any(text in message for text in STALE):
+        if not self._tokens or not any(text in message for text in STALE_TOKEN_ERRORS):
             return False
         self._tokens.clear()
         return True
@@ -158,7 +144,7 @@ class Client:
     def stream(
         self, path: str, body: Mapping[str, Any], endpoint: str | None = None
     ) -> Iterator[Any]:
-        """Yield the messages of a streaming call."""
+        """Yield the messages of a streaming RPC."""
         with self.open(path, [body], endpoint, self.settings.command_seconds) as messages:
             yield from messages
 
@@ -167,24 +153,24 @@ class Client:
         path: str,
         bodies: Sequence[Mapping[str, Any]],
         endpoint: str | None,
-        first_seconds: float | None,
+        first_timeout: float | None,
     ) -> OpenCall:
-        """Start a call. `bodies` has all its requests, because a member reads no further request
-        after it has begun to answer. If the token is no longer valid, log in again.
+        """Start an RPC, authenticating again if the token is stale.
 
-        The first message must arrive within `first_seconds`. Later messages have no time limit.
+        `bodies` must hold every request, because a member stops reading once it starts to respond.
+        The first message must arrive within `first_timeout`; later ones have no deadline.
         """
         try:
-            return self._request(path, bodies, endpoint, first_seconds)
+            return self._request(path, bodies, endpoint, first_timeout)
         except CallError as error:
-            if not self.forgets(error.message):
+            if not self.invalidate_token(error.message):
                 raise
-        return self._request(path, bodies, endpoint, first_seconds)
+        return self._request(path, bodies, endpoint, first_timeout)
 
-    def page(self, path: str, endpoint: str) -> bytes:
-        """Return the body of the answer to a plain GET request, for example for /metrics."""
-        limit = self.settings.command_seconds
-        deadline = time.monotonic() + limit if limit is not None else None
+    def get_page(self, path: str, endpoint: str) -> bytes:
+        """GET a page such as /metrics and return its body."""
+        timeout = self.settings.command_seconds
+        deadline = time.monotonic() + timeout if timeout is not None else None
         try:
             connection = self._connect(endpoint, deadline)
             with closing(connection):
@@ -197,18 +183,16 @@ class Client:
             raise Unreachable([_reason(endpoint, error)]) from error
 
     def address(self, endpoint: str) -> Address:
-        """Return the address and the headers of an endpoint, for code that sends its own
-        requests.
-        """
-        host, port, secure = self._place(endpoint)
+        """Return an endpoint's address and headers, for callers that send their own requests."""
+        host, port, secure = self._parse_endpoint(endpoint)
         headers = self._headers("kv/put", endpoint)
         return Address(host, port, self._tls() if secure else None, headers)
 
-    def _place(self, endpoint: str) -> tuple[str, int, bool]:
+    def _parse_endpoint(self, endpoint: str) -> tuple[str, int, bool]:
         """Return the host, the port, and whether the endpoint uses TLS."""
         parts = urlsplit(endpoint if "://" in endpoint else f"//{endpoint}")
-        wanted = self.settings.secure or any(self.settings.files)
-        secure = parts.scheme == "https" or (not parts.scheme and wanted)
+        tls_by_default = self.settings.secure or any(self.settings.files)
+        secure = parts.scheme == "https" or (not parts.scheme and tls_by_default)
         return parts.hostname or "127.0.0.1", parts.port or 2379, secure
 
     def _request(
@@ -216,13 +200,13 @@ class Client:
         path: str,
         bodies: Sequence[Mapping[str, Any]],
         endpoint: str | None,
-        limit: float | None,
+        timeout: float | None,
     ) -> OpenCall:
-        """Send one request. If an endpoint cannot be reached, try the next endpoint. If an
-        endpoint may have received the request, try no other, because the request might be
-        executed twice.
+        """Send one request, failing over to the next endpoint only if the connect fails.
+
+        Once an endpoint may have received the request, a retry could apply it twice.
         """
-        deadline = time.monotonic() + limit if limit is not None else None
+        deadline = time.monotonic() + timeout if timeout is not None else None
         reasons = []
         for candidate in [endpoint] if endpoint else self.settings.endpoints:
             try:
@@ -238,15 +222,19 @@ class Client:
                 connection.close()
                 secure = isinstance(connection, http.client.HTTPSConnection)
                 raise Unreachable([_reason(candidate, error, secure=secure)]) from error
-            except CallError:  # The login has failed, or the answer is an error.
+            except CallError:  # Authentication failed, or the response is an error.
                 connection.close()
                 raise
         raise Unreachable(reasons)
 
     def _connect(self, endpoint: str, deadline: float | None) -> http.client.HTTPConnection:
-        host, port, secure = self._place(endpoint)
-        left = deadline - time.monotonic() if deadline is not None else None
-        dial = self.settings.dial_seconds if left is None else min(self.settings.dial_seconds, left)
+        host, port, secure = self._parse_endpoint(endpoint)
+        remaining = deadline - time.monotonic() if deadline is not None else None
+        dial = (
+            self.settings.dial_seconds
+            if remaining is None
+            else min(self.settings.dial_seconds, remaining)
+        )
         if dial <= 0:
             raise TimeoutError("no time left")
         connection = (
@@ -255,19 +243,17 @@ class Client:
             else http.client.HTTPConnection(host, port, timeout=dial)
         )
         connection.connect()
-        connection.sock.settimeout(left)
+        connection.sock.settimeout(remaining)
         self._keep_alive(connection.sock)
         return connection
 
     def _keep_alive(self, sock: socket.socket) -> None:
-        """Let the operating system detect a server that has disappeared, by TCP keep-alive.
-        Streams have no deadline that would end them.
-        """
-        idle, wait = (
+        """Enable TCP keep-alive: streams have no deadline, so nothing else detects a dead peer."""
+        idle, interval = (
             max(1, round(seconds))
             for seconds in (self.settings.keepalive_idle, self.settings.keepalive_seconds / 3)
         )
-        enable_keepalive(sock, idle=idle, interval=wait)
+        enable_keepalive(sock, idle=idle, interval=interval)
 
     def _tls(self) -> ssl.SSLContext:
         if self._context is None:
@@ -280,22 +266,21 @@ class Client:
     def _headers(self, path: str, endpoint: str) -> dict[str, str]:
         headers = {"Content-Type": "application/json"}
         if path == "watch":
-            # Without this header, a member that has lost the other members would keep the watch
-            # open without any events.
+            # Without this header, a partitioned member would keep the watch open but silent.
             headers["Grpc-Metadata-hasleader"] = "true"
         if self.settings.user and path != "auth/authenticate":
             if endpoint not in self._tokens:
-                self._tokens[endpoint] = self._authenticated(endpoint)
+                self._tokens[endpoint] = self._authenticate(endpoint)
             if self._tokens[endpoint]:
                 headers["Authorization"] = self._tokens[endpoint]
         return headers
 
-    def _authenticated(self, endpoint: str) -> str:
+    def _authenticate(self, endpoint: str) -> str:
         body = {"name": self.settings.user, "password": self.settings.password}
-        limit = self.settings.command_seconds
+        timeout = self.settings.command_seconds
         try:
-            with self._request("auth/authenticate", [body], endpoint, limit) as call:
-                token: str = call.answer()["token"]
+            with self._request("auth/authenticate", [body], endpoint, timeout) as call:
+                token: str = call.read()["token"]
         except Unreachable:
             raise
         except CallError as error:
@@ -306,23 +291,22 @@ class Client:
 
 
 class OpenCall:
-    """A call whose answer has begun. The constructor waits for this, and raises CallError if the
-    server refuses the call.
+    """An RPC in progress. The constructor waits for the response headers, and raises CallError
+    if the server rejects the request.
 
-    Iterating yields the messages of a stream. Another thread may call `cut` to end the iteration.
-    The iteration raises CallError for a message with an error, and Unreachable if the connection
-    breaks. When a member stops, the iteration ends without an error. So the caller must check
-    whether it has got all messages.
+    Iterating yields the stream's messages until it ends or another thread calls `abort`. An error
+    message raises CallError and a broken connection raises Unreachable. A member that shuts down
+    ends the stream cleanly, so the caller must check that it received everything.
     """
 
     def __init__(self, connection: http.client.HTTPConnection) -> None:
         self._connection = connection
-        # A stream needs the socket for its time-outs. Keep a reference: `connection` forgets its
-        # socket when the server closes the connection after the answer.
+        # Streams set timeouts on the socket. Keep our own reference, because `connection` drops
+        # its socket when the response says that the server will close it.
         self._sock = connection.sock
         self._response = connection.getresponse()
         if self._response.status != http.client.OK:
-            raise _error(self.answer(), self._response.status)
+            raise _error(self.read(), self._response.status)
 
     def __enter__(self) -> OpenCall:
         return self
@@ -331,8 +315,8 @@ class OpenCall:
         self._response.close()
         self._connection.close()
 
-    def answer(self) -> Any:
-        """Read the whole answer, which is a single message."""
+    def read(self) -> Any:
+        """Read a unary response."""
         try:
             body = self._response.read()
         except (OSError, http.client.HTTPException) as error:
@@ -355,34 +339,33 @@ class OpenCall:
         except (OSError, ValueError, http.client.HTTPException) as error:
             raise Unreachable([_reason(self._connection.host, error)]) from error
 
-    def cut(self) -> None:
+    def abort(self) -> None:
         """End the stream from another thread."""
-        with suppress(OSError):  # The stream has already ended by itself.
+        with suppress(OSError):  # The stream has already ended.
             self._sock.shutdown(socket.SHUT_RDWR)
 
 
-def lasting(
+def stream_with_retry(
     client: Client,
     path: str,
     requests: Callable[[], Sequence[Mapping[str, Any]]],
     *,
-    first_seconds: float | None = None,
+    first_timeout: float | None = None,
     opened: Callable[[OpenCall], None] = lambda stream: None,
 ) -> Iterator[Any]:
-    """Yield the messages of a streaming call. If the stream breaks, open it again at the next
-    endpoint.
+    """Yield the messages of a streaming RPC, reopening it on the next endpoint when it breaks.
 
-    `requests` returns the requests to send, and is called for each attempt. So the caller can ask
-    for the messages that follow the last message it received. `opened` gets each new stream.
+    `requests` is called for each attempt, so the caller can resume after the last message it
+    received. `opened` is called with each new stream.
 
-    Raises Unreachable if no endpoint can be reached at the start, and CallError if a member refuses
-    the call for a reason that will not pass, for example a missing permission.
+    Raises Unreachable if no endpoint is reachable at the start, and CallError for an error that is
+    not retryable, such as permission denied.
     """
     endpoints = client.settings.endpoints
-    turn, failures, reached = 0, 0, False
+    current, failures, reached = 0, 0, False
     while True:
         try:
-            with client.open(path, requests(), endpoints[turn], first_seconds) as stream:
+            with client.open(path, requests(), endpoints[current], first_timeout) as stream:
                 reached = True
                 opened(stream)
                 for message in stream:
@@ -393,15 +376,15 @@ def lasting(
                 raise
         except CallError as error:
             reached = True
-            if not passes(error) and not client.forgets(error.message):
+            if not is_retryable(error) and not client.invalidate_token(error.message):
                 raise
-        turn = (turn + 1) % len(endpoints)
+        current = (current + 1) % len(endpoints)
         time.sleep(min(RETRY_SECONDS[0] * 2**failures, RETRY_SECONDS[1]))
         failures = min(failures + 1, 10)
 
 
 def _error(body: Mapping[str, Any], status: int) -> CallError:
-    """Make a CallError from the error answer of a plain call or of a stream."""
+    """Build a CallError from the error body of a unary or streaming response."""
     inner = body.get("error")
     found: Mapping[str, Any] = inner if isinstance(inner, dict) else body
     code = found.get("code", found.get("grpc_code", UNKNOWN))
@@ -411,9 +394,9 @@ def _error(body: Mapping[str, Any], status: int) -> CallError:
 
 def _reason(endpoint: str, error: Exception, *, secure: bool = False) -> str:
     if isinstance(error, socket.timeout):
-        return f"{endpoint}: no answer in time"
+        return f"{endpoint}: timed out waiting for a response"
     if isinstance(error, ssl.SSLError) or (secure and isinstance(error, ConnectionError)):
-        return f"{endpoint}: {explained(error)}"
+        return f"{endpoint}: {describe_error(error)}"
     if isinstance(error, OSError) and error.strerror:
         return f"{endpoint}: {error.strerror}"
     return f"{endpoint}: {error or type(error).__name__}"

@@ -1,8 +1,7 @@
-"""The command `doctor`: examines a running cluster, and names each problem with the command that
-solves it.
+"""`doctor`: check a running cluster and suggest a fix for each problem.
 
-The command asks every member twice, some seconds apart. So it can tell how fast the database grows.
-It works for esker and for etcd: everything comes from the API and the pages /metrics and /version.
+Every member is sampled twice, a few seconds apart, to measure database growth. Only the API,
+/metrics and /version are used, so the command also works against etcd.
 """
 
 from __future__ import annotations
@@ -17,48 +16,49 @@ import click
 
 from esker.ctl.client import CallError, Client
 from esker.ctl.findings import Headroom, MemberFacts, Problem, examine, headrooms
-from esker.ctl.options import ERROR, Command, client
+from esker.ctl.options import ERROR, Command, new_client
 from esker.ctl.output import emit
 from esker.ctl.progress import waiting
 from esker.ctl.quota import NO_QUOTA
 from esker.node.runtime.sizes import human_bytes
 
 _QUOTA = re.compile(rb"^etcd_server_quota_backend_bytes (\S+)", re.MULTILINE)
-_SYNCS = re.compile(
+_FSYNC_BUCKETS = re.compile(
     rb'^etcd_disk_wal_fsync_duration_seconds_bucket\{le="([^"]+)"\} (\S+)', re.MULTILINE
 )
 
 
 @click.command("doctor", cls=Command)
 @click.option(
-    "--seconds", default=3.0, type=click.FloatRange(0.1, 600), help="time between two answers"
+    "--seconds", default=3.0, type=click.FloatRange(0.1, 600), help="time between the two samples"
 )
 def doctor(seconds: float) -> None:
-    """Examine a running cluster, and show how to solve each problem. The exit code is 1 if there
-    is a problem that needs an operator.
+    """Check a running cluster and suggest a fix for each problem.
+
+    Exits with 1 if a problem needs an operator's attention.
     """
-    caller = client()
-    listed = caller.call("cluster/member/list", {}).get("members", [])
+    client = new_client()
+    listed = client.call("cluster/member/list", {}).get("members", [])
     members = sorted(member["clientURLs"] for member in listed if member.get("clientURLs"))
     with (
-        waiting(f"examining {len(members)} members"),
+        waiting(f"checking {len(members)} members"),
         ThreadPoolExecutor(max_workers=max(1, len(members))) as pool,
     ):
-        begun = time.monotonic()
-        first = list(pool.map(lambda urls: _status(caller, urls), members))
+        started = time.monotonic()
+        first = list(pool.map(lambda urls: _status(client, urls), members))
         time.sleep(seconds)
-        elapsed = time.monotonic() - begun
-        second = list(pool.map(lambda urls: _status(caller, urls), members))
-        # While clients write, each member has another newest revision. Hashes can be compared only
-        # at a revision that all members have.
+        elapsed = time.monotonic() - started
+        second = list(pool.map(lambda urls: _status(client, urls), members))
+        # Under write load the members are at different revisions. Compare hashes at one that
+        # all of them have.
         revision = min((member.revision for member in second if not member.error), default=0)
-        second = list(pool.map(lambda member: _completed(caller, member, revision), second))
-    rooms, problems = headrooms(first, second, elapsed), examine(first, second, elapsed)
+        second = list(pool.map(lambda member: _with_details(client, member, revision), second))
+    member_headrooms, problems = headrooms(first, second, elapsed), examine(first, second, elapsed)
     emit(
-        simple=_lines(rooms, problems, len(members)),
+        simple=_lines(member_headrooms, problems, len(members)),
         json=lambda: {
             "healthy": not problems,
-            "headroom": [room._asdict() for room in rooms],
+            "headroom": [headroom._asdict() for headroom in member_headrooms],
             "problems": [
                 {
                     "severity": each.severity.name.lower(),
@@ -69,7 +69,7 @@ def doctor(seconds: float) -> None:
             ],
         },
         fields=[
-            *(("Headroom", _headroom_line(room)) for room in rooms),
+            *(("Headroom", _headroom_line(headroom)) for headroom in member_headrooms),
             *((each.severity.name, each.what) for each in problems),
         ],
     )
@@ -77,28 +77,30 @@ def doctor(seconds: float) -> None:
         raise click.exceptions.Exit(ERROR)
 
 
-def _lines(rooms: Sequence[Headroom], problems: Sequence[Problem], members: int) -> Iterator[str]:
-    yield from map(_headroom_line, rooms)
+def _lines(
+    member_headrooms: Sequence[Headroom], problems: Sequence[Problem], members: int
+) -> Iterator[str]:
+    yield from map(_headroom_line, member_headrooms)
     if not problems:
-        yield f"{members} members were examined. No problem was found."
+        yield f"Checked {members} members: no problems found."
     for each in problems:
         yield f"{each.severity.name.lower():<8} {each.what}"
         yield f"         {each.solution}"
 
 
-def _headroom_line(room: Headroom) -> str:
-    if room.left is None:
-        return f"{room.endpoint}: no quota is known."
-    left = f"{human_bytes(room.left)} of the quota ({human_bytes(room.quota)}) are left"
-    return f"{room.endpoint}: {left}. The database {room.forecast}."
+def _headroom_line(headroom: Headroom) -> str:
+    if headroom.left is None:
+        return f"{headroom.endpoint}: no known quota."
+    left = f"{human_bytes(headroom.left)} left of the {human_bytes(headroom.quota)} quota"
+    return f"{headroom.endpoint}: {left}. The database {headroom.forecast}."
 
 
-def _status(caller: Client, urls: Sequence[str]) -> MemberFacts:
-    """Return the status of one member, from the first of its URLs that answers."""
+def _status(client: Client, urls: Sequence[str]) -> MemberFacts:
+    """Return a member's status from the first of its URLs that responds."""
     errors = []
     for url in urls:
         try:
-            status = caller.call("maintenance/status", {}, url)
+            status = client.call("maintenance/status", {}, url)
         except CallError as error:
             errors.append(str(error))
             continue
@@ -116,63 +118,62 @@ def _status(caller: Client, urls: Sequence[str]) -> MemberFacts:
     return MemberFacts(urls[0], error="; ".join(errors))
 
 
-def _completed(caller: Client, member: MemberFacts, revision: int) -> MemberFacts:
-    """Add the facts that are not in the status. They may be missing: a learner of etcd tells only
-    its status, a member without a leader knows no alarms, and a large history needs a long time for
-    its hash.
+def _with_details(client: Client, member: MemberFacts, revision: int) -> MemberFacts:
+    """Add the facts that the status lacks, where available.
+
+    An etcd learner serves only its status, a member without a leader cannot list alarms, and
+    hashing a large history can time out.
     """
     if member.error:
         return member
     url = member.endpoint
-    hashed: MemberFacts = _optional(lambda: _hashed(caller, member, revision), member)
-    alarms = _optional(lambda: caller.call("maintenance/alarm", {"action": "GET"}, url), {})
-    metrics = _optional(lambda: caller.page("/metrics", url), b"")
+    hashed: MemberFacts = _optional(lambda: _with_hash(client, member, revision), member)
+    alarms = _optional(lambda: client.call("maintenance/alarm", {"action": "GET"}, url), {})
+    metrics = _optional(lambda: client.get_page("/metrics", url), b"")
     found = _QUOTA.search(metrics)
     quota = member.quota or (int(float(found[1])) if found else 0)
     return hashed._replace(
-        is_esker=b'"esker"' in _optional(lambda: caller.page("/version", url), b""),
+        is_esker=b'"esker"' in _optional(lambda: client.get_page("/version", url), b""),
         quota=quota if 0 < quota < NO_QUOTA else 0,
         keeps_all_history=b"\nesker_auto_compaction_enabled 0" in metrics,
-        sync_seconds=_percentile(_SYNCS.findall(metrics)),
+        fsync_p99_seconds=_p99(_FSYNC_BUCKETS.findall(metrics)),
         alarms=tuple(sorted({alarm.get("alarm", "") for alarm in alarms.get("alarms", [])})),
     )
 
 
-def _hashed(caller: Client, member: MemberFacts, revision: int) -> MemberFacts:
-    """Add the hash of the history up to `revision`. If this revision is compacted, add the hash up
-    to the member's newest revision.
-    """
+def _with_hash(client: Client, member: MemberFacts, revision: int) -> MemberFacts:
+    """Add the history hash at `revision`, or at the current revision if that was compacted."""
     try:
-        answer = caller.call("maintenance/hashkv", {"revision": str(revision)}, member.endpoint)
+        response = client.call("maintenance/hashkv", {"revision": str(revision)}, member.endpoint)
     except CallError as error:
         if "required revision has been compacted" not in error.message:
             raise
-        answer = caller.call("maintenance/hashkv", {}, member.endpoint)
-        # Before 3.6, etcd names the revision of the hash only in the header.
-        revision = int(answer.get("hash_revision", answer["header"]["revision"]))
+        response = client.call("maintenance/hashkv", {}, member.endpoint)
+        # Before 3.6, etcd reports the hashed revision only in the header.
+        revision = int(response.get("hash_revision", response["header"]["revision"]))
     return member._replace(
-        compact_revision=max(0, int(answer.get("compact_revision", 0))),
-        hash=int(answer.get("hash", 0)),
+        compact_revision=max(0, int(response.get("compact_revision", 0))),
+        hash=int(response.get("hash", 0)),
         hash_revision=revision,
     )
 
 
-def _optional(ask: Callable[[], Any], missing: Any) -> Any:
-    """Return the answer, or `missing` if the member cannot give it. A user who may not see these
-    facts gets the error, because the examination would say too little.
+def _optional(fetch: Callable[[], Any], default: Any) -> Any:
+    """Return `fetch()`, or `default` if it fails. Permission errors propagate, because the
+    report would be misleadingly incomplete.
     """
     try:
-        return ask()
+        return fetch()
     except CallError as error:
         if "permission denied" in error.message:
             raise
-        return missing
+        return default
 
 
-def _percentile(buckets: Sequence[tuple[bytes, bytes]]) -> float:
-    """Return the time below which 99 % of the syncs of the log were. 0 if there were none.
+def _p99(buckets: Sequence[tuple[bytes, bytes]]) -> float:
+    """Return the upper bound of the histogram bucket that holds p99, or 0 without samples.
 
-    >>> _percentile([(b"0.001", b"90"), (b"0.002", b"99"), (b"+Inf", b"100")])
+    >>> _p99([(b"0.001", b"90"), (b"0.002", b"99"), (b"+Inf", b"100")])
     0.002
     """
     counts = [(float(limit), float(count)) for limit, count in buckets]

@@ -1,8 +1,4 @@
-"""The commands `endpoint status|health|hashkv`: ask each endpoint, and show one row for each.
-
-An endpoint is the address of a member. Other commands need the answer of one member only. These
-commands show how the members differ.
-"""
+"""`endpoint status|health|hashkv`: query every endpoint and show one row for each."""
 
 from __future__ import annotations
 
@@ -14,7 +10,7 @@ from typing import Any, NamedTuple
 import click
 
 from esker.ctl.client import CallError, Client, b64
-from esker.ctl.options import BAD_FEATURE, ERROR, Group, client, endpoints, fail, write_format
+from esker.ctl.options import BAD_FEATURE, ERROR, Group, endpoints, fail, new_client, write_format
 from esker.ctl.output import (
     BLANK,
     Bare,
@@ -22,42 +18,42 @@ from esker.ctl.output import (
     emit,
     header_fields,
     human_seconds,
-    numbered,
+    with_numbers,
 )
 from esker.node.runtime.sizes import human_bytes
 
-CLUSTER = click.option("--cluster", is_flag=True, help="ask all members of the cluster")
+CLUSTER = click.option("--cluster", is_flag=True, help="query all members of the cluster")
 
 
 @click.group("endpoint", cls=Group)
 @CLUSTER
 @click.pass_context
 def endpoint(ctx: click.Context, cluster: bool) -> None:
-    """Ask each endpoint about itself."""
+    """Query the state of each endpoint."""
     ctx.meta["eskerctl.cluster"] = cluster
 
 
-def _ask(
-    cluster: bool, what: str, ask: Callable[[Client, str], Any]
+def _query_endpoints(
+    cluster: bool, what: str, query: Callable[[Client, str], Any]
 ) -> tuple[list[tuple[str, Any]], CallError | None]:
-    """Call `ask` for each endpoint, and return the answers in the order of the endpoints. An
-    endpoint that fails is named on stderr and has no row in the result. The second result is the
-    error of the last endpoint that failed, if any.
+    """Query the endpoints concurrently, and return their results in order plus the last error.
+
+    An endpoint that fails is reported on stderr and gets no row.
     """
     if write_format() == "protobuf":
         fail("protobuf not supported as output format", BAD_FEATURE)
-    caller = client()
-    targets = endpoints(caller, cluster or click.get_current_context().meta["eskerctl.cluster"])
+    client = new_client()
+    targets = endpoints(client, cluster or click.get_current_context().meta["eskerctl.cluster"])
     with ThreadPoolExecutor(max_workers=max(1, len(targets))) as pool:
-        asked = [(target, pool.submit(ask, caller, target)) for target in targets]
-    rows, problem = [], None
-    for target, answer in asked:
+        futures = [(target, pool.submit(query, client, target)) for target in targets]
+    rows, last_error = [], None
+    for target, future in futures:
         try:
-            rows.append((target, answer.result()))
+            rows.append((target, future.result()))
         except CallError as error:
             click.echo(f"Failed to get the {what} of endpoint {target} ({error})", err=True)
-            problem = error
-    return rows, problem
+            last_error = error
+    return rows, last_error
 
 
 # status
@@ -80,48 +76,50 @@ STATUS_TITLES = (
 @CLUSTER
 def status(cluster: bool) -> None:
     """Show the version, database size, role, log position and errors of each endpoint."""
-    rows, problem = _ask(
-        cluster, "status", lambda caller, at: caller.call("maintenance/status", {}, at)
+    rows, last_error = _query_endpoints(
+        cluster, "status", lambda client, url: client.call("maintenance/status", {}, url)
     )
     emit(
         simple=(", ".join(row) for row in _status_rows(rows)),
-        json=lambda: [{"Endpoint": target, "Status": numbered(answer)} for target, answer in rows],
+        json=lambda: [
+            {"Endpoint": target, "Status": with_numbers(response)} for target, response in rows
+        ],
         fields=_status_fields(rows),
         table=(STATUS_TITLES, _status_rows(rows)),
     )
-    if problem:
+    if last_error:
         raise click.exceptions.Exit(ERROR)
 
 
 def _status_rows(rows: Sequence[tuple[str, Mapping[str, Any]]]) -> Iterator[list[str]]:
-    for target, answer in rows:
-        member = int(answer["header"].get("member_id", 0))
+    for target, response in rows:
+        member = int(response["header"].get("member_id", 0))
         yield [
             target,
             f"{member:x}",
-            answer.get("version", ""),
-            human_bytes(int(answer.get("dbSize", 0))),
-            str(member == int(answer.get("leader", 0))).lower(),
-            str(answer.get("isLearner", False)).lower(),
-            str(answer.get("raftTerm", 0)),
-            str(answer.get("raftIndex", 0)),
-            str(answer.get("raftAppliedIndex", 0)),
-            ", ".join(answer.get("errors", [])),
+            response.get("version", ""),
+            human_bytes(int(response.get("dbSize", 0))),
+            str(member == int(response.get("leader", 0))).lower(),
+            str(response.get("isLearner", False)).lower(),
+            str(response.get("raftTerm", 0)),
+            str(response.get("raftIndex", 0)),
+            str(response.get("raftAppliedIndex", 0)),
+            ", ".join(response.get("errors", [])),
         ]
 
 
 def _status_fields(rows: Sequence[tuple[str, Mapping[str, Any]]]) -> Iterator[Field]:
-    for target, answer in rows:
-        yield from header_fields(answer)
-        yield "Version", answer.get("version", "")
-        yield "DBSize", int(answer.get("dbSize", 0))
-        yield "DBSizeInUse", int(answer.get("dbSizeInUse", 0))
-        yield "Leader", int(answer.get("leader", 0))
-        yield "IsLearner", answer.get("isLearner", False)
-        yield "RaftIndex", int(answer.get("raftIndex", 0))
-        yield "RaftTerm", int(answer.get("raftTerm", 0))
-        yield "RaftAppliedIndex", int(answer.get("raftAppliedIndex", 0))
-        yield "Errors", answer.get("errors", [])
+    for target, response in rows:
+        yield from header_fields(response)
+        yield "Version", response.get("version", "")
+        yield "DBSize", int(response.get("dbSize", 0))
+        yield "DBSizeInUse", int(response.get("dbSizeInUse", 0))
+        yield "Leader", int(response.get("leader", 0))
+        yield "IsLearner", response.get("isLearner", False)
+        yield "RaftIndex", int(response.get("raftIndex", 0))
+        yield "RaftTerm", int(response.get("raftTerm", 0))
+        yield "RaftAppliedIndex", int(response.get("raftAppliedIndex", 0))
+        yield "Errors", response.get("errors", [])
         yield "Endpoint", target
         yield BLANK
 
@@ -137,61 +135,58 @@ class ProbeResult(NamedTuple):
 @endpoint.command("health")
 @CLUSTER
 def health(cluster: bool) -> None:
-    """Read a key through each endpoint, and show whether it is healthy and how long the read
-    took.
-    """
-    rows, _ = _ask(cluster, "health", _probe)
+    """Read a key through each endpoint and report its health and latency."""
+    rows, _ = _query_endpoints(cluster, "health", _probe)
     emit(
         simple=[],
         json=lambda: [
-            {"endpoint": target, "health": not one.error, "took": human_seconds(one.took)}
-            | ({"error": one.error} if one.error else {})
-            for target, one in rows
+            {"endpoint": target, "health": not probe.error, "took": human_seconds(probe.took)}
+            | ({"error": probe.error} if probe.error else {})
+            for target, probe in rows
         ],
         fields=_health_fields(rows),
         table=(("ENDPOINT", "HEALTH", "TOOK", "ERROR"), _health_rows(rows)),
     )
     if write_format() == "simple":
-        for target, one in rows:
-            click.echo(_health_line(target, one), err=bool(one.error))
-    if any(one.error for _, one in rows):
+        for target, probe in rows:
+            click.echo(_health_line(target, probe), err=bool(probe.error))
+    if any(probe.error for _, probe in rows):
         fail("unhealthy cluster")
 
 
-def _probe(caller: Client, target: str) -> ProbeResult:
-    """Read a key, which need not exist, and then check the alarms. The read is linearizable, so
-    a quorum of the members must confirm it.
-    """
-    begun = time.monotonic()
+def _probe(client: Client, target: str) -> ProbeResult:
+    """Do a linearizable read, which needs a quorum, and then check for alarms."""
+    started = time.monotonic()
     try:
-        caller.call("kv/range", {"key": b64(b"health")}, target)
-        alarms = caller.call("maintenance/alarm", {"action": "GET"}, target).get("alarms", [])
+        client.call("kv/range", {"key": b64(b"health")}, target)
+        alarms = client.call("maintenance/alarm", {"action": "GET"}, target).get("alarms", [])
     except CallError as error:
-        # A missing permission does not mean that the member is unhealthy. A quorum has confirmed
-        # the read.
+        # Permission denied counts as healthy: a quorum confirmed the read before that check.
         error_text = "" if error.message.endswith("permission denied") else str(error)
-        return ProbeResult(time.monotonic() - begun, error_text)
+        return ProbeResult(time.monotonic() - started, error_text)
     active = ", ".join(alarm.get("alarm", "NONE") for alarm in alarms)
-    return ProbeResult(time.monotonic() - begun, f"Active Alarm(s): {active}" if active else "")
+    return ProbeResult(time.monotonic() - started, f"Active Alarm(s): {active}" if active else "")
 
 
-def _health_line(target: str, one: ProbeResult) -> str:
-    if one.error:
-        return f"{target} is unhealthy: failed to commit proposal: {one.error}"
-    took = human_seconds(one.took)
+def _health_line(target: str, probe: ProbeResult) -> str:
+    if probe.error:
+        return f"{target} is unhealthy: failed to commit proposal: {probe.error}"
+    took = human_seconds(probe.took)
     return f"{target} is healthy: successfully committed proposal: took = {took}"
 
 
 def _health_rows(rows: Sequence[tuple[str, ProbeResult]]) -> list[tuple[object, ...]]:
-    return [(target, not one.error, human_seconds(one.took), one.error) for target, one in rows]
+    return [
+        (target, not probe.error, human_seconds(probe.took), probe.error) for target, probe in rows
+    ]
 
 
 def _health_fields(rows: Sequence[tuple[str, ProbeResult]]) -> Iterator[Field]:
-    for target, one in rows:
+    for target, probe in rows:
         yield "Endpoint", target
-        yield "Health", not one.error
-        yield "Took", Bare(human_seconds(one.took))
-        yield "Error", Bare(one.error)
+        yield "Health", not probe.error
+        yield "Took", Bare(human_seconds(probe.took))
+        yield "Error", Bare(probe.error)
         yield BLANK
 
 
@@ -200,26 +195,31 @@ def _health_fields(rows: Sequence[tuple[str, ProbeResult]]) -> Iterator[Field]:
 
 @endpoint.command("hashkv")
 @CLUSTER
-@click.option("--rev", default=0, help="hash the history up to this revision (the latest)")
+@click.option("--rev", default=0, help="hash the history up to this revision (default: latest)")
 def hashkv(cluster: bool, rev: int) -> None:
     """Show the hash of each endpoint's history. Members with equal data have equal hashes."""
     body = {"revision": rev}
-    rows, problem = _ask(
-        cluster, "hash", lambda caller, at: caller.call("maintenance/hashkv", body, at)
+    rows, last_error = _query_endpoints(
+        cluster, "hash", lambda client, url: client.call("maintenance/hashkv", body, url)
     )
     emit(
-        simple=(f"{target}, {answer.get('hash', 0)}" for target, answer in rows),
-        json=lambda: [{"Endpoint": target, "HashKV": numbered(answer)} for target, answer in rows],
+        simple=(f"{target}, {response.get('hash', 0)}" for target, response in rows),
+        json=lambda: [
+            {"Endpoint": target, "HashKV": with_numbers(response)} for target, response in rows
+        ],
         fields=_hash_fields(rows),
-        table=(("ENDPOINT", "HASH"), [(target, answer.get("hash", 0)) for target, answer in rows]),
+        table=(
+            ("ENDPOINT", "HASH"),
+            [(target, response.get("hash", 0)) for target, response in rows],
+        ),
     )
-    if problem:
-        raise problem
+    if last_error:
+        raise last_error
 
 
 def _hash_fields(rows: Sequence[tuple[str, Mapping[str, Any]]]) -> Iterator[Field]:
-    for target, answer in rows:
-        yield from header_fields(answer)
+    for target, response in rows:
+        yield from header_fields(response)
         yield "Endpoint", target
-        yield "Hash", answer.get("hash", 0)
+        yield "Hash", response.get("hash", 0)
         yield BLANK

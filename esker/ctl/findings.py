@@ -1,6 +1,4 @@
-"""The problems that `eskerctl doctor` finds. `examine` is a pure function of the members'
-answers.
-"""
+"""The checks behind `eskerctl doctor`. `examine` is a pure function of the members' responses."""
 
 from __future__ import annotations
 
@@ -11,23 +9,23 @@ from typing import NamedTuple
 
 from esker.node.runtime.sizes import human_bytes
 
-FULL_SHARE = 0.8
+FULL_FRACTION = 0.8
 FULL_SOON_SECONDS = 24 * 3600.0
-GROWN_SHARE = 0.55
-"""By default, a member of esker begins to compact when half of its quota is in use."""
-FREE_SHARE = 0.5
+GROWTH_WARNING_FRACTION = 0.55
+"""Just above the default compaction threshold, which is half of the quota."""
+FREE_FRACTION = 0.5
 FREE_BYTES = 64 << 20
-"""A smaller file is not worth a defragmentation."""
-BEHIND_MAX = 1000
+"""Less free space than this is not worth defragmenting."""
+LAG_MAX = 1000
 HISTORY_MAX = 1_000_000
-"""Revisions after the last compaction. With automatic compaction, most clusters have fewer."""
-SLOW_SYNC_SECONDS = 0.025
+"""Revisions since the last compaction. Most clusters with auto-compaction stay below this."""
+SLOW_FSYNC_SECONDS = 0.025
 QUOTA_MAX = 8 << 30
-"""etcd recommends no larger quota: the start of a member then takes minutes."""
+"""etcd's recommended maximum. Above it, a member takes minutes to start."""
 
 
 class Severity(Enum):
-    """How urgent a problem is. An ADVICE needs no operator today."""
+    """How urgent a problem is. ADVICE needs no immediate action."""
 
     CRITICAL = 0
     WARNING = 1
@@ -39,7 +37,7 @@ class Severity(Enum):
 
 
 class Problem(NamedTuple):
-    """A problem with its figures (`what`), and the command or the setting that solves it."""
+    """A problem with its figures, and the command or setting that fixes it."""
 
     severity: Severity
     what: str
@@ -47,13 +45,13 @@ class Problem(NamedTuple):
 
 
 class MemberFacts(NamedTuple):
-    """The answers of one member. Sizes are in bytes. `error` is set if the member did not answer.
+    """What one member reported. Sizes are in bytes. `error` is set if it did not respond.
 
-    - `hash`: the hash of the history from `compact_revision` to `hash_revision`. If the member did
-      not tell it, `compact_revision` is None.
-    - `quota`: 0 if the member has no quota, or did not tell it.
-    - `sync_seconds`: 99 % of the syncs of its log took at most this time; 0 if unknown.
-    - `keeps_all_history`: its automatic compaction is off. etcd does not tell this.
+    - `hash`: covers `compact_revision` to `hash_revision`. `compact_revision` is None if the hash
+      is unavailable.
+    - `quota`: 0 if disabled or unknown.
+    - `fsync_p99_seconds`: p99 WAL fsync latency; 0 if unknown.
+    - `keeps_all_history`: auto-compaction is disabled. etcd does not report this.
     """
 
     endpoint: str
@@ -69,22 +67,22 @@ class MemberFacts(NamedTuple):
     size: int = 0
     in_use: int = 0
     quota: int = 0
-    sync_seconds: float = 0.0
+    fsync_p99_seconds: float = 0.0
     alarms: tuple[str, ...] = ()
     keeps_all_history: bool = False
 
     @property
-    def counted(self) -> int:
-        """The bytes that the quota counts: the data in use for esker, the whole file for etcd."""
+    def quota_usage(self) -> int:
+        """Bytes that count against the quota: data in use for esker, the whole file for etcd."""
         return self.in_use if self.is_esker else self.size
 
 
 class Headroom(NamedTuple):
-    """The room that a member has below its quota. Sizes are in bytes.
+    """How far a member is below its quota. Sizes are in bytes.
 
-    - `left`: None if no quota is known.
-    - `seconds_until_full`: None if no quota is known, or if the data do not grow.
-    - `refuses_writes`: the alarm NOSPACE is active, so clients cannot use the room that is left.
+    - `left`: None if the quota is unknown.
+    - `seconds_until_full`: None if the quota is unknown or the data is not growing.
+    - `refuses_writes`: the NOSPACE alarm is active, so clients cannot use the remaining space.
     """
 
     endpoint: str
@@ -96,19 +94,19 @@ class Headroom(NamedTuple):
 
     @property
     def forecast(self) -> str:
-        """The growth in words, as the end of a sentence about the database."""
+        """The growth forecast, phrased to complete "The database ..."."""
         if self.left == 0:
             return "is full"
         if self.refuses_writes:
-            return "refuses writes until the alarm is disarmed"
+            return "rejects writes until the alarm is disarmed"
         if self.seconds_until_full is None:
-            return "does not grow"
+            return "is not growing"
         growth, time = human_bytes(self.growth_per_second), _duration(self.seconds_until_full)
-        return f"grows by {growth} per second, and is full in about {time}"
+        return f"is growing by {growth} per second and will be full in about {time}"
 
 
 def _duration(seconds: int) -> str:
-    """Return a time in the largest unit that fits.
+    """Format a duration in the largest unit that fits.
 
     >>> _duration(40), _duration(90), _duration(864_000)
     ('40 seconds', '1.5 minutes', '10.0 days')
@@ -122,7 +120,7 @@ def _duration(seconds: int) -> str:
 def headrooms(
     before: Sequence[MemberFacts], now: Sequence[MemberFacts], seconds: float
 ) -> list[Headroom]:
-    """Return the headroom of each member that answers. `before` is the state `seconds` earlier."""
+    """Return each reachable member's headroom. `before` was sampled `seconds` earlier."""
     earlier = {member.endpoint: member for member in before if not member.error}
     return [
         _headroom(earlier.get(member.endpoint, member), member, seconds)
@@ -133,66 +131,67 @@ def headrooms(
 
 def _headroom(before: MemberFacts, now: MemberFacts, seconds: float) -> Headroom:
     growth = max(0, round((now.in_use - before.in_use) / seconds))
-    refuses = "NOSPACE" in now.alarms
+    nospace = "NOSPACE" in now.alarms
     if not now.quota:
-        return Headroom(now.endpoint, 0, None, growth, None, refuses)
-    if now.counted >= now.quota:
-        return Headroom(now.endpoint, now.quota, 0, growth, 0, refuses)
-    # The time depends on the data in use also for etcd, because new data fill the free pages before
-    # the file grows.
+        return Headroom(now.endpoint, 0, None, growth, None, nospace)
+    if now.quota_usage >= now.quota:
+        return Headroom(now.endpoint, now.quota, 0, growth, 0, nospace)
+    # Use the data in use for etcd too: new data fills free pages before the file grows.
     until_full = (now.quota - now.in_use) // growth if growth else None
-    return Headroom(now.endpoint, now.quota, now.quota - now.counted, growth, until_full, refuses)
+    return Headroom(
+        now.endpoint, now.quota, now.quota - now.quota_usage, growth, until_full, nospace
+    )
 
 
 def examine(
     before: Sequence[MemberFacts], now: Sequence[MemberFacts], seconds: float
 ) -> list[Problem]:
-    """Return the problems, the most urgent first. `before` is the state `seconds` earlier."""
+    """Return the problems, most urgent first. `before` was sampled `seconds` earlier."""
     running = [member for member in now if not member.error]
     problems = [
-        *_away(now),
-        *(_cluster(running) if running else ()),
-        *(problem for member in running for problem in _member(member)),
-        *_growth(before, running, seconds),
+        *_unreachable(now),
+        *(_cluster_problems(running) if running else ()),
+        *(problem for member in running for problem in _member_problems(member)),
+        *_growth_problems(before, running, seconds),
     ]
     return sorted(problems, key=lambda problem: problem.severity.value)
 
 
-def _away(members: Sequence[MemberFacts]) -> Iterator[Problem]:
-    away = [member for member in members if member.error]
-    majority = len(members) // 2 + 1
-    for member in away:
-        lost = len(members) - len(away) < majority
+def _unreachable(members: Sequence[MemberFacts]) -> Iterator[Problem]:
+    down = [member for member in members if member.error]
+    quorum = len(members) // 2 + 1
+    for member in down:
+        quorum_lost = len(members) - len(down) < quorum
         yield Problem(
-            Severity.CRITICAL if lost else Severity.WARNING,
-            f"{member.endpoint} does not answer: {member.error}",
-            "Start this member again, or replace it: eskerctl member replace.",
+            Severity.CRITICAL if quorum_lost else Severity.WARNING,
+            f"{member.endpoint} is unreachable: {member.error}",
+            "Restart this member, or replace it: eskerctl member replace.",
         )
     if len(members) == 2:
         yield Problem(
             Severity.WARNING,
-            "A cluster with two members stops as soon as one of them stops.",
+            "A two-member cluster loses quorum if either member fails.",
             "Add a third member: eskerctl member add.",
         )
 
 
-def _cluster(members: Sequence[MemberFacts]) -> Iterator[Problem]:
+def _cluster_problems(members: Sequence[MemberFacts]) -> Iterator[Problem]:
     for alarm in sorted({alarm for member in members for alarm in member.alarms}):
         solution = "eskerctl space recover" if alarm == "NOSPACE" else "eskerctl endpoint hashkv"
-        yield Problem(Severity.CRITICAL, f"The alarm {alarm} is active.", f"Run `{solution}`.")
+        yield Problem(Severity.CRITICAL, f"The {alarm} alarm is active.", f"Run `{solution}`.")
     if not all(member.leader for member in members):
         yield Problem(
             Severity.CRITICAL,
-            "A member knows no leader, so it refuses writes.",
-            "Look for members that are stopped or cut off: eskerctl endpoint status --cluster.",
+            "A member has no leader and is rejecting writes.",
+            "Look for members that are down or partitioned: eskerctl endpoint status --cluster.",
         )
     newest = max(members, key=lambda member: member.applied)
     for member in members:
-        if (behind := newest.applied - member.applied) > BEHIND_MAX:
+        if (lag := newest.applied - member.applied) > LAG_MAX:
             yield Problem(
                 Severity.WARNING,
-                f"{member.endpoint} is {behind:,} entries behind {newest.endpoint}.",
-                "Look at the load, the disk and the network of this member.",
+                f"{member.endpoint} is {lag:,} entries behind {newest.endpoint}.",
+                "Check this member's load, disk and network.",
             )
     hashes = defaultdict(set)
     for member in members:
@@ -201,77 +200,81 @@ def _cluster(members: Sequence[MemberFacts]) -> Iterator[Problem]:
     if any(len(found) > 1 for found in hashes.values()):
         yield Problem(
             Severity.CRITICAL,
-            "The members have different data at the same revision.",
-            "Find the member that differs (eskerctl endpoint hashkv --cluster), and replace it.",
+            "Members have different data at the same revision.",
+            "Find the member that diverged (eskerctl endpoint hashkv --cluster) and replace it.",
         )
-    if keeping := sum(member.keeps_all_history for member in members):
+    if disabled := sum(member.keeps_all_history for member in members):
         yield Problem(
             Severity.ADVICE,
-            f"Automatic compaction is off on {keeping} of {len(members)} members,"
+            f"Auto-compaction is disabled on {disabled} of {len(members)} members,"
             " so history can fill the database.",
-            "Remove the flags --auto-compaction-*, unless a client such as Kubernetes compacts.",
+            "Remove the --auto-compaction-* flags, unless a client such as Kubernetes compacts.",
         )
     versions = sorted({member.version for member in members})
     if len(versions) > 1:
         yield Problem(
             Severity.ADVICE,
-            f"The members run different versions: {', '.join(versions)}.",
+            f"Members are running different versions: {', '.join(versions)}.",
             "Finish the upgrade.",
         )
 
 
-def _member(member: MemberFacts) -> Iterator[Problem]:
+def _member_problems(member: MemberFacts) -> Iterator[Problem]:
     quota, name = member.quota, member.endpoint
-    if quota and member.counted > FULL_SHARE * quota:
-        subject = "the data take" if member.is_esker else "the file takes"
+    if quota and member.quota_usage > FULL_FRACTION * quota:
+        subject = "the data" if member.is_esker else "the file"
+        usage = f"{human_bytes(member.quota_usage)} of the {human_bytes(quota)} quota"
         yield Problem(
-            Severity.CRITICAL if member.counted > 0.95 * quota else Severity.WARNING,
-            f"{name}: {subject} {human_bytes(member.counted)} of the quota ({human_bytes(quota)}).",
-            "See what fills it with `eskerctl space`. Free the history with `eskerctl space"
-            " recover`. If this is not enough, delete keys, or raise the quota.",
+            Severity.CRITICAL if member.quota_usage > 0.95 * quota else Severity.WARNING,
+            f"{name}: {subject} uses {usage}.",
+            "Run `eskerctl space` to see what fills it and `eskerctl space recover` to drop old"
+            " history. If that is not enough, delete keys or raise the quota.",
         )
     free = member.size - member.in_use
-    if free > FREE_BYTES and free > FREE_SHARE * member.size:
+    if free > FREE_BYTES and free > FREE_FRACTION * member.size:
         yield Problem(
             Severity.ADVICE,
-            f"{name}: {human_bytes(free)} of {human_bytes(member.size)} in the file are free.",
-            f"Return them to the disk: eskerctl defrag --endpoints={name}.",
+            f"{name}: {human_bytes(free)} of the {human_bytes(member.size)} file is free.",
+            f"Reclaim the disk space: eskerctl defrag --endpoints={name}.",
         )
     compacted = member.compact_revision
     if compacted is not None and (old := member.revision - compacted) > HISTORY_MAX:
         yield Problem(
             Severity.WARNING,
-            f"{name} has {old:,} revisions of history that were not compacted.",
+            f"{name} has {old:,} revisions of uncompacted history.",
             "Set --auto-compaction-retention, and compact now: eskerctl space recover.",
         )
-    if member.sync_seconds > SLOW_SYNC_SECONDS:
+    if member.fsync_p99_seconds > SLOW_FSYNC_SECONDS:
         yield Problem(
             Severity.WARNING,
-            f"{name}: 1 % of the syncs of the log take {member.sync_seconds * 1e3:.0f} ms or more.",
-            "Each write waits for a sync. Use a faster disk, or one without other programs.",
+            f"{name}: p99 WAL fsync latency is {member.fsync_p99_seconds * 1e3:.0f} ms.",
+            "Every write waits for an fsync. Use a faster or dedicated disk.",
         )
     if quota > QUOTA_MAX:
         yield Problem(
             Severity.ADVICE,
-            f"{name}: the quota of {human_bytes(quota)} is above {human_bytes(QUOTA_MAX)}.",
-            "A member with so much data starts slowly. Keep less data in this cluster.",
+            f"{name}: the {human_bytes(quota)} quota exceeds {human_bytes(QUOTA_MAX)}.",
+            "A member with this much data is slow to start. Store less data in this cluster.",
         )
 
 
-def _growth(
+def _growth_problems(
     before: Sequence[MemberFacts], now: Sequence[MemberFacts], seconds: float
 ) -> Iterator[Problem]:
-    """Find members that will soon be full if they continue to grow like now.
+    """Find members that will soon be full at their current growth rate.
 
-    Below GROWN_SHARE of the quota, growth is no problem: every database grows until its next
-    compaction.
+    Growth below GROWTH_WARNING_FRACTION of the quota is normal: every database grows between
+    compactions.
     """
-    for member, room in zip(now, headrooms(before, now, seconds), strict=True):
-        soon = room.seconds_until_full is not None and room.seconds_until_full < FULL_SOON_SECONDS
-        writable = room.left and not room.refuses_writes
-        if soon and writable and member.in_use > GROWN_SHARE * member.quota:
+    for member, headroom in zip(now, headrooms(before, now, seconds), strict=True):
+        soon = (
+            headroom.seconds_until_full is not None
+            and headroom.seconds_until_full < FULL_SOON_SECONDS
+        )
+        writable = headroom.left and not headroom.refuses_writes
+        if soon and writable and member.in_use > GROWTH_WARNING_FRACTION * member.quota:
             yield Problem(
                 Severity.WARNING,
-                f"{member.endpoint} {room.forecast}.",
-                "See which keys grow: eskerctl space.",
+                f"{member.endpoint} {headroom.forecast}.",
+                "See which keys are growing: eskerctl space.",
             )

@@ -1,7 +1,6 @@
-"""The commands `put`, `get`, `del` and `compaction`: read and write keys, and delete old history.
+"""`put`, `get`, `del` and `compaction`.
 
-Functions such as `put_request` turn the arguments of a command into the body of a request. The
-command `txn` uses these functions, too.
+The `*_request` functions build request bodies from command arguments; `txn` reuses them.
 """
 
 from __future__ import annotations
@@ -15,28 +14,26 @@ import click
 
 from esker.ctl.client import Client, b64, unb64
 from esker.ctl.options import (
+    ARGS,
     BAD_ARGUMENTS,
     BAD_FEATURE,
     ERROR,
-    WORDS,
     Command,
-    client,
     fail,
-    only_word,
+    new_client,
     parse_int,
+    single_arg,
     write_format,
 )
-from esker.ctl.output import Field, emit_answer, header_fields, pair_fields, shown
+from esker.ctl.output import Field, display_bytes, emit_response, header_fields, pair_fields
 from esker.ctl.progress import counting
 
-PAGE = 10_000
-"""The number of keys in one request if the user gives no limit for a range. This bounds the
-memory of the client and of the member.
-"""
+PAGE_KEYS = 10_000
+"""Keys per request for a range without a limit. Bounds memory on the client and the member."""
 
 PREFIX = click.option("--prefix", is_flag=True, help="keys with this prefix")
 FROM_KEY = click.option("--from-key", is_flag=True, help="keys greater than or equal to this one")
-PREV_KV = click.option("--prev-kv", is_flag=True, help="also show the pairs before the change")
+PREV_KV = click.option("--prev-kv", is_flag=True, help="also show the previous key-value pairs")
 
 ORDERS = ("ASCEND", "DESCEND")
 TARGETS = {
@@ -49,24 +46,22 @@ TARGETS = {
 
 
 def prefix_end(prefix: bytes) -> bytes:
-    """Return the end of the range of all keys with this prefix. If there is no such end, return
-    `\\0`, which means that the range goes on to the last key.
-    """
+    """Return the `range_end` that covers a prefix, or `\\0` (open-ended) if there is none."""
     kept = prefix.rstrip(b"\xff")
     return kept[:-1] + bytes([kept[-1] + 1]) if kept else b"\0"
 
 
-def _range(command: str, words: Sequence[str], prefix: bool, from_key: bool) -> dict[str, str]:
-    """Return `key` and `range_end` from the arguments of get and del."""
+def _range(command: str, args: Sequence[str], prefix: bool, from_key: bool) -> dict[str, str]:
+    """Build `key` and `range_end` from the arguments of get or del."""
     if prefix and from_key:
         message = "`--prefix` and `--from-key` cannot be set at the same time, choose one"
         fail(message, BAD_ARGUMENTS)
-    if not 1 <= len(words) <= 2:
+    if not 1 <= len(args) <= 2:
         message = (
             f"{command} command needs one argument as key and an optional argument as range_end"
         )
         fail(message, BAD_ARGUMENTS)
-    key, *end = map(os.fsencode, words)
+    key, *end = map(os.fsencode, args)
     if end and (prefix or from_key):
         message = (
             "too many arguments, only accept one argument when `--prefix` or `--from-key` is set"
@@ -83,7 +78,7 @@ def _range(command: str, words: Sequence[str], prefix: bool, from_key: bool) -> 
 
 
 @click.command("put", cls=Command)
-@WORDS
+@ARGS
 @click.option("--lease", default="0", help="lease ID (hexadecimal) to attach to the key")
 @PREV_KV
 @click.option("--ignore-value", is_flag=True, help="keep the key's value")
@@ -91,30 +86,28 @@ def _range(command: str, words: Sequence[str], prefix: bool, from_key: bool) -> 
 def put(**options: Any) -> None:
     """Write a key: put <key> <value>. Without <value>, the value is read from standard input."""
     body = put_request(**options)
-    answer = client(table=False).call("kv/put", body)
-    emit_answer("PutResponse", answer, put_lines(answer), put_fields(answer))
+    response = new_client(table=False).call("kv/put", body)
+    emit_response("PutResponse", response, put_lines(response), put_fields(response))
 
 
 def put_request(
     *,
-    words: Sequence[str],
+    args: Sequence[str],
     lease: str,
     prev_kv: bool,
     ignore_value: bool,
     ignore_lease: bool,
     stdin: bool = True,
 ) -> dict[str, Any]:
-    """Return the body of a put request. If the value is missing and `stdin` is true, read the
-    value from standard input.
-    """
-    if ignore_value and len(words) > 1:
+    """Build a put request. If `stdin` is true, a missing value is read from standard input."""
+    if ignore_value and len(args) > 1:
         fail("put command needs only 1 argument when 'ignore-value' is set", BAD_ARGUMENTS)
-    if not 1 <= len(words) <= 2:
+    if not 1 <= len(args) <= 2:
         fail("put command needs 1 argument and input from stdin or 2 arguments", BAD_ARGUMENTS)
-    body: dict[str, Any] = {"key": b64(os.fsencode(words[0])), "prev_kv": prev_kv}
+    body: dict[str, Any] = {"key": b64(os.fsencode(args[0])), "prev_kv": prev_kv}
     body |= {"ignore_value": ignore_value, "ignore_lease": ignore_lease}
-    if len(words) == 2:
-        body["value"] = b64(os.fsencode(words[1]))
+    if len(args) == 2:
+        body["value"] = b64(os.fsencode(args[1]))
     elif not ignore_value:
         readable = stdin and sys.stdin is not None and not sys.stdin.isatty()
         value = sys.stdin.buffer.read() if readable else b""
@@ -125,66 +118,66 @@ def put_request(
     return body
 
 
-def put_lines(answer: Mapping[str, Any]) -> Iterator[bytes]:
+def put_lines(response: Mapping[str, Any]) -> Iterator[bytes]:
     yield b"OK"
-    if "prev_kv" in answer:
-        yield from pair_lines(answer["prev_kv"])
+    if "prev_kv" in response:
+        yield from pair_lines(response["prev_kv"])
 
 
-def put_fields(answer: Mapping[str, Any]) -> Iterator[Field]:
-    yield from header_fields(answer)
-    if "prev_kv" in answer:
-        yield from pair_fields(answer["prev_kv"], "Prev")
+def put_fields(response: Mapping[str, Any]) -> Iterator[Field]:
+    yield from header_fields(response)
+    if "prev_kv" in response:
+        yield from pair_fields(response["prev_kv"], "Prev")
 
 
 def pair_lines(pair: Mapping[str, Any]) -> Iterator[bytes]:
-    yield shown(unb64(pair.get("key", "")))
-    yield shown(unb64(pair.get("value", "")))
+    yield display_bytes(unb64(pair.get("key", "")))
+    yield display_bytes(unb64(pair.get("value", "")))
 
 
 # get
 
 
 @click.command("get", cls=Command)
-@WORDS
+@ARGS
 @PREFIX
 @FROM_KEY
 @click.option("--consistency", default="l", help="l: linearizable, s: serializable")
 @click.option("--order", default="", help="ASCEND or DESCEND")
 @click.option("--sort-by", default="", help="CREATE, KEY, MODIFY, VALUE or VERSION")
-@click.option("--limit", default=0, help="largest number of keys to show")
+@click.option("--limit", default=0, help="maximum number of keys")
 @click.option("--rev", default=0, help="read at this revision")
-@click.option("--min-create-rev", default=0, help="only keys created since this revision")
-@click.option("--max-create-rev", default=0, help="only keys created up to this revision")
-@click.option("--min-mod-rev", default=0, help="only keys changed since this revision")
-@click.option("--max-mod-rev", default=0, help="only keys last changed up to this revision")
-@click.option("--keys-only", is_flag=True, help="no values")
-@click.option("--count-only", is_flag=True, help="only the number of keys")
-@click.option("--print-value-only", is_flag=True, help="only values (simple format)")
+@click.option("--min-create-rev", default=0, help="minimum create revision")
+@click.option("--max-create-rev", default=0, help="maximum create revision")
+@click.option("--min-mod-rev", default=0, help="minimum mod revision")
+@click.option("--max-mod-rev", default=0, help="maximum mod revision")
+@click.option("--keys-only", is_flag=True, help="omit the values")
+@click.option("--count-only", is_flag=True, help="print only the number of keys")
+@click.option("--print-value-only", is_flag=True, help="print only the values (simple format)")
 def get(*, print_value_only: bool, **options: Any) -> None:
     """Read a key or a range: get <key> [range_end]."""
     body = get_request(**options)
     if print_value_only and write_format() != "simple":
         fail("print-value-only is only for `--write-out=simple`", BAD_ARGUMENTS)
-    if write_format() == "simple" and _has_pages(body):
-        _show_pages(client(), body, print_value_only)
+    if write_format() == "simple" and _can_paginate(body):
+        _show_pages(new_client(), body, print_value_only)
         return
-    answer = client(table=False).call("kv/range", body)
+    response = new_client(table=False).call("kv/range", body)
     if body["count_only"]:
-        simple = iter([answer.get("count", "0")])
+        simple = iter([response.get("count", "0")])
     else:
-        simple = get_lines(answer, print_value_only)
-    emit_answer("RangeResponse", answer, simple, get_fields(answer))
+        simple = get_lines(response, print_value_only)
+    emit_response("RangeResponse", response, simple, get_fields(response))
 
 
 def get_request(
-    *, words: Sequence[str], consistency: str, order: str, sort_by: str, **flags: Any
+    *, args: Sequence[str], consistency: str, order: str, sort_by: str, **flags: Any
 ) -> dict[str, Any]:
-    """Return the body of a range request. The arguments are the flags of the command `get`."""
+    """Build a range request from the arguments and flags of `get`."""
     if flags["keys_only"] and flags["count_only"]:
         message = "`--keys-only` and `--count-only` cannot be set at the same time, choose one"
         fail(message, BAD_ARGUMENTS)
-    body: dict[str, Any] = _range("get", words, flags["prefix"], flags["from_key"])
+    body: dict[str, Any] = _range("get", args, flags["prefix"], flags["from_key"])
     if consistency not in ("l", "s"):
         fail(f'unknown consistency flag "{consistency}"', BAD_FEATURE)
     if order and order.upper() not in ORDERS:
@@ -208,82 +201,78 @@ def get_request(
     }
 
 
-def _has_pages(body: Mapping[str, Any]) -> bool:
-    """Return whether a range may be read in several requests. It must have no limit, be sorted
-    by key, and be able to hold more than one key.
-    """
+def _can_paginate(body: Mapping[str, Any]) -> bool:
+    """Return whether a request is an unlimited multi-key range in key order."""
     plain = not body["limit"] and not body["count_only"]
     return plain and "range_end" in body and not {"sort_order", "sort_target"} & body.keys()
 
 
 def pages(call: Callable[[str, Mapping[str, Any]], Any], body: Mapping[str, Any]) -> Iterator[Any]:
-    """Read a whole range with several requests, and yield their answers. All requests read at the
-    revision of the first request, so the answers fit together.
-    """
-    request = {**body, "limit": PAGE}
+    """Yield a range page by page. Every page is read at the revision of the first."""
+    request = {**body, "limit": PAGE_KEYS}
     while True:
-        answer = call("kv/range", request)
-        yield answer
-        if not answer.get("more"):
+        response = call("kv/range", request)
+        yield response
+        if not response.get("more"):
             return
-        request["revision"] = request.get("revision") or int(answer["header"]["revision"])
-        request["key"] = b64(unb64(answer["kvs"][-1]["key"]) + b"\0")
+        request["revision"] = request.get("revision") or int(response["header"]["revision"])
+        request["key"] = b64(unb64(response["kvs"][-1]["key"]) + b"\0")
 
 
 def _show_pages(client: Client, body: Mapping[str, Any], values_only: bool) -> None:
     with counting("keys", hidden=sys.stdout.isatty()) as progress:
-        for answer in pages(client.call, body):
-            found = len(answer.get("kvs", []))
-            progress.advance(found, remaining=int(answer.get("count", 0)) - found)
-            for line in get_lines(answer, values_only):
+        for response in pages(client.call, body):
+            found = len(response.get("kvs", []))
+            progress.advance(found, remaining=int(response.get("count", 0)) - found)
+            for line in get_lines(response, values_only):
                 click.echo(line)
 
 
-def get_lines(answer: Mapping[str, Any], values_only: bool = False) -> Iterator[bytes]:
-    for pair in answer.get("kvs", []):
+def get_lines(response: Mapping[str, Any], values_only: bool = False) -> Iterator[bytes]:
+    for pair in response.get("kvs", []):
         yield from list(pair_lines(pair))[1 if values_only else 0 :]
 
 
-def get_fields(answer: Mapping[str, Any]) -> Iterator[Field]:
-    yield from header_fields(answer)
-    for pair in answer.get("kvs", []):
+def get_fields(response: Mapping[str, Any]) -> Iterator[Field]:
+    yield from header_fields(response)
+    for pair in response.get("kvs", []):
         yield from pair_fields(pair)
-    yield "More", answer.get("more", False)
-    yield "Count", int(answer.get("count", 0))
+    yield "More", response.get("more", False)
+    yield "Count", int(response.get("count", 0))
 
 
 # del
 
 
 @click.command("del", cls=Command)
-@WORDS
+@ARGS
 @PREFIX
 @FROM_KEY
 @PREV_KV
-@click.option("--range", is_flag=True, expose_value=False, help="accepted, but not needed")
+@click.option("--range", is_flag=True, expose_value=False, help="ignored; for compatibility")
 def delete(**options: Any) -> None:
     """Delete a key or a range: del <key> [range_end]."""
-    answer = client(table=False).call("kv/deleterange", delete_request(**options))
-    emit_answer("DeleteRangeResponse", answer, delete_lines(answer), delete_fields(answer))
+    response = new_client(table=False).call("kv/deleterange", delete_request(**options))
+    emit_response("DeleteRangeResponse", response, delete_lines(response), delete_fields(response))
 
 
 def delete_request(
-    *, words: Sequence[str], prefix: bool, from_key: bool, prev_kv: bool
+    *, args: Sequence[str], prefix: bool, from_key: bool, prev_kv: bool
 ) -> dict[str, Any]:
-    """Return the body of a delete request."""
-    return {**_range("del", words, prefix, from_key), "prev_kv": prev_kv}
+    """Build a delete request."""
+    return {**_range("del", args, prefix, from_key), "prev_kv": prev_kv}
 
 
-def delete_lines(answer: Mapping[str, Any]) -> Iterator[bytes]:
-    yield str(answer.get("deleted", 0)).encode()
-    for pair in answer.get("prev_kvs", []):
+def delete_lines(response: Mapping[str, Any]) -> Iterator[bytes]:
+    yield str(response.get("deleted", 0)).encode()
+    for pair in response.get("prev_kvs", []):
         yield from pair_lines(pair)
 
 
-def delete_fields(answer: Mapping[str, Any]) -> Iterator[Field]:
-    yield from header_fields(answer)
-    yield "Deleted", int(answer.get("deleted", 0))
-    for pair in answer.get("prev_kvs", []):
+def delete_fields(response: Mapping[str, Any]) -> Iterator[Field]:
+    yield from header_fields(response)
+    yield "Deleted", int(response.get("deleted", 0))
+    for pair in response.get("prev_kvs", []):
         yield from pair_fields(pair, "Prev")
 
 
@@ -291,12 +280,12 @@ def delete_fields(answer: Mapping[str, Any]) -> Iterator[Field]:
 
 
 @click.command("compaction", cls=Command)
-@WORDS
-@click.option("--physical", is_flag=True, help="return only when the old revisions are gone")
-def compaction(words: Sequence[str], physical: bool) -> None:
-    """Delete the history before a revision: compaction <revision>."""
-    word = only_word(words, "compaction command needs 1 argument")
-    revision = parse_int(word, "{}", exit_code=ERROR)
+@ARGS
+@click.option("--physical", is_flag=True, help="wait until the old revisions are deleted")
+def compaction(args: Sequence[str], physical: bool) -> None:
+    """Discard the history before a revision: compaction <revision>."""
+    arg = single_arg(args, "compaction command needs 1 argument")
+    revision = parse_int(arg, "{}", exit_code=ERROR)
     body = {"revision": revision, "physical": physical}
-    client(patient=physical).call("kv/compaction", body)
+    new_client(no_deadline=physical).call("kv/compaction", body)
     click.echo(f"compacted revision {revision}")

@@ -1,8 +1,4 @@
-"""The commands `lease grant|revoke|timetolive|list|keep-alive`.
-
-A lease deletes its keys when its time is over, unless a client renews it. `lock` and `elect` renew
-their leases with the functions in this file, too.
-"""
+"""`lease grant|revoke|timetolive|list|keep-alive`. `lock` and `elect` reuse the keep-alive loop."""
 
 from __future__ import annotations
 
@@ -14,109 +10,109 @@ import click
 
 from esker.ctl.client import CallError, Client, Unreachable, b64, unb64
 from esker.ctl.options import (
+    ARGS,
     BAD_CONNECTION,
-    WORDS,
     Group,
-    client,
-    endless,
     fail,
-    only_word,
+    new_client,
     parse_int,
+    single_arg,
+    until_interrupted,
     write_format,
 )
-from esker.ctl.output import Field, emit, emit_answer, header_fields, numbered
+from esker.ctl.output import Field, emit, emit_response, header_fields, with_numbers
 
 
 @click.group("lease", cls=Group)
 def lease() -> None:
-    """Grant, renew, inspect and revoke leases. A lease deletes its keys when its time is over."""
+    """Grant, renew, inspect and revoke leases."""
 
 
-def named(lease_id: int) -> str:
-    """Return a lease id in the form that etcdctl prints."""
+def format_lease_id(lease_id: int) -> str:
+    """Format a lease ID as etcdctl does."""
     return f"{lease_id:016x}"
 
 
 def _show(
-    answer: Mapping[str, Any],
+    response: Mapping[str, Any],
     lines: Sequence[bytes | str],
-    members: Mapping[str, Any],
+    json_fields: Mapping[str, Any],
     fields: Sequence[Field],
 ) -> None:
-    """Show an answer as etcdctl does for most lease commands. In JSON, the fields of the header are
-    merged with `members`. In protobuf, only the header is written.
+    """Print a response as etcdctl does for most lease commands: JSON merges the header with
+    `json_fields`, and protobuf has only the header.
     """
     emit(
         simple=lines,
-        json=lambda: {**numbered(answer["header"]), **members},
-        fields=[*header_fields(answer), *fields],
-        protobuf=("ResponseHeader", answer["header"]),
+        json=lambda: {**with_numbers(response["header"]), **json_fields},
+        fields=[*header_fields(response), *fields],
+        protobuf=("ResponseHeader", response["header"]),
     )
 
 
-def _lease_id(words: Sequence[str], complaint: str) -> int:
-    word = only_word(words, complaint)
-    return parse_int(word, "bad lease ID arg ({}), expecting ID in Hex", base=16)
+def _lease_id(args: Sequence[str], message: str) -> int:
+    arg = single_arg(args, message)
+    return parse_int(arg, "bad lease ID arg ({}), expecting ID in Hex", base=16)
 
 
 # grant
 
 
 @lease.command("grant")
-@WORDS
-def grant(words: Sequence[str]) -> None:
+@ARGS
+def grant(args: Sequence[str]) -> None:
     """Grant a lease: lease grant <seconds>."""
-    word = only_word(words, "lease grant command needs TTL argument")
-    ttl = parse_int(word, "bad TTL ({})")
+    arg = single_arg(args, "lease grant command needs TTL argument")
+    ttl = parse_int(arg, "bad TTL ({})")
     try:
-        answer = client(table=False).call("lease/grant", {"TTL": ttl})
+        response = new_client(table=False).call("lease/grant", {"TTL": ttl})
     except CallError as error:
         fail(f"failed to grant lease ({error})")
-    lease_id, granted = int(answer["ID"]), int(answer["TTL"])
-    line = f"lease {named(lease_id)} granted with TTL({granted}s)"
-    members = {"ID": lease_id, "TTL": granted, "Error": answer.get("error", "")}
-    _show(answer, [line], members, [("ID", lease_id), ("TTL", granted)])
+    lease_id, granted = int(response["ID"]), int(response["TTL"])
+    line = f"lease {format_lease_id(lease_id)} granted with TTL({granted}s)"
+    json_fields = {"ID": lease_id, "TTL": granted, "Error": response.get("error", "")}
+    _show(response, [line], json_fields, [("ID", lease_id), ("TTL", granted)])
 
 
 # revoke
 
 
 @lease.command("revoke")
-@WORDS
-def revoke(words: Sequence[str]) -> None:
-    """Revoke a lease, and delete its keys: lease revoke <lease ID>."""
-    lease_id = _lease_id(words, "lease revoke command needs 1 argument")
+@ARGS
+def revoke(args: Sequence[str]) -> None:
+    """Revoke a lease and delete its keys: lease revoke <lease ID>."""
+    lease_id = _lease_id(args, "lease revoke command needs 1 argument")
     try:
-        answer = client(table=False).call("lease/revoke", {"ID": str(lease_id)})
+        response = new_client(table=False).call("lease/revoke", {"ID": str(lease_id)})
     except CallError as error:
         fail(f"failed to revoke lease ({error})")
-    line = f"lease {named(lease_id)} revoked"
-    emit_answer("LeaseRevokeResponse", answer, [line], header_fields(answer))
+    line = f"lease {format_lease_id(lease_id)} revoked"
+    emit_response("LeaseRevokeResponse", response, [line], header_fields(response))
 
 
 # timetolive
 
 
 @lease.command("timetolive")
-@WORDS
-@click.option("--keys", is_flag=True, help="also show the keys attached to it")
-def timetolive(words: Sequence[str], keys: bool) -> None:
-    """Show the remaining time of a lease: lease timetolive <lease ID>."""
-    lease_id = _lease_id(words, "lease timetolive command needs lease ID as argument")
-    answer = client(table=False).call("lease/timetolive", {"ID": str(lease_id), "keys": keys})
-    left, granted = int(answer.get("TTL", 0)), int(answer.get("grantedTTL", 0))
-    attached = [unb64(key) for key in answer.get("keys", [])]
-    line = _time_line(lease_id, left, granted, attached if keys else None)
+@ARGS
+@click.option("--keys", is_flag=True, help="also show the attached keys")
+def timetolive(args: Sequence[str], keys: bool) -> None:
+    """Show a lease's remaining TTL: lease timetolive <lease ID>."""
+    lease_id = _lease_id(args, "lease timetolive command needs lease ID as argument")
+    response = new_client(table=False).call("lease/timetolive", {"ID": str(lease_id), "keys": keys})
+    remaining, granted = int(response.get("TTL", 0)), int(response.get("grantedTTL", 0))
+    attached = [unb64(key) for key in response.get("keys", [])]
+    line = _time_line(lease_id, remaining, granted, attached if keys else None)
     encoded = [b64(key) for key in attached] or None
-    members = {"id": lease_id, "ttl": left, "granted-ttl": granted, "keys": encoded}
-    fields = [("ID", lease_id), ("TTL", left), ("GrantedTTL", granted)]
-    _show(answer, [line], members, [*fields, *(("Key", key) for key in attached)])
+    json_fields = {"id": lease_id, "ttl": remaining, "granted-ttl": granted, "keys": encoded}
+    fields = [("ID", lease_id), ("TTL", remaining), ("GrantedTTL", granted)]
+    _show(response, [line], json_fields, [*fields, *(("Key", key) for key in attached)])
 
 
-def _time_line(lease_id: int, left: int, granted: int, keys: Sequence[bytes] | None) -> bytes:
+def _time_line(lease_id: int, remaining: int, granted: int, keys: Sequence[bytes] | None) -> bytes:
     if not granted:
-        return f"lease {named(lease_id)} already expired".encode()
-    line = f"lease {named(lease_id)} granted with TTL({granted}s), remaining({left}s)".encode()
+        return f"lease {format_lease_id(lease_id)} already expired".encode()
+    line = f"lease {format_lease_id(lease_id)} granted with TTL({granted}s), remaining({remaining}s)".encode()
     if keys is not None:
         line += b", attached keys([" + b" ".join(keys) + b"])"
     return line
@@ -127,73 +123,71 @@ def _time_line(lease_id: int, left: int, granted: int, keys: Sequence[bytes] | N
 
 @lease.command("list")
 def lease_list() -> None:
-    """Show all leases."""
-    answer = client(table=False).call("lease/leases", {})
-    found = [int(one["ID"]) for one in answer.get("leases", [])]
-    lines = [f"found {len(found)} leases", *map(named, found)]
-    members = {"leases": [{"id": one} for one in found]}
-    _show(answer, lines, members, [("ID", one) for one in found])
+    """List all leases."""
+    response = new_client(table=False).call("lease/leases", {})
+    found = [int(one["ID"]) for one in response.get("leases", [])]
+    lines = [f"found {len(found)} leases", *map(format_lease_id, found)]
+    json_fields = {"leases": [{"id": one} for one in found]}
+    _show(response, lines, json_fields, [("ID", one) for one in found])
 
 
 # keep-alive
 
 
 @lease.command("keep-alive")
-@WORDS
-@click.option("--once", is_flag=True, help="renew it now, and leave")
-@endless
-def keep_alive(words: Sequence[str], once: bool) -> None:
-    """Renew a lease again and again until it ends: lease keep-alive <lease ID>."""
-    lease_id = _lease_id(words, "lease keep-alive command needs lease ID as argument")
-    caller = client(table=False)
+@ARGS
+@click.option("--once", is_flag=True, help="renew once and exit")
+@until_interrupted
+def keep_alive(args: Sequence[str], once: bool) -> None:
+    """Keep a lease alive until interrupted: lease keep-alive <lease ID>."""
+    lease_id = _lease_id(args, "lease keep-alive command needs lease ID as argument")
+    client = new_client(table=False)
     if once:
-        answer = renewed(caller, lease_id)
-        if not answer:
+        response = renew(client, lease_id)
+        if not response:
             fail("etcdserver: requested lease not found", BAD_CONNECTION)
-        _show_renewed(answer)
+        _show_renewal(response)
         return
-    for answer in renewals(caller, lease_id):
-        _show_renewed(answer)
+    for response in renewals(client, lease_id):
+        _show_renewal(response)
     if write_format() == "simple":
-        click.echo(f"lease {named(lease_id)} expired or revoked.")
+        click.echo(f"lease {format_lease_id(lease_id)} expired or revoked.")
 
 
-def renewed(caller: Client, lease_id: int) -> dict[str, Any] | None:
-    """Renew a lease once, and return the answer of the first endpoint that gives an answer.
-    Return None if the lease has ended.
-    """
-    problem: CallError | None = None
-    for endpoint in caller.settings.endpoints:
+def renew(client: Client, lease_id: int) -> dict[str, Any] | None:
+    """Renew a lease once through the first endpoint that responds. Return None if it is gone."""
+    last_error: CallError | None = None
+    for endpoint in client.settings.endpoints:
         try:
-            for answer in caller.stream("lease/keepalive", {"ID": str(lease_id)}, endpoint):
-                return answer if int(answer.get("TTL", 0)) > 0 else None
-        except Unreachable as error:  # Try the next endpoint, because renewing twice is harmless.
-            problem = error
-    raise problem or Unreachable(["no answer"])
+            for response in client.stream("lease/keepalive", {"ID": str(lease_id)}, endpoint):
+                return response if int(response.get("TTL", 0)) > 0 else None
+        except Unreachable as error:  # Renewal is idempotent, so try the next endpoint.
+            last_error = error
+    raise last_error or Unreachable(["no response"])
 
 
-def renewals(caller: Client, lease_id: int) -> Iterator[dict[str, Any]]:
-    """Renew a lease now, and again after each third of its time, until it ends. Yield each answer.
+def renewals(client: Client, lease_id: int) -> Iterator[dict[str, Any]]:
+    """Renew a lease now and then every TTL/3 until it is gone, yielding each response.
 
-    If no member can be reached, try again until the lease must have ended.
+    Errors are retried until the lease must have expired.
     """
     expires = None
     while True:
         try:
-            answer = renewed(caller, lease_id)
+            response = renew(client, lease_id)
         except CallError:
             if expires is None or time.monotonic() > expires:
                 raise
             time.sleep(0.2)
             continue
-        if answer is None:
+        if response is None:
             return
-        expires = time.monotonic() + int(answer["TTL"])
-        yield answer
-        time.sleep(int(answer["TTL"]) / 3)
+        expires = time.monotonic() + int(response["TTL"])
+        yield response
+        time.sleep(int(response["TTL"]) / 3)
 
 
-def _show_renewed(answer: Mapping[str, Any]) -> None:
-    lease_id, ttl = int(answer["ID"]), int(answer["TTL"])
-    line = f"lease {named(lease_id)} keepalived with TTL({ttl})"
-    _show(answer, [line], {"ID": lease_id, "TTL": ttl}, [("ID", lease_id), ("TTL", ttl)])
+def _show_renewal(response: Mapping[str, Any]) -> None:
+    lease_id, ttl = int(response["ID"]), int(response["TTL"])
+    line = f"lease {format_lease_id(lease_id)} keepalived with TTL({ttl})"
+    _show(response, [line], {"ID": lease_id, "TTL": ttl}, [("ID", lease_id), ("TTL", ttl)])

@@ -1,7 +1,7 @@
-"""The commands `lock` and `elect`: hold a lock, or lead an election.
+"""`lock` and `elect`.
 
-Both use a session, which is a lease that this process renews. If the process dies, the lease ends,
-and another client can get the lock or the leadership.
+Both use a session: a lease that this process keeps alive. If the process dies, the lease expires
+and the lock or leadership passes to another client.
 """
 
 from __future__ import annotations
@@ -20,24 +20,22 @@ from typing import Any
 import click
 
 from esker.ctl import kv
-from esker.ctl.client import CallError, Client, b64, lasting, passes, unb64
+from esker.ctl.client import CallError, Client, b64, is_retryable, stream_with_retry, unb64
 from esker.ctl.lease import renewals
-from esker.ctl.options import BAD_ARGUMENTS, WORDS, Command, client, fail
-from esker.ctl.output import emit_answer
+from esker.ctl.options import ARGS, BAD_ARGUMENTS, Command, fail, new_client
+from esker.ctl.output import emit_response
 
 SESSION_SECONDS = 60
 SIGNALED_COMMAND = 255
-"""The exit code of `lock` if a signal has ended its command."""
+"""The exit code of `lock` when its command is killed by a signal."""
 
 
 class Signaled(BaseException):
-    """Raised when the process gets SIGINT or SIGTERM. It is a BaseException, so that error
-    handlers do not catch it.
-    """
+    """Raised on SIGINT or SIGTERM. A BaseException, so that error handlers do not catch it."""
 
 
-class RenewedLease:
-    """A lease that a separate thread renews. `lost` is set when the lease has ended."""
+class Session:
+    """A lease kept alive by a background thread. `lost` is set once the lease is gone."""
 
     def __init__(self, client: Client, ttl: int) -> None:
         self._client = client
@@ -50,71 +48,70 @@ class RenewedLease:
             for _ in renewals(self._client, self.lease_id):
                 pass
         except CallError as error:
-            click.echo(f"the lease could not be renewed: {error}", err=True)
+            click.echo(f"failed to renew the lease: {error}", err=True)
         self.lost.set()
 
-    def end(self) -> None:
-        """Revoke the lease. If no member answers, the lease ends when its time is over."""
+    def close(self) -> None:
+        """Revoke the lease. If that fails, it simply expires."""
         with suppress(CallError):
             self._client.call("lease/revoke", {"ID": str(self.lease_id)})
 
 
 @contextmanager
-def _session(caller: Client, ttl: int) -> Iterator[RenewedLease]:
-    """Open a session that ends with the `with` block, even after a signal."""
-    previous = {number: signal.getsignal(number) for number in (signal.SIGINT, signal.SIGTERM)}
-    for number in previous:
-        signal.signal(number, _raise_signaled)
+def _session(client: Client, ttl: int) -> Iterator[Session]:
+    """Open a session and close it when the block exits, even on a signal."""
+    previous = {signum: signal.getsignal(signum) for signum in (signal.SIGINT, signal.SIGTERM)}
+    for signum in previous:
+        signal.signal(signum, _raise_signaled)
     session = None
     try:
-        session = RenewedLease(caller, ttl)
+        session = Session(client, ttl)
         yield session
     finally:
-        for number in previous:
-            signal.signal(number, signal.SIG_IGN)
+        for signum in previous:
+            signal.signal(signum, signal.SIG_IGN)
         if session is not None:
-            session.end()
-        for number, handler in previous.items():
-            signal.signal(number, handler)
+            session.close()
+        for signum, handler in previous.items():
+            signal.signal(signum, handler)
 
 
-def _raise_signaled(number: int, frame: FrameType | None) -> None:
+def _raise_signaled(signum: int, frame: FrameType | None) -> None:
     raise Signaled
 
 
-def _acquired(caller: Client, path: str, body: Mapping[str, Any], session: RenewedLease) -> Any:
-    """Return the answer to a call that waits in a queue.
+def _acquire(client: Client, path: str, body: Mapping[str, Any], session: Session) -> Any:
+    """Send a blocking lock or campaign request, retrying if the member dies.
 
-    If the member dies before it answers, repeat the call. The lease is still the same, so the
-    client keeps its position in the queue.
+    A retry uses the same lease, so the client keeps its place in the queue.
     """
-    patient = caller.changed(command_seconds=None)
+    untimed = client.with_settings(command_seconds=None)
     while True:
         if session.lost.is_set():
             fail("session expired")
         try:
-            return patient.call(path, body)
+            return untimed.call(path, body)
         except CallError as error:
-            if not passes(error):
+            if not is_retryable(error):
                 raise
             time.sleep(0.2)
 
 
 @contextmanager
 def _holding(
-    caller: Client, ttl: int, path: str, claim: Mapping[str, Any]
-) -> Iterator[tuple[Any, RenewedLease]]:
-    """Hold a lock or the leadership during the `with` block, which gets the answer and the session.
+    client: Client, ttl: int, path: str, claim: Mapping[str, Any]
+) -> Iterator[tuple[Any, Session]]:
+    """Hold a lock or leadership for the duration of the block; yield the response and session.
 
-    A signal is an error while the client still waits. A later signal only ends the block.
+    A signal while still waiting is an error. After that, it just ends the block.
     """
-    answer = None
+    response = None
     try:
-        with _session(caller, ttl) as session:
-            answer = _acquired(caller, path, {**claim, "lease": str(session.lease_id)}, session)
-            yield answer, session
+        with _session(client, ttl) as session:
+            response = _acquire(client, path, {**claim, "lease": str(session.lease_id)}, session)
+            yield response, session
     except Signaled:
-        if answer is None:
+        if response is None:
             fail("context canceled")
 
 
@@ -122,38 +119,37 @@ def _holding(
 
 
 @click.command("lock", cls=Command)
-@WORDS
-@click.option(
-    "--ttl", default=10, help="longest time in seconds that the lock survives this process"
-)
-def lock(words: Sequence[str], ttl: int) -> None:
+@ARGS
+@click.option("--ttl", default=10, help="seconds until the lock is released if this process dies")
+def lock(args: Sequence[str], ttl: int) -> None:
     """Hold a lock until interrupted, or while a command runs: lock <name> [command arg ...].
 
-    The command gets the key of the lock and its revision in the environment variables ETCD_LOCK_KEY
-    and ETCD_LOCK_REV.
+    The command receives the lock's key and revision in the environment variables ETCD_LOCK_KEY and
+    ETCD_LOCK_REV.
     """
-    if not words:
+    if not args:
         fail("lock takes a lock name argument and an optional command to execute", BAD_ARGUMENTS)
-    name, *command = words
-    caller = client(table=bool(command))
-    with _holding(caller, ttl, "lock/lock", {"name": b64(os.fsencode(name))}) as (answer, session):
+    name, *command = args
+    client = new_client(table=bool(command))
+    with _holding(client, ttl, "lock/lock", {"name": b64(os.fsencode(name))}) as (
+        response,
+        session,
+    ):
         if command:
-            _run(command, answer)
+            _run(command, response)
         else:
-            _show_key(caller, answer["key"])
+            _show_key(client, response["key"])
             session.lost.wait()
             fail("session expired")
 
 
-def _run(command: Sequence[str], answer: Mapping[str, Any]) -> None:
-    """Run a command while this process holds the lock. After a signal, ask the command to end,
-    and wait until it has ended.
-    """
+def _run(command: Sequence[str], response: Mapping[str, Any]) -> None:
+    """Run a command under the lock. On a signal, terminate the command and wait for it."""
     if shutil.which(command[0]) is None:
         fail(f'exec: "{command[0]}": executable file not found in $PATH')
     extra = {
-        b"ETCD_LOCK_KEY": unb64(answer["key"]),
-        b"ETCD_LOCK_REV": str(answer["header"]["revision"]).encode(),
+        b"ETCD_LOCK_KEY": unb64(response["key"]),
+        b"ETCD_LOCK_REV": str(response["header"]["revision"]).encode(),
     }
     with subprocess.Popen(command, env={**os.environb, **extra}) as process:
         try:
@@ -167,31 +163,31 @@ def _run(command: Sequence[str], answer: Mapping[str, Any]) -> None:
         fail(f"signal: {signal.strsignal(-code)}".lower(), SIGNALED_COMMAND)
 
 
-def _show_key(caller: Client, key: str) -> None:
-    """Show the key of the lock or of the leader, in the form of the command `get`."""
-    _show(caller.call("kv/range", {"key": key}))
+def _show_key(client: Client, key: str) -> None:
+    """Print the lock or leader key as `get` would."""
+    _show(client.call("kv/range", {"key": key}))
 
 
-def _show(answer: Mapping[str, Any]) -> None:
-    emit_answer("RangeResponse", answer, kv.get_lines(answer), kv.get_fields(answer))
+def _show(response: Mapping[str, Any]) -> None:
+    emit_response("RangeResponse", response, kv.get_lines(response), kv.get_fields(response))
 
 
 # elect
 
 
 @click.command("elect", cls=Command)
-@WORDS
-@click.option("-l", "--listen", is_flag=True, help="only show the leaders")
-def elect(words: Sequence[str], listen: bool) -> None:
-    """Take part in an election, and lead until interrupted: elect <name> <proposal>."""
-    if not 1 <= len(words) <= 2:
+@ARGS
+@click.option("-l", "--listen", is_flag=True, help="observe the election without campaigning")
+def elect(args: Sequence[str], listen: bool) -> None:
+    """Campaign in an election and lead until interrupted: elect <name> <proposal>."""
+    if not 1 <= len(args) <= 2:
         message = "elect takes one election name argument and an optional proposal argument"
         fail(message, BAD_ARGUMENTS)
-    if listen and len(words) == 2:
+    if listen and len(args) == 2:
         fail("proposal given but -l is set", BAD_ARGUMENTS)
-    if not listen and len(words) == 1:
+    if not listen and len(args) == 1:
         fail("no proposal argument but -l not set", BAD_ARGUMENTS)
-    name, *proposal = map(os.fsencode, words)
+    name, *proposal = map(os.fsencode, args)
     if listen:
         _observe(name)
     else:
@@ -199,24 +195,26 @@ def elect(words: Sequence[str], listen: bool) -> None:
 
 
 def _campaign(name: bytes, proposal: bytes) -> None:
-    caller = client(table=False)
+    client = new_client(table=False)
     claim = {"name": b64(name), "value": b64(proposal)}
-    with _holding(caller, SESSION_SECONDS, "election/campaign", claim) as (answer, session):
-        _show_key(caller, answer["leader"]["key"])
+    with _holding(client, SESSION_SECONDS, "election/campaign", claim) as (response, session):
+        _show_key(client, response["leader"]["key"])
         session.lost.wait()
         fail("elect: session expired")
 
 
 def _observe(name: bytes) -> None:
-    """Show each new leader once, even if the connection breaks in between."""
+    """Print each new leader once, even across reconnects."""
     seen = None
-    caller = client(patient=True, table=False)
+    client = new_client(no_deadline=True, table=False)
     try:
-        for answer in lasting(caller, "election/observe", lambda: [{"name": b64(name)}]):
-            pair = answer["kv"]
+        for response in stream_with_retry(
+            client, "election/observe", lambda: [{"name": b64(name)}]
+        ):
+            pair = response["kv"]
             state = (pair["key"], pair["mod_revision"])
             if state != seen:
                 seen = state
-                _show({"header": answer["header"], "kvs": [pair]})
+                _show({"header": response["header"], "kvs": [pair]})
     except KeyboardInterrupt:
         return

@@ -1,4 +1,4 @@
-"""The commands `defrag`, `alarm list|disarm` and `move-leader`, for operators of a cluster."""
+"""`defrag`, `alarm list|disarm` and `move-leader`."""
 
 from __future__ import annotations
 
@@ -9,39 +9,37 @@ import click
 
 from esker.ctl.client import CallError
 from esker.ctl.options import (
+    ARGS,
     BAD_ARGUMENTS,
     ERROR,
-    WORDS,
     Command,
     Group,
-    client,
     endpoints,
     fail,
-    no_words,
-    only_word,
+    new_client,
     parse_int,
+    require_no_args,
+    single_arg,
 )
-from esker.ctl.output import BLANK, Field, emit_answer, header_fields
+from esker.ctl.output import BLANK, Field, emit_response, header_fields
 from esker.ctl.progress import waiting
 from esker.ctl.role import show_done
 
 
 @click.command("defrag", cls=Command)
-@click.option("--cluster", is_flag=True, help="all members of the cluster")
+@click.option("--cluster", is_flag=True, help="defragment all members of the cluster")
 @click.option("--data-dir", default="", hidden=True)
 def defrag(cluster: bool, data_dir: str) -> None:
-    """Return the free space in the database files to the file system, one member after the
-    other.
-    """
+    """Defragment members one at a time, returning free space to the file system."""
     if data_dir:
-        reason = "a running member defragments its data without a pause"
-        fail(f"--data-dir is not needed: {reason}. Start it, and use --endpoints", BAD_ARGUMENTS)
-    caller = client(patient=True)
+        reason = "a running member defragments without blocking requests"
+        fail(f"--data-dir is not needed: {reason}. Start it and use --endpoints", BAD_ARGUMENTS)
+    client = new_client(no_deadline=True)
     failed = False
-    for target in endpoints(caller, cluster):
+    for target in endpoints(client, cluster):
         try:
             with waiting(f"defragmenting {target}"):
-                caller.call("maintenance/defragment", {}, target)
+                client.call("maintenance/defragment", {}, target)
         except CallError as error:
             failed = True
             click.echo(f"Failed to defragment etcd member[{target}] ({error})", err=True)
@@ -53,59 +51,59 @@ def defrag(cluster: bool, data_dir: str) -> None:
 
 @click.group("alarm", cls=Group)
 def alarm() -> None:
-    """Show and disarm alarms. An alarm reports a full database or corrupt data."""
+    """List and disarm alarms, which report a full database or corrupt data."""
 
 
 @alarm.command("list")
-@WORDS
-def alarm_list(words: Sequence[str]) -> None:
-    """Show the active alarms."""
-    no_words(words, "alarm list command accepts no arguments")
-    _show(client(table=False).call("maintenance/alarm", {"action": "GET"}))
+@ARGS
+def alarm_list(args: Sequence[str]) -> None:
+    """List the active alarms."""
+    require_no_args(args, "alarm list command accepts no arguments")
+    _show(new_client(table=False).call("maintenance/alarm", {"action": "GET"}))
 
 
 @alarm.command("disarm")
-@WORDS
-def alarm_disarm(words: Sequence[str]) -> None:
-    """Disarm all alarms, and show them."""
-    no_words(words, "alarm disarm command accepts no arguments")
-    caller = client(table=False)
-    answer = caller.call("maintenance/alarm", {"action": "GET"})
-    for raised in answer.get("alarms", []):
-        caller.call("maintenance/alarm", {"action": "DEACTIVATE", **raised})
-    _show(answer)
+@ARGS
+def alarm_disarm(args: Sequence[str]) -> None:
+    """Disarm all alarms and list them."""
+    require_no_args(args, "alarm disarm command accepts no arguments")
+    client = new_client(table=False)
+    response = client.call("maintenance/alarm", {"action": "GET"})
+    for raised in response.get("alarms", []):
+        client.call("maintenance/alarm", {"action": "DEACTIVATE", **raised})
+    _show(response)
 
 
-def _show(answer: Mapping[str, Any]) -> None:
-    emit_answer("AlarmResponse", answer, _alarm_lines(answer), _alarm_fields(answer))
+def _show(response: Mapping[str, Any]) -> None:
+    emit_response("AlarmResponse", response, _alarm_lines(response), _alarm_fields(response))
 
 
-def _alarm_lines(answer: Mapping[str, Any]) -> Iterator[str]:
-    for raised in answer.get("alarms", []):
+def _alarm_lines(response: Mapping[str, Any]) -> Iterator[str]:
+    for raised in response.get("alarms", []):
         yield f"memberID:{raised.get('memberID', 0)} alarm:{raised.get('alarm', 'NONE')} "
 
 
-def _alarm_fields(answer: Mapping[str, Any]) -> Iterator[Field]:
-    yield from header_fields(answer)
-    for raised in answer.get("alarms", []):
+def _alarm_fields(response: Mapping[str, Any]) -> Iterator[Field]:
+    yield from header_fields(response)
+    for raised in response.get("alarms", []):
         yield "MemberID", int(raised.get("memberID", 0))
         yield "AlarmType", raised.get("alarm", "NONE")
         yield BLANK
 
 
 @click.command("move-leader", cls=Command)
-@WORDS
-def move_leader(words: Sequence[str]) -> None:
-    """Transfer the leadership to a member: move-leader <id in hexadecimal>."""
-    word = only_word(words, "move-leader command needs 1 argument")
-    target = parse_int(word, "{}", base=16, signed=False)
-    caller = client(table=False)
-    for endpoint in endpoints(caller, cluster=False):
-        status = caller.call("maintenance/status", {}, endpoint)
+@ARGS
+def move_leader(args: Sequence[str]) -> None:
+    """Transfer leadership to a member: move-leader <ID in hexadecimal>."""
+    arg = single_arg(args, "move-leader command needs 1 argument")
+    target = parse_int(arg, "{}", base=16, signed=False)
+    client = new_client(table=False)
+    for endpoint in endpoints(client, cluster=False):
+        status = client.call("maintenance/status", {}, endpoint)
         leader = int(status.get("leader", 0))
         if leader and leader == int(status["header"]["member_id"]):
             body = {"targetID": str(target)}
-            answer = caller.call("maintenance/transfer-leadership", body, endpoint)
-            show_done(answer, f"Leadership transferred from {leader:x} to {target:x}")
+            response = client.call("maintenance/transfer-leadership", body, endpoint)
+            show_done(response, f"Leadership transferred from {leader:x} to {target:x}")
             return
-    fail(f"no leader endpoint given at {list(caller.settings.endpoints)}", BAD_ARGUMENTS)
+    fail(f"no leader endpoint given at {list(client.settings.endpoints)}", BAD_ARGUMENTS)

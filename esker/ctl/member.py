@@ -1,4 +1,4 @@
-"""The commands `member list|add|remove|replace|update|promote`: show and change the members."""
+"""`member list|add|remove|replace|update|promote`."""
 
 from __future__ import annotations
 
@@ -10,48 +10,48 @@ import click
 
 from esker.ctl.client import CallError
 from esker.ctl.options import (
+    ARGS,
     BAD_ARGUMENTS,
-    WORDS,
     Group,
-    client,
     fail,
-    only_word,
+    new_client,
     parse_int,
     setting,
+    single_arg,
 )
-from esker.ctl.output import BLANK, Field, emit, emit_answer, header_fields, numbered
+from esker.ctl.output import BLANK, Field, emit, emit_response, header_fields, with_numbers
 
 HEALTHY_SECONDS = 30.0
-"""The longest time to wait until the cluster accepts a change. It accepts a change only if its
-members are healthy, and a member is healthy only a few seconds after it has connected.
+"""How long to retry a membership change. The cluster accepts one only while its members are
+healthy, and a member counts as healthy only a few seconds after it connects.
 """
 RETRY_SECONDS = 0.5
-NOT_YET = ("etcdserver: unhealthy cluster", "etcdserver: no leader")
-"""The cluster has done nothing, and may accept the same request later."""
+TRANSIENT_ERRORS = ("etcdserver: unhealthy cluster", "etcdserver: no leader")
+"""Errors after which nothing has changed and a retry may succeed."""
 TITLES = ("ID", "STATUS", "NAME", "PEER ADDRS", "CLIENT ADDRS", "IS LEARNER")
 
 
 @click.group("member", cls=Group)
 def member() -> None:
-    """Show and change the members of the cluster."""
+    """Manage cluster membership."""
 
 
 @member.command("list")
 def member_list() -> None:
-    """Show all members with their addresses."""
-    answer = client().call("cluster/member/list", {})
+    """List the members and their addresses."""
+    response = new_client().call("cluster/member/list", {})
     emit(
-        simple=(", ".join(row) for row in _rows(answer)),
-        json=lambda: _with_hex(answer) if setting("hex", False) else numbered(answer),
-        fields=_fields(answer),
-        table=(TITLES, _rows(answer)),
-        protobuf=("MemberListResponse", answer),
+        simple=(", ".join(row) for row in _rows(response)),
+        json=lambda: _with_hex(response) if setting("hex", False) else with_numbers(response),
+        fields=_fields(response),
+        table=(TITLES, _rows(response)),
+        protobuf=("MemberListResponse", response),
     )
 
 
-def _with_hex(answer: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the list of members with ids in hexadecimal, in the form that etcdctl uses."""
-    header = numbered(answer["header"])
+def _with_hex(response: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the member list with hexadecimal IDs, in etcdctl's JSON layout."""
+    header = with_numbers(response["header"])
     ids = {name: f"{header[name]:x}" for name in ("cluster_id", "member_id")}
     members = [
         {
@@ -60,13 +60,13 @@ def _with_hex(answer: Mapping[str, Any]) -> dict[str, Any]:
             "peerURLs": one.get("peerURLs"),
             "clientURLS": one.get("clientURLs"),
         }
-        for one in answer["members"]
+        for one in response["members"]
     ]
     return {"header": {**ids, "raft_term": header["raft_term"]}, "members": members}
 
 
-def _rows(answer: Mapping[str, Any]) -> Iterator[list[str]]:
-    for one in answer.get("members", []):
+def _rows(response: Mapping[str, Any]) -> Iterator[list[str]]:
+    for one in response.get("members", []):
         name = one.get("name", "")
         yield [
             f"{int(one['ID']):x}",
@@ -78,9 +78,9 @@ def _rows(answer: Mapping[str, Any]) -> Iterator[list[str]]:
         ]
 
 
-def _fields(answer: Mapping[str, Any]) -> Iterator[Field]:
-    yield from header_fields(answer)
-    for one in answer.get("members", []):
+def _fields(response: Mapping[str, Any]) -> Iterator[Field]:
+    yield from header_fields(response)
+    for one in response.get("members", []):
         yield "ID", int(one["ID"])
         yield "Name", one.get("name", "")
         yield from (("PeerURL", url) for url in one.get("peerURLs", []))
@@ -94,9 +94,9 @@ def _fields(answer: Mapping[str, Any]) -> Iterator[Field]:
 PEER_URLS = click.option("--peer-urls", default="", help="comma-separated peer URLs")
 
 
-def _member_id(words: Sequence[str]) -> int:
-    word = only_word(words, "member ID is not provided")
-    return parse_int(word, "bad member ID arg ({}), expecting ID in Hex", base=16, signed=False)
+def _member_id(args: Sequence[str]) -> int:
+    arg = single_arg(args, "member ID is not provided")
+    return parse_int(arg, "bad member ID arg ({}), expecting ID in Hex", base=16, signed=False)
 
 
 def _urls(peer_urls: str) -> list[str]:
@@ -105,109 +105,110 @@ def _urls(peer_urls: str) -> list[str]:
     return peer_urls.split(",")
 
 
-def _change_line(answer: Mapping[str, Any], member_id: int, verb: str) -> str:
+def _change_line(response: Mapping[str, Any], member_id: int, verb: str) -> str:
     """Return the line that reports a change. `verb` is, for example, `added to`."""
-    cluster_id = int(answer["header"]["cluster_id"])
+    cluster_id = int(response["header"]["cluster_id"])
     return f"Member {member_id:16x} {verb} cluster {cluster_id:16x}"
 
 
 def _change(path: str, member_id: int, verb: str, **body: Any) -> None:
-    """Change a member that exists, and show the answer."""
-    answer = client(table=False).call(path, {"ID": str(member_id), **body})
-    line = _change_line(answer, member_id, verb)
-    emit_answer("MemberListResponse", answer, [line], _fields(answer))
+    """Change an existing member and print the response."""
+    response = new_client(table=False).call(path, {"ID": str(member_id), **body})
+    line = _change_line(response, member_id, verb)
+    emit_response("MemberListResponse", response, [line], _fields(response))
 
 
 @member.command("add")
-@WORDS
+@ARGS
 @PEER_URLS
-@click.option("--learner", is_flag=True, help="add it as a learner, without a vote")
-def add(words: Sequence[str], peer_urls: str, learner: bool) -> None:
-    """Add a member, and print the settings to start it with: member add <name>."""
-    if len(words) != 1:
-        urls = [f", did you mean --peer-urls={word}" for word in words if word[:4] == "http"]
+@click.option("--learner", is_flag=True, help="add it as a non-voting learner")
+def add(args: Sequence[str], peer_urls: str, learner: bool) -> None:
+    """Add a member and print the settings to start it with: member add <name>."""
+    if len(args) != 1:
+        urls = [f", did you mean --peer-urls={arg}" for arg in args if arg[:4] == "http"]
         problem = "too many arguments" + "".join(urls)
-        fail(problem if words else "member name not provided", BAD_ARGUMENTS)
+        fail(problem if args else "member name not provided", BAD_ARGUMENTS)
     urls = _urls(peer_urls)
-    answer = client(table=False).call(
+    response = new_client(table=False).call(
         "cluster/member/add", {"peerURLs": urls, "isLearner": learner}
     )
-    _show_added(words[0], answer)
+    _show_added(args[0], response)
 
 
-def _show_added(name: str, answer: Mapping[str, Any]) -> None:
-    added = answer["member"]
+def _show_added(name: str, response: Mapping[str, Any]) -> None:
+    added = response["member"]
     initial = ",".join(
         f"{name if one['ID'] == added['ID'] else one.get('name', '')}={url}"
-        for one in answer.get("members", [])
+        for one in response.get("members", [])
         for url in one.get("peerURLs", [])
     )
     lines = [
-        _change_line(answer, int(added["ID"]), "added to"),
+        _change_line(response, int(added["ID"]), "added to"),
         "",
         f'ETCD_NAME="{name}"',
         f'ETCD_INITIAL_CLUSTER="{initial}"',
         f'ETCD_INITIAL_ADVERTISE_PEER_URLS="{",".join(added["peerURLs"])}"',
         'ETCD_INITIAL_CLUSTER_STATE="existing"',
     ]
-    emit_answer("MemberAddResponse", answer, lines, _fields(answer))
+    emit_response("MemberAddResponse", response, lines, _fields(response))
 
 
 @member.command("replace")
-@WORDS
-def replace(words: Sequence[str]) -> None:
-    """Replace a member whose data are damaged or lost: member replace <name>.
+@ARGS
+def replace(args: Sequence[str]) -> None:
+    """Replace a member whose data is corrupt or lost: member replace <name>.
 
-    The command removes the member, adds it under a new id with the same peer URLs, and clears the
-    alarms about it. After that, start the member on an empty data directory with the printed
-    settings. The other members send it their data.
+    Removes the member, clears its alarms, and adds it back with a new ID and the same peer URLs.
+    Then start it with an empty data directory and the printed settings; it will catch up from the
+    leader.
     """
-    name = only_word(words, "member name not provided")
-    listed = client(table=False).call("cluster/member/list", {}).get("members", [])
-    named = [one for one in listed if one.get("name") == name]
-    if len(named) != 1:
-        fail(f"{len(named)} members have the name {name}", BAD_ARGUMENTS)
-    (old,) = named
-    _when_healthy("cluster/member/remove", {"ID": old["ID"]})
-    for alarm in _when_healthy("maintenance/alarm", {"action": "GET"}).get("alarms", []):
+    name = single_arg(args, "member name not provided")
+    listed = new_client(table=False).call("cluster/member/list", {}).get("members", [])
+    matches = [one for one in listed if one.get("name") == name]
+    if len(matches) != 1:
+        fail(f"{len(matches)} members have the name {name}", BAD_ARGUMENTS)
+    (old,) = matches
+    _call_when_healthy("cluster/member/remove", {"ID": old["ID"]})
+    for alarm in _call_when_healthy("maintenance/alarm", {"action": "GET"}).get("alarms", []):
         if alarm.get("memberID") == old["ID"]:
-            _when_healthy("maintenance/alarm", {**alarm, "action": "DEACTIVATE"})
-    answer = _when_healthy("cluster/member/add", {"peerURLs": old["peerURLs"]})
-    _show_added(name, answer)
+            _call_when_healthy("maintenance/alarm", {**alarm, "action": "DEACTIVATE"})
+    response = _call_when_healthy("cluster/member/add", {"peerURLs": old["peerURLs"]})
+    _show_added(name, response)
 
 
-def _when_healthy(path: str, body: Mapping[str, Any]) -> Any:
-    """Repeat a request until the cluster accepts it. The cluster refuses changes of its members
-    for a while after another change or after the start of a member. If the removed member was the
-    leader, it refuses all requests until the others have elected a new one.
+def _call_when_healthy(path: str, body: Mapping[str, Any]) -> Any:
+    """Retry a request until the cluster accepts it.
+
+    Membership changes are rejected for a while after another change or a member start. If the
+    removed member was the leader, every request fails until a new one is elected.
     """
     deadline = time.monotonic() + HEALTHY_SECONDS
     while True:
         try:
-            return client(table=False).call(path, body)
+            return new_client(table=False).call(path, body)
         except CallError as error:
-            if error.message not in NOT_YET or time.monotonic() >= deadline:
+            if error.message not in TRANSIENT_ERRORS or time.monotonic() >= deadline:
                 raise
         time.sleep(RETRY_SECONDS)
 
 
 @member.command("remove")
-@WORDS
-def remove(words: Sequence[str]) -> None:
+@ARGS
+def remove(args: Sequence[str]) -> None:
     """Remove a member from the cluster: member remove <member ID>."""
-    _change("cluster/member/remove", _member_id(words), "removed from")
+    _change("cluster/member/remove", _member_id(args), "removed from")
 
 
 @member.command("update")
-@WORDS
+@ARGS
 @PEER_URLS
-def update(words: Sequence[str], peer_urls: str) -> None:
+def update(args: Sequence[str], peer_urls: str) -> None:
     """Change the peer URLs of a member: member update <member ID>."""
-    _change("cluster/member/update", _member_id(words), "updated in", peerURLs=_urls(peer_urls))
+    _change("cluster/member/update", _member_id(args), "updated in", peerURLs=_urls(peer_urls))
 
 
 @member.command("promote")
-@WORDS
-def promote(words: Sequence[str]) -> None:
-    """Make a learner a voting member: member promote <member ID>."""
-    _change("cluster/member/promote", _member_id(words), "promoted in")
+@ARGS
+def promote(args: Sequence[str]) -> None:
+    """Promote a learner to a voting member: member promote <member ID>."""
+    _change("cluster/member/promote", _member_id(args), "promoted in")

@@ -1,8 +1,8 @@
-"""The flags of every command, and the functions that all commands share.
+"""Global flags, and the functions that all commands share.
 
-As in etcdctl, flags may stand anywhere: `eskerctl -w json get a` means the same as `eskerctl get a
--w json`. A boolean flag may be written as `--prefix=false`. Each setting comes from its flag, else
-from the environment variable `ESKERCTL_*`, else from `ETCDCTL_*`.
+As in etcdctl, flags may appear anywhere (`eskerctl -w json get a` equals `eskerctl get a -w json`)
+and booleans accept `--prefix=false`. A flag takes precedence over `ESKERCTL_*`, which takes
+precedence over `ETCDCTL_*`.
 """
 
 from __future__ import annotations
@@ -26,24 +26,20 @@ from esker.node.config.values import exact_duration_ms
 
 ERROR, BAD_CONNECTION, BAD_INPUT, BAD_FEATURE = 1, 2, 3, 4
 INTERRUPTED, IO_ERROR, BAD_ARGUMENTS = 5, 6, 128
-"""The exit codes of etcdctl."""
+"""etcdctl's exit codes."""
 
 SIGNALED = 130
-"""The exit code of a command that runs until Ctrl-C. A process that SIGINT has ended has the
-same exit code.
-"""
+"""The exit code after Ctrl-C, the same as for a process killed by SIGINT."""
 
 FORMATS = ("simple", "table", "json", "fields", "protobuf")
 _KEY = "eskerctl"
 
-WORDS = click.argument("words", nargs=-1)
-"""The arguments of a command. Each command checks their number itself, so that its error has the
-text of etcdctl.
-"""
+ARGS = click.argument("args", nargs=-1)
+"""Positional arguments. Each command checks the count itself, to report etcdctl's error text."""
 
 
 class Failure(click.ClickException):
-    """Raised to end the command with a message on stderr and an exit code."""
+    """Ends the command with a message on stderr and an exit code."""
 
     def __init__(self, message: str, exit_code: int = ERROR) -> None:
         super().__init__(message)
@@ -54,21 +50,21 @@ def fail(message: str, exit_code: int = ERROR) -> NoReturn:
     raise Failure(message, exit_code)
 
 
-def no_words(words: Sequence[str], complaint: str) -> None:
-    """End the command with the error `complaint` if it has arguments."""
-    if words:
-        fail(complaint, BAD_ARGUMENTS)
+def require_no_args(args: Sequence[str], message: str) -> None:
+    """Fail with `message` if there are any arguments."""
+    if args:
+        fail(message, BAD_ARGUMENTS)
 
 
-def only_word(words: Sequence[str], complaint: str) -> str:
-    """Return the single argument of a command, or end the command with the error `complaint`."""
-    if len(words) != 1:
-        fail(complaint, BAD_ARGUMENTS)
-    return words[0]
+def single_arg(args: Sequence[str], message: str) -> str:
+    """Return the only argument, or fail with `message`."""
+    if len(args) != 1:
+        fail(message, BAD_ARGUMENTS)
+    return args[0]
 
 
 class Duration(click.ParamType):  # type: ignore[type-arg, unused-ignore]
-    """Seconds, written in Go's form: `5s`, `1m30s`, `200ms`."""
+    """A Go-style duration such as `5s`, `1m30s` or `200ms`, converted to seconds."""
 
     name = "duration"
 
@@ -82,10 +78,8 @@ class Duration(click.ParamType):  # type: ignore[type-arg, unused-ignore]
         return -seconds if value[0] == "-" else seconds
 
 
-def _keep(ctx: click.Context, param: click.Parameter, value: Any) -> None:
-    """Store the value of a global flag, which may stand anywhere on the line. If the flag is
-    repeated, its last value is used, except for lists, which are joined.
-    """
+def _store_global(ctx: click.Context, param: click.Parameter, value: Any) -> None:
+    """Record a global flag. If it is repeated, lists are joined; otherwise the last value wins."""
     assert param.name is not None
     if ctx.get_parameter_source(param.name) is not ParameterSource.DEFAULT:
         given = ctx.meta.setdefault(_KEY, {})
@@ -95,7 +89,7 @@ def _keep(ctx: click.Context, param: click.Parameter, value: Any) -> None:
 
 
 def _global(*names: str, **attributes: Any) -> click.Option:
-    return click.Option(names, expose_value=False, callback=_keep, **attributes)
+    return click.Option(names, expose_value=False, callback=_store_global, **attributes)
 
 
 def global_options() -> list[click.Parameter]:
@@ -103,38 +97,36 @@ def global_options() -> list[click.Parameter]:
         _global(
             "--endpoints",
             multiple=True,
-            help="addresses of members, comma-separated [127.0.0.1:2379]",
+            help="comma-separated member addresses [127.0.0.1:2379]",
         ),
-        _global("-d", "--discovery-srv", help="domain whose SRV records name the members"),
-        _global("--discovery-srv-name", help="suffix of the names of these records"),
+        _global("-d", "--discovery-srv", help="domain to query for the members' SRV records"),
+        _global("--discovery-srv-name", help="suffix of the SRV service name"),
         _global(
             "--insecure-discovery/--no-insecure-discovery",
-            help="=false ignores found members without TLS [true]",
+            help="=false ignores discovered members without TLS [true]",
         ),
         _global("-w", "--write-out", help=f"{', '.join(FORMATS)} [simple]"),
-        _global("--hex", is_flag=True, help="print bytes as hexadecimal numbers"),
-        _global("--command-timeout", type=Duration(), help="time limit of a command [5s]"),
-        _global("--dial-timeout", type=Duration(), help="time limit for a connection [2s]"),
-        _global("--keepalive-time", type=Duration(), help="probe a silent connection after [2s]"),
-        _global(
-            "--keepalive-timeout", type=Duration(), help="close it without an answer after [6s]"
-        ),
-        _global("--cacert", help="CA that must have signed the servers' certificates"),
+        _global("--hex", is_flag=True, help="print keys and values in hexadecimal"),
+        _global("--command-timeout", type=Duration(), help="timeout for a command [5s]"),
+        _global("--dial-timeout", type=Duration(), help="timeout for connecting [2s]"),
+        _global("--keepalive-time", type=Duration(), help="idle time before keep-alives [2s]"),
+        _global("--keepalive-timeout", type=Duration(), help="timeout for keep-alives [6s]"),
+        _global("--cacert", help="CA bundle to verify server certificates"),
         _global("--cert", help="client certificate"),
-        _global("--key", help="key of --cert"),
+        _global("--key", help="private key for --cert"),
         _global("--insecure-skip-tls-verify", is_flag=True, help="trust any server (tests only)"),
         _global(
             "--insecure-transport/--no-insecure-transport",
             help="=false uses TLS for endpoints without http:// [true]",
         ),
         _global("--user", help="name[:password]"),
-        _global("--password", help="password of --user"),
+        _global("--password", help="password for --user"),
         _global("--debug", is_flag=True, help="print all settings"),
     ]
 
 
 class _WithGlobals:
-    """Adds the global flags, and the form `--flag=true`, to a command."""
+    """Adds the global flags and the `--flag=true` syntax to a command."""
 
     def parse_args(self: Any, ctx: click.Context, args: list[str]) -> list[str]:
         known = {option.name for option in self.params}
@@ -150,9 +142,9 @@ class _WithGlobals:
 
 
 def _plain_booleans(args: Sequence[str], flags: Mapping[str, Sequence[str]]) -> list[str]:
-    """Replace `--flag=true` by `--flag`, and `--flag=false` by the opposite flag or by nothing.
+    """Rewrite `--flag=true` as `--flag`, and `--flag=false` as its negation, if it has one.
 
-    `flags` maps each flag without a value to the names of its opposite.
+    `flags` maps each boolean flag to the names of its negation.
     """
     plain: list[str] = []
     for position, argument in enumerate(args):
@@ -175,43 +167,39 @@ class Command(_WithGlobals, click.Command):
 
 
 class Group(_WithGlobals, click.Group):
-    """Finds a command also by the beginning of its name, if no other command begins so."""
+    """A command group that also accepts any unambiguous prefix of a command name."""
 
     command_class = Command
     group_class = type
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         exact = super().get_command(ctx, cmd_name)
-        # A command may have several names.
+        # Deduplicate aliases.
         found = {id(one): one for name, one in self.commands.items() if name.startswith(cmd_name)}
         return exact or (found.popitem()[1] if len(found) == 1 else None)
 
 
 def setting(name: str, default: Any) -> Any:
-    """Return the value of a global flag: from the command line, else from the environment, else
-    `default`.
-    """
+    """Return a global flag's value from the command line, the environment or `default`."""
     given = click.get_current_context().meta.get(_KEY, {})
     if name in given:
         return given[name]
     variable, text = _variable(name)
-    return _converted(variable, text, default) if text else default
+    return _parse_variable(variable, text, default) if text else default
 
 
 def from_environment(name: str) -> str:
-    """Return a setting that has no flag, or an empty text if it is not set."""
+    """Return an environment-only setting, or an empty string if it is unset."""
     return _variable(name)[1]
 
 
 def _variable(name: str) -> tuple[str, str]:
-    """Return the name of the environment variable that holds a setting, and its value. Both are
-    empty if there is no such variable.
-    """
+    """Return the name and value of a setting's environment variable; both empty if unset."""
     names = [prefix + name.upper() for prefix in ("ESKERCTL_", "ETCDCTL_")]
     return next(((one, os.environ[one]) for one in names if os.environ.get(one)), ("", ""))
 
 
-def _converted(variable: str, text: str, default: Any) -> Any:
+def _parse_variable(variable: str, text: str, default: Any) -> Any:
     if isinstance(default, bool):
         return text.lower() in ("true", "1", "t")
     if isinstance(default, float):
@@ -229,37 +217,35 @@ def is_set(name: str) -> bool:
 
 
 def write_format() -> str:
-    """Return the output format that the user has chosen."""
+    """Return the selected output format."""
     chosen: str = setting("write_out", "simple")
     if chosen not in FORMATS:
         fail("unsupported output format", BAD_FEATURE)
     return chosen
 
 
-def endpoint_of(word: str) -> str:
-    """Check the form of an endpoint, and return it unchanged."""
+def check_endpoint(arg: str) -> str:
+    """Validate an endpoint and return it unchanged."""
     try:
-        parts = urlsplit(word if "://" in word else f"//{word}")
-        good = parts.netloc and parts.scheme in ("", "http", "https") and parts.port != 0
+        parts = urlsplit(arg if "://" in arg else f"//{arg}")
+        valid = parts.netloc and parts.scheme in ("", "http", "https") and parts.port != 0
     except ValueError:
-        good = False
-    if not good:
-        fail(f"{word!r} is not an endpoint such as 127.0.0.1:2379 or [::1]:2379", BAD_ARGUMENTS)
-    return word
+        valid = False
+    if not valid:
+        fail(f"{arg!r} is not an endpoint such as 127.0.0.1:2379 or [::1]:2379", BAD_ARGUMENTS)
+    return arg
 
 
-def endpoints_of(text: str) -> tuple[str, ...]:
-    """Return the endpoints in a comma-separated list. An empty item, such as after a comma at the
-    end, is ignored.
-    """
-    found = tuple(endpoint_of(item) for item in map(str.strip, text.split(",")) if item)
+def parse_endpoints(text: str) -> tuple[str, ...]:
+    """Parse a comma-separated list of endpoints, ignoring empty items."""
+    found = tuple(check_endpoint(item) for item in map(str.strip, text.split(",")) if item)
     if not found:
         fail("no available endpoints", BAD_CONNECTION)
     return found
 
 
 def _discovered() -> tuple[str, ...]:
-    """Return the endpoints that the DNS names, if the user has given a domain."""
+    """Return the endpoints from DNS SRV discovery, if a domain was given."""
     domain: str = setting("discovery_srv", "")
     if not domain:
         return ()
@@ -270,8 +256,8 @@ def _discovered() -> tuple[str, ...]:
 
 
 def _files() -> Files:
-    """Return the files for TLS. An empty name is refused, because it is often the value of an
-    unset variable, and the connection would fail later without a hint at the flag.
+    """Return the TLS files. An empty path is rejected: it usually comes from an unset shell
+    variable, and the connection would otherwise fail later with no hint about the flag.
     """
     found = Files(*(setting(name, "") for name in ("cacert", "cert", "key")))
     for name, path in zip(("cacert", "cert", "key"), found, strict=True):
@@ -280,18 +266,17 @@ def _files() -> Files:
     return found
 
 
-def client(*, patient: bool = False, table: bool = True) -> Client:
-    """Return a client with the settings of the flags. With `patient`, it has no deadline, unless
-    --command-timeout sets a deadline.
+def new_client(*, no_deadline: bool = False, table: bool = True) -> Client:
+    """Build a client from the global flags.
 
-    Without `table`, the command cannot show a table. An output format that the command does not
-    have is refused here, before the command changes anything.
+    With `no_deadline`, requests time out only if --command-timeout is given. Pass `table=False` if
+    the command cannot print a table, so that `-w table` is rejected before anything is changed.
     """
     if write_format() == "table" and not table:
         fail("table not supported as output format", BAD_FEATURE)
     name, password = _credentials()
     settings = Settings(
-        endpoints=_discovered() or endpoints_of(setting("endpoints", "127.0.0.1:2379")),
+        endpoints=_discovered() or parse_endpoints(setting("endpoints", "127.0.0.1:2379")),
         command_seconds=setting("command_timeout", 5.0),
         dial_seconds=setting("dial_timeout", 2.0),
         keepalive_idle=setting("keepalive_time", 2.0),
@@ -302,7 +287,7 @@ def client(*, patient: bool = False, table: bool = True) -> Client:
         user=name,
         password=password,
     )
-    if patient and not is_set("command_timeout"):
+    if no_deadline and not is_set("command_timeout"):
         settings = replace(settings, command_seconds=None)
     if setting("debug", False):
         click.echo(settings, err=True)
@@ -310,42 +295,38 @@ def client(*, patient: bool = False, table: bool = True) -> Client:
 
 
 def _credentials() -> tuple[str, str]:
-    """Return the user name and the password. If the password is missing, ask for it on the
-    terminal.
-    """
+    """Return the user name and password, prompting for the password if it is missing."""
     user: str = setting("user", "")
     if is_set("password"):
         return user, setting("password", "")
     name, colon, password = user.partition(":")
     if name and not colon:
-        password = ask_password("Password: ")
+        password = prompt_password("Password: ")
     return name, password
 
 
-def ask_password(prompt: str) -> str:
-    """Read a password from the terminal without showing it."""
+def prompt_password(prompt: str) -> str:
+    """Read a password from the terminal without echo."""
     if not sys.stdin.isatty():
-        fail("there is no terminal to ask for a password", BAD_ARGUMENTS)
+        fail("cannot prompt for a password: standard input is not a terminal", BAD_ARGUMENTS)
     return getpass.getpass(prompt)
 
 
-def endless(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Mark a command that runs until Ctrl-C, so that Ctrl-C is not reported as an error."""
+def until_interrupted(command: Callable[..., Any]) -> Callable[..., Any]:
+    """Decorate a command that runs until Ctrl-C, so that Ctrl-C is not reported as an error."""
 
     @wraps(command)
-    def until_interrupted(*arguments: Any, **options: Any) -> Any:
+    def wrapper(*arguments: Any, **options: Any) -> Any:
         try:
             return command(*arguments, **options)
         except KeyboardInterrupt:
             raise click.exceptions.Exit(SIGNALED) from None
 
-    return until_interrupted
+    return wrapper
 
 
 def endpoints(client: Client, cluster: bool) -> list[str]:
-    """Return the endpoints that a command must ask one by one. With `cluster`, these are the
-    client URLs of all members.
-    """
+    """Return the configured endpoints or, with `cluster`, the client URLs of all members."""
     if not cluster:
         return list(client.settings.endpoints)
     members = client.call("cluster/member/list", {}).get("members", [])
@@ -355,15 +336,13 @@ def endpoints(client: Client, cluster: bool) -> list[str]:
 
 def parse_int(
     text: str,
-    complaint: str,
+    message: str,
     *,
     base: int = 10,
     signed: bool = True,
     exit_code: int = BAD_ARGUMENTS,
 ) -> int:
-    """Parse a number of 64 bits. `complaint` is the error text, in which `{}` stands for the
-    reason.
-    """
+    """Parse a 64-bit integer. On error, fail with `message`, where `{}` stands for the reason."""
     function, lowest = ("ParseInt", -(1 << 63)) if signed else ("ParseUint", 0)
     try:
         number = int(text, base)
@@ -373,4 +352,4 @@ def parse_int(
         if lowest <= number < lowest + (1 << 64):
             return number
         problem = "invalid syntax" if number < 0 and not signed else "value out of range"
-    fail(complaint.format(f'strconv.{function}: parsing "{text}": {problem}'), exit_code)
+    fail(message.format(f'strconv.{function}: parsing "{text}": {problem}'), exit_code)

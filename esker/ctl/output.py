@@ -1,12 +1,10 @@
-"""Prints results in the output formats.
+"""Output formats. A command passes its result to `emit`, which prints it in the selected one.
 
-A command passes its result to `emit`, which prints it in the format that the user has chosen:
-
-- `simple`: the lines that each command defines, with raw bytes.
-- `json`: the answer of the server, with 64-bit numbers as numbers, as etcdctl prints it.
-- `fields`: lines of the form `"Name" : value`, with one group for each message.
-- `table`: a table with ASCII lines.
-- `protobuf`: the answer of the server as a message of etcd's gRPC API.
+- `simple`: command-specific lines, with raw bytes.
+- `json`: the response, with 64-bit integers as JSON numbers, as in etcdctl.
+- `fields`: `"Name" : value` lines, one group per message.
+- `table`: an ASCII table.
+- `protobuf`: the response, encoded as in etcd's gRPC API.
 """
 
 from __future__ import annotations
@@ -23,13 +21,11 @@ from esker.ctl.options import BAD_FEATURE, fail, setting, write_format
 
 
 class Bare(str):
-    """A text that the format `fields` prints without quotes."""
+    """A string that the `fields` format prints without quotes."""
 
 
 Field = tuple[str, object]
-"""The name and the value of a line in the format `fields`. If the value is None, the line is
-empty.
-"""
+"""One line of the `fields` format. A value of None prints a blank line."""
 
 BLANK: Field = ("", None)
 
@@ -42,12 +38,11 @@ def emit(
     table: tuple[Sequence[str], Iterable[Sequence[object]]] | None = None,
     protobuf: tuple[str, Mapping[str, Any]] | None = None,
 ) -> None:
-    """Print a result to stdout in the selected format. Without `table` or `protobuf`, the result
-    cannot be shown in this format.
+    """Print a result in the selected format. Omit `table` or `protobuf` if unsupported.
 
-    Pass the lines of a large result as generators, so that only the selected format is computed.
-    `json` is a function for the same reason. `table` has the titles and the rows. `protobuf` is the
-    name of a message and its fields, as the server answers them in JSON.
+    Pass large results as generators so that only the selected format is computed; `json` is a
+    function for the same reason. `table` is (titles, rows). `protobuf` is (message name, JSON
+    response).
     """
     match write_format():
         case "json":
@@ -58,11 +53,11 @@ def emit(
         case "table":
             if table is None:
                 fail("table not supported as output format", BAD_FEATURE)
-            click.echo(drawn(*table))
+            click.echo(render_table(*table))
         case "protobuf":
             if protobuf is None:
                 fail("protobuf not supported as output format", BAD_FEATURE)
-            # Importing the definitions of all messages takes longer than most commands.
+            # Imported lazily: loading the message definitions takes longer than most commands.
             from esker.ctl.protobuf import encoded
 
             click.echo(encoded(*protobuf), nl=False)
@@ -74,8 +69,8 @@ def emit(
 # Bytes and numbers
 
 
-def shown(data: bytes) -> bytes:
-    """Return a key or a value for simple output: unchanged, or as `\\x..` with --hex."""
+def display_bytes(data: bytes) -> bytes:
+    """Return a key or value for simple output: raw, or as `\\x..` escapes with --hex."""
     if not setting("hex", False):
         return data
     return "".join(f"\\x{byte:02x}" for byte in data).encode()
@@ -95,25 +90,25 @@ ESCAPES = {
 
 
 def quoted(data: bytes | str) -> str:
-    """Quote text as Go does: printable characters stay, others become escapes."""
+    """Quote a string as Go does, escaping unprintable characters."""
     text = data if isinstance(data, str) else data.decode("utf-8", "surrogateescape")
-    return '"' + "".join(ESCAPES.get(mark) or _visible(mark) for mark in text) + '"'
+    return '"' + "".join(ESCAPES.get(char) or _escape_unprintable(char) for char in text) + '"'
 
 
-def _visible(mark: str) -> str:
-    number = ord(mark)
-    # This byte is not valid UTF-8, and `surrogateescape` has mapped it to this code.
+def _escape_unprintable(char: str) -> str:
+    number = ord(char)
+    # `surrogateescape` maps bytes that are not valid UTF-8 to this range.
     if 0xDC80 <= number <= 0xDCFF:
         return f"\\x{number - 0xDC00:02x}"
-    if mark.isprintable():
-        return mark
+    if char.isprintable():
+        return char
     if number < 0x80:
         return f"\\x{number:02x}"
     return f"\\u{number:04x}" if number < 0x10000 else f"\\U{number:08x}"
 
 
 def human_seconds(seconds: float) -> str:
-    """Return a duration in Go's form, exact to the microsecond."""
+    """Format a duration as Go does, with microsecond precision."""
     if seconds < 1e-3:
         return f"{round(seconds * 1e6)}µs"
     if seconds < 1:
@@ -133,26 +128,24 @@ _ENUMS = {
     "alarm": {"NONE": 0, "NOSPACE": 1, "CORRUPT": 2},
     "permType": {"READ": 0, "WRITE": 1, "READWRITE": 2},
 }
-_WHOLE = re.compile(r"-?\d+")
+_INTEGER = re.compile(r"-?\d+")
 
 
-def numbered(answer: Any) -> Any:
-    """Return an answer with numbers in place of texts. In the JSON of the server, 64-bit numbers
-    and enums are texts.
-    """
-    if isinstance(answer, list):
-        return [numbered(item) for item in answer]
-    if not isinstance(answer, dict):
-        return answer
-    return {name: _number(name, value) for name, value in answer.items()}
+def with_numbers(response: Any) -> Any:
+    """Convert a response's 64-bit integers and enums, which JSON carries as strings, to numbers."""
+    if isinstance(response, list):
+        return [with_numbers(item) for item in response]
+    if not isinstance(response, dict):
+        return response
+    return {name: _number(name, value) for name, value in response.items()}
 
 
 def _number(name: str, value: Any) -> Any:
-    if name in _NUMBERS and isinstance(value, str) and _WHOLE.fullmatch(value):
+    if name in _NUMBERS and isinstance(value, str) and _INTEGER.fullmatch(value):
         return int(value)
     if name in _ENUMS and isinstance(value, str):
         return _ENUMS[name].get(value, value)
-    return numbered(value)
+    return with_numbers(value)
 
 
 # Fields
@@ -175,21 +168,27 @@ def field_lines(fields: Iterable[Field]) -> Iterator[str]:
                 yield f'"{name}" : {value}'
 
 
-def header_fields(answer: Mapping[str, Any]) -> Iterator[Field]:
-    header = answer.get("header", {})
+def header_fields(response: Mapping[str, Any]) -> Iterator[Field]:
+    header = response.get("header", {})
     yield "ClusterID", int(header.get("cluster_id", 0))
     yield "MemberID", int(header.get("member_id", 0))
     yield "Revision", int(header.get("revision", 0))
     yield "RaftTerm", int(header.get("raft_term", 0))
 
 
-def emit_answer(
-    message: str, answer: Mapping[str, Any], simple: Iterable[bytes | str], fields: Iterable[Field]
+def emit_response(
+    message: str,
+    response: Mapping[str, Any],
+    simple: Iterable[bytes | str],
+    fields: Iterable[Field],
 ) -> None:
-    """Print an answer of the server in the selected format. `message` is the name of its message.
-    `simple` and `fields` are the output in the formats of these names.
-    """
-    emit(simple=simple, json=lambda: numbered(answer), fields=fields, protobuf=(message, answer))
+    """Print a response in the selected format. `message` is its protobuf message name."""
+    emit(
+        simple=simple,
+        json=lambda: with_numbers(response),
+        fields=fields,
+        protobuf=(message, response),
+    )
 
 
 def pair_fields(pair: Mapping[str, Any], prefix: str = "") -> Iterator[Field]:
@@ -204,12 +203,12 @@ def pair_fields(pair: Mapping[str, Any], prefix: str = "") -> Iterator[Field]:
 # Tables
 
 
-def drawn(header: Sequence[str], rows: Iterable[Sequence[object]]) -> str:
-    """Return a table with ASCII lines. Titles are centred, and cells are aligned on the right."""
+def render_table(header: Sequence[str], rows: Iterable[Sequence[object]]) -> str:
+    """Render an ASCII table with centered titles and right-aligned cells."""
     cells = [[_cell(cell) for cell in row] for row in rows]
     widths = [max(map(len, column)) for column in zip(header, *cells, strict=True)]
     rule = "+" + "+".join("-" * (width + 2) for width in widths) + "+"
-    titles = (_centred(title, width) for title, width in zip(header, widths, strict=True))
+    titles = (_centered(title, width) for title, width in zip(header, widths, strict=True))
     lines = [
         "| " + " | ".join(cell.rjust(width) for cell, width in zip(row, widths, strict=True)) + " |"
         for row in cells
@@ -217,7 +216,7 @@ def drawn(header: Sequence[str], rows: Iterable[Sequence[object]]) -> str:
     return "\n".join([rule, f"| {' | '.join(titles)} |", rule, *lines, *([rule] if lines else [])])
 
 
-def _centred(title: str, width: int) -> str:
+def _centered(title: str, width: int) -> str:
     return (" " * ((width - len(title)) // 2) + title).ljust(width)
 
 

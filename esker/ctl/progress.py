@@ -1,4 +1,4 @@
-"""Shows the progress of long commands on stderr. If stderr is not a terminal, nothing is shown."""
+"""Progress indicators on stderr, shown only if it is a terminal."""
 
 from __future__ import annotations
 
@@ -18,7 +18,6 @@ from rich.progress import (
 
 
 def show_progress() -> bool:
-    """Return whether to show progress. This needs a terminal on stderr."""
     return sys.stderr.isatty()
 
 
@@ -29,20 +28,18 @@ class ProgressBar:
         self._done = 0
 
     def advance(self, done: int, remaining: int | None = None) -> None:
-        """Add `done` units to the progress. `remaining` is the number of units that are left, if
-        it is known.
-        """
+        """Add `done` units. `remaining` is the number of units left, if known."""
         self._done += done
         self.reach(self._done, None if remaining is None else self._done + remaining)
 
     def reach(self, done: int, total: int | None) -> None:
-        """Show that `done` of `total` units are done. Without `total`, the last total stays."""
+        """Set the progress to `done` of `total`. A `total` of None keeps the previous one."""
         self._progress.update(self._task, completed=done, total=total)
 
 
 @contextmanager
 def counting(what: str, *, in_bytes: bool = False, hidden: bool = False) -> Iterator[ProgressBar]:
-    """Show a bar that counts units, or bytes, until the `with` block ends."""
+    """Show a progress bar for the duration of the block."""
     amount = DownloadColumn() if in_bytes else MofNCompleteColumn()
     columns = (TextColumn("{task.description}"), BarColumn(), amount, TimeElapsedColumn())
     progress = Progress(*columns, console=Console(stderr=True), transient=True)
@@ -52,5 +49,5 @@ def counting(what: str, *, in_bytes: bool = False, hidden: bool = False) -> Iter
 
 
 def waiting(what: str) -> AbstractContextManager[object]:
-    """Show a spinner until the `with` block ends."""
+    """Show a spinner for the duration of the block."""
     return Console(stderr=True).status(what) if show_progress() else nullcontext()

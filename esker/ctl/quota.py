@@ -1,4 +1,4 @@
-"""The command `quota`: shows the quota of a member, or sets it for all members while they run."""
+"""`quota`: show a member's quota, or change it for all members at runtime."""
 
 from __future__ import annotations
 
@@ -10,47 +10,47 @@ from typing import Any
 import click
 
 from esker.ctl.client import CallError
-from esker.ctl.options import BAD_ARGUMENTS, Command, client, fail
-from esker.ctl.output import Field, emit, header_fields, numbered
+from esker.ctl.options import BAD_ARGUMENTS, Command, fail, new_client
+from esker.ctl.output import Field, emit, header_fields, with_numbers
 from esker.node.runtime.sizes import human_bytes
 
 _SIZE = re.compile(r"(?P<number>\d{1,18}(\.\d{1,9})?) ?(?P<unit>([kmgt]i?)?b?)", re.ASCII | re.I)
 _POWERS = {"": 0, "k": 1, "m": 2, "g": 3, "t": 4}
 _NOT_FOUND = 404
 NO_QUOTA = (1 << 63) - 1
-"""The answer of a member that was started with `--quota-backend-bytes=-1`."""
+"""The quota reported by a member started with `--quota-backend-bytes=-1`."""
 
 
 @click.command("quota", cls=Command)
 @click.argument("size", default="")
-@click.option("--reset", is_flag=True, help="let each member use its --quota-backend-bytes again")
+@click.option("--reset", is_flag=True, help="revert to each member's --quota-backend-bytes")
 def quota(size: str, reset: bool) -> None:
-    """Show the quota of the database, or set it for all members: quota 4GiB.
+    """Show the database quota, or set it for all members: quota 4GiB.
 
-    The members accept the new quota at once, and keep it after a restart.
+    A new quota takes effect immediately and survives restarts.
     """
     body: dict[str, object] = {}
     if reset and size:
-        fail("--reset needs no size", BAD_ARGUMENTS)
+        fail("--reset does not take a size", BAD_ARGUMENTS)
     if reset:
         body = {"action": "RESET"}
     elif size:
-        body = {"action": "SET", "quota": str(bytes_of(size))}
-    caller = client(table=False)
+        body = {"action": "SET", "quota": str(parse_size(size))}
+    client = new_client(table=False)
     try:
-        answer = caller.call("maintenance/quota", body)
+        response = client.call("maintenance/quota", body)
     except CallError as error:
         if error.status != _NOT_FOUND:
             raise
-        fail("only esker can do this. For etcd, restart each member with --quota-backend-bytes")
-    emit(simple=[_line(answer)], json=lambda: numbered(answer), fields=_fields(answer))
+        fail("only esker supports this. For etcd, restart each member with --quota-backend-bytes")
+    emit(simple=[_line(response)], json=lambda: with_numbers(response), fields=_fields(response))
 
 
-def bytes_of(size: str) -> int:
-    """Return the number of bytes that `size` names, or end the command.
+def parse_size(size: str) -> int:
+    """Parse a size into bytes, or fail.
 
-    >>> bytes_of("4GiB"), bytes_of("4G"), bytes_of("4GB"), bytes_of("1.5 MiB"), bytes_of("7000000")
-    (4294967296, 4294967296, 4000000000, 1572864, 7000000)
+    >>> [parse_size(size) for size in ("4GiB", "4G", "4GB", "1.5 MiB", "7000000")]
+    [4294967296, 4294967296, 4000000000, 1572864, 7000000]
     """
     found = _SIZE.fullmatch(size.strip())
     if found is None:
@@ -61,30 +61,28 @@ def bytes_of(size: str) -> int:
 
 
 def explanation(facts: Mapping[str, str]) -> str:
-    """Return a sentence about a full database, from the facts beside the error of a refused
-    write.
-    """
+    """Describe a full database, from the metadata attached to a NOSPACE error."""
     sizes = {name: human_bytes(int(value)) for name, value in facts.items() if value.isdecimal()}
-    text = f"{sizes['in_use']} of the quota of {sizes['quota']} are in use"
+    text = f"{sizes['in_use']} of the {sizes['quota']} quota is in use"
     if "reclaimable" in sizes:
-        text += f", of which a compaction frees {sizes['reclaimable']}"
+        text += f", of which compaction would free {sizes['reclaimable']}"
     if prefix := facts.get("largest_prefix"):
         text += f". The largest prefix is {prefix} with {sizes['largest_prefix_bytes']}"
     return text + ". See `eskerctl space` and `eskerctl space recover`."
 
 
-def _line(answer: Mapping[str, Any]) -> str:
-    size = int(answer.get("quota", 0))
+def _line(response: Mapping[str, Any]) -> str:
+    size = int(response.get("quota", 0))
     source = (
         "for all members"
-        if answer.get("replicated")
-        else "from --quota-backend-bytes of the member that answered"
+        if response.get("replicated")
+        else "from this member's --quota-backend-bytes"
     )
     amount = "no quota" if size == NO_QUOTA else f"{size} bytes ({human_bytes(size)})"
     return f"{amount}, {source}"
 
 
-def _fields(answer: Mapping[str, Any]) -> Iterator[Field]:
-    yield from header_fields(answer)
-    yield "Quota", int(answer.get("quota", 0))
-    yield "Replicated", bool(answer.get("replicated", False))
+def _fields(response: Mapping[str, Any]) -> Iterator[Field]:
+    yield from header_fields(response)
+    yield "Quota", int(response.get("quota", 0))
+    yield "Replicated", bool(response.get("replicated", False))

@@ -1,6 +1,4 @@
-"""The commands `role ...`: manage roles and their permissions. `user` uses some of the
-functions, too.
-"""
+"""`role ...`: manage roles and their permissions. `user` shares some of these functions."""
 
 from __future__ import annotations
 
@@ -12,119 +10,121 @@ import click
 
 from esker.ctl.client import b64, unb64
 from esker.ctl.kv import FROM_KEY, PREFIX, prefix_end
-from esker.ctl.options import BAD_ARGUMENTS, WORDS, Group, client, fail, no_words, only_word
-from esker.ctl.output import Bare, Field, emit, emit_answer, header_fields, numbered, quoted
+from esker.ctl.options import (
+    ARGS,
+    BAD_ARGUMENTS,
+    Group,
+    fail,
+    new_client,
+    require_no_args,
+    single_arg,
+)
+from esker.ctl.output import Bare, Field, emit, emit_response, header_fields, quoted, with_numbers
 
 PERMISSIONS = ("READ", "WRITE", "READWRITE")
 
 
 @click.group("role", cls=Group)
 def role() -> None:
-    """Manage roles. A role gives its users the permission to read or write certain keys."""
+    """Manage roles, which grant read or write permission on key ranges."""
 
 
-def show_done(answer: Mapping[str, Any], line: str | bytes) -> None:
-    """Show the answer to a change, which contains only a header. `line` is the simple output."""
-    emit_answer("RevisionResponse", answer, [line], header_fields(answer))
+def show_done(response: Mapping[str, Any], line: str | bytes) -> None:
+    """Print a header-only response. `line` is the simple output."""
+    emit_response("RevisionResponse", response, [line], header_fields(response))
 
 
 def change(path: str, body: Mapping[str, Any], line: str | bytes) -> None:
-    """Change a role or a user, and show the answer. `line` is the simple output."""
-    show_done(client(table=False).call(path, body), line)
+    """Change a role or user and print the response. `line` is the simple output."""
+    show_done(new_client(table=False).call(path, body), line)
 
 
 @role.command("add")
-@WORDS
-def add(words: Sequence[str]) -> None:
+@ARGS
+def add(args: Sequence[str]) -> None:
     """Create a role without permissions: role add <name>."""
-    name = only_word(words, "role add command requires role name as its argument")
+    name = single_arg(args, "role add command requires role name as its argument")
     change("auth/role/add", {"name": name}, f"Role {name} created")
 
 
 @role.command("delete")
-@WORDS
-def delete(words: Sequence[str]) -> None:
-    """Delete a role, and take it from its users: role delete <name>."""
-    name = only_word(words, "role delete command requires role name as its argument")
+@ARGS
+def delete(args: Sequence[str]) -> None:
+    """Delete a role and revoke it from its users: role delete <name>."""
+    name = single_arg(args, "role delete command requires role name as its argument")
     change("auth/role/delete", {"role": name}, f"Role {name} deleted")
 
 
 @role.command("list")
-@WORDS
-def role_list(words: Sequence[str]) -> None:
-    """Show the names of all roles."""
-    no_words(words, "role list command requires no arguments")
-    show_names(client(table=False).call("auth/role/list", {}), "AuthRoleListResponse", "roles")
+@ARGS
+def role_list(args: Sequence[str]) -> None:
+    """List all roles."""
+    require_no_args(args, "role list command requires no arguments")
+    show_names(new_client(table=False).call("auth/role/list", {}), "AuthRoleListResponse", "roles")
 
 
-def show_names(answer: Mapping[str, Any], message: str, member: str) -> None:
-    """Show a list of names, one on each line. `message` is the type of the answer, and `member`
-    the field with the names.
-    """
-    names = answer.get(member, [])
-    listed = (member.title(), Bare(" ".join(map(quoted, names))))
-    emit_answer(message, answer, names, [*header_fields(answer), listed])
+def show_names(response: Mapping[str, Any], message: str, field: str) -> None:
+    """Print the names in the response's `field`, one per line. `message` is the response type."""
+    names = response.get(field, [])
+    listed = (field.title(), Bare(" ".join(map(quoted, names))))
+    emit_response(message, response, names, [*header_fields(response), listed])
 
 
 # get
 
 
 @role.command("get")
-@WORDS
-def get(words: Sequence[str]) -> None:
+@ARGS
+def get(args: Sequence[str]) -> None:
     """Show the permissions of a role: role get <name>."""
-    name = only_word(words, "role get command requires role name as its argument")
-    show_role(name, client(table=False).call("auth/role/get", {"role": name}))
+    name = single_arg(args, "role get command requires role name as its argument")
+    show_role(name, new_client(table=False).call("auth/role/get", {"role": name}))
 
 
-def show_role(name: str, answer: Mapping[str, Any]) -> None:
+def show_role(name: str, response: Mapping[str, Any]) -> None:
     """Show the permissions of a role in the selected format."""
     emit(
-        simple=role_lines(name, answer),
-        json=lambda: _as_etcdctl(answer),
-        fields=_fields(answer),
-        protobuf=("AuthRoleGetResponse", answer),
+        simple=role_lines(name, response),
+        json=lambda: _as_etcdctl(response),
+        fields=_fields(response),
+        protobuf=("AuthRoleGetResponse", response),
     )
 
 
-def _as_etcdctl(answer: Mapping[str, Any]) -> Any:
-    """Convert the types of permissions to numbers. The number of READ is 0, and etcdctl leaves
-    it out.
-    """
-    shown = numbered(answer)
+def _as_etcdctl(response: Mapping[str, Any]) -> Any:
+    """Convert permission types to numbers, omitting READ (0) as etcdctl does."""
+    shown = with_numbers(response)
     for permission in shown.get("perm", []):
         if not permission.get("permType"):
             permission.pop("permType", None)
     return shown
 
 
-def role_lines(name: str, answer: Mapping[str, Any]) -> Iterator[bytes]:
-    """Yield the keys that the role may read, and then the keys that it may write."""
+def role_lines(name: str, response: Mapping[str, Any]) -> Iterator[bytes]:
+    """Yield the role's readable ranges, then its writable ones."""
     yield b"Role " + name.encode()
     for title, kinds in (("Read", ("READ", "READWRITE")), ("Write", ("WRITE", "READWRITE"))):
         yield f"KV {title}:".encode()
-        for permission in answer.get("perm", []):
+        for permission in response.get("perm", []):
             if permission.get("permType", "READ") in kinds:
                 key, end = (unb64(permission.get(part, "")) for part in ("key", "range_end"))
-                yield b"\t" + (_span(key, end) if end else key)
+                yield b"\t" + (_describe_range(key, end) if end else key)
 
 
-def _span(key: bytes, end: bytes) -> bytes:
-    """Return the text for a range of keys. If the range holds all keys with a prefix, the text
-    names the prefix.
-    """
-    text = spelled(key, end)
+def _describe_range(key: bytes, end: bytes) -> bytes:
+    """Format a key range, noting the prefix if it covers exactly one."""
+    text = format_range(key, end)
     return text + b" (prefix %s)" % key if key and prefix_end(key) == end else text
 
 
-def spelled(key: bytes, end: bytes) -> bytes:
-    """Return the text for a range of keys in etcdctl's form."""
+def format_range(key: bytes, end: bytes) -> bytes:
+    """Format a key range as etcdctl does."""
     return b"[%s, <open ended>" % key if end == b"\0" else b"[%s, %s)" % (key, end)
 
 
-def _fields(answer: Mapping[str, Any]) -> Iterator[Field]:
-    yield from header_fields(answer)
-    for permission in answer.get("perm", []):
+def _fields(response: Mapping[str, Any]) -> Iterator[Field]:
+    yield from header_fields(response)
+    for permission in response.get("perm", []):
         yield "PermType", Bare(f" {permission.get('permType', 'READ')}")
         yield "Key", unb64(permission.get("key", ""))
         yield "RangeEnd", unb64(permission.get("range_end", ""))
@@ -134,44 +134,42 @@ def _fields(answer: Mapping[str, Any]) -> Iterator[Field]:
 
 
 @role.command("grant-permission")
-@WORDS
+@ARGS
 @PREFIX
 @FROM_KEY
-def grant_permission(words: Sequence[str], prefix: bool, from_key: bool) -> None:
-    """Give a role a permission: role grant-permission <name> read|write|readwrite <key>
-    [endkey].
-    """
-    if not 3 <= len(words) <= 4:
+def grant_permission(args: Sequence[str], prefix: bool, from_key: bool) -> None:
+    """Grant a permission: role grant-permission <name> read|write|readwrite <key> [endkey]."""
+    if not 3 <= len(args) <= 4:
         message = "role grant command requires role name, permission type, and key [endkey] as its"
         fail(f"{message} argument", BAD_ARGUMENTS)
-    name, kind, *keys = words
+    name, kind, *keys = args
     if kind.upper() not in PERMISSIONS:
         fail(f"invalid permission type: {kind}", BAD_ARGUMENTS)
-    key, end = _span_of(keys, prefix, from_key)
+    key, end = _parse_range(keys, prefix, from_key)
     permission = {"permType": kind.upper(), "key": b64(key), "range_end": b64(end)}
     change("auth/role/grant", {"name": name, "perm": permission}, f"Role {name} updated")
 
 
 @role.command("revoke-permission")
-@WORDS
+@ARGS
 @PREFIX
 @FROM_KEY
-def revoke_permission(words: Sequence[str], prefix: bool, from_key: bool) -> None:
-    """Revoke the permission of a role for a range: role revoke-permission <name> <key> [endkey]."""
-    if not 2 <= len(words) <= 3:
+def revoke_permission(args: Sequence[str], prefix: bool, from_key: bool) -> None:
+    """Revoke a permission: role revoke-permission <name> <key> [endkey]."""
+    if not 2 <= len(args) <= 3:
         message = "role revoke-permission command requires role name and key [endkey] as its"
         fail(f"{message} argument", BAD_ARGUMENTS)
-    name, *keys = words
-    key, end = _span_of(keys, prefix, from_key)
+    name, *keys = args
+    key, end = _parse_range(keys, prefix, from_key)
     body = {"role": name, "key": b64(key), "range_end": b64(end)}
-    answer = client(table=False).call("auth/role/revoke", body)
+    response = new_client(table=False).call("auth/role/revoke", body)
     given = os.fsencode(keys[0])
-    what = b"range " + spelled(given, end) if end else b"key " + given
-    show_done(answer, b"Permission of %s is revoked from role %s" % (what, name.encode()))
+    what = b"range " + format_range(given, end) if end else b"key " + given
+    show_done(response, b"Permission of %s is revoked from role %s" % (what, name.encode()))
 
 
-def _span_of(keys: Sequence[str], prefix: bool, from_key: bool) -> tuple[bytes, bytes]:
-    """Return the key and the end of the range that the arguments describe."""
+def _parse_range(keys: Sequence[str], prefix: bool, from_key: bool) -> tuple[bytes, bytes]:
+    """Return the `key` and `range_end` that the arguments describe."""
     if prefix and from_key:
         fail("--from-key and --prefix flags are mutually exclusive", BAD_ARGUMENTS)
     key, *end = map(os.fsencode, keys)

@@ -1,9 +1,7 @@
-"""The commands `snapshot save|status|restore|convert`, for backups of a cluster, and for the way
-from etcd to esker and back.
+"""`snapshot save|status|restore|convert`: backups, and migration from and to etcd.
 
-A snapshot file is the LMDB data file of a member, followed by its digest. The digest is the SHA-256
-of the data file. The snapshots of etcd have a digest, too, but the file before it is in the format
-of bbolt. All commands for files accept both.
+A snapshot is a member's LMDB data file followed by its SHA-256 digest. etcd's snapshots are a bbolt
+file followed by the same kind of digest. Every command that reads a file accepts both.
 """
 
 from __future__ import annotations
@@ -23,53 +21,52 @@ import lmdb
 
 from esker.bbolt.reader import BboltFile, DamagedFile, FileBytes, is_bbolt
 from esker.ctl.client import Client, unb64
-from esker.ctl.options import BAD_ARGUMENTS, IO_ERROR, WORDS, Group, client, fail, only_word
+from esker.ctl.options import ARGS, BAD_ARGUMENTS, IO_ERROR, Group, fail, new_client, single_arg
 from esker.ctl.output import emit
 from esker.ctl.progress import counting
 from esker.node.runtime.sizes import human_bytes
 
 DIGEST_BYTES = 32
 PAGE_BYTES = 512
-"""The size of a data file is a multiple of this number. So if the remainder is DIGEST_BYTES, the
-file ends with a digest.
-"""
+"""Data files are a multiple of this size, so a remainder of DIGEST_BYTES indicates a digest."""
 
 _ROW_KEY = struct.Struct(">qcq")
 
 
 @click.group("snapshot", cls=Group)
 def snapshot() -> None:
-    """Save the data of a member to a file, inspect the file, or create a new member from it."""
+    """Save, inspect, restore and convert snapshots."""
 
 
 # save
 
 
 @snapshot.command("save")
-@WORDS
-def save(words: Sequence[str]) -> None:
+@ARGS
+def save(args: Sequence[str]) -> None:
     """Save a member's data to a file: snapshot save <filename>. Use exactly one endpoint."""
-    path = only_word(words, "snapshot save expects one argument")
-    caller = client(patient=True)
-    if len(caller.settings.endpoints) != 1:
+    path = single_arg(args, "snapshot save expects one argument")
+    client = new_client(no_deadline=True)
+    if len(client.settings.endpoints) != 1:
         fail("snapshot must be requested to one selected node, not multiple", BAD_ARGUMENTS)
     try:
-        with _new_file(path) as part:
-            download(caller, caller.settings.endpoints[0], part)
+        with _atomic_write(path) as part:
+            download(client, client.settings.endpoints[0], part)
     except OSError as error:
         fail(f"could not write {path}.part ({error.strerror})", IO_ERROR)
     click.echo(f"Snapshot saved at {path}")
 
 
-def download(caller: Client, endpoint: str | None, part: str) -> None:
-    """Write a snapshot to the file `part`, sync the file to the disk, and check its digest. Without
-    `endpoint`, the snapshot comes from the first endpoint that can be reached.
+def download(client: Client, endpoint: str | None, part: str) -> None:
+    """Download a snapshot to `part`, fsync it and verify its digest.
+
+    Without `endpoint`, the first reachable one is used.
     """
     digest, tail, size = hashlib.sha256(), b"", 0
     with open(part, "wb") as file, counting("snapshot", in_bytes=True) as progress:
-        # The snapshot has the hashes of all passwords.
+        # The snapshot contains every password hash.
         os.fchmod(file.fileno(), 0o600)
-        for message in caller.stream("maintenance/snapshot", {}, endpoint):
+        for message in client.stream("maintenance/snapshot", {}, endpoint):
             blob = unb64(message.get("blob", ""))
             file.write(blob)
             size += len(blob)
@@ -80,16 +77,14 @@ def download(caller: Client, endpoint: str | None, part: str) -> None:
         file.flush()
         os.fsync(file.fileno())
     if size % PAGE_BYTES != DIGEST_BYTES:
-        fail(f"sha256 checksum not found [bytes: {size}]: the stream was cut off")
+        fail(f"sha256 checksum not found [bytes: {size}]: the stream was truncated")
     if digest.digest() != tail:
-        fail("the snapshot does not match its checksum: it was damaged on the way")
+        fail("the snapshot does not match its checksum: it was corrupted in transit")
 
 
 @contextmanager
-def _new_file(path: str) -> Iterator[str]:
-    """Return the name of a temporary file, which the `with` block writes. After the block, the file
-    is renamed to `path`. After an error, it is deleted.
-    """
+def _atomic_write(path: str) -> Iterator[str]:
+    """Yield a temporary path, which is renamed to `path` on success and deleted on error."""
     part = f"{path}.part"
     try:
         yield part
@@ -101,7 +96,7 @@ def _new_file(path: str) -> Iterator[str]:
 
 
 def _sync_directory(path: str) -> None:
-    """Sync a directory to the disk, so that a renamed file keeps its new name after a crash."""
+    """Fsync a directory, so that a rename in it survives a crash."""
     directory = os.open(path, os.O_RDONLY)
     try:
         os.fsync(directory)
@@ -115,8 +110,8 @@ def _sync_directory(path: str) -> None:
 class Contents(NamedTuple):
     """A summary of a snapshot file.
 
-    `hash` is a checksum of the names, keys and values of all tables: the CRC-32 for a file of
-    esker, and the CRC-32C for a file of etcd. `keys` is the number of their rows.
+    `hash` covers the names, keys and values of all tables: CRC-32 for an esker file, CRC-32C for
+    an etcd file. `keys` is the total number of rows.
     """
 
     hash: int
@@ -126,12 +121,12 @@ class Contents(NamedTuple):
 
 
 @snapshot.command("status")
-@WORDS
-def status(words: Sequence[str]) -> None:
-    """Show hash, revision, number of rows and size of a file: snapshot status <filename>."""
-    path = only_word(words, "snapshot status expects one argument")
+@ARGS
+def status(args: Sequence[str]) -> None:
+    """Show a snapshot's hash, revision, row count and size: snapshot status <filename>."""
+    path = single_arg(args, "snapshot status expects one argument")
     check_digest(path, required=False)
-    found = read_etcd_contents(path) if is_of_etcd(path) else read_contents(path)
+    found = read_etcd_contents(path) if is_etcd_file(path) else read_contents(path)
     row = (f"{found.hash:x}", str(found.revision), str(found.keys), human_bytes(found.size))
     emit(
         simple=[", ".join(row)],
@@ -152,9 +147,7 @@ def status(words: Sequence[str]) -> None:
 
 
 def check_digest(path: str, *, required: bool) -> None:
-    """Check the digest at the end of a file. A file without a digest is accepted unless
-    `required` is true.
-    """
+    """Verify the file's trailing digest. A missing digest is an error only if `required`."""
     try:
         size = os.path.getsize(path)
         with open(path, "rb") as file:
@@ -162,24 +155,22 @@ def check_digest(path: str, *, required: bool) -> None:
                 if required:
                     fail("snapshot missing hash but --skip-hash-check=false")
                 return
-            digest, left = hashlib.sha256(), size - DIGEST_BYTES
-            while left:
-                piece = file.read(min(left, 1 << 20))
-                digest.update(piece)
-                left -= len(piece)
+            digest, remaining = hashlib.sha256(), size - DIGEST_BYTES
+            while remaining:
+                chunk = file.read(min(remaining, 1 << 20))
+                digest.update(chunk)
+                remaining -= len(chunk)
             expected = file.read()
     except OSError as error:
         fail(f"stat {path}: {(error.strerror or str(error)).lower()}")
     if digest.digest() != expected:
-        if is_of_etcd(path):
+        if is_etcd_file(path):
             _check_pages(path)
         fail(f"{path} is damaged: expected sha256 {expected.hex()}, got {digest.hexdigest()}")
 
 
 def _check_pages(path: str) -> None:
-    """Fail with the number of the damaged page, if the damage can be seen in the pages of etcd's
-    file.
-    """
+    """Fail with the page number if an etcd file has a visibly corrupt page."""
     from esker.node.storage.etcd_files.convert import ConversionError, check_etcd_file
 
     try:
@@ -189,25 +180,25 @@ def _check_pages(path: str) -> None:
 
 
 def read_contents(path: str) -> Contents:
-    """Read all tables of a snapshot file, and return their summary."""
+    """Read and summarize all tables of an esker snapshot."""
     try:
         with lmdb.open(path, subdir=False, readonly=True, lock=False, max_dbs=32) as environment:
             return _contents(environment, os.path.getsize(path))
     except lmdb.Error as error:
-        fail(f"{path} is not a snapshot of esker: {error}")
+        fail(f"{path} is not an esker snapshot: {error}")
 
 
-def is_of_etcd(path: str) -> bool:
-    """Return whether a file is a database or a snapshot of etcd."""
+def is_etcd_file(path: str) -> bool:
+    """Return whether a file is an etcd database or snapshot."""
     with open(path, "rb") as file:
         return is_bbolt(file.read(PAGE_BYTES))
 
 
 def read_etcd_contents(path: str) -> Contents:
-    """Read all buckets of etcd's file, and return the same summary as etcdctl 3.5."""
+    """Read all buckets of an etcd file and return the same summary as etcdctl 3.5."""
     keys, revision = 0, 0
 
-    def texts() -> Iterator[bytes]:
+    def chunks() -> Iterator[bytes]:
         nonlocal keys, revision
         for name in opened.buckets:
             yield name
@@ -220,7 +211,7 @@ def read_etcd_contents(path: str) -> Contents:
     with open(path, "rb", buffering=0) as file:
         try:
             opened = BboltFile(FileBytes(file))
-            crc = reduce(google_crc32c.extend, texts(), 0)
+            crc = reduce(google_crc32c.extend, chunks(), 0)
         except (DamagedFile, struct.error) as error:
             fail(f"{path} is damaged: {error}")
         return Contents(crc, revision, keys, opened.page_size * opened.page_count)
@@ -246,10 +237,10 @@ def _contents(environment: lmdb.Environment, size: int) -> Contents:
 
 
 @snapshot.command("restore")
-@WORDS
+@ARGS
 @click.option("--name", default="default", help="name of the member")
-@click.option("--data-dir", default="", help="directory to make (<name>.esker)")
-@click.option("--wal-dir", default="", help="directory of its log")
+@click.option("--data-dir", default="", help="data directory to create (<name>.esker)")
+@click.option("--wal-dir", default="", help="WAL directory")
 @click.option("--initial-cluster", default="default=http://localhost:2380", help="name=url,...")
 @click.option("--initial-cluster-token", default="etcd-cluster", help="token of the new cluster")
 @click.option(
@@ -258,27 +249,26 @@ def _contents(environment: lmdb.Environment, size: int) -> Contents:
 @click.option("--skip-hash-check", is_flag=True, help="accept a file without a checksum")
 @click.option("--bump-revision", type=click.IntRange(0), default=0, help="increase the revision")
 @click.option(
-    "--mark-compacted", is_flag=True, help="compact all old revisions (needed by --bump-revision)"
+    "--mark-compacted", is_flag=True, help="compact all old revisions (required by --bump-revision)"
 )
 def restore(
     *,
-    words: Sequence[str],
+    args: Sequence[str],
     data_dir: str,
     skip_hash_check: bool,
     mark_compacted: bool,
     **flags: Any,
 ) -> None:
-    """Create the data directory of one member of a new cluster: snapshot restore <filename>.
+    """Create the data directory for one member of a new cluster: snapshot restore <filename>.
 
-    Run this command once for each member, with the same file, --initial-cluster and
-    --initial-cluster-token. The file may be a snapshot of etcd, or the file member/snap/db of an
-    etcd that was stopped. The latter has no checksum, so it needs --skip-hash-check.
+    Run it once per member, with the same file, --initial-cluster and --initial-cluster-token. The
+    file can also be an etcd snapshot, or member/snap/db from a stopped etcd. The latter has no
+    checksum, so it needs --skip-hash-check.
     """
-    path = only_word(words, "snapshot restore expects one argument")
+    path = single_arg(args, "snapshot restore expects one argument")
     if mark_compacted != (flags["bump_revision"] > 0):
         fail("--mark-compacted required if --revision-bump > 0", BAD_ARGUMENTS)
-    # This command writes the files that a server reads. So it needs the server's code for these
-    # files, but no running server.
+    # Imported lazily: most commands need none of the server's storage code.
     from esker.node.storage.restore import BUILDING, RestoreError, restore_snapshot
 
     data_dir = data_dir or f"{flags['name']}.esker"
@@ -298,16 +288,15 @@ def restore(
 
 
 @snapshot.command("convert")
-@WORDS
-def convert(words: Sequence[str]) -> None:
-    """Convert a snapshot of etcd to a snapshot of esker, or the other way round: snapshot convert
-    <filename> <new filename>.
+@ARGS
+def convert(args: Sequence[str]) -> None:
+    """Convert between etcd and esker snapshots: snapshot convert <filename> <new filename>.
 
-    Also accepts the file member/snap/db of an etcd that was stopped.
+    Also accepts member/snap/db from a stopped etcd.
     """
-    if len(words) != 2:
+    if len(args) != 2:
         fail("snapshot convert expects two arguments: a snapshot and a new file", BAD_ARGUMENTS)
-    # These functions need the server's code for its files.
+    # Imported lazily: most commands need none of the server's storage code.
     from esker.node.storage.etcd_files.convert import (
         ConversionError,
         append_digest,
@@ -315,14 +304,14 @@ def convert(words: Sequence[str]) -> None:
         to_etcd,
     )
 
-    path, target = words
+    path, target = args
     check_digest(path, required=False)
-    translate, product = (to_esker, "esker") if is_of_etcd(path) else (to_etcd, "etcd")
+    translate, product = (to_esker, "esker") if is_etcd_file(path) else (to_etcd, "etcd")
     try:
-        with _new_file(target) as part:
+        with _atomic_write(target) as part:
             with counting("convert", in_bytes=True) as progress:
                 translate(path, part, progress.advance)
             append_digest(part)
     except (ConversionError, OSError) as error:
         fail(str(error))
-    click.echo(f"Converted {path} to {target}, a snapshot of {product}")
+    click.echo(f"Converted {path} to {target}, an {product} snapshot")

@@ -1,4 +1,4 @@
-"""The text and the JSON of the reports of `eskerctl space`."""
+"""Renders the reports of `eskerctl space`."""
 
 from __future__ import annotations
 
@@ -22,12 +22,12 @@ _PARTS = {
 
 
 def show_report(report: Mapping[str, Any]) -> None:
-    """Print a report, which comes from `json_of` or from a member."""
+    """Print a report from `json_of` or from a member."""
     emit(simple=_report(report), json=lambda: report, fields=_fields(report))
 
 
 def _counted(number: int, noun: str) -> str:
-    """Return a number with its noun.
+    """Format a count with its noun, pluralized as needed.
 
     >>> _counted(1, "key"), _counted(2000, "key")
     ('1 key', '2,000 keys')
@@ -45,22 +45,22 @@ def _report(report: Mapping[str, Any]) -> Iterator[str]:
     yield ""
     first, last = report["first_revision"], report["last_revision"]
     compacted = report["compact_revision"]
-    state = f"The last compaction was at {compacted}." if compacted else "It was never compacted."
-    yield f"The history has the revisions {first} to {last}. {state}"
-    yield f"A compaction makes about {human_bytes(report['compaction_frees'])} free for new data."
+    state = f"Last compacted at revision {compacted}." if compacted else "It was never compacted."
+    yield f"The history spans revisions {first} to {last}. {state}"
+    yield f"Compaction would free about {human_bytes(report['compaction_frees'])} for new data."
     returned = human_bytes(report["defragmentation_frees"])
-    yield f"A defragmentation after it returns about {returned} to the disk."
+    yield f"Defragmenting afterwards would reclaim about {returned} of disk space."
     yield ""
     if not report["findings"]:
-        yield "Nothing unusual was found."
+        yield "Nothing unusual found."
     for finding in report["findings"]:
         yield f"* {finding['text']}"
         yield f"  {finding['remedy']}"
     yield ""
-    yield "The largest prefixes (size, revisions, keys):"
+    yield "Largest prefixes (size, revisions, keys):"
     yield from _tree(report["tree"], report["tree"]["size"] * 0.02, 1)
     yield ""
-    yield "The largest histories of single keys (size, revisions):"
+    yield "Keys with the largest history (size, revisions):"
     for key in report["top_keys"]:
         yield f"  {human_bytes(key['size']):>8} {key['revisions']:>9,}  {key['key']}"
 
@@ -97,4 +97,4 @@ def _steps(report: KeyReport) -> Iterator[str]:
         yield f"revision {step.revision}: {step.kind}, {human_bytes(step.size)}{lease}"
         yield from (f"    {line}" for line in step.difference)
     if report.same_lease:
-        yield f"The holder of the lease also has these keys: {', '.join(report.same_lease)}"
+        yield f"Other keys on the same lease: {', '.join(report.same_lease)}"

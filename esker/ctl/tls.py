@@ -1,6 +1,4 @@
-"""The TLS settings of a client. An error of a file or of a handshake becomes a text that names its
-cause.
-"""
+"""Client TLS setup, with readable errors for bad files and failed handshakes."""
 
 from __future__ import annotations
 
@@ -11,11 +9,11 @@ from esker.node.net.tls_trust import configure_trust
 
 
 class BadFile(Exception):
-    """Raised when a file with certificates or a key cannot be used."""
+    """A certificate or key file is unusable."""
 
 
 class Files(NamedTuple):
-    """The paths of the files for TLS. A path is empty if there is no such file."""
+    """Paths of the TLS files; empty if not set."""
 
     ca: str = ""
     cert: str = ""
@@ -23,12 +21,10 @@ class Files(NamedTuple):
 
 
 def make_context(files: Files, *, skip_verify: bool) -> ssl.SSLContext:
-    """Read the files, and return the context for all connections. Raises BadFile if a file is
-    missing or has the wrong content.
-    """
+    """Build the TLS context. Raises BadFile if a file is missing or invalid."""
     if bool(files.cert) != bool(files.key):
         raise BadFile(
-            "a client certificate needs its key, and a key its certificate: "
+            "a client certificate and its key must be given together: "
             f"only {files.cert or files.key} is given"
         )
     for path in filter(None, files):
@@ -37,7 +33,7 @@ def make_context(files: Files, *, skip_verify: bool) -> ssl.SSLContext:
     try:
         configure_trust(context, files.ca)
     except ssl.SSLError as error:
-        raise BadFile(f"{files.ca} has no certificate in the PEM format") from error
+        raise BadFile(f"{files.ca} contains no PEM certificate") from error
     if skip_verify:
         context.check_hostname = False
         context.verify_mode = ssl.CERT_NONE
@@ -62,37 +58,37 @@ def _load_pair(context: ssl.SSLContext, files: Files) -> None:
         context.load_cert_chain(files.cert, files.key, no_password)
     except ssl.SSLError as error:
         if error.reason == "KEY_VALUES_MISMATCH":
-            text = f"the key in {files.key} does not belong to the certificate in {files.cert}"
+            text = f"the key in {files.key} does not match the certificate in {files.cert}"
         else:
-            text = f"{files.cert} or {files.key} is not in the PEM format"
+            text = f"{files.cert} or {files.key} is not in PEM format"
         raise BadFile(text) from error
 
 
-NEEDS_CERTIFICATE = "the server requires a valid client certificate (--cert and --key)"
-REFUSES_CERTIFICATE = "the server does not accept the client certificate"
+CERTIFICATE_REQUIRED = "the server requires a valid client certificate (--cert and --key)"
+CERTIFICATE_REJECTED = "the server rejected the client certificate"
 _ALERTS = {
-    "TLSV13_ALERT_CERTIFICATE_REQUIRED": NEEDS_CERTIFICATE,
-    "SSLV3_ALERT_BAD_CERTIFICATE": NEEDS_CERTIFICATE,
-    "SSLV3_ALERT_HANDSHAKE_FAILURE": NEEDS_CERTIFICATE,
-    "TLSV1_ALERT_UNKNOWN_CA": f"{REFUSES_CERTIFICATE}: it does not trust the certificate's CA",
-    "SSLV3_ALERT_CERTIFICATE_EXPIRED": f"{REFUSES_CERTIFICATE}: it has expired",
-    "SSLV3_ALERT_CERTIFICATE_REVOKED": f"{REFUSES_CERTIFICATE}: it was revoked",
+    "TLSV13_ALERT_CERTIFICATE_REQUIRED": CERTIFICATE_REQUIRED,
+    "SSLV3_ALERT_BAD_CERTIFICATE": CERTIFICATE_REQUIRED,
+    "SSLV3_ALERT_HANDSHAKE_FAILURE": CERTIFICATE_REQUIRED,
+    "TLSV1_ALERT_UNKNOWN_CA": f"{CERTIFICATE_REJECTED}: it does not trust the certificate's CA",
+    "SSLV3_ALERT_CERTIFICATE_EXPIRED": f"{CERTIFICATE_REJECTED}: it has expired",
+    "SSLV3_ALERT_CERTIFICATE_REVOKED": f"{CERTIFICATE_REJECTED}: it was revoked",
     "WRONG_VERSION_NUMBER": "the server does not use TLS (try http://)",
     "RECORD_LAYER_FAILURE": "the server does not use TLS (try http://)",
 }
 
 
 CLOSED = "the server closed the connection, perhaps because of the client certificate"
-"""A server that refuses the certificate sends an alert and closes the connection. If the client
-still writes its request at that moment, it does not receive the alert.
+"""A server that rejects the certificate sends an alert and closes the connection. A client that is
+still writing its request at that point never sees the alert.
 """
 
 
-def explained(error: ssl.SSLError | ConnectionError) -> str:
-    """Return the reason why a secure connection failed."""
+def describe_error(error: ssl.SSLError | ConnectionError) -> str:
+    """Explain why a TLS connection failed."""
     if isinstance(error, ssl.SSLEOFError | ConnectionError):
         return CLOSED
     if isinstance(error, ssl.SSLCertVerificationError):
-        text = f"the certificate of the server is not valid: {error.verify_message}"
-        return f"{text} (--cacert names the CA)" if "issuer" in text or "self" in text else text
+        text = f"the server's certificate is not valid: {error.verify_message}"
+        return f"{text} (pass the CA with --cacert)" if "issuer" in text or "self" in text else text
     return _ALERTS.get(error.reason or "", str(error.reason or error))

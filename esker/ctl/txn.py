@@ -1,9 +1,10 @@
-"""The command `txn`: compares keys, and reads or changes keys in the same step.
+"""`txn`: compare keys and atomically read or change them.
 
-It reads three lists from standard input: the comparisons, the requests for success, and the
-requests for failure. An empty line ends each list:
+Standard input holds three lists, each ended by a blank line: the comparisons, the success requests
+and the failure requests.
 
-    value("color") = "red" mod("color") > "0"
+    value("color") = "red"
+    mod("color") > "0"
 
     put color "dark red"
 
@@ -22,8 +23,8 @@ import click
 
 from esker.ctl import kv
 from esker.ctl.client import b64
-from esker.ctl.options import BAD_INPUT, WORDS, Command, client, fail, no_words
-from esker.ctl.output import ESCAPES, Field, emit, header_fields, numbered
+from esker.ctl.options import ARGS, BAD_INPUT, Command, fail, new_client, require_no_args
+from esker.ctl.output import ESCAPES, Field, emit, header_fields, with_numbers
 
 TARGETS = {
     "ver": ("VERSION", "version"),
@@ -40,17 +41,15 @@ RESULTS = {"=": "EQUAL", "!=": "NOT_EQUAL", ">": "GREATER", "<": "LESS"}
 
 _QUOTED = r'"((?:[^"\\]|\\.)*)"'
 _COMPARE = re.compile(rf"\s*(\w+)\s*\(\s*{_QUOTED}\s*\)\s*(=|!=|<|>)\s*{_QUOTED}\s*")
-_WORD = re.compile(rf"{_QUOTED}|'([^']*)'|(\S+)")
+_ARGUMENT = re.compile(rf"{_QUOTED}|'([^']*)'|(\S+)")
 _ESCAPE = re.compile(rb"\\(x[0-9a-fA-F]{2}|u[0-9a-fA-F]{4}|[0-7]{3}|.)", re.DOTALL)
-_LETTERS = {escape[1:].encode(): mark.encode() for mark, escape in ESCAPES.items()}
+_UNESCAPES = {escape[1:].encode(): char.encode() for char, escape in ESCAPES.items()}
 
 
-def unquoted(text: str) -> bytes:
-    """Return the bytes of a double-quoted word with Go's escapes. `text` is the word without its
-    quotes.
-    """
+def unquote(text: str) -> bytes:
+    """Decode Go's escapes in the contents of a double-quoted string."""
 
-    def plain(match: re.Match[bytes]) -> bytes:
+    def unescape(match: re.Match[bytes]) -> bytes:
         escape = match[1]
         if escape[:1] == b"x":
             return bytes([int(escape[1:], 16)])
@@ -58,9 +57,9 @@ def unquoted(text: str) -> bytes:
             return chr(int(escape[1:], 16)).encode("utf-8", "replace")
         if escape.isdigit() and len(escape) == 3:
             return bytes([int(escape, 8) & 0xFF])
-        return _LETTERS.get(escape, escape)
+        return _UNESCAPES.get(escape, escape)
 
-    return _ESCAPE.sub(plain, text.encode("utf-8", "surrogateescape"))
+    return _ESCAPE.sub(unescape, text.encode("utf-8", "surrogateescape"))
 
 
 def parse_compare(line: str) -> dict[str, Any]:
@@ -70,8 +69,8 @@ def parse_compare(line: str) -> dict[str, Any]:
         fail(f"malformed comparison: {line}", BAD_INPUT)
     if match[1] not in TARGETS:
         fail(f"malformed comparison: {line} (unknown target {match[1]})", BAD_INPUT)
-    target, member = TARGETS[match[1]]
-    key, operand = unquoted(match[2]), unquoted(match[4])
+    target, field = TARGETS[match[1]]
+    key, operand = unquote(match[2]), unquote(match[4])
     value: object
     if target == "VALUE":
         value = b64(operand)
@@ -80,7 +79,7 @@ def parse_compare(line: str) -> dict[str, Any]:
             value = int(operand, 16 if target == "LEASE" else 10)
         except ValueError:
             fail(f"invalid txn compare request: {line}", BAD_INPUT)
-    return {"key": b64(key), "target": target, "result": RESULTS[match[3]], member: value}
+    return {"key": b64(key), "target": target, "result": RESULTS[match[3]], field: value}
 
 
 _REQUESTS: dict[str, tuple[click.Command, Callable[..., dict[str, Any]], str]] = {
@@ -91,31 +90,31 @@ _REQUESTS: dict[str, tuple[click.Command, Callable[..., dict[str, Any]], str]] =
 
 
 def parse_request(line: str) -> dict[str, Any]:
-    """Parse a request: get, put or del, with the flags of the command of this name."""
-    words = [_argument(match) for match in _WORD.finditer(line)]
-    if len(words) < 2:
+    """Parse a get, put or del request, which takes the same flags as the command."""
+    args = [_argument(match) for match in _ARGUMENT.finditer(line)]
+    if len(args) < 2:
         fail(f"invalid txn compare request: {line}", BAD_INPUT)
-    if words[0] not in _REQUESTS:
+    if args[0] not in _REQUESTS:
         fail(f"invalid txn request: {line}", BAD_INPUT)
-    name, *words = words
-    command, body, member = _REQUESTS[name]
+    name, *args = args
+    command, body, field = _REQUESTS[name]
     try:
-        ctx = command.make_context(name, words, parent=click.get_current_context())
+        ctx = command.make_context(name, args, parent=click.get_current_context())
     except click.UsageError as error:
         fail(f"invalid txn request: {line} ({error.format_message()})", BAD_INPUT)
     with ctx:
-        return {member: body(**ctx.params)}
+        return {field: body(**ctx.params)}
 
 
 def _argument(match: re.Match[str]) -> str:
     if match[1] is not None:
-        return unquoted(match[1]).decode("utf-8", "surrogateescape")
+        return unquote(match[1]).decode("utf-8", "surrogateescape")
     return match[2] if match[2] is not None else match[3]
 
 
-def _section(title: str) -> Iterator[str]:
-    """Yield the lines of one list, which ends with an empty line. If the input ends before that,
-    the command fails. Otherwise it might send a transaction in which requests are missing.
+def _read_section(title: str) -> Iterator[str]:
+    """Yield lines up to the next blank one. An early EOF is an error, so that truncated input
+    cannot send a partial transaction.
     """
     if title:
         click.echo(title)
@@ -129,62 +128,62 @@ def _section(title: str) -> Iterator[str]:
 
 
 @click.command("txn", cls=Command)
-@WORDS
+@ARGS
 @click.option("-i", "--interactive", is_flag=True, help="print a prompt for each list")
-def txn(words: Sequence[str], interactive: bool) -> None:
-    """Compare keys, and read or change keys in the same step.
+def txn(args: Sequence[str], interactive: bool) -> None:
+    """Compare keys and atomically read or change them.
 
-    The command reads three lists from standard input: the comparisons, the requests for success,
-    and the requests for failure. An empty line ends each list.
+    Reads three lists from standard input, each ended by a blank line: the comparisons, the success
+    requests and the failure requests.
     """
-    no_words(words, "txn command does not accept argument")
-    caller = client(table=False)
+    require_no_args(args, "txn command does not accept argument")
+    client = new_client(table=False)
     titles = ("compares:", "success requests (get, put, del):", "failure requests (get, put, del):")
     compares, success, failure = titles if interactive else ("", "", "")
     body = {
-        "compare": [parse_compare(line) for line in _section(compares)],
-        "success": [parse_request(line) for line in _section(success)],
-        "failure": [parse_request(line) for line in _section(failure)],
+        "compare": [parse_compare(line) for line in _read_section(compares)],
+        "success": [parse_request(line) for line in _read_section(success)],
+        "failure": [parse_request(line) for line in _read_section(failure)],
     }
-    answer = caller.call("kv/txn", body)
+    response = client.call("kv/txn", body)
     emit(
-        simple=txn_lines(answer),
-        json=lambda: _as_etcdctl(numbered(answer)),
-        fields=txn_fields(answer),
-        protobuf=("TxnResponse", answer),
+        simple=txn_lines(response),
+        json=lambda: _as_etcdctl(with_numbers(response)),
+        fields=txn_fields(response),
+        protobuf=("TxnResponse", response),
     )
 
 
-def _as_etcdctl(answer: Mapping[str, Any]) -> dict[str, Any]:
-    """Wrap each response of a transaction in an object `Response`, as etcdctl does."""
-    if "responses" not in answer:
-        return dict(answer)
-    return {**answer, "responses": [{"Response": item} for item in answer["responses"]]}
+def _as_etcdctl(response: Mapping[str, Any]) -> dict[str, Any]:
+    """Wrap each of a transaction's responses in a `Response` object, as etcdctl does."""
+    if "responses" not in response:
+        return dict(response)
+    return {**response, "responses": [{"Response": item} for item in response["responses"]]}
 
 
-def txn_lines(answer: Mapping[str, Any]) -> Iterator[bytes]:
-    yield b"SUCCESS" if answer.get("succeeded") else b"FAILURE"
-    for item in answer.get("responses", []):
+def txn_lines(response: Mapping[str, Any]) -> Iterator[bytes]:
+    yield b"SUCCESS" if response.get("succeeded") else b"FAILURE"
+    for item in response.get("responses", []):
         yield b""
-        for name, response in item.items():
+        for name, result in item.items():
             match name:
                 case "response_put":
-                    yield from kv.put_lines(response)
+                    yield from kv.put_lines(result)
                 case "response_range":
-                    yield from kv.get_lines(response)
+                    yield from kv.get_lines(result)
                 case "response_delete_range":
-                    yield from kv.delete_lines(response)
+                    yield from kv.delete_lines(result)
 
 
-def txn_fields(answer: Mapping[str, Any]) -> Iterator[Field]:
-    yield from header_fields(answer)
-    yield "Succeeded", answer.get("succeeded", False)
-    for item in answer.get("responses", []):
-        for name, response in item.items():
+def txn_fields(response: Mapping[str, Any]) -> Iterator[Field]:
+    yield from header_fields(response)
+    yield "Succeeded", response.get("succeeded", False)
+    for item in response.get("responses", []):
+        for name, result in item.items():
             match name:
                 case "response_put":
-                    yield from kv.put_fields(response)
+                    yield from kv.put_fields(result)
                 case "response_range":
-                    yield from kv.get_fields(response)
+                    yield from kv.get_fields(result)
                 case "response_delete_range":
-                    yield from kv.delete_fields(response)
+                    yield from kv.delete_fields(result)

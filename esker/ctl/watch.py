@@ -1,7 +1,6 @@
-"""The command `watch`: shows events as they happen, or runs a command for each event.
+"""`watch`: print events as they happen, or run a command for each one.
 
-An event is a change of a key. With -i, the command reads lines from standard input and handles
-several watches at once.
+With -i, it reads commands from standard input and runs several watches concurrently.
 """
 
 from __future__ import annotations
@@ -20,68 +19,68 @@ import click
 from esker.ctl.client import CallError, Client, b64, unb64
 from esker.ctl.kv import PREFIX, PREV_KV, pair_lines, prefix_end
 from esker.ctl.options import (
+    ARGS,
     BAD_ARGUMENTS,
     BAD_INPUT,
     ERROR,
     INTERRUPTED,
-    WORDS,
     Command,
-    client,
-    endless,
     fail,
     from_environment,
+    new_client,
     setting,
+    until_interrupted,
 )
-from esker.ctl.output import Bare, Field, emit, header_fields, numbered, pair_fields, quoted
-from esker.ctl.watching import Canceled, Watching
+from esker.ctl.output import Bare, Field, emit, header_fields, pair_fields, quoted, with_numbers
+from esker.ctl.resumable import Canceled, ResumableWatch
 
 _EXEC = "eskerctl.exec"
 
 
 class WatchCommand(Command):
-    """Keeps the words after `--` apart: they are the command to run, not arguments of the watch."""
+    """Splits off the arguments after `--`, which are the command to run for each event."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         if "--" in args:
-            cut = args.index("--")
-            args, ctx.meta[_EXEC] = args[:cut], args[cut + 1 :]
+            separator = args.index("--")
+            args, ctx.meta[_EXEC] = args[:separator], args[separator + 1 :]
         return super().parse_args(ctx, args)
 
 
 class BadWatch(Exception):
-    """Raised when the arguments do not describe a valid watch."""
+    """The arguments do not describe a valid watch."""
 
 
 class CommandFailed(Exception):
-    """Raised when the command for an event has failed. This ends the watch."""
+    """The command run for an event failed, which ends the watch."""
 
 
 @click.command("watch", cls=WatchCommand)
-@WORDS
+@ARGS
 @click.option("-i", "--interactive", is_flag=True, help="read `watch ...` and `progress` lines")
 @PREFIX
 @click.option("--rev", default=0, help="start at this revision")
 @PREV_KV
-@click.option("--progress-notify", is_flag=True, help="show the revision reached while idle")
+@click.option("--progress-notify", is_flag=True, help="report the current revision while idle")
 @click.pass_context
-@endless
+@until_interrupted
 def watch(ctx: click.Context, interactive: bool, **options: Any) -> None:
-    """Show changes: watch <key> [range_end] [-- command arg ...].
+    """Watch for changes: watch <key> [range_end] [-- command arg ...].
 
     The command runs for each event, with ETCD_WATCH_REVISION, ETCD_WATCH_EVENT_TYPE, ETCD_WATCH_KEY
     and ETCD_WATCH_VALUE in its environment. Without arguments, ETCDCTL_WATCH_KEY and
     ETCDCTL_WATCH_RANGE_END select the keys.
     """
-    caller = client(patient=True, table=False)
+    client = new_client(no_deadline=True, table=False)
     if interactive:
-        _interactive(ctx, caller)
+        _interactive(ctx, client)
     command = ctx.meta.get(_EXEC)
     try:
         request = watch_request(command=command, **options)
     except BadWatch as error:
         fail(str(error), BAD_ARGUMENTS)
     try:
-        _follow(Watching(caller, request, setting("command_timeout", 5.0)), command or ())
+        _follow(ResumableWatch(client, request, setting("command_timeout", 5.0)), command or ())
     except Canceled:
         fail("watch is canceled by the server", INTERRUPTED)
     except CommandFailed:
@@ -89,21 +88,22 @@ def watch(ctx: click.Context, interactive: bool, **options: Any) -> None:
 
 
 def watch_request(
-    *, words: Sequence[str], prefix: bool, rev: int, command: Sequence[str] | None, **flags: bool
+    *, args: Sequence[str], prefix: bool, rev: int, command: Sequence[str] | None, **flags: bool
 ) -> dict[str, Any]:
-    """Make the request for a watch from flags, arguments and environment. Raise BadWatch if they
-    are invalid. `flags` are `prev_kv` and `progress_notify`, which the request has, too.
+    """Build a watch request from the arguments and the environment, or raise BadWatch.
+
+    `flags` (`prev_kv` and `progress_notify`) are copied into the request.
     """
     if command is not None and not command:
         raise BadWatch("bad number of arguments (found separator --, but no commands)")
-    key_range = [os.fsencode(word) for word in words]
+    key_range = [os.fsencode(arg) for arg in args]
     given, end = from_environment("watch_key"), from_environment("watch_range_end")
     if end and not given:
         raise BadWatch(f"ETCDCTL_WATCH_KEY is empty but got ETCDCTL_WATCH_RANGE_END={quoted(end)}")
     if given:
-        if words:
+        if args:
             raise BadWatch("bad number of arguments (found conflicting environment key)")
-        key_range = [os.fsencode(word) for word in (given, end) if word]
+        key_range = [os.fsencode(arg) for arg in (given, end) if arg]
     if not 1 <= len(key_range) <= 2:
         raise BadWatch("bad number of arguments")
     if prefix and len(key_range) == 2:
@@ -114,12 +114,10 @@ def watch_request(
     return {"key": b64(key), "range_end": b64(end_key), "start_revision": rev, **flags}
 
 
-def _follow(watching: Watching, command: Sequence[str]) -> None:
-    """Show the events of a watch until a member ends it or a command fails. Print the reason,
-    and raise Canceled or CommandFailed.
-    """
+def _follow(resumable: ResumableWatch, command: Sequence[str]) -> None:
+    """Print a watch's events until it raises Canceled or CommandFailed; print the reason too."""
     try:
-        for response in watching:
+        for response in resumable:
             with _OUTPUT:
                 show(response)
             for event in response.get("events", []):
@@ -132,7 +130,7 @@ def _follow(watching: Watching, command: Sequence[str]) -> None:
 
 
 _OUTPUT = threading.Lock()
-"""Held while output is printed, so that several watches do not mix their output."""
+"""Keeps concurrent watches from interleaving their output."""
 
 
 # Output
@@ -151,13 +149,13 @@ def show(response: Mapping[str, Any]) -> None:
 
 
 def as_json(response: Mapping[str, Any]) -> dict[str, Any]:
-    """Return a watch response with the names that etcdctl uses."""
+    """Return a watch response with etcdctl's field names."""
     events = [
-        numbered(event) | ({"type": 1} if "type" in event else {})
+        with_numbers(event) | ({"type": 1} if "type" in event else {})
         for event in response.get("events", [])
     ]
     return {
-        "Header": numbered(response["header"]),
+        "Header": with_numbers(response["header"]),
         "Events": events,
         "CompactRevision": int(response.get("compact_revision", 0)),
         "Canceled": response.get("canceled", False),
@@ -181,13 +179,11 @@ def _fields(response: Mapping[str, Any]) -> Iterator[Field]:
         yield from pair_fields(event["kv"])
 
 
-# The command of each event
+# Running a command per event
 
 
 def _execute(command: Sequence[str], response: Mapping[str, Any], event: Mapping[str, Any]) -> None:
-    """Run the command for an event. If the command fails, raise CommandFailed, which ends the
-    watch.
-    """
+    """Run the command for one event. Raises CommandFailed."""
     if not command:
         return
     if shutil.which(command[0]) is None:
@@ -198,15 +194,13 @@ def _execute(command: Sequence[str], response: Mapping[str, Any], event: Mapping
         if code == 0:
             return
         problem = f"exit status {code}" if code > 0 else f"signal: {-code}"
-    words = " ".join(map(quoted, command))
-    click.echo(f"command [{words}] error ({problem})", err=True)
+    args = " ".join(map(quoted, command))
+    click.echo(f"command [{args}] error ({problem})", err=True)
     raise CommandFailed(problem)
 
 
 def environment(response: Mapping[str, Any], event: Mapping[str, Any]) -> dict[str, str]:
-    """Return the environment for the command of an event. The type, the key and the value are
-    quoted.
-    """
+    """Return the environment for an event's command. The type, key and value are quoted."""
     return {
         **os.environ,
         "ETCD_WATCH_REVISION": str(response["header"]["revision"]),
@@ -216,28 +210,28 @@ def environment(response: Mapping[str, Any], event: Mapping[str, Any]) -> dict[s
     }
 
 
-# Several watches
+# Interactive mode
 
 
 class _Session:
-    """The watches that were started with `watch -i`. Each watch has its own thread."""
+    """The watches started by `watch -i`, each in its own thread."""
 
-    def __init__(self, ctx: click.Context, caller: Client) -> None:
+    def __init__(self, ctx: click.Context, client: Client) -> None:
         self._ctx = ctx
-        self._client = caller
-        self._running: list[Watching] = []
+        self._client = client
+        self._running: list[ResumableWatch] = []
 
-    def obey(self, line: str) -> None:
+    def execute(self, line: str) -> None:
         """Execute one line: `watch [flags] key [range_end] [-- command arg ...]` or `progress`."""
         try:
-            words = shlex.split(line)
+            args = shlex.split(line)
         except ValueError as error:
             _invalid(f" {line} ({error})")
             return
-        match words:
+        match args:
             case ["progress"]:
-                for watching in list(self._running):
-                    watching.ask_progress()
+                for resumable in list(self._running):
+                    resumable.request_progress()
             case ["watch"]:
                 _invalid(f" {line} (command type or key is not provided)")
             case ["watch", *arguments]:
@@ -247,8 +241,8 @@ class _Session:
             case _:
                 _invalid(f" {line} (only support watch)")
 
-    def _start(self, line: str, words: list[str]) -> None:
-        with watch.make_context("watch", words, parent=self._ctx) as given:
+    def _start(self, line: str, args: list[str]) -> None:
+        with watch.make_context("watch", args, parent=self._ctx) as given:
             command = given.meta.pop(_EXEC, None)
             options = {name: value for name, value in given.params.items() if name != "interactive"}
         try:
@@ -256,30 +250,30 @@ class _Session:
         except BadWatch as error:
             _invalid(f" {line} ({error})")
             return
-        watching = Watching(self._client, request, None)
-        self._running.append(watching)
-        thread = threading.Thread(target=self._run, args=(watching, command or ()), daemon=True)
+        resumable = ResumableWatch(self._client, request, None)
+        self._running.append(resumable)
+        thread = threading.Thread(target=self._run, args=(resumable, command or ()), daemon=True)
         thread.start()
 
-    def _run(self, watching: Watching, command: Sequence[str]) -> None:
-        """Run one watch. When it ends, the other watches go on."""
+    def _run(self, resumable: ResumableWatch, command: Sequence[str]) -> None:
+        """Run one watch. The others continue when it ends."""
         with self._ctx.scope(cleanup=False):
             try:
-                _follow(watching, command)
+                _follow(resumable, command)
             except CallError as error:
                 click.echo(f"Error: {error}", err=True)
             except (Canceled, CommandFailed):
                 return
             finally:
-                self._running.remove(watching)
+                self._running.remove(resumable)
 
 
 def _invalid(text: str) -> None:
     click.echo(f"Invalid command{text}", err=True)
 
 
-def _interactive(ctx: click.Context, caller: Client) -> None:
-    session = _Session(ctx, caller)
+def _interactive(ctx: click.Context, client: Client) -> None:
+    session = _Session(ctx, client)
     for line in iter(sys.stdin.readline, ""):
-        session.obey(line.rstrip("\n"))
+        session.execute(line.rstrip("\n"))
     fail("error reading watch request line: EOF", BAD_INPUT)

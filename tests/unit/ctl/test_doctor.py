@@ -41,7 +41,7 @@ class BusyMembers:
         value = 2 * revision + (url == self.damaged)
         return {**header, **named, "hash": value, "compact_revision": self.compacted}
 
-    def page(self, path: str, _url: str) -> bytes:
+    def get_page(self, path: str, _url: str) -> bytes:
         if path == "/version":
             return b'{"esker":"1"}' if self.is_esker else b"{}"
         return b"etcd_server_quota_backend_bytes %d" % self.quota

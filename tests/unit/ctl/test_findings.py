@@ -22,7 +22,7 @@ HEALTHY = MemberFacts(
     size=GIB // 10,
     in_use=GIB // 10,
     quota=2 * GIB,
-    sync_seconds=0.004,
+    fsync_p99_seconds=0.004,
 )
 
 

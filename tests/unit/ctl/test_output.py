@@ -8,7 +8,7 @@ import pytest
 from esker.ctl.__main__ import run
 from esker.ctl.options import BAD_ARGUMENTS, Command, Duration, _plain_booleans, setting
 from esker.ctl.output import (
-    drawn,
+    render_table,
     field_lines,
     human_seconds,
     numbered,
@@ -57,7 +57,7 @@ def test_durations_are_printed_as_in_go(seconds: float, text: str) -> None:
 
 
 def test_tables_are_drawn_as_in_etcdctl() -> None:
-    table = drawn(("ID", "STATUS"), [("8e9e05c52164694d", "started"), ("1", True)])
+    table = render_table(("ID", "STATUS"), [("8e9e05c52164694d", "started"), ("1", True)])
     assert table.splitlines() == [
         "+------------------+---------+",
         "|        ID        | STATUS  |",

@@ -9,7 +9,7 @@ import pytest
 
 from esker.ctl.__main__ import run
 from esker.ctl.client import CallError, Client
-from esker.ctl.quota import bytes_of
+from esker.ctl.quota import parse_size
 
 Captured = pytest.CaptureFixture[str]
 HEADER = {"cluster_id": "7", "member_id": "9", "revision": "3", "raft_term": "2"}
@@ -87,7 +87,7 @@ def test_output(
     ],
 )
 def test_sizes(size: str, count: int) -> None:
-    assert bytes_of(size) == count
+    assert parse_size(size) == count
 
 
 @pytest.mark.parametrize(

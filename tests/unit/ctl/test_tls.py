@@ -14,8 +14,8 @@ from esker.ctl.__main__ import run
 from esker.ctl.client import Client, Settings, Unreachable
 from esker.ctl.tls import (
     CLOSED,
-    NEEDS_CERTIFICATE,
-    REFUSES_CERTIFICATE,
+    CERTIFICATE_REQUIRED,
+    CERTIFICATE_REJECTED,
     BadFile,
     Files,
     make_context,
@@ -93,7 +93,7 @@ def test_the_server_wants_a_certificate(
     serve: Serve, authority: Authority, newest: ssl.TLSVersion
 ) -> None:
     endpoint = serve(ask=True, newest=newest)
-    assert failure(endpoint, files(authority)).endswith((f"{NEEDS_CERTIFICATE})", f"{CLOSED})"))
+    assert failure(endpoint, files(authority)).endswith((f"{CERTIFICATE_REQUIRED})", f"{CLOSED})"))
 
 
 def test_the_certificate_of_another_authority(
@@ -101,7 +101,7 @@ def test_the_certificate_of_another_authority(
 ) -> None:
     stranger = files(Authority(tmp_path / "other", "stranger"), "client")
     told = failure(serve(ask=True), stranger._replace(ca=str(authority.certificate)))
-    assert REFUSES_CERTIFICATE in told or CLOSED in told
+    assert CERTIFICATE_REJECTED in told or CLOSED in told
     told = failure(serve(), stranger)
     assert "the certificate of the server is not valid" in told
     assert "--cacert names the CA" in told

@@ -10,7 +10,7 @@ import pytest
 
 from esker.ctl.kv import prefix_end
 from esker.ctl.options import Failure
-from esker.ctl.txn import parse_compare, parse_request, txn, unquoted
+from esker.ctl.txn import parse_compare, parse_request, txn, unquote
 
 
 def b64(text: bytes) -> str:
@@ -29,7 +29,7 @@ UNQUOTED = [
 
 @pytest.mark.parametrize(("text", "data"), UNQUOTED)
 def test_unquoted(text: str, data: bytes) -> None:
-    assert unquoted(text) == data
+    assert unquote(text) == data
 
 
 COMPARES: list[tuple[str, dict[str, Any]]] = [

@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from esker.ctl import client as client_module
-from esker.ctl.client import CallError, Unreachable, lasting
-from esker.ctl.watching import COMPACTED, Canceled, Watching
+from esker.ctl.client import CallError, Unreachable, stream_with_retry
+from esker.ctl.watching import COMPACTED, Canceled, ResumableWatch
 
 Message = Mapping[str, Any]
 BROKEN = Unreachable(["gone"])
@@ -45,7 +45,7 @@ class ScriptedClient:
         self.forgotten: list[str] = []
 
     def open(
-        self, path: str, bodies: Sequence[Message], endpoint: str, first_seconds: float | None
+        self, path: str, bodies: Sequence[Message], endpoint: str, first_timeout: float | None
     ) -> Any:
         self.asked.append((endpoint, list(bodies)))
         messages = self.streams.pop(0)
@@ -53,7 +53,7 @@ class ScriptedClient:
             raise messages[0]
         return ScriptedStream(messages)
 
-    def forgets(self, message: str) -> bool:
+    def invalidate_token(self, message: str) -> bool:
         if "invalid auth token" not in message:
             return False
         self.forgotten.append(message)
@@ -91,11 +91,11 @@ def _no_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(client_module, "RETRY_SECONDS", (0.0, 0.0))
 
 
-def watching(scripted: ScriptedClient, **request: Any) -> Watching:
-    return Watching(scripted, {"key": "YQ==", **request}, None)  # type: ignore[arg-type]
+def watching(scripted: ScriptedClient, **request: Any) -> ResumableWatch:
+    return ResumableWatch(scripted, {"key": "YQ==", **request}, None)  # type: ignore[arg-type]
 
 
-def taken(watch: Watching, number: int) -> list[int]:
+def taken(watch: ResumableWatch, number: int) -> list[int]:
     """The revisions of the next `number` responses."""
     answers = iter(watch)
     return [int(next(answers)["header"]["revision"]) for _ in range(number)]
@@ -135,7 +135,7 @@ def test_a_progress_request_survives_the_compaction_of_the_last_delivered_revisi
         [created(9), canceled(compact_revision="6")], [created(9), event(6), progress(9, -1)]
     )
     watch = watching(scripted, start_revision=6)
-    watch.ask_progress()
+    watch.request_progress()
     assert taken(watch, 2) == [6, 9]
     assert scripted.starts() == [5, 6]
 
@@ -149,7 +149,7 @@ def test_a_progress_request_follows_the_watch_on_a_new_stream() -> None:
     watch = watching(scripted)
     answers = iter(watch)
     next(answers)
-    watch.ask_progress()
+    watch.request_progress()
     revisions = [int(next(answers)["header"]["revision"]) for _ in range(3)]
     assert revisions == [6, 9, 10]
     assert [len(bodies) for _, bodies in scripted.asked] == [1, 2, 1]
@@ -192,7 +192,7 @@ def test_a_repeated_call_waits_for_a_leader(text: str) -> None:
     scripted = ScriptedClient(
         [{"kv": 1}, CallError(text, 500)], [CallError(text, 500)], [{"kv": 2}]
     )
-    answers = lasting(scripted, "election/observe", lambda: [{}])  # type: ignore[arg-type]
+    answers = stream_with_retry(scripted, "election/observe", lambda: [{}])  # type: ignore[arg-type]
     assert [next(answers), next(answers)] == [{"kv": 1}, {"kv": 2}]
     assert [endpoint for endpoint, _ in scripted.asked] == ["one", "two", "one"]
 
@@ -203,7 +203,7 @@ def test_a_repeated_call_survives_the_death_of_its_member(
 ) -> None:
     """The other members have no leader or do not answer, because one has just died."""
     scripted = ScriptedClient(first, [BROKEN], [BROKEN], [{"kv": 1}])
-    answers = lasting(scripted, "election/observe", lambda: [{}])  # type: ignore[arg-type]
+    answers = stream_with_retry(scripted, "election/observe", lambda: [{}])  # type: ignore[arg-type]
     assert next(answers) == {"kv": 1}
 
 
@@ -212,5 +212,5 @@ def test_an_error_of_a_member_ends_a_repeated_call() -> None:
         [CallError("no leader", 503, 14)], [CallError("permission denied", 403, 7)]
     )
     with pytest.raises(CallError, match="permission denied"):
-        list(lasting(scripted, "election/observe", lambda: [{}]))  # type: ignore[arg-type]
+        list(stream_with_retry(scripted, "election/observe", lambda: [{}]))  # type: ignore[arg-type]
     assert len(scripted.asked) == 2
