@@ -1,10 +1,8 @@
-"""Analyses a database in a process of its own. A running member starts it, see
-`node/space/reports.py`.
+"""Runs the analysis as a subprocess of a member (see `node/space/reports.py`).
 
-    python -m esker.analyzer PATH PREFIX        a prefix of keys, in hexadecimal digits
+    python -m esker.analyzer PATH PREFIX        PREFIX is a hex-encoded key prefix
 
-The output has lines of JSON: first some numbers, which are the progress in percent, and then the
-report. An error is a line on stderr.
+Prints JSON lines: progress percentages, then the report. Errors go to stderr.
 """
 
 from __future__ import annotations
@@ -16,21 +14,22 @@ import time
 
 import msgspec
 
-from esker.analyzer.analysis import analyse
+from esker.analyzer.analysis import analyze
 from esker.analyzer.report_json import json_of
 from esker.analyzer.source import SourceError
 
 PAUSE_SECONDS = 0.002
-"""The pause after some rows, if another process needs this core. It is 20 times as long as the
-work between two pauses. A low priority does not help: once the analysis runs, it keeps its core for
-milliseconds, and the slowest puts take twice as long.
+"""How long to sleep after a batch of rows when the core is contended: 20 times the work per batch.
+
+Lowering the priority does not help. Once scheduled, the analysis holds the core for milliseconds,
+which doubles the tail latency of puts.
 """
 
 
 class Pacer:
-    """Prints the progress, and lets the member and its clients go first.
+    """Prints progress and yields the CPU to the member and its clients.
 
-    - `_switches`: how often this process had to leave its core to another process.
+    - `_switches`: involuntary context switches so far.
     """
 
     def __init__(self) -> None:
@@ -50,7 +49,7 @@ class Pacer:
 
 def main(path: str, prefix: str) -> int:
     try:
-        report = analyse(path, bytes.fromhex(prefix), Pacer().advance)
+        report = analyze(path, bytes.fromhex(prefix), Pacer().advance)
     except SourceError as error:
         print(error, file=sys.stderr)
         return 1

@@ -1,14 +1,14 @@
-"""The analysis of a whole database, from its rows to the report.
+"""Analyzes a whole database, from rows to report.
 
-For a large file, two processes share the work. This process reads the older half of the revisions,
-and a second process reads the newer half.
+A large file is split between two processes: this one reads the older half of the revisions and a
+worker reads the newer half.
 
-The memory has room for the histories of `KEYS_MAX` keys. A database with more keys is read several
-times. Each pass counts the keys whose checksums are in one range, and keeps only a summary of them:
+Memory is bounded to the histories of `KEYS_MAX` keys. A database with more keys takes several
+passes, each of which covers one range of key checksums and keeps only a summary:
 
-    checksums of the keys    0 ──── first pass ────┼──── second pass ────┼── ... ── 2**32
+    key checksums    0 ──── first pass ────┼──── second pass ────┼── ... ── 2**32
 
-A key belongs to one pass, so its history is complete, and all sums are exact.
+Each key falls into exactly one pass, so its history is complete and all totals are exact.
 """
 
 from __future__ import annotations
@@ -25,46 +25,44 @@ from esker.analyzer.report import FileFacts, SpaceReport, make_report
 from esker.analyzer.source import Half, SourceError, open_source
 from esker.analyzer.summary import summarize
 
-SHARED_BYTES = 128 << 20
-"""The work for a smaller file is not shared. A second process needs half a second to start and to
-return its result.
+PARALLEL_BYTES_MIN = 128 << 20
+"""Smaller files are read by one process: starting a worker and collecting its result takes 0.5 s.
 """
 
 Progress = Callable[[int, int], object]
-"""Called every few rows with the number of bytes that are analysed, and the number of bytes in the
-database.
-"""
+"""Called every few rows with the bytes analyzed so far and the total."""
 
 
-def analyse(path: str, prefix: bytes, progress: Progress) -> SpaceReport:
-    """Return the report about a file or a data directory. Its tree and its top keys are those below
-    `prefix`.
+def analyze(path: str, prefix: bytes, progress: Progress) -> SpaceReport:
+    """Analyze a file or data directory. The tree and top keys are restricted to `prefix`.
 
-    Raises SourceError if `path` is not a database, or is damaged.
+    Raises SourceError if `path` is not a database or is corrupt.
     """
-    shared = os.path.isfile(path) and os.path.getsize(path) >= SHARED_BYTES and os.cpu_count() != 1
-    read = _read_shared if shared else _read
+    parallel = (
+        os.path.isfile(path) and os.path.getsize(path) >= PARALLEL_BYTES_MIN and os.cpu_count() != 1
+    )
+    read = _read_parallel if parallel else _read
     keys: Keys = []
     checksums = ALL_CHECKSUMS
     while checksums:
         histories, facts = read(path, checksums, progress)
-        counted = histories.checksums
-        if counted == ALL_CHECKSUMS:
+        covered = histories.checksums
+        if covered == ALL_CHECKSUMS:
             keys = histories.items()
         else:
             keys += summarize(histories.items(), facts.leases, prefix)
             keys.sort(key=lambda item: item[0])
         del histories  # The next pass needs the memory.
-        checksums = ALL_CHECKSUMS[counted.stop : counted.stop + len(counted)]
+        checksums = ALL_CHECKSUMS[covered.stop : covered.stop + len(covered)]
     return make_report(keys, facts, prefix)
 
 
-def _read_shared(path: str, checksums: range, progress: Progress) -> tuple[Histories, FileFacts]:
-    # With SIG_DFL, Ctrl-C ends the second process at once and without a message.
-    with ProcessPoolExecutor(1, get_context("spawn"), signal, (SIGINT, SIG_DFL)) as second:
-        other = second.submit(_read, path, checksums, None, Half.NEWER)
+def _read_parallel(path: str, checksums: range, progress: Progress) -> tuple[Histories, FileFacts]:
+    # With SIG_DFL, Ctrl-C kills the worker immediately and without a traceback.
+    with ProcessPoolExecutor(1, get_context("spawn"), signal, (SIGINT, SIG_DFL)) as pool:
+        future = pool.submit(_read, path, checksums, None, Half.NEWER)
         histories, facts = _read(path, checksums, progress, Half.OLDER)
-        newer, newer_facts = other.result()
+        newer, newer_facts = future.result()
         if 0 < newer.first < histories.last:
             raise SourceError(f"{path} is damaged: its revisions are not in order")
         histories.merge(newer)
@@ -77,7 +75,7 @@ def _read_shared(path: str, checksums: range, progress: Progress) -> tuple[Histo
 def _read(
     path: str, checksums: range, progress: Progress | None, half: Half | None = None
 ) -> tuple[Histories, FileFacts]:
-    """Count the changes of the keys with these checksums, or of as many of them as fit."""
+    """Aggregate the keys in this checksum range, narrowing the range if they do not all fit."""
     histories = Histories(checksums, KEYS_MAX)
     with open_source(path, half) as source:
         size, parts = source.size, 1 if half is None else 2

@@ -1,8 +1,7 @@
-"""Causes: the patterns that make a database grow, found in the histories of its keys.
+"""Finds the write patterns that make a database grow.
 
-Each key belongs to at most one pattern. The pattern that holds most of the bytes which a compaction
-would free is named as the cause, if it holds enough of them. A database without much history has no
-cause, because nothing is wrong with it.
+Each key matches at most one pattern. A pattern is reported as a cause if it accounts for enough of
+the bytes that compaction would free. A database with little history is healthy and has no cause.
 """
 
 from __future__ import annotations
@@ -18,27 +17,27 @@ from esker.analyzer.prefixes import Keys, Prefix, common, summed
 from esker.node.runtime.sizes import human_bytes
 
 OLD_SHARE_MIN = 0.3
-"""A database with a smaller share of old rows is healthy: its history is compacted regularly."""
+"""Below this fraction of old rows, a database counts as regularly compacted."""
 OLD_REVISIONS_MIN = 100
 OLD_BYTES_MIN = 1 << 20
-"""A history with fewer old revisions and fewer bytes is too small to have a cause."""
+"""A history below both of these thresholds is too small to have a cause."""
 PATTERN_SHARE_MIN = 0.4
-"""The share of the old rows that a pattern must have to be named as the cause."""
+"""The fraction of old rows that a pattern must account for to be reported."""
 
 LARGE_BYTES = 32 << 10
 LOOP_DELETES = 5
 PUTS_MIN = 5
-"""A key with fewer puts shows no pattern."""
+"""A key with fewer puts has no pattern."""
 HOT_PUTS_MIN = 50
-"""Fewer puts of one key, each with a new value, are normal updates."""
+"""Fewer puts of distinct values to one key are ordinary updates."""
 LONG_SECONDS = 24 * 3600
 
-_CLAIM = re.compile(rb"/[0-9a-f]{9,16}$").search
-"""The locks and elections of etcd's clients make such keys: a prefix, and the number of a lease."""
+_IS_LOCK_KEY = re.compile(rb"/[0-9a-f]{9,16}$").search
+"""Matches the keys of etcd's lock and election recipes: a prefix followed by a lease ID."""
 
 
 class Pattern(Enum):
-    """The ways in which keys fill a database. The value is the name in the output for programs."""
+    """The ways in which keys fill a database. The values appear in machine-readable output."""
 
     UNCHANGED = "rewritten-unchanged"
     REORDERED = "rewritten-in-another-order"
@@ -52,10 +51,10 @@ class Pattern(Enum):
 
 
 class Finding(NamedTuple):
-    """A cause, with its evidence and the way to end it.
+    """A cause, with its evidence and its remedy.
 
-    - `where`: the prefix with at least 90 % of the bytes of these keys.
-    - `share`: the share of all bytes of the database's rows.
+    - `where`: the prefix that holds at least 90% of these keys' bytes.
+    - `share`: their fraction of all row bytes in the database.
     - `text`, `remedy`: one sentence each.
     """
 
@@ -67,22 +66,24 @@ class Finding(NamedTuple):
 
 
 class KeySum(KeyHistory):
-    """The sum of the histories of several keys that have the same pattern."""
+    """The combined history of several keys with the same pattern."""
 
     pattern: Pattern | None = None
 
 
 def has_long_lease(history: KeyHistory, leases: Mapping[int, int]) -> bool:
-    """Return whether the lease of a key lasts longer than a day, or does not exist any more."""
+    """Return whether a key's lease has a TTL of more than a day, or no longer exists."""
     return history.lease != 0 and leases.get(history.lease, LONG_SECONDS + 1) > LONG_SECONDS
 
 
 def pattern_of(key: bytes, history: KeyHistory) -> Pattern | None:
-    """Return the pattern of one key. None for a few updates of a key that still exists."""
+    """Classify one key. Return None for a live key with only a few updates."""
     if isinstance(history, KeySum):
         return history.pattern
     puts = history.puts
-    if history.deletes >= LOOP_DELETES or (history.live_size == 0 and puts <= 1 and _CLAIM(key)):
+    if history.deletes >= LOOP_DELETES or (
+        history.live_size == 0 and puts <= 1 and _IS_LOCK_KEY(key)
+    ):
         return Pattern.LOOP
     if puts >= PUTS_MIN:
         if 2 * history.reordered > history.compared:
@@ -99,13 +100,13 @@ def pattern_of(key: bytes, history: KeyHistory) -> Pattern | None:
 
 
 def find_causes(keys: Keys, *, compacted: bool, leases: Mapping[int, int]) -> list[Finding]:
-    """Return the causes, the most important first. An empty list means that nothing is wrong.
+    """Return the causes, largest first; none if the database is healthy.
 
     - `compacted`: whether the database was ever compacted.
-    - `leases`: the TTL of each lease in seconds.
+    - `leases`: TTL in seconds by lease ID.
     """
-    everything = summed(b"", keys)
-    total = everything.size
+    overall = summed(b"", keys)
+    total = overall.size
     groups: defaultdict[Pattern | None, Keys] = defaultdict(list)
     old = old_revisions = 0
     for item in keys:
@@ -115,52 +116,51 @@ def find_causes(keys: Keys, *, compacted: bool, leases: Mapping[int, int]) -> li
             old += freed
             old_revisions += history.revisions - (history.keys if history.live_size else 0)
             groups[pattern_of(key, history)].append(item)
-    found = _long_leases(keys, everything, leases)
+    found = _long_leases(keys, overall, leases)
     is_small = old_revisions < OLD_REVISIONS_MIN and old < OLD_BYTES_MIN
     if is_small or old < OLD_SHARE_MIN * total:
         return found
     for pattern, items in groups.items():
         freed = sum(history.old_size for _, history in items)
         if pattern is not None and freed >= PATTERN_SHARE_MIN * old:
-            found.append(_finding(pattern, items, freed, everything, leases))
+            found.append(_finding(pattern, items, freed, overall, leases))
     found.sort(key=lambda finding: -finding.share)
     if not found:
         found.append(_not_compacted(common(keys), old / total, compacted=compacted))
     return found
 
 
-def _long_leases(keys: Keys, everything: Prefix, leases: Mapping[int, int]) -> list[Finding]:
-    """Find keys that stay because their leases do not end."""
+def _long_leases(keys: Keys, overall: Prefix, leases: Mapping[int, int]) -> list[Finding]:
+    """Find keys that pile up because their leases are long-lived."""
     held = [
         (key, history)
         for key, history in keys
         if history.lease and history.live_size and has_long_lease(history, leases)
     ]
     size = sum(history.live_size for _, history in held)
-    if sum(history.keys for _, history in held) < OLD_REVISIONS_MIN or 2 * size < everything.size:
+    if sum(history.keys for _, history in held) < OLD_REVISIONS_MIN or 2 * size < overall.size:
         return []
-    return [_finding(Pattern.LEASED, held, size, everything, leases)]
+    return [_finding(Pattern.LEASED, held, size, overall, leases)]
 
 
 def _finding(
-    pattern: Pattern, items: Keys, size: int, everything: Prefix, leases: Mapping[int, int]
+    pattern: Pattern, items: Keys, size: int, overall: Prefix, leases: Mapping[int, int]
 ) -> Finding:
     text, remedy = _TEXTS[pattern]
     where = common(items)
-    facts = _facts(items, where, everything.revisions, leases)
-    return Finding(pattern, where, size / everything.size, text(facts), remedy)
+    facts = _facts(items, where, overall.revisions, leases)
+    return Finding(pattern, where, size / overall.size, text(facts), remedy)
 
 
 def _not_compacted(where: Prefix, share: float, *, compacted: bool) -> Finding:
     since = "since the last compaction" if compacted else "because it was never compacted"
-    text = f"No key was written in an unusual way, but {share:.0%} of the data are old revisions"
-    text += f" {since}."
+    text = f"No unusual write pattern, but {share:.0%} of the data is old revisions {since}."
     return Finding(Pattern.NOT_COMPACTED, where, share, text, _COMPACT)
 
 
 class Facts(NamedTuple):
-    """The numbers for the sentence of a finding. A database has no times, so `rate` is the share of
-    all its revisions.
+    """Formatted figures for a finding's text. Rows have no timestamps, so `rate` is a fraction of
+    all revisions.
     """
 
     keys: str
@@ -187,48 +187,48 @@ def _facts(items: Keys, where: Prefix, revisions: int, leases: Mapping[int, int]
 
 
 def _lease_text(used: set[int], leases: Mapping[int, int]) -> str:
-    """Name one of the used leases: if possible, a lease that still exists."""
+    """Describe one of the leases, preferring one that still exists."""
     if not used:
         return "without a lease"
     lease = max(used & leases.keys() or used)
-    which = "the lease" if len(used) == 1 else "several leases, such as"
+    which = "lease" if len(used) == 1 else "several leases, such as"
     state = f"TTL {leases[lease]} s" if lease in leases else "ended"
     return f"with {which} {lease:x} ({state})"
 
 
-_COMPACT = "Compact now, and switch on automatic compaction (--auto-compaction-retention)."
+_COMPACT = "Compact now and enable auto-compaction (--auto-compaction-retention)."
 
 _TEXTS: dict[Pattern, tuple[Callable[[Facts], str], str]] = {
     Pattern.UNCHANGED: (
-        lambda f: f"{f.keys}: written {f.puts}, mostly with the value that the key already had.",
-        "Let the program compare the value with the stored value, and write only if it differs.",
+        lambda f: f"{f.keys}: written {f.puts}, mostly with an unchanged value.",
+        "Have the client compare with the stored value and write only if it differs.",
     ),
     Pattern.REORDERED: (
-        lambda f: f"{f.keys}: written {f.puts}, with the same parts of the value in another order.",
-        "Let the program sort the parts of the value, and write only if the value differs.",
+        lambda f: f"{f.keys}: written {f.puts}; only the order of the fields or items changed.",
+        "Have the client serialize in a fixed order and write only if the value differs.",
     ),
     Pattern.ALTERNATING: (
-        lambda f: f"{f.keys}: written {f.puts}, but the values alternate between a few values.",
-        "Look for programs that overwrite each other's values, or for a state that flaps.",
+        lambda f: f"{f.keys}: written {f.puts}, alternating between a few values.",
+        "Look for clients that overwrite each other, or for a flapping state.",
     ),
     Pattern.LOOP: (
         lambda f: f"{f.keys}: created {f.puts} and deleted {f.deletes} ({f.rate}), {f.lease}.",
-        "If this is a lock, let the waiting program watch the lock instead of trying it in a loop.",
+        "If this is a lock, have waiters watch it instead of retrying in a loop.",
     ),
     Pattern.LARGE: (
         lambda f: f"{f.keys}: written {f.puts}, with about {f.size} each time.",
-        "Store the large value elsewhere, or divide it, so that a change writes only a small part.",
+        "Store the large value elsewhere, or split it so that an update rewrites only one part.",
     ),
     Pattern.HOT: (
         lambda f: f"{f.keys}: written {f.puts}, each time with a new value.",
-        "Write this value less often, or compact more often: each write keeps the value before it.",
+        "Write less often or compact more often: every write keeps the previous value.",
     ),
     Pattern.DELETED: (
-        lambda f: f"{f.keys}: deleted, but their old revisions are still stored.",
-        "Compact the history: a delete frees no space before the next compaction.",
+        lambda f: f"{f.keys}: deleted, but the old revisions are still stored.",
+        "Compact the history: a delete frees no space until the next compaction.",
     ),
     Pattern.LEASED: (
-        lambda f: f"{f.keys}: they stay because their leases last longer than a day.",
-        "Grant leases with a TTL of seconds or minutes, and let the program keep them alive.",
+        lambda f: f"{f.keys}: kept alive by leases with a TTL of more than a day.",
+        "Grant leases with a TTL of seconds or minutes, and have the client keep them alive.",
     ),
 }

@@ -1,16 +1,16 @@
-"""Reads the changes of keys from the rows of a database, in the format of esker or of etcd.
+"""Decodes esker's and etcd's database rows into changes.
 
-A row is a pair of a revision and a record. Both databases use the same revisions:
+A row maps a revision to a record. Both use the same revision encoding:
 
     main 8 bytes | '_' | sub 8 bytes           a put
     main 8 bytes | '_' | sub 8 bytes | 't'     a delete
 
-The record of etcd is the protobuf message `mvccpb.KeyValue`. Go writes its fields in the order of
-their numbers, and leaves out fields that are zero:
+etcd's record is the protobuf message `mvccpb.KeyValue`. Go writes fields in field-number order and
+omits zero values:
 
     0a key | 10 create revision | 18 mod revision | 20 version | 2a value | 30 lease
 
-The record of esker is described in `mvcc/record.py`.
+esker's record is described in `mvcc/record.py`.
 """
 
 from __future__ import annotations
@@ -22,17 +22,15 @@ from collections.abc import Callable, Iterable
 Row = tuple[bytes, bytes]
 
 Change = tuple[bytes, bytes, bytes | None, int, int]
-"""The revision as in the row, the key, the value (None for a delete), the lease (0 for none), and
-the size of the row in bytes.
-"""
+"""(encoded revision, key, value or None for a delete, lease or 0, row size in bytes)."""
 
 Decode = Callable[[Iterable[Row]], list[Change]]
-"""A function that decodes the rows of one page. It raises BadRow for a damaged row."""
+"""Decodes the rows of one page. Raises BadRow if one is corrupt."""
 
 _PUT_BYTES, _DELETE_BYTES = 17, 18
-"""The lengths of the revisions of puts and of deletes."""
+"""Lengths of the encoded revision of a put and of a delete."""
 _ESKER = struct.Struct(">B16xqI")
-"""The needed fields of an esker record: the format, the lease, and the length of the key."""
+"""The fields of an esker record that matter here: format, lease and key length."""
 _ESKER_FORMAT = 1
 
 VARINT = rb"[\x80-\xff]*+."
@@ -41,22 +39,21 @@ _BEFORE_VALUE = re.compile(
     rb"(?:\x2a(" + VARINT + rb"))?+",
     re.DOTALL,
 ).match
-"""Matches the fields between the key and the value. One match is several times faster than a loop
-over the bytes in Python. With the `+` after `*` and `?`, the match does not remember where it could
-try again, which saves a third of its time.
+"""Matches the fields between the key and the value, several times faster than a Python loop.
+Possessive quantifiers avoid backtracking state, which saves a third of the time.
 """
 _ALL_BEFORE_VALUE = re.compile(
     rb"\x10%b\x18%b\x20%b\x2a(%b)" % (VARINT, VARINT, VARINT, VARINT), re.DOTALL
 ).match
-"""The same for a record that has all four fields, as nearly all have. It is twice as fast."""
+"""Twice as fast, for the usual record that has all four fields."""
 
 
 class BadRow(Exception):
-    """Raised when a row does not have the expected format."""
+    """A row does not have the expected format."""
 
 
 def main_of(revision: bytes) -> int:
-    """Return the number of the transaction from the revision of a change."""
+    """Return the main part of an encoded revision."""
     return int.from_bytes(revision[:8], "big")
 
 
@@ -88,8 +85,8 @@ def etcd_changes(rows: Iterable[Row]) -> list[Change]:
         for revision, record in rows:
             size = len(record)
             if not size:
-                # `etcdutl snapshot restore --bump-revision` writes an empty row, so that the
-                # cluster continues at a higher revision.
+                # `etcdutl snapshot restore --bump-revision` writes an empty row to raise the
+                # revision.
                 continue
             start = 2
             end = 2 + record[1]
@@ -109,7 +106,7 @@ def etcd_changes(rows: Iterable[Row]) -> list[Change]:
                 lease = varint(record[value_end + 1 :])
                 if lease >> 64:
                     raise _damaged(revision)
-                if lease >> 63:  # A client may choose a negative id.
+                if lease >> 63:  # Clients may choose a negative ID.
                     lease -= 1 << 64
             changes.append((revision, key, record[value_start:value_end], lease, size + _PUT_BYTES))
     except IndexError as error:
@@ -118,8 +115,8 @@ def etcd_changes(rows: Iterable[Row]) -> list[Change]:
 
 
 class _Lengths(dict[bytes | None, int]):
-    """The lengths of values that were decoded before. Most databases have only some hundred
-    lengths. A length has at most three bytes, so the table cannot grow beyond some megabytes.
+    """A cache of decoded value lengths. Most databases have only a few hundred distinct lengths,
+    and a length has at most three bytes, so the cache stays within a few megabytes.
     """
 
     def __missing__(self, length: bytes | None) -> int:
@@ -131,7 +128,7 @@ _LENGTHS = _Lengths()
 
 
 def _long_key(record: bytes) -> tuple[int, int]:
-    """Return the start and the end of a key with 128 bytes or more."""
+    """Return the start and end offsets of a key of 128 bytes or more."""
     found = _LONG_KEY(record)
     if found is None:
         raise BadRow(f"a record has no key: {record[:16].hex()}")

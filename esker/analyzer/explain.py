@@ -1,4 +1,4 @@
-"""The revisions of one key, and the difference between each revision and the one before."""
+"""Lists a key's revisions, each with a diff against the previous one."""
 
 from __future__ import annotations
 
@@ -16,20 +16,18 @@ from esker.analyzer.source import Source, open_source
 from esker.analyzer.values import same_parts
 
 STEPS_MAX = 200
-"""Only so many revisions are shown, the newest. A key that fills a database may have millions."""
-HOLDERS_MAX = 10
+"""Only this many of the newest revisions are shown; a key can have millions."""
+LEASE_KEYS_MAX = 10
 LINES_MAX = 2000
-"""Longer values are not compared line by line, because the time grows with the square of the
-length.
-"""
+"""Longer values are not diffed, because diffing takes quadratic time."""
 
 
 class Step(msgspec.Struct):
-    """One change of a key.
+    """One change to a key.
 
     - `kind`: created, updated, unchanged, reordered or deleted.
     - `difference`: the lines of the value that were removed (`-`) and added (`+`).
-    - `lease_ttl`: the TTL of the lease in seconds; None if there is no lease, or if it has ended.
+    - `lease_ttl`: in seconds; None if the key has no lease or the lease is gone.
     """
 
     revision: int
@@ -41,11 +39,11 @@ class Step(msgspec.Struct):
 
 
 class KeyReport(msgspec.Struct):
-    """The newest changes of a key, oldest first.
+    """A key's most recent changes, oldest first.
 
     - `omitted`: the number of older changes.
-    - `same_lease`: some other keys that have the last lease of this key now. A database does not
-      record which client holds a lease, but the keys of that client usually name it.
+    - `same_lease`: some other keys attached to this key's last lease. The database does not record
+      which client holds a lease, but that client's keys usually identify it.
     """
 
     steps: list[Step]
@@ -54,9 +52,9 @@ class KeyReport(msgspec.Struct):
 
 
 def explain(key: bytes, path: str, progress: Progress) -> KeyReport:
-    """Return the changes of `key` that the database at `path` still has.
+    """Return the uncompacted changes to `key` in the database at `path`.
 
-    Raises SourceError if `path` is not a database, or is damaged.
+    Raises SourceError if `path` is not a database or is corrupt.
     """
     newest: deque[Change] = deque()
     before: bytes | None = None
@@ -74,18 +72,20 @@ def explain(key: bytes, path: str, progress: Progress) -> KeyReport:
         kind, ttl = _kind(before, value), source.leases.get(lease)
         steps.append(Step(main_of(revision), kind, size, lease, ttl, difference))
         before, last_lease = value, last_lease if value is None else lease
-    others = _keys_of(last_lease, path, progress) - {key} if last_lease in source.leases else set()
+    others = (
+        _keys_on_lease(last_lease, path, progress) - {key} if last_lease in source.leases else set()
+    )
     return KeyReport(steps, omitted, [text_of(other) for other in sorted(others)])
 
 
-def _keys_of(wanted: int, path: str, progress: Progress) -> set[bytes]:
-    """Return up to HOLDERS_MAX keys that have the lease `wanted` now."""
+def _keys_on_lease(lease_id: int, path: str, progress: Progress) -> set[bytes]:
+    """Return up to LEASE_KEYS_MAX keys currently attached to a lease."""
     keys: set[bytes] = set()
     with open_source(path) as source:
         for _, key, _, lease, _ in _changes(source, progress):
-            if lease != wanted:
+            if lease != lease_id:
                 keys.discard(key)
-            elif len(keys) < HOLDERS_MAX:
+            elif len(keys) < LEASE_KEYS_MAX:
                 keys.add(key)
     return keys
 
@@ -109,9 +109,7 @@ def _kind(before: bytes | None, value: bytes | None) -> str:
 
 
 def _difference(before: bytes, value: bytes) -> list[str]:
-    """Return the lines that differ. JSON is compared field by field, since it often has one
-    line.
-    """
+    """Return the lines that differ. JSON is pretty-printed first, since it is often one line."""
     old, new = _lines(before), _lines(value)
     if len(old) + len(new) > LINES_MAX:
         return []

@@ -1,8 +1,8 @@
-"""Histories: all changes of each key that the database still has.
+"""Aggregates the uncompacted changes of each key.
 
-`Histories.add` runs for every revision of databases with gigabytes. So its loop does all the
-common work itself. It keeps the numbers of all keys in one array. With one object for each key,
-the numbers would be spread over the memory, and the processor would wait for each of them.
+`Histories.add` runs for every revision of a multi-gigabyte database, so the common case is inlined
+and all counters live in one array. With an object per key they would be scattered across the heap,
+and every update would be a cache miss.
 """
 
 from __future__ import annotations
@@ -18,26 +18,24 @@ from esker.analyzer.changes import Change, main_of
 from esker.analyzer.values import COMPARED_BYTES_MAX, same_parts
 
 KEYS_MAX = 1_000_000
-"""The number of keys that a process counts at the same time. They take about 300 MB, and twice as
-much during `items`.
-"""
+"""Keys tracked at a time per process. They take about 300 MB, and twice that during `items`."""
 SAMPLES_BYTES_MAX = 32 << 20
-"""The size of all values that wait for a comparison."""
+"""Limit on the total size of the values held for comparison."""
 ALL_CHECKSUMS = range(1 << 32)
 
 
 class KeyHistory(msgspec.Struct, gc=False):
-    """The changes of one key.
+    """Statistics on the changes to one key.
 
-    - `revisions`, `size`: the number of its rows, and their bytes.
-    - `live_size`: the bytes of its newest row; 0 if the key is deleted.
-    - `deletes`: how often the key was deleted.
-    - `unchanged`: the puts with the same value as the put before.
-    - `repeated`: the puts with a value that the key had a short time before.
-    - `reordered`: the puts that only reordered parts of the value, such as JSON fields. Only some
-      changes are checked, because it takes long. `compared` is the number of checked changes.
+    - `revisions`, `size`: its row count and their total bytes.
+    - `live_size`: the size of its newest row; 0 if the key is deleted.
+    - `deletes`: how often it was deleted.
+    - `unchanged`: puts with the same value as the previous put.
+    - `repeated`: puts with a value that the key had recently.
+    - `reordered`: puts that only reordered parts of the value, such as JSON fields. The check is
+      slow, so it runs on a sample of `compared` changes.
     - `lease`: the lease of the newest put.
-    - `keys`: 1, unless this is the sum of several keys (`summary.py`).
+    - `keys`: 1, unless this combines several keys (`summary.py`).
     """
 
     revisions: int = 0
@@ -53,7 +51,7 @@ class KeyHistory(msgspec.Struct, gc=False):
 
     @property
     def old_size(self) -> int:
-        """The bytes that a compaction frees."""
+        """The bytes that compaction would free."""
         return self.size - self.live_size
 
     @property
@@ -63,15 +61,15 @@ class KeyHistory(msgspec.Struct, gc=False):
 
 _REVISIONS, _SIZE, _LIVE_SIZE, _LEASE = range(5, 9)
 _DELETES, _UNCHANGED, _REPEATED, _REORDERED, _COMPARED, _WIDTH = range(9, 15)
-"""The places of the numbers in the record of a key:
+"""Offsets of the fields in a key's record:
 
-    four hashes | 1 if a sample waits | the fields of KeyHistory, without `keys`
+    four hashes | 1 if a sample is held | the fields of KeyHistory, except `keys`
 
-The hashes are those of the last four values, the newest first. Equal values in a row count as one.
+The hashes are of the last four values, newest first. Consecutive equal values count as one.
 """
 _SUMS = (_REVISIONS, _SIZE, *range(_DELETES, _WIDTH))
 _PUT = Struct(f"{_DELETES}q")
-"""The first part of a record, which each put reads and writes."""
+"""The leading part of a record, which every put reads and writes."""
 _NEW_RECORD = array("q", [0] * _WIDTH)
 _SAMPLED = frozenset(4 << shift for shift in range(40))
 """The 4th, 8th, 16th ... value of a key is compared with the value that replaces it."""
@@ -80,13 +78,12 @@ _SAMPLED = frozenset(4 << shift for shift in range(40))
 class Histories:
     """The histories of at most `keys_max` keys.
 
-    - `checksums`: only keys whose CRC-32 is in this range are counted. If there are too many keys,
-      the range loses its upper half, and the histories of that half are dropped.
-    - `size`: the bytes of the counted rows.
-    - `first`, `last`: the oldest and the newest main revision of any key; 0 if there is none.
-    - `_table`: one record of numbers for each key. `_places` says where each record begins.
-    - `_samples`: the values that wait for a comparison, by the place of their key. `_sample_bytes`
-      is their size.
+    - `checksums`: only keys whose CRC-32 is in this range are tracked. When there are too many, the
+      upper half of the range is dropped along with its histories.
+    - `size`: total bytes of the tracked rows.
+    - `first`, `last`: the oldest and newest main revision of any key; 0 if there is none.
+    - `_table`: one record per key, starting at the index in `_offsets`.
+    - `_samples`: values held for comparison, by record index. `_sample_bytes` is their total size.
     """
 
     def __init__(self, checksums: range = ALL_CHECKSUMS, keys_max: int = KEYS_MAX) -> None:
@@ -94,12 +91,12 @@ class Histories:
         self.size = self.first = self.last = 0
         self._keys_max = keys_max
         self._table = array("q")
-        self._places: dict[bytes, int] = {}
+        self._offsets: dict[bytes, int] = {}
         self._samples: dict[int, bytes] = {}
         self._sample_bytes = 0
 
     def add(self, changes: list[Change]) -> None:
-        """Add the changes of some revisions, which follow those of the previous call."""
+        """Add a batch of changes. Batches must arrive in revision order."""
         if not changes:
             return
         self.first = self.first or main_of(changes[0][0])
@@ -108,17 +105,17 @@ class Histories:
             start, stop = self.checksums.start, self.checksums.stop
             changes = [change for change in changes if start <= crc32(change[1]) < stop]
         self._count(changes)
-        if len(self._places) > self._keys_max and len(self.checksums) > 1:
+        if len(self._offsets) > self._keys_max and len(self.checksums) > 1:
             self._narrow(self.checksums[: len(self.checksums) // 2])
         if self._sample_bytes > SAMPLES_BYTES_MAX:
             self._drop_samples()
 
     def _count(self, changes: list[Change]) -> None:
-        places, table, total = self._places, self._table, 0
+        offsets, table, total = self._offsets, self._table, 0
         read, write = _PUT.unpack_from, _PUT.pack_into
         for _, key, value, lease, size in changes:
             total += size
-            at = places.get(key)
+            at = offsets.get(key)
             if at is None:
                 at = self._append(key, _NEW_RECORD)
             if value is None:
@@ -148,13 +145,13 @@ class Histories:
         self.size += total
 
     def _append(self, key: bytes, record: array[int]) -> int:
-        """Add the record of a new key to the table, and return its place."""
-        at = self._places[key] = len(self._table)
+        """Append a new key's record and return its index."""
+        at = self._offsets[key] = len(self._table)
         self._table.extend(record)
         return at
 
     def _compare(self, at: int, value: bytes) -> None:
-        """Compare a new value with the sample of its key, unless the sample was dropped."""
+        """Compare a new value with its key's sample, unless the sample was dropped."""
         sample = self._samples.pop(at, None)
         if sample is not None:
             self._table[at + _COMPARED] += 1
@@ -162,16 +159,16 @@ class Histories:
             self._sample_bytes -= len(sample)
 
     def _drop_samples(self) -> None:
-        """Free the samples. Many of them belong to keys that never change again."""
+        """Free all samples; many belong to keys that never change again."""
         self._samples, self._sample_bytes = {}, 0
 
     def _narrow(self, checksums: range) -> None:
-        """Keep only the keys with these checksums, in a new table."""
+        """Rebuild the table with only the keys in this checksum range."""
         if checksums.stop >= self.checksums.stop:
             return
-        places, table, samples = self._places, self._table, self._samples
-        self.checksums, self._places, self._table, self._samples = checksums, {}, array("q"), {}
-        for key, at in places.items():
+        offsets, table, samples = self._offsets, self._table, self._samples
+        self.checksums, self._offsets, self._table, self._samples = checksums, {}, array("q"), {}
+        for key, at in offsets.items():
             if crc32(key) >= checksums.stop:
                 self.size -= table[at + _SIZE]
                 continue
@@ -181,14 +178,15 @@ class Histories:
         self._sample_bytes = sum(map(len, self._samples.values()))
 
     def merge(self, newer: Histories) -> None:
-        """Add the histories of later revisions. Both must have begun with the same range of
-        checksums. Their values are not compared with earlier ones.
+        """Merge in the histories of later revisions, without comparing values across the two.
+
+        Both must have started with the same checksum range.
         """
         self._narrow(newer.checksums)
         newer._narrow(self.checksums)
         table = self._table
-        for key, start in newer._places.items():
-            later, at = newer._table[start : start + _WIDTH], self._places.get(key)
+        for key, start in newer._offsets.items():
+            later, at = newer._table[start : start + _WIDTH], self._offsets.get(key)
             if at is None:
                 self._append(key, later)
                 continue
@@ -201,8 +199,8 @@ class Histories:
         self.size += newer.size
 
     def items(self) -> list[tuple[bytes, KeyHistory]]:
-        """Return all keys with their histories, in the order of the keys."""
+        """Return all keys and their histories, in key order."""
         return [
             (key, KeyHistory(*self._table[at + _REVISIONS : at + _WIDTH]))
-            for key, at in sorted(self._places.items(), key=itemgetter(0))
+            for key, at in sorted(self._offsets.items(), key=itemgetter(0))
         ]

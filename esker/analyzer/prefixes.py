@@ -1,10 +1,10 @@
-"""The tree of prefixes: which parts of the key space take the bytes.
+"""The prefix tree, which shows how the bytes are distributed over the key space.
 
-Keys look like paths, but each program uses its own separator. So each level of the tree is divided
-at the separators that its keys have:
+Keys look like paths, but every application has its own separator, so each level is split at the
+separators that its keys actually use:
 
     /registry/                      900 MB
-        pods/                       700 MB      divided at "/"
+        pods/                       700 MB      split at "/"
             shop/                   650 MB
         events/                     200 MB
 """
@@ -20,24 +20,24 @@ import msgspec
 from esker.analyzer.history import KeyHistory
 
 SEPARATORS = (b"/", b":", b".", b"-", b"_", b"|")
-"""If several separators occur in the same number of keys, the first of them is used."""
+"""In order of preference, which breaks ties."""
 
 SHARE_MIN = 0.02
-"""A prefix with a smaller share of all bytes is not divided any further."""
+"""A prefix with a smaller fraction of all bytes is not split further."""
 CHILDREN_MAX = 10
 DEPTH_MAX = 12
 _SAMPLE = 1000
 
 Keys = list[tuple[bytes, KeyHistory]]
-"""Keys with their histories. Most functions need them in the order of the keys."""
+"""Keys with their histories. Most functions require key order."""
 
 
 class Prefix(msgspec.Struct):
-    """All keys that begin with `prefix`, and the largest of its parts.
+    """Totals for the keys under `prefix`, and its largest children.
 
-    - `size`, `old_size`: the bytes of all their rows, and of the rows that a compaction deletes.
-    - `revisions`, `keys`: the number of their rows, and of the keys themselves.
-    - `parts`: at most ten, the largest first. The rest of the keys is in no part.
+    - `size`, `old_size`: bytes in all their rows, and in the rows that compaction would delete.
+    - `revisions`, `keys`: the number of rows and of keys.
+    - `parts`: at most ten children, largest first. They need not cover every key.
     """
 
     prefix: bytes
@@ -49,7 +49,7 @@ class Prefix(msgspec.Struct):
 
 
 def summed(prefix: bytes, keys: Keys) -> Prefix:
-    """Return the sums of these keys, without parts."""
+    """Return a childless node with the totals of these keys."""
     size = live = revisions = count = 0
     for _, history in keys:
         size += history.size
@@ -60,37 +60,37 @@ def summed(prefix: bytes, keys: Keys) -> Prefix:
 
 
 def tree(keys: Keys, prefix: bytes = b"") -> Prefix:
-    """Return the tree of the keys that begin with `prefix`. The keys must be sorted."""
+    """Build the tree of the keys under `prefix`. The keys must be sorted."""
     if prefix:
         keys = [item for item in keys if item[0].startswith(prefix)]
     root = summed(prefix, keys)
-    _divide(root, keys, root.size * SHARE_MIN, DEPTH_MAX)
+    _split(root, keys, root.size * SHARE_MIN, DEPTH_MAX)
     return root
 
 
-def _divide(node: Prefix, keys: Keys, size_min: float, depth: int) -> None:
-    """Add the parts of `node`, and their parts. `keys` are the keys of `node`."""
+def _split(node: Prefix, keys: Keys, size_min: float, depth: int) -> None:
+    """Recursively add the children of `node`, whose keys are `keys`."""
     if depth == 0 or len(keys) < 2:
         return
     groups = _groups(node.prefix, keys)
     if [len(items) for items in groups.values()] == [len(keys)]:
-        # All keys have the same next part. A level with a single part says nothing, so skip it.
+        # All keys share the next segment. Collapse the level, since a single child adds nothing.
         (longer,) = groups
         if longer != node.prefix:
             node.prefix = longer
-            _divide(node, keys, size_min, depth - 1)
+            _split(node, keys, size_min, depth - 1)
         return
     parts = [(summed(prefix, items), items) for prefix, items in groups.items()]
     parts.sort(key=lambda part: (-part[0].size, part[0].prefix))
     node.parts = [part for part, _ in parts[:CHILDREN_MAX]]
     for part, items in parts[:CHILDREN_MAX]:
         if part.size >= size_min:
-            _divide(part, items, size_min, depth - 1)
+            _split(part, items, size_min, depth - 1)
 
 
 def _groups(prefix: bytes, keys: Keys) -> dict[bytes, Keys]:
-    """Group the keys by their next part, which ends with a separator. Without a separator, return
-    only the largest keys, each in a group of its own.
+    """Group keys by their next segment. If there is no separator, return only the largest keys,
+    one per group.
     """
     start, count = len(prefix), len(keys)
     separators = _separators([key[start:] for key, _ in keys[:: count // _SAMPLE + 1]])
@@ -108,9 +108,9 @@ def _groups(prefix: bytes, keys: Keys) -> dict[bytes, Keys]:
         if end:
             part = key[:end]
             if after < count and keys[after][0].startswith(part):
-                # The keys are sorted, so all keys of this group follow each other.
-                behind = part[:-1] + bytes([part[-1] + 1])
-                after = bisect_left(keys, behind, after, key=itemgetter(0))
+                # The keys are sorted, so the group is contiguous.
+                group_end = part[:-1] + bytes([part[-1] + 1])
+                after = bisect_left(keys, group_end, after, key=itemgetter(0))
         else:
             ends = (key.find(separator, start) + 1 for separator in others)
             part = key[: next(filter(None, ends), len(key))]
@@ -119,24 +119,22 @@ def _groups(prefix: bytes, keys: Keys) -> dict[bytes, Keys]:
     return groups
 
 
-def _separators(rests: list[bytes]) -> list[bytes]:
-    """Return the separators that at least a quarter of these texts have, the most frequent first.
+def _separators(suffixes: list[bytes]) -> list[bytes]:
+    """Return the separators found in at least a quarter of the suffixes, most frequent first.
 
     >>> _separators([b"pods/a-1", b"pods/b-1", b"leases"])
     [b'/', b'-']
     """
-    counts = {each: sum(each in rest for rest in rests) for each in SEPARATORS}
-    frequent = [each for each in SEPARATORS if 4 * counts[each] >= len(rests)]
+    counts = {each: sum(each in suffix for suffix in suffixes) for each in SEPARATORS}
+    frequent = [each for each in SEPARATORS if 4 * counts[each] >= len(suffixes)]
     return sorted(frequent, key=lambda each: -counts[each])
 
 
 def common(keys: Keys, share: float = 0.9) -> Prefix:
-    """Return the longest prefix whose keys have at least `share` of all bytes. For a single key,
-    the prefix is the key.
-    """
+    """Return the longest prefix that holds at least `share` of the bytes; for one key, that key."""
     found = tree(keys)
-    wanted = found.size * share
-    while found.parts and found.parts[0].size >= wanted:
+    threshold = found.size * share
+    while found.parts and found.parts[0].size >= threshold:
         found = found.parts[0]
     if len(keys) == 1:
         found.prefix = keys[0][0]

@@ -1,4 +1,4 @@
-"""The report: where the bytes of a database are, which keys take them, and why."""
+"""The space report: how a database's bytes are used, by which keys, and why."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ PAGE_BYTES = 4096
 
 
 class FileFacts(msgspec.Struct):
-    """Everything that the report needs to know about a database, besides the histories.
+    """The report's inputs other than the histories.
 
-    - `file`, `used`: the bytes of all pages, and of the pages that are not free.
-    - `other_tables`: the part of `used` that is outside the table of keys.
-    - `leases`: the TTL of each lease in seconds.
+    - `file`, `used`: bytes in all pages, and in the pages that are not free.
+    - `other_tables`: the part of `used` outside the key table.
+    - `leases`: TTL in seconds by lease ID.
     """
 
     file: int
@@ -32,13 +32,13 @@ class FileFacts(msgspec.Struct):
 
 
 class Sum(msgspec.Struct):
-    """How the bytes of the file are used.
+    """A breakdown of the file size, in bytes.
 
-    - `live`: the newest revisions of the keys that exist.
-    - `history`: older revisions of these keys.
-    - `deleted`: all revisions of keys that do not exist any more.
-    - `overhead`: pages that are not completely full, the index of the pages, and other tables.
-    - `free`: pages without data.
+    - `live`: the newest revision of each existing key.
+    - `history`: older revisions of those keys.
+    - `deleted`: all revisions of deleted keys.
+    - `overhead`: slack in pages, branch pages, and other tables.
+    - `free`: unused pages.
     """
 
     file: int
@@ -59,11 +59,11 @@ class TopKey(msgspec.Struct):
 
 
 class SpaceReport(msgspec.Struct):
-    """The answer to the question: what fills this database?
+    """A report on what fills a database.
 
-    - `first_revision`, `last_revision`: how far back the history reaches.
+    - `first_revision`, `last_revision`: the span of the history.
     - `compact_revision`: the revision of the last compaction; 0 if there was none.
-    - `other_tables`: the part of the overhead that no compaction frees, such as leases and users.
+    - `other_tables`: overhead that compaction cannot free, such as leases and users.
     """
 
     sums: Sum
@@ -79,13 +79,13 @@ class SpaceReport(msgspec.Struct):
 
     @property
     def compaction_frees(self) -> int:
-        """The bytes that a compaction makes free for new data."""
+        """Bytes that compaction would free for new data."""
         return self.sums.history + self.sums.deleted
 
     @property
     def defragmentation_frees(self) -> int:
-        """The bytes that a defragmentation returns to the disk after a compaction. The overhead of
-        the key table shrinks with its data, down to one page.
+        """Disk space that defragmenting after a compaction would reclaim. The key table's overhead
+        shrinks in proportion to its data, down to one page.
         """
         sums = self.sums
         freed = self.compaction_frees
@@ -95,9 +95,7 @@ class SpaceReport(msgspec.Struct):
 
 
 def make_report(keys: Keys, facts: FileFacts, prefix: bytes) -> SpaceReport:
-    """Make the report from the histories of all keys, which must be sorted. The tree and the top
-    keys are those below `prefix`.
-    """
+    """Build the report from sorted histories. The tree and top keys are restricted to `prefix`."""
     total = summed(b"", keys)
     deleted = sum([history.size for _, history in keys if not history.live_size])
     shown = [item for item in keys if item[0].startswith(prefix)] if prefix else keys

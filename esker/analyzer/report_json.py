@@ -1,4 +1,4 @@
-"""The report as JSON: the output of `eskerctl space -w json`, and the answer of a member."""
+"""The report as JSON, for `eskerctl space -w json` and the member's API."""
 
 from __future__ import annotations
 
@@ -9,13 +9,13 @@ from esker.analyzer.report import SpaceReport
 
 
 def text_of(key: bytes) -> str:
-    """Return a key for people. Bytes that are not UTF-8 are shown as `\\x..`."""
+    """Return a printable form of a key. Invalid UTF-8 is shown as `\\x..`."""
     text = key.decode(errors="backslashreplace")
-    return "".join(mark if mark.isprintable() else ascii(mark)[1:-1] for mark in text)
+    return "".join(char if char.isprintable() else ascii(char)[1:-1] for char in text)
 
 
 def json_of(report: SpaceReport) -> dict[str, Any]:
-    """Return the report as values that every JSON encoder accepts."""
+    """Convert the report to JSON-compatible values."""
     sums = report.sums
     return {
         "file": sums.file,

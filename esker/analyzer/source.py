@@ -1,6 +1,4 @@
-"""Opens a database, so that its history can be read: a file of etcd, a snapshot of esker, or the
-database of an esker member, also while this member runs.
-"""
+"""Opens an etcd file, an esker snapshot or a (possibly running) member's database for reading."""
 
 from __future__ import annotations
 
@@ -30,44 +28,42 @@ from esker.bbolt.reader import BboltFile, DamagedFile, FileBytes, is_bbolt
 from esker.mvcc.schema import FINISHED_COMPACTED_REV, decode_int
 
 ROWS_PER_READ = 100
-"""The number of rows that are read at once. Few rows stay in the cache of the processor until they
-are analysed, and rows with large values need less memory. For LMDB, each read is a transaction.
-While it is open, a running member cannot use freed pages again, so it must be short.
+"""Rows per batch. A small batch stays in the CPU cache until it is analyzed, and bounds memory when
+values are large. In LMDB each batch is a read transaction, which must be short because a running
+member cannot reuse freed pages while it is open.
 """
 MEMBER_ROWS_PER_READ = 20
-"""The same for the database of a member. The analysis can give its core to the member only between
-two reads. With 100 rows, the slowest puts take one and a half times as long.
+"""Rows per batch for a member's database. The analysis yields the CPU only between batches; with
+100 rows, the tail latency of puts rises by half.
 """
 
 _HEAD_BYTES = 512
 _READ: dict[str, Any] = {"readonly": True, "create": False, "max_dbs": 32, "map_size": 0}
-"""With `map_size` 0, LMDB maps as much as the member that writes. With the default, reading fails
-when the file grows meanwhile.
+"""With `map_size` 0, LMDB adopts the writer's map size. With the default, reads fail if the file
+grows in the meantime.
 """
 _MAIN = struct.Struct(">Q")
 _LEASE_TTL = re.compile(rb"\x08" + VARINT + rb"\x10(" + VARINT + rb")", re.DOTALL).match
-"""The fields ID and TTL of etcd's message `leasepb.Lease`."""
+"""Matches the ID and TTL fields of etcd's `leasepb.Lease`."""
 
 
 class SourceError(Exception):
-    """Raised when a file is not a database, or is damaged. The text names the file and the
-    reason.
-    """
+    """A file is not a database or is corrupt. The message names the file and the reason."""
 
 
 class Half(Enum):
-    """One half of the revisions of a file. The file must not change while it is read."""
+    """One half of a file's revisions. The file must not change while it is being read."""
 
     OLDER = 0
     NEWER = 1
 
 
 class Source(Protocol):
-    """An open database, or a half of it.
+    """An open database, or one half of it.
 
     - `compact_revision`: the revision of the last compaction; 0 if there was none.
-    - `leases`: the TTL of each lease in seconds.
-    - `other_tables`: the bytes of the pages in use outside the table of keys.
+    - `leases`: TTL in seconds by lease ID.
+    - `other_tables`: bytes in used pages outside the key table.
     """
 
     compact_revision: int
@@ -76,19 +72,20 @@ class Source(Protocol):
 
     @property
     def size(self) -> int:
-        """The bytes of the pages in use, about. The free pages of an etcd file count, too."""
+        """Approximate bytes in use. For an etcd file this includes free pages."""
 
     def changes(self) -> Iterator[list[Change]]:
-        """Yield the changes in the order of their revisions."""
+        """Yield batches of changes in revision order."""
 
     def sizes(self) -> tuple[int, int]:
-        """Return the bytes of the file, and of its pages in use. Call this after `changes`. For
-        two halves, the sum of the second numbers is that of the whole file.
+        """Return the file size and the bytes in use. Call this after `changes`.
+
+        The bytes in use of two halves add up to those of the whole file.
         """
 
 
 class EtcdFile:
-    """A snapshot of etcd, or the file `member/snap/db` of a member that was stopped."""
+    """An etcd snapshot, or `member/snap/db` from a stopped etcd."""
 
     def __init__(self, data: FileBytes, half: Half | None) -> None:
         self._file = file = BboltFile(data)
@@ -102,7 +99,7 @@ class EtcdFile:
         }
         for bucket in file.buckets:
             if bucket not in (b"key", b"meta", b"lease"):
-                list(file.leaves(bucket))  # This counts their pages.
+                list(file.leaves(bucket))  # Read only to count their pages.
         self.other_tables = file.pages_read * file.page_size
         self._leaves = file.leaves(b"key") if half is None else file.halves(b"key")[half.value]
         self._pages_of_older = file.pages_read if half is Half.NEWER else 0
@@ -125,16 +122,15 @@ class EtcdFile:
 
 
 class EskerFile:
-    """A snapshot of esker, or the database of a member."""
+    """An esker snapshot or a member's database, read in batches of `rows`."""
 
     def __init__(self, environment: lmdb.Environment, half: Half | None, rows: int) -> None:
-        """Each read takes `rows` rows."""
         self._rows = rows
         self._half = half
         self._environment = environment
         with environment.begin() as txn:
             names = set(txn.cursor().iternext(keys=True, values=False))
-        # If one of these three is missing, `open_db` raises an error.
+        # Make `open_db` raise if a required table is missing.
         names |= {b"key", b"meta", b"lease"}
         self._tables = {name: environment.open_db(name, create=False) for name in names}
         with environment.begin() as txn:
@@ -159,8 +155,8 @@ class EskerFile:
         yield esker_changes([row for row in rows if row[0] < end])
 
     def _middle(self) -> bytes:
-        """Return a revision that has about half of the rows before it. A compaction leaves few rows
-        of the old revisions, so count back from the newest revision.
+        """Return a revision that roughly bisects the rows. Compacted revisions have few rows left,
+        so count back from the newest.
         """
         table = self._tables[b"key"]
         with self._environment.begin(db=table) as txn:
@@ -181,7 +177,7 @@ class EskerFile:
         return pages * page_bytes, 0 if self._half is Half.NEWER else used
 
     def _used(self, txn: lmdb.Transaction, names: Iterable[bytes]) -> int:
-        """Return the bytes of these tables, of the list of tables, and of the two meta pages."""
+        """Return the bytes used by these tables, the table directory and the two meta pages."""
         stats = [txn.stat(), *(txn.stat(self._tables[name]) for name in names)]
         pages = sum(s["branch_pages"] + s["leaf_pages"] + s["overflow_pages"] for s in stats)
         return int((2 + pages) * stats[0]["psize"])
@@ -189,10 +185,9 @@ class EskerFile:
 
 @contextmanager
 def open_source(path: str, half: Half | None = None) -> Iterator[Source]:
-    """Open a file, or the data directory of an esker member.
+    """Open a file or an esker member's data directory.
 
-    Raises SourceError if it is not a database. An error of a damaged database that occurs within
-    the `with` block becomes a SourceError, too.
+    Raises SourceError if it is not a database, or if corruption is found inside the block.
     """
     try:
         if os.path.isdir(path):
@@ -212,17 +207,17 @@ def open_source(path: str, half: Half | None = None) -> Iterator[Source]:
     except lmdb.CorruptedError as error:
         raise SourceError(f"{path} is damaged: {error}") from error
     except lmdb.Error as error:
-        raise SourceError(f"{path} is neither a database of etcd nor of esker: {error}") from error
+        raise SourceError(f"{path} is neither an etcd nor an esker database: {error}") from error
 
 
 def _open_member(data_dir: str) -> lmdb.Environment:
-    """Open the database in a data directory. The lock file of LMDB protects the pages that are
-    being read from a member that writes at the same time.
+    """Open the database in a data directory. LMDB's lock file keeps a running member from
+    overwriting the pages being read.
     """
     backend = os.path.join(data_dir, "member", "backend")
     etcd = os.path.join(data_dir, "member", "snap", "db")
     if os.path.exists(etcd):
-        raise SourceError(f"{data_dir} belongs to etcd. Stop this etcd, and use the file {etcd}")
+        raise SourceError(f"{data_dir} belongs to etcd. Stop etcd and use the file {etcd}")
     if not os.path.exists(os.path.join(backend, "CURRENT")):
         raise SourceError(f"{data_dir} is not the data directory of a member")
     while True:
@@ -230,16 +225,15 @@ def _open_member(data_dir: str) -> lmdb.Environment:
         try:
             return _open_lmdb(os.path.join(backend, generation))
         except lmdb.Error:
-            # A defragmentation may have replaced the directory after its name was read.
+            # Defragmentation may have switched generations since CURRENT was read.
             if _current(backend) == generation:
                 raise
 
 
 def _open_lmdb(path: str, *, subdir: bool = True, lock: bool = True) -> lmdb.Environment:
-    """Open a file or a directory of LMDB. Raises SourceError if the end of the file is missing.
+    """Open an LMDB file or directory. Raises SourceError if the file is truncated.
 
-    LMDB maps the file into memory. A read behind the end of the file would end this process
-    without a message.
+    LMDB memory-maps the file, so reading past its end would kill the process with SIGBUS.
     """
     environment = lmdb.open(path, subdir=subdir, lock=lock, **_READ)
     needed = (environment.info()["last_pgno"] + 1) * environment.stat()["psize"]
@@ -254,6 +248,6 @@ def _open_lmdb(path: str, *, subdir: bool = True, lock: bool = True) -> lmdb.Env
 
 
 def _current(backend: str) -> str:
-    """Return the name of the directory that a member uses now."""
+    """Return the name of the member's current generation directory."""
     with open(os.path.join(backend, "CURRENT")) as file:
         return file.read().strip()

@@ -1,7 +1,7 @@
-"""Makes a long list of histories much shorter, for databases with millions of keys.
+"""Condenses a long list of histories, for databases with millions of keys.
 
-The largest histories stay as they are. Small keys that are neighbours, and that the report would
-treat alike, become one sum. The name of the sum is the prefix that its keys have in common:
+The largest histories are kept as they are. Adjacent small keys that the report would treat alike
+are combined into one entry, named after their common prefix:
 
     /jobs/100/state, /jobs/101/state ... /jobs/199/state     all deleted     ►  /jobs/1   100 keys
 """
@@ -17,21 +17,22 @@ from esker.analyzer.causes import KeySum, has_long_lease, pattern_of
 from esker.analyzer.prefixes import Keys
 from esker.analyzer.report import TOP_KEYS
 
-NEIGHBOURS = 100
-"""The greatest number of keys in a sum. A sum with keys of /a/x/ and /a/y/ is shown under /a/."""
+GROUP_KEYS_MAX = 100
+"""Maximum keys per combined entry. An entry that spans /a/x/ and /a/y/ is shown under /a/."""
 
 
 def summarize(keys: Keys, leases: Mapping[int, int], prefix: bytes) -> Keys:
-    """Return sums and single keys with the same totals as `keys`, which must be sorted. The totals
-    of the keys below `prefix` stay the same, too. The result is not sorted.
+    """Condense sorted `keys`, preserving the overall totals and the totals under `prefix`.
+
+    The result is not sorted.
     """
     shown = (item for item in keys if item[0].startswith(prefix))
-    largest = dict(nlargest(len(keys) // NEIGHBOURS, keys, lambda item: item[1].size))
+    largest = dict(nlargest(len(keys) // GROUP_KEYS_MAX, keys, lambda item: item[1].size))
     largest.update(nlargest(TOP_KEYS, shown, lambda item: item[1].size))
     summary = list(largest.items())
-    for start in range(0, len(keys), NEIGHBOURS):
+    for start in range(0, len(keys), GROUP_KEYS_MAX):
         groups: defaultdict[object, Keys] = defaultdict(list)
-        for key, history in keys[start : start + NEIGHBOURS]:
+        for key, history in keys[start : start + GROUP_KEYS_MAX]:
             if key not in largest:
                 kind = (
                     pattern_of(key, history),
@@ -40,11 +41,11 @@ def summarize(keys: Keys, leases: Mapping[int, int], prefix: bytes) -> Keys:
                     key.startswith(prefix),
                 )
                 groups[kind].append((key, history))
-        summary += map(_sum, groups.values())
+        summary += map(_combine, groups.values())
     return summary
 
 
-def _sum(keys: Keys) -> tuple[bytes, KeySum]:
+def _combine(keys: Keys) -> tuple[bytes, KeySum]:
     first_key, first = keys[0]
     total = KeySum(keys=len(keys), lease=first.lease, pattern=pattern_of(first_key, first))
     for _, history in keys:

@@ -1,4 +1,4 @@
-"""Compares two values of a key."""
+"""Detects values that differ only in the order of their parts."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _SEPARATORS = re.compile(rb"[\s,;|&]+")
 
 
 def same_parts(before: bytes, after: bytes) -> bool:
-    """Return whether two different values have the same parts in another order.
+    """Return whether two different values consist of the same parts in a different order.
 
     >>> same_parts(b'{"a": [1, 2], "b": 3}', b'{"b": 3, "a": [2, 1]}')
     True
@@ -26,22 +26,21 @@ def same_parts(before: bytes, after: bytes) -> bool:
     """
     if before == after or len(before) != len(after) or len(before) > COMPARED_BYTES_MAX:
         return False
-    # The low half of Adler-32 is the sum of all bytes. Nearly all different values fail this quick
-    # test.
+    # The low half of Adler-32 is the byte sum, which cheaply rules out nearly all pairs.
     if (adler32(before) ^ adler32(after)) & 0xFFFF or sorted(before) != sorted(after):
         return False
     try:
-        return bool(_ordered(msgspec.json.decode(before)) == _ordered(msgspec.json.decode(after)))
+        return bool(
+            _normalize(msgspec.json.decode(before)) == _normalize(msgspec.json.decode(after))
+        )
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
         return sorted(_SEPARATORS.split(before)) == sorted(_SEPARATORS.split(after))
 
 
-def _ordered(value: Any) -> Any:
-    """Return a JSON value with the items of each list in one fixed order. The order of the
-    fields of an object does not matter for a comparison.
-    """
+def _normalize(value: Any) -> Any:
+    """Recursively sort the lists in a JSON value. Dicts already compare regardless of order."""
     if isinstance(value, dict):
-        return {name: _ordered(item) for name, item in value.items()}
+        return {name: _normalize(item) for name, item in value.items()}
     if isinstance(value, list):
-        return sorted(map(_ordered, value), key=repr)
+        return sorted(map(_normalize, value), key=repr)
     return value

@@ -1,25 +1,24 @@
-"""Reads and writes the files of bbolt, the database in which etcd stores its data.
+"""Reads and writes the file format of bbolt, etcd's storage engine.
 
-A file consists of pages of equal size, usually 4096 bytes. All numbers are little-endian.
+A file consists of fixed-size pages, usually 4096 bytes. All integers are little-endian.
 
-    page 0, 1      meta: the page size, the root, the number of pages, the transaction, a checksum
-    other pages    branch: the first key and the number of each child page
-                   leaf: keys with their values
-                   freelist: the numbers of the pages that are not in use
+    page 0, 1      meta: page size, root, page count, transaction ID, checksum
+    other pages    branch: the first key and page number of each child
+                   leaf: keys and values
+                   freelist: the numbers of unused pages
 
-Each page begins with a header. The elements follow it, and then the keys and values. An element has
-the distance from its own first byte to its key, so it can be read without the other elements:
+A page holds a header, an array of elements, and then the keys and values. Each element stores the
+offset from its own first byte to its key, so it can be read on its own:
 
     header            page number 8 | kind 2 | count 2 | overflow 4
-    leaf element      flags 4 | distance 4 | key length 4 | value length 4
-    branch element    distance 4 | key length 4 | page number 8
+    leaf element      flags 4 | offset 4 | key length 4 | value length 4
+    branch element    offset 4 | key length 4 | page number 8
 
-A page that is too large continues in the `overflow` pages after it. A **bucket** is a table: a tree
-of branches and leaves, sorted by key. The root of the file is a bucket, too. Its keys are the names
-of the other buckets, and its values are their root pages. A small bucket has no pages of its own.
-Its only leaf follows the bucket's header in the root, as an *inline page*.
+An oversized page spills into the next `overflow` pages. A **bucket** is a table: a B+tree sorted by
+key. The file's root is itself a bucket, which maps the names of the others to their root pages. A
+small bucket has no pages of its own; its single leaf follows its header as an *inline page*.
 
-A transaction writes changed pages to free places, and then one of the two meta pages. So the meta
-page with the higher number of a transaction is the current one. If its checksum is wrong, the other
-one is used. Only the meta pages have checksums.
+A transaction writes modified pages to free space and then overwrites one of the two meta pages. The
+meta page with the higher transaction ID is current, unless its checksum is wrong. No other pages
+have checksums.
 """

@@ -1,4 +1,4 @@
-"""The numbers and structures of bbolt's file format. The docstring of the package explains them."""
+"""Constants and structs of the bbolt file format, which the package docstring describes."""
 
 from __future__ import annotations
 
@@ -8,18 +8,18 @@ MAGIC = 0xED0CDAED
 VERSION = 2
 
 BRANCH, LEAF, META, FREELIST = 1, 2, 4, 16
-"""The kinds of pages."""
+"""Page kinds."""
 BUCKET_FLAG = 1
-"""The flag of a leaf element whose value is the header of a bucket."""
+"""Marks a leaf element whose value is a bucket header."""
 
 HEADER = struct.Struct("<QHHI")
 LEAF_ELEMENT = struct.Struct("<IIII")
 BRANCH_ELEMENT = struct.Struct("<IIQ")
 BUCKET = struct.Struct("<QQ")
-"""The header of a bucket: its root page (0: an inline page follows), and a counter."""
+"""A bucket header: root page (0 if an inline page follows) and sequence number."""
 META_FIELDS = struct.Struct("<IIIIQQQQQ")
-"""The fields of a meta page: magic number, version, page size, flags, header of the root bucket
-(two numbers), page of the freelist, number of pages, number of the transaction.
+"""A meta page: magic, version, page size, flags, root bucket header (two fields), freelist page,
+page count, transaction ID.
 """
 CHECKSUM = struct.Struct("<Q")
 

@@ -1,4 +1,4 @@
-"""BboltFile: reads the buckets of a bbolt file.
+"""Reads the buckets of a bbolt file.
 
 >>> from io import BytesIO
 >>> from esker.bbolt.writer import BboltWriter
@@ -39,28 +39,24 @@ from esker.bbolt.layout import (
 
 PAGE_SIZES = tuple(1024 << shift for shift in range(7))
 _SUBTREES = 64
-"""A tree is divided at the first level with so many pages, so that the halves differ little."""
+"""A tree is split at the first level with this many pages, so that the halves are about equal."""
 DEPTH_MAX = 32
-"""A deeper tree is damaged: a page is among its own children. A real tree with three levels has
-millions of rows.
-"""
+"""A deeper tree must contain a cycle; three levels already hold millions of rows."""
 
 
 class DamagedFile(Exception):
-    """The file is not a complete, undamaged bbolt file. The text names the page and the reason."""
+    """The file is truncated or corrupt. The message names the page and the reason."""
 
 
 class Bytes(Protocol):
-    """The bytes of a file: `bytes`, a file that is mapped into memory, or FileBytes."""
+    """A file's contents: `bytes`, an mmap or FileBytes."""
 
     def __len__(self) -> int: ...
     def __getitem__(self, part: slice, /) -> bytes: ...
 
 
 class FileBytes:
-    """The bytes of an open file without a buffer. They stay on the disk, so the size of the file
-    does not matter.
-    """
+    """Slices an unbuffered file on demand, so that memory use does not depend on its size."""
 
     def __init__(self, file: BinaryIO) -> None:
         self._file = file
@@ -91,18 +87,17 @@ class Leaf(msgspec.Struct, frozen=True, gc=False):
 
 
 def is_bbolt(head: bytes) -> bool:
-    """Return whether a file with these first bytes is a bbolt file. 20 bytes are enough."""
+    """Return whether `head`, at least the first 20 bytes of a file, starts a bbolt file."""
     return head[HEADER.size : HEADER.size + 4] == MAGIC.to_bytes(4, "little")
 
 
 class BboltFile:
-    """An open file, which must not change. All methods raise DamagedFile if a page is damaged.
+    """An open file, which must not change. All methods raise DamagedFile on a corrupt page.
 
     - `page_size`: in bytes.
-    - `page_count`: the number of pages that belong to the last transaction.
-    - `buckets`: the names of the buckets, ascending.
-    - `pages_read`: the number of pages that were read so far. After all buckets were read, the
-      other pages are free.
+    - `page_count`: the number of pages as of the last transaction.
+    - `buckets`: the bucket names, sorted.
+    - `pages_read`: pages read so far. Once every bucket has been read, the rest are free.
     """
 
     def __init__(self, data: Bytes) -> None:
@@ -126,7 +121,7 @@ class BboltFile:
         self.buckets = list(self._headers)
 
     def _metas(self, number: int) -> Iterator[tuple[int, int, int, int]]:
-        """Yield the fields of meta page `number` that are needed, if the page is valid."""
+        """Yield (txid, page size, page count, root) if meta page `number` is valid."""
         for page_size in PAGE_SIZES:
             start = number * page_size
             head = self._data[start : start + HEADER.size + META_FIELDS.size + CHECKSUM.size]
@@ -140,9 +135,7 @@ class BboltFile:
                 yield txid, size, count, root
 
     def leaves(self, bucket: bytes) -> Iterator[Leaf]:
-        """Yield the leaves of a bucket. Their rows are ascending by key. A bucket that does not
-        exist has no leaves.
-        """
+        """Yield a bucket's leaves in key order; none if the bucket does not exist."""
         header = self._headers.get(bucket)
         if header is None:
             return iter(())
@@ -158,8 +151,9 @@ class BboltFile:
         return iter([Leaf(0, read_leaf(TreePage(0, kind, count, inline), 0))])
 
     def halves(self, bucket: bytes) -> tuple[Iterator[Leaf], Iterator[Leaf]]:
-        """Return the leaves of a bucket in two parts of about the same size, the lower keys first.
-        This reads only the upper levels of the tree.
+        """Split a bucket's leaves into two roughly equal halves, lower keys first.
+
+        Reads only the upper levels of the tree.
         """
         header = self._headers.get(bucket, b"")
         root = BUCKET.unpack_from(header)[0] if len(header) >= BUCKET.size else 0
@@ -183,8 +177,8 @@ class BboltFile:
         start = number * size
         data = self._data[start : start + size]
         self.pages_read += 1
-        own, kind, count, overflow = HEADER.unpack_from(data)
-        if own != number or number + overflow >= self.page_count:
+        stored_number, kind, count, overflow = HEADER.unpack_from(data)
+        if stored_number != number or number + overflow >= self.page_count:
             raise DamagedFile(f"page {number}: its header is damaged ({data[: HEADER.size].hex()})")
         if overflow:
             self.pages_read += overflow
@@ -192,7 +186,7 @@ class BboltFile:
         return TreePage(number, kind, count, data)
 
     def _pages(self, roots: Iterable[TreePage], depth: int = 0) -> Iterator[TreePage]:
-        """Yield the leaves of the trees below these pages, in the order of their keys."""
+        """Yield the leaves below these pages, in key order."""
         for page in roots:
             if page.kind == LEAF and (page.elements or not depth):
                 yield page
@@ -221,21 +215,21 @@ def _leaves(pages: Iterable[TreePage], flags: int) -> Iterator[Leaf]:
 
 
 def read_leaf(page: TreePage, flags: int) -> list[Row]:
-    """Return the keys and values of a leaf. All elements must have these flags.
+    """Return a leaf's keys and values. Every element must have exactly these flags.
 
-    This runs for every page of files with gigabytes, so the loop does as little as possible.
+    This is the hot loop for multi-gigabyte files; keep it minimal.
     """
     kind, count, data = page.kind, page.elements, page.data
     at, size, last = HEADER.size, len(data), b""
     rows: list[Row] = []
     try:
         elements = LEAF_ELEMENT.iter_unpack(data[at : at + count * LEAF_ELEMENT.size])
-        for found, distance, key_bytes, value_bytes in elements:
-            start = at + distance
+        for element_flags, offset, key_bytes, value_bytes in elements:
+            start = at + offset
             middle = start + key_bytes
             end = middle + value_bytes
             key = data[start:middle]
-            if end > size or found != flags:
+            if end > size or element_flags != flags:
                 raise DamagedFile(f"page {page.number}: element {len(rows)} of {count} is damaged")
             if key <= last:
                 raise DamagedFile(f"page {page.number}: its keys are not in order")

@@ -1,7 +1,7 @@
-"""BboltWriter: writes a new bbolt file from sorted rows, one page after another.
+"""Writes a new bbolt file sequentially from sorted rows.
 
-The pages of a tree are written from left to right. At each level of the tree, only one page is kept
-in memory until it is full. So the size of the file does not matter.
+Trees are built left to right with one unfinished page per level, so memory use does not depend on
+the file size.
 """
 
 from __future__ import annotations
@@ -30,15 +30,13 @@ from esker.bbolt.layout import (
 PAGE_SIZE = 4096
 FREELIST_PAGE = 2
 FIRST_PAGE = 3
-ROOM = PAGE_SIZE - HEADER.size
+PAGE_CAPACITY = PAGE_SIZE - HEADER.size
 
 WritePage = Callable[[int, int, bytes], int]
 
 
 class BboltWriter:
-    """A file that is being written. Add the buckets in ascending order of their names. The file is
-    valid after `finish`, and not before.
-    """
+    """A file being written. Add buckets in name order; the file is valid only after `finish`."""
 
     def __init__(self, file: BinaryIO) -> None:
         self._file = file
@@ -63,43 +61,43 @@ class BboltWriter:
         self._file.write(HEADER.pack(FREELIST_PAGE, FREELIST, 0, 0))
 
     def _write_tree(self, rows: Iterable[Row], flags: int) -> int:
-        """Write the pages of a tree, and return the number of its root."""
+        """Write a tree and return its root page number."""
         branches = _Branches(self._write_page)
         page: list[Row] = []
-        room = ROOM
+        free = PAGE_CAPACITY
         for row in rows:
             key, value = row
-            room -= LEAF_ELEMENT.size + len(key) + len(value)
-            if room < 0 and page:
+            free -= LEAF_ELEMENT.size + len(key) + len(value)
+            if free < 0 and page:
                 branches.add(0, page[0][0], self._write_leaf(page, flags))
                 page = []
-                room = ROOM - LEAF_ELEMENT.size - len(key) - len(value)
+                free = PAGE_CAPACITY - LEAF_ELEMENT.size - len(key) - len(value)
             page.append(row)
         last = self._write_leaf(page, flags)
         return branches.finish(page[0][0] if page else b"", last)
 
     def _write_leaf(self, rows: list[Row], flags: int) -> int:
-        elements, distance = [], len(rows) * LEAF_ELEMENT.size
+        elements, offset = [], len(rows) * LEAF_ELEMENT.size
         for key, value in rows:
-            elements.append(LEAF_ELEMENT.pack(flags, distance, len(key), len(value)))
-            distance += len(key) + len(value) - LEAF_ELEMENT.size
-        texts = [text for row in rows for text in row]
-        return self._write_page(LEAF, len(rows), b"".join(elements + texts))
+            elements.append(LEAF_ELEMENT.pack(flags, offset, len(key), len(value)))
+            offset += len(key) + len(value) - LEAF_ELEMENT.size
+        data = [payload for row in rows for payload in row]
+        return self._write_page(LEAF, len(rows), b"".join(elements + data))
 
-    def _write_page(self, kind: int, count: int, text: bytes) -> int:
-        """Write a page after the last one, and return its number."""
+    def _write_page(self, kind: int, count: int, payload: bytes) -> int:
+        """Append a page and return its number."""
         number = self._next
-        pages = -(-(HEADER.size + len(text)) // PAGE_SIZE)
+        pages = -(-(HEADER.size + len(payload)) // PAGE_SIZE)
         self._next += pages
-        page = HEADER.pack(number, kind, count, pages - 1) + text
+        page = HEADER.pack(number, kind, count, pages - 1) + payload
         self._file.write(page.ljust(pages * PAGE_SIZE, b"\0"))
         return number
 
 
 class _Branches:
-    """The branches of one tree that are not written yet, from the lowest level up.
+    """The unwritten branch pages of one tree, lowest level first.
 
-    Each branch gets at least two children. bbolt panics if it deletes from a branch with only one.
+    Every branch gets at least two children: bbolt panics when it deletes from a branch with one.
     """
 
     def __init__(self, write: WritePage) -> None:
@@ -107,18 +105,18 @@ class _Branches:
         self._levels: list[list[tuple[bytes, int]]] = []
 
     def add(self, level: int, key: bytes, page: int) -> None:
-        """Add a child. If the children of a level fill a page, write all but the last two."""
+        """Add a child. When a level overflows a page, write all but its last two children."""
         if level == len(self._levels):
             self._levels.append([])
         children = self._levels[level]
         children.append((key, page))
         size = sum(BRANCH_ELEMENT.size + len(key) for key, _ in children)
-        if size > ROOM and len(children) > 3:
+        if size > PAGE_CAPACITY and len(children) > 3:
             self._levels[level] = children[-2:]
             self.add(level + 1, children[0][0], self._write_branch(children[:-2]))
 
     def finish(self, key: bytes, page: int) -> int:
-        """Add the last leaf, write all branches that are left, and return the root."""
+        """Add the last leaf, write the remaining branches and return the root."""
         level = 0
         while level < len(self._levels):
             self.add(level, key, page)
@@ -128,8 +126,8 @@ class _Branches:
         return page
 
     def _write_branch(self, children: list[tuple[bytes, int]]) -> int:
-        elements, distance = [], len(children) * BRANCH_ELEMENT.size
+        elements, offset = [], len(children) * BRANCH_ELEMENT.size
         for key, page in children:
-            elements.append(BRANCH_ELEMENT.pack(distance, len(key), page))
-            distance += len(key) - BRANCH_ELEMENT.size
+            elements.append(BRANCH_ELEMENT.pack(offset, len(key), page))
+            offset += len(key) - BRANCH_ELEMENT.size
         return self._write(BRANCH, len(children), b"".join(elements + [key for key, _ in children]))

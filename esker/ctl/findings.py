@@ -45,7 +45,7 @@ class Problem(NamedTuple):
 
 
 class MemberFacts(NamedTuple):
-    """What one member reported. Sizes are in bytes. `error` is set if it did not respond.
+    """One member's reported state. Sizes are in bytes. `error` is set if it did not respond.
 
     - `hash`: covers `compact_revision` to `hash_revision`. `compact_revision` is None if the hash
       is unavailable.

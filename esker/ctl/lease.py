@@ -110,9 +110,10 @@ def timetolive(args: Sequence[str], keys: bool) -> None:
 
 
 def _time_line(lease_id: int, remaining: int, granted: int, keys: Sequence[bytes] | None) -> bytes:
+    name = format_lease_id(lease_id)
     if not granted:
-        return f"lease {format_lease_id(lease_id)} already expired".encode()
-    line = f"lease {format_lease_id(lease_id)} granted with TTL({granted}s), remaining({remaining}s)".encode()
+        return f"lease {name} already expired".encode()
+    line = f"lease {name} granted with TTL({granted}s), remaining({remaining}s)".encode()
     if keys is not None:
         line += b", attached keys([" + b" ".join(keys) + b"])"
     return line

@@ -34,7 +34,7 @@ class Signaled(BaseException):
     """Raised on SIGINT or SIGTERM. A BaseException, so that error handlers do not catch it."""
 
 
-class Session:
+class LeaseSession:
     """A lease kept alive by a background thread. `lost` is set once the lease is gone."""
 
     def __init__(self, client: Client, ttl: int) -> None:
@@ -58,14 +58,14 @@ class Session:
 
 
 @contextmanager
-def _session(client: Client, ttl: int) -> Iterator[Session]:
+def _session(client: Client, ttl: int) -> Iterator[LeaseSession]:
     """Open a session and close it when the block exits, even on a signal."""
     previous = {signum: signal.getsignal(signum) for signum in (signal.SIGINT, signal.SIGTERM)}
     for signum in previous:
         signal.signal(signum, _raise_signaled)
     session = None
     try:
-        session = Session(client, ttl)
+        session = LeaseSession(client, ttl)
         yield session
     finally:
         for signum in previous:
@@ -80,7 +80,7 @@ def _raise_signaled(signum: int, frame: FrameType | None) -> None:
     raise Signaled
 
 
-def _acquire(client: Client, path: str, body: Mapping[str, Any], session: Session) -> Any:
+def _acquire(client: Client, path: str, body: Mapping[str, Any], session: LeaseSession) -> Any:
     """Send a blocking lock or campaign request, retrying if the member dies.
 
     A retry uses the same lease, so the client keeps its place in the queue.
@@ -100,7 +100,7 @@ def _acquire(client: Client, path: str, body: Mapping[str, Any], session: Sessio
 @contextmanager
 def _holding(
     client: Client, ttl: int, path: str, claim: Mapping[str, Any]
-) -> Iterator[tuple[Any, Session]]:
+) -> Iterator[tuple[Any, LeaseSession]]:
     """Hold a lock or leadership for the duration of the block; yield the response and session.
 
     A signal while still waiting is an error. After that, it just ends the block.

@@ -18,11 +18,11 @@ from typing import Any, NamedTuple
 
 import click
 
+from esker.ctl.client import CallError, Client, b64
 from esker.ctl.findings import FULL_FRACTION
 from esker.ctl.options import Command, endpoints, fail, new_client
 from esker.ctl.output import emit
 from esker.ctl.progress import waiting
-from esker.ctl.untimed import CallError, Client, b64
 from esker.node.runtime.sizes import human_bytes
 
 LAG_MAX = 1000
@@ -62,7 +62,7 @@ class Recovered(NamedTuple):
 @click.option("--yes", is_flag=True, help="skip the confirmation prompt")
 def recover(*, keep: int, dry_run: bool, yes: bool) -> None:
     """Make a full cluster writable again: compact, defragment all members, disarm the alarm."""
-    client, untimed = new_client(), untimed(no_deadline=True)
+    client, untimed = new_client(), new_client(no_deadline=True)
     targets = endpoints(client, cluster=True)
     before = _states(client, targets)
     revision = max(state.revision for state in before) - keep
@@ -140,9 +140,9 @@ def _state(endpoint: str, response: Mapping[str, Any]) -> MemberState:
     )
 
 
-def _compact(untimed: Client, revision: int) -> None:
+def _compact(client: Client, revision: int) -> None:
     try:
-        untimed.call("kv/compaction", {"revision": str(revision), "physical": True})
+        client.call("kv/compaction", {"revision": str(revision), "physical": True})
     except CallError as error:
         # An earlier run or auto-compaction got there first.
         if "required revision has been compacted" not in error.message:
@@ -175,21 +175,21 @@ def _healthy_states(client: Client, targets: Sequence[str]) -> list[MemberState]
             time.sleep(_POLL_SECONDS)
 
 
-def _disarm(untimed: Client) -> None:
+def _disarm(client: Client) -> None:
     """Disarm NOSPACE alarms. CORRUPT alarms stay active, because they need a repair."""
-    for alarm in untimed.call("maintenance/alarm", {"action": "GET"}).get("alarms", []):
+    for alarm in client.call("maintenance/alarm", {"action": "GET"}).get("alarms", []):
         if alarm.get("alarm") == "NOSPACE":
-            untimed.call("maintenance/alarm", {"action": "DEACTIVATE", **alarm})
+            client.call("maintenance/alarm", {"action": "DEACTIVATE", **alarm})
         else:
             _log(
                 f"The {alarm.get('alarm')} alarm on member {int(alarm['memberID']):x} stays active."
             )
 
 
-def _verify_writable(untimed: Client) -> None:
+def _verify_writable(client: Client) -> None:
     try:
-        untimed.call("kv/put", {"key": b64(PROBE_KEY), "value": b64(b"writable")})
-        untimed.call("kv/deleterange", {"key": b64(PROBE_KEY)})
+        client.call("kv/put", {"key": b64(PROBE_KEY), "value": b64(b"writable")})
+        client.call("kv/deleterange", {"key": b64(PROBE_KEY)})
     except CallError as error:
         if "space exceeded" not in error.message:
             raise

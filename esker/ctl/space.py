@@ -16,7 +16,7 @@ from typing import Any
 
 import click
 
-from esker.analyzer.analysis import analyse
+from esker.analyzer.analysis import analyze
 from esker.analyzer.explain import explain
 from esker.analyzer.report_json import json_of
 from esker.analyzer.source import SourceError
@@ -47,7 +47,7 @@ def space(ctx: click.Context, path: str, prefix: str) -> None:
 
 def _report_from_file(path: str, prefix: bytes) -> dict[str, Any]:
     with _file(path) as file, counting("space", in_bytes=True) as progress:
-        return json_of(analyse(file, prefix, progress.reach))
+        return json_of(analyze(file, prefix, progress.reach))
 
 
 def _report_from_member(prefix: bytes) -> dict[str, Any] | None:

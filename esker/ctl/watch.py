@@ -32,7 +32,7 @@ from esker.ctl.options import (
     until_interrupted,
 )
 from esker.ctl.output import Bare, Field, emit, header_fields, pair_fields, quoted, with_numbers
-from esker.ctl.resumable import Canceled, ResumableWatch
+from esker.ctl.watching import Canceled, ResumableWatch
 
 _EXEC = "eskerctl.exec"
 

@@ -33,7 +33,7 @@ def test_permissions_of_users(cluster: Cluster) -> None:
     at = all_of(cluster)
     protected(at)
     nobody = run("get", "a/1", at=at)
-    remedy = "Authentication is on: log in with --user NAME:PASSWORD.\n"
+    remedy = "Authentication is enabled: log in with --user NAME:PASSWORD.\n"
     assert nobody == Done(1, "", f"Error: etcdserver: user name is empty\n{remedy}")
     alice = ("--user", "alice:secret")
     assert ok("put", "a/1", "x", *alice, at=at) == "OK\n"

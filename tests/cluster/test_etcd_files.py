@@ -72,9 +72,9 @@ def hash_kv(etcd: Cluster) -> tuple[int, int, int]:
 def test_from_etcd_and_back(name: str, tmp_path: Path) -> None:
     source, ours, back = unpack(name, tmp_path), tmp_path / "ours.db", tmp_path / "back.db"
     said = ok("snapshot", "convert", str(source), str(ours), at="unused")
-    assert said == f"Converted {source} to {ours}, a snapshot of esker\n"
+    assert said == f"Converted {source} to {ours}, an esker snapshot\n"
     said = ok("snapshot", "convert", str(ours), str(back), at="unused")
-    assert said == f"Converted {ours} to {back}, a snapshot of etcd\n"
+    assert said == f"Converted {ours} to {back}, an etcd snapshot\n"
     with new_etcd(tmp_path / "etcd", back).start() as etcd:
         assert hash_kv(etcd)[0] == HASH_KV[name]
 

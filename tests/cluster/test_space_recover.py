@@ -74,13 +74,13 @@ def test_a_full_cluster_is_examined_explained_and_recovered(
 
     sick = run("doctor", "--seconds=0.2", at=at)
     assert sick.code == 1
-    assert "critical The alarm NOSPACE is active." in sick.out
-    assert ("compaction is off on 3 of 3 members" in sick.out) == (not release)
-    assert ("the file takes" if release else "the data take") in sick.out
+    assert "critical The NOSPACE alarm is active." in sick.out
+    assert ("compaction is disabled on 3 of 3 members" in sick.out) == (not release)
+    assert ("the file uses" if release else "the data uses") in sick.out
     (finding,) = json.loads(ok("space", "-w", "json", at=at))["findings"]
     assert (finding["cause"], finding["prefix"]) == ("rewritten-unchanged", "/agents/")
     assert "Defragment" in run("space", "recover", "--dry-run", at=at).err
-    assert "add --yes" in run("space", "recover", at=at).err
+    assert "pass --yes" in run("space", "recover", at=at).err
     assert client.alarms(), "a dry run and an unanswered question change nothing"
 
     result = json.loads(ok("space", "recover", "--yes", "-w", "json", at=at))
@@ -128,7 +128,7 @@ def test_doctor_finds_no_different_data_while_clients_write(
     for writer in writers:
         writer.result()
     assert "different data" not in done.out
-    assert "compaction is off" not in done.out
+    assert "compaction is disabled" not in done.out
     assert [room["quota"] for room in json.loads(done.out)["headroom"]] == [2 << 30] * 3
 
 
@@ -153,7 +153,7 @@ def test_recovery_says_that_the_keys_themselves_are_too_large(new_cluster: NewCl
             client.put(b"/agents/%02d" % number, b"x" * 100_000)
     client.delete(b"/agents/%02d" % (QUOTA_BYTES * 9 // 1_000_000), b"/agents0")
     recovered = ok("space", "recover", "--yes", at=client.url)
-    assert "of the quota of 4.2 MB are still in use. Delete keys, or raise the quota" in recovered
+    assert "of the 4.2 MB quota is still in use. Delete keys or raise the quota" in recovered
 
 
 def test_a_learner_is_left_out(new_cluster: NewCluster, tmp_path: Path) -> None:
@@ -186,7 +186,7 @@ def test_a_member_that_does_not_answer_is_named_before_anything_is_changed(
         refused = run("space", "recover", "--yes", at=leader.client_url)
     finally:
         frozen.resume()
-    assert refused.code == 1 and "a member does not answer" in refused.err
+    assert refused.code == 1 and "a member is unreachable" in refused.err
     assert client.get(b"a", revision=first) is not None, "the history is compacted"
 
 

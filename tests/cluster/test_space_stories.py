@@ -76,8 +76,8 @@ def test_deleted_services_still_use_the_space(
     check_full(client)
 
     text = ok("space", at=cluster[0].client_url)
-    assert "300 keys under /registry/services/specs/: deleted, but their old revisions are" in text
-    assert "a delete frees no space before the next compaction" in text
+    assert "300 keys under /registry/services/specs/: deleted, but the old revisions are" in text
+    assert "a delete frees no space until the next compaction" in text
     recover(cluster)
 
 
@@ -96,7 +96,7 @@ def test_the_cluster_is_full_at_night(new_cluster: NewCluster) -> None:
     assert sick.code == 1
     first = json.loads(sick.out)["problems"][0]
     assert (first["what"], first["solution"]) == (
-        "The alarm NOSPACE is active.",
+        "The NOSPACE alarm is active.",
         "Run `eskerctl space recover`.",
     )
     recover(cluster)
@@ -114,10 +114,8 @@ def test_a_registry_writes_the_same_services_in_another_order(
     url = cluster[0].client_url
     text = ok("space", at=url)
     assert "12 keys under /micro/registry/shop.orders/node-: written 1,800 times" in text
-    assert "with the same parts of the value in another order" in text
-    assert (
-        "Let the program sort the parts of the value, and write only if the value differs" in text
-    )
+    assert "only the order of the fields or items changed" in text
+    assert "Have the client serialize in a fixed order and write only if the value differs" in text
     steps = ok("space", "explain", "/micro/registry/shop.orders/node-1", at=url)
     assert ": reordered, " in steps
     recover(cluster)
@@ -133,7 +131,7 @@ def test_a_standby_tries_a_lock_for_weeks(
     cluster = full_server(server, "lock-3.6", new_cluster, tmp_path)
     text = ok("space", at=cluster[0].client_url)
     assert "/TEST/LOCKER/519a2859a612a05: created 1,500 times and deleted 1,500 times" in text
-    assert "let the waiting program watch the lock instead of trying it in a loop" in text
+    assert "have waiters watch it instead of retrying in a loop" in text
     recover(cluster)
 
 

@@ -1,4 +1,4 @@
-"""A history of changes for tests, written like the calls of a client."""
+"""Builds a history of changes from client-like calls."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from esker.bbolt.writer import BboltWriter
 from esker.mvcc.revision import row_key
 
 ROW_BYTES = 50
-"""About the size of the numbers in a row."""
+"""The approximate size of a row's numeric fields."""
 
 
 def varint(number: int) -> bytes:
@@ -22,7 +22,7 @@ def varint(number: int) -> bytes:
 
 
 def etcd_put(numbers: tuple[int, int, int], key: bytes, value: bytes, lease: int) -> bytes:
-    """The message that Go writes: fields in order, and none that is zero."""
+    """Encode as Go does: fields in order, zero values omitted."""
     record = b"\x0a" + varint(len(key)) + key
     for tag, number in zip((0x10, 0x18, 0x20), numbers, strict=True):
         record += bytes([tag]) + varint(number) if number else b""
@@ -31,7 +31,7 @@ def etcd_put(numbers: tuple[int, int, int], key: bytes, value: bytes, lease: int
 
 
 class Story:
-    """Each call is a transaction of its own, and gets the next revision."""
+    """Each call is its own transaction and gets the next revision."""
 
     def __init__(self) -> None:
         self.changes: list[Change] = []
@@ -45,7 +45,7 @@ class Story:
         self._add(key, None, 0)
 
     def compact(self, revision: int = 0) -> None:
-        """Remove the changes that a compaction removes. The default is the newest revision."""
+        """Compact at a revision, by default the newest."""
         revision = revision or self.revision
         last = row_key(revision, 0)
         newest = {change[1]: change for change in self.changes if change[0] <= last}
@@ -58,7 +58,7 @@ class Story:
         return histories
 
     def file(self, path: Path) -> str:
-        """Write the story as a database of etcd."""
+        """Write the history as an etcd database."""
         rows = [
             (revision + b"t" * (value is None), etcd_put((2, 2, 1), key, value or b"", lease))
             for revision, key, value, lease, _ in self.changes

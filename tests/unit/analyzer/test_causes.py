@@ -1,4 +1,4 @@
-"""Histories of many kinds, and the cause that must be found in each. A healthy one has none."""
+"""Typical histories and the cause that each must produce. Healthy ones have none."""
 
 from __future__ import annotations
 
@@ -119,7 +119,9 @@ def normal_updates_without_compaction(story: Story) -> None:
         (normal_updates_without_compaction, Pattern.NOT_COMPACTED, "/objects/"),
     ],
 )
-def test_the_cause_is_named(write: Callable[[Story], None], pattern: Pattern, where: str) -> None:
+def test_the_cause_is_reported(
+    write: Callable[[Story], None], pattern: Pattern, where: str
+) -> None:
     story = Story()
     for number in range(20):
         story.put(f"/other/{number}", "something")
@@ -187,7 +189,7 @@ def test_a_healthy_database_has_no_cause(write: Callable[[Story], None]) -> None
     ],
 )
 @pytest.mark.parametrize("prefix", [b"", b"/objects/1"])
-def test_more_keys_than_fit_into_memory_give_the_same_report(
+def test_multiple_passes_give_the_same_report(
     write: Callable[[Story], None], prefix: bytes, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     story = Story()
@@ -195,7 +197,7 @@ def test_more_keys_than_fit_into_memory_give_the_same_report(
     path = story.file(tmp_path / "db")
 
     def essence() -> object:
-        report = analysis.analyse(path, prefix, lambda *_: None)
+        report = analysis.analyze(path, prefix, lambda *_: None)
         found = [(each.pattern, each.share, each.where.prefix) for each in report.findings]
         largest = [each.size for each in report.top_keys]
         return report.sums, report.keys, report.revisions, report.tree.size, found, largest
@@ -205,13 +207,11 @@ def test_more_keys_than_fit_into_memory_give_the_same_report(
     assert essence() == expected
 
 
-def test_a_lock_is_named_with_its_lease_and_its_rate() -> None:
+def test_a_lock_is_reported_with_its_lease_and_rate() -> None:
     story = Story()
     lock_with_one_key(story)
     for number in range(200):
         story.put(f"/other/{number}")
     story.leases[0x694D7A2B3C4D5E6F] = 60
     (found,) = causes(story)
-    assert found.text.endswith(
-        "(75% of all revisions), with the lease 694d7a2b3c4d5e6f (TTL 60 s)."
-    )
+    assert found.text.endswith("(75% of all revisions), with lease 694d7a2b3c4d5e6f (TTL 60 s).")

@@ -1,4 +1,4 @@
-"""The rows of both databases, read back from what the real encoders write."""
+"""Decodes what the real encoders of both databases write."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def test_both_formats(numbers: tuple[int, int, int], key: bytes, value: bytes, l
 
 @pytest.mark.parametrize("decode", [esker_changes, etcd_changes])
 @given(record=st.binary(max_size=60))
-def test_damaged_rows_are_refused_or_read(decode: Decode, record: bytes) -> None:
+def test_damaged_rows_are_rejected_or_decoded(decode: Decode, record: bytes) -> None:
     try:
         changes = decode([(row_key(5, 0), record)])
     except BadRow as error:

@@ -15,7 +15,7 @@ from esker.analyzer.prefixes import tree
 from tests.unit.analyzer.story import Story
 
 
-def test_sums_are_those_of_the_rows() -> None:
+def test_totals_match_the_rows() -> None:
     story = Story()
     story.put("a", "1")
     story.put("b", "2", lease=7)
@@ -27,7 +27,7 @@ def test_sums_are_those_of_the_rows() -> None:
     assert sum(each.size for each in keys.values()) == story.histories().size == 52 * 3 + 51
 
 
-def test_lease_ids_of_etcd_have_64_bits_with_a_sign() -> None:
+def test_etcd_lease_ids_are_signed_64_bit() -> None:
     revision, record = bytes(8) + b"_" + bytes(8), b"\x0a\x01k\x30" + b"\xff" * 9
     histories = Histories()
     histories.add(etcd_changes([(revision, record + b"\x01")]))
@@ -36,8 +36,8 @@ def test_lease_ids_of_etcd_have_64_bits_with_a_sign() -> None:
         etcd_changes([(revision, record + b"\x02")])
 
 
-def test_two_values_that_alternate_are_never_taken_for_equal() -> None:
-    """Python chooses the hashes anew for each process, so this tries many pairs of values."""
+def test_alternating_values_never_count_as_unchanged() -> None:
+    """Hashes are randomized per process, so try many pairs of values."""
     story = Story()
     for number in range(1000):
         for value in "ab" * 3:
@@ -58,7 +58,7 @@ def test_the_number_of_keys_in_memory_is_limited() -> None:
     ]
 
 
-def test_a_waiting_value_stays_with_its_key_when_other_keys_are_dropped() -> None:
+def test_a_sample_stays_with_its_key_when_other_keys_are_dropped() -> None:
     story = Story()
     for turn in range(4):
         for number in range(20):
@@ -87,7 +87,7 @@ def test_the_values_in_memory_are_limited(monkeypatch: pytest.MonkeyPatch) -> No
     st.integers(0, 10),
     st.integers(1, 6),
 )
-def test_two_halves_have_the_sums_of_the_whole(
+def test_merged_halves_equal_the_whole(
     writes: list[tuple[str, str | None]], middle: int, keys_max: int
 ) -> None:
     story = Story()
@@ -107,7 +107,7 @@ def test_two_halves_have_the_sums_of_the_whole(
     assert older.size == whole.size
 
 
-def test_the_tree_is_divided_at_the_separator_of_each_level() -> None:
+def test_the_tree_is_split_at_the_separator_of_each_level() -> None:
     story = Story()
     for number in range(30):
         story.put(f"/registry/pods/shop/pod-{number}", "x" * 100)

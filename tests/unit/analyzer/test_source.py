@@ -1,4 +1,4 @@
-"""A database is read while its member goes on writing."""
+"""Reading databases, including one that its member is still writing to."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import lmdb
 import pytest
 
 from esker.analyzer import analysis
-from esker.analyzer.analysis import analyse
+from esker.analyzer.analysis import analyze
 from esker.analyzer.source import SourceError, open_source
 from esker.bbolt.writer import BboltWriter
 from esker.mvcc.revision import row_key
@@ -30,12 +30,12 @@ with lmdb.open(sys.argv[1], map_size=64 << 20, max_dbs=8) as member:
         for revision in range(first, last):
             txn.put(row_key(revision, 0), encode_put(2, revision - 1, 0, b"k", bytes(1 << 20)))
 """
-"""LMDB opens a database only once in a process, so the member needs a process of its own."""
+"""LMDB can open a database only once per process, so the writer runs in a subprocess."""
 
 
 @pytest.mark.slow
 def test_the_file_may_grow_while_it_is_read(tmp_path: Path) -> None:
-    """LMDB's default would map 10 MiB, and then refuse a larger file."""
+    """By default LMDB maps 10 MiB and then rejects a larger file."""
     directory = tmp_path / "member" / "backend" / "g1"
     directory.mkdir(parents=True)
     (directory.parent / "CURRENT").write_text("g1\n")
@@ -50,16 +50,16 @@ def test_the_file_may_grow_while_it_is_read(tmp_path: Path) -> None:
         assert sum(map(len, source.changes())) == 12
 
 
-def test_a_database_of_another_program_is_refused(tmp_path: Path) -> None:
+def test_a_foreign_database_is_rejected(tmp_path: Path) -> None:
     path = str(tmp_path / "db")
     with lmdb.open(path, subdir=False, max_dbs=1) as other:
         other.open_db(b"names")
-    with pytest.raises(SourceError, match="neither a database of etcd nor"), open_source(path):
+    with pytest.raises(SourceError, match="neither an etcd nor"), open_source(path):
         pass
 
 
 def etcd_file(path: Path, record: bytes) -> Path:
-    """Write a file of etcd with 1000 equal records."""
+    """Write an etcd file with 1000 identical records."""
     with path.open("wb") as file:
         writer = BboltWriter(file)
         writer.add_bucket(b"key", [(row_key(main, 0), record) for main in range(1, 1001)])
@@ -67,7 +67,7 @@ def etcd_file(path: Path, record: bytes) -> Path:
     return path
 
 
-def test_all_changes_of_a_file_of_etcd_are_read(tmp_path: Path) -> None:
+def test_all_changes_in_an_etcd_file_are_read(tmp_path: Path) -> None:
     with open_source(str(etcd_file(tmp_path / "db", b"\n\x01k*\x01v"))) as source:
         changes = [change for part in source.changes() for change in part]
         assert changes == [(row_key(main, 0), b"k", b"v", 0, 23) for main in range(1, 1001)]
@@ -76,20 +76,20 @@ def test_all_changes_of_a_file_of_etcd_are_read(tmp_path: Path) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["registry-3.4", "lock-3.6", "kubernetes-3.6", "mixed-3.6"])
 @pytest.mark.parametrize("converted", [False, True])
-def test_two_processes_find_the_same_as_one(
+def test_two_processes_give_the_same_report_as_one(
     name: str, converted: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     path = str(unpack(name, tmp_path))
     if converted:
         to_esker(path, path + ".esker", lambda *_: None)
         path += ".esker"
-    one = analysis.analyse(path, b"", lambda *_: None)
-    monkeypatch.setattr(analysis, "SHARED_BYTES", 0)
-    assert analysis.analyse(path, b"", lambda *_: None) == one
+    one = analysis.analyze(path, b"", lambda *_: None)
+    monkeypatch.setattr(analysis, "PARALLEL_BYTES_MIN", 0)
+    assert analysis.analyze(path, b"", lambda *_: None) == one
     assert one.findings
 
 
-def test_a_damaged_row_of_etcd_is_reported(tmp_path: Path) -> None:
+def test_a_damaged_etcd_row_is_reported(tmp_path: Path) -> None:
     with (
         pytest.raises(SourceError, match="the record of revision 1 is damaged"),
         open_source(str(etcd_file(tmp_path / "db", b"\n\x01k*\x05v"))) as source,
@@ -97,12 +97,12 @@ def test_a_damaged_row_of_etcd_is_reported(tmp_path: Path) -> None:
         list(source.changes())
 
 
-def test_a_defragmentation_never_returns_the_whole_file(tmp_path: Path) -> None:
+def test_defragmentation_never_reclaims_the_whole_file(tmp_path: Path) -> None:
     story = Story()
     story.leases = dict.fromkeys(range(1, 1000), 60)
-    empty = analyse(story.file(tmp_path / "empty"), b"", lambda done, total: None)
+    empty = analyze(story.file(tmp_path / "empty"), b"", lambda done, total: None)
     for number in range(100):
         story.put(f"key{number}", bytes(1000))
         story.delete(f"key{number}")
-    report = analyse(story.file(tmp_path / "full"), b"", lambda done, total: None)
+    report = analyze(story.file(tmp_path / "full"), b"", lambda done, total: None)
     assert abs(report.sums.file - report.defragmentation_frees - empty.sums.file) <= 4096

@@ -1,4 +1,4 @@
-"""Reading bbolt files: those of real etcd servers, and damaged ones."""
+"""Reading bbolt files written by real etcd servers, and corrupt ones."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def changed(data: bytes, at: int, text: bytes) -> bytes:
     return data[:at] + text + data[at + len(text) :]
 
 
-def test_a_file_of_etcd() -> None:
+def test_an_etcd_file() -> None:
     data = read("mixed-3.6")
     assert is_bbolt(data[:100])
     file = BboltFile(data)
@@ -52,8 +52,8 @@ def test_the_other_meta_page_is_used_when_one_is_damaged() -> None:
         BboltFile(changed(changed(data, 40, b"x"), PAGE + 40, b"x"))
 
 
-def test_the_newer_transaction_counts() -> None:
-    """A snapshot of a server that has just committed has two different meta pages."""
+def test_the_newer_transaction_wins() -> None:
+    """A snapshot taken right after a commit has two different meta pages."""
     data = read("services-3.5")
     txids = [struct.unpack_from("<Q", data, page * PAGE + 16 + 48)[0] for page in (0, 1)]
     older = txids.index(min(txids))
@@ -90,7 +90,7 @@ def test_pages_that_refer_to_each_other() -> None:
             rows(changed(data, child + place * 16, struct.pack("<Q", number)))
 
 
-def test_a_file_without_its_end() -> None:
+def test_a_truncated_file() -> None:
     data = written()
     with pytest.raises(DamagedFile, match="page 20: the file ends here, after 82000 bytes"):
         BboltFile(data[:82000])

@@ -1,4 +1,4 @@
-"""Writing bbolt files: the reader finds the same rows, and bbolt's own rules hold."""
+"""Writing bbolt files: rows round-trip, and bbolt's invariants hold."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def write(**buckets: Rows) -> BboltFile:
 
 
 @pytest.mark.parametrize("rows", TREES.values(), ids=TREES)
-def test_the_reader_finds_the_same_rows(rows: Rows) -> None:
+def test_rows_round_trip(rows: Rows) -> None:
     file = write(a=[(b"first", b"bucket")], b=rows, c=[(b"last", b"bucket")])
     assert file.buckets == [b"a", b"b", b"c"]
     assert [row for leaf in file.leaves(b"b") for row in leaf.rows] == rows

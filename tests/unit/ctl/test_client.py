@@ -1,4 +1,4 @@
-"""The client of eskerctl against a small server: tokens, streams, and several endpoints."""
+"""eskerctl's client against a stub server: tokens, streams and failover."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ TOKENS = ("first", "second")
 
 
 class Handler(BaseHTTPRequestHandler):
-    """Accepts only the newest token. It streams three messages, the last of which is cut off."""
+    """Accepts only the newest token. Streams three messages, the last one truncated."""
 
     protocol_version = "HTTP/1.1"
     server: Served
@@ -31,24 +31,24 @@ class Handler(BaseHTTPRequestHandler):
         elif self.headers.get("Authorization") != self.server.token:
             message = {"message": "etcdserver: invalid auth token", "code": 16}
             streams = self.path == "/v3/watch"
-            self._answer(401, {"error": {"grpc_code": 16, **message}} if streams else message)
+            self._respond(401, {"error": {"grpc_code": 16, **message}} if streams else message)
         elif self.path == "/v3/watch":
             self._stream()
         else:
-            self._answer(200, {"asked": json.loads(body)})
+            self._respond(200, {"asked": json.loads(body)})
 
     def _authenticate(self, body: dict[str, Any]) -> None:
         if body["password"] != "secret":
-            self._answer(400, {"message": "etcdserver: authentication failed", "code": 3})
+            self._respond(400, {"message": "etcdserver: authentication failed", "code": 3})
             return
         self.server.token = TOKENS[sum(path.endswith("authenticate") for path, _ in self.asked) - 1]
-        self._answer(200, {"token": self.server.token})
+        self._respond(200, {"token": self.server.token})
 
     @property
     def asked(self) -> list[tuple[str, str]]:
         return self.server.asked
 
-    def _answer(self, status: int, body: dict[str, Any]) -> None:
+    def _respond(self, status: int, body: dict[str, Any]) -> None:
         text = json.dumps(body).encode()
         self.send_response(status)
         self.send_header("Content-Length", str(len(text)))
@@ -64,7 +64,7 @@ class Handler(BaseHTTPRequestHandler):
         self.close_connection = True
 
     def log_message(self, *_: Any) -> None:
-        """Print no log."""
+        """Suppress logging."""
 
 
 class Served(ThreadingHTTPServer):
@@ -92,7 +92,7 @@ def client_of(server: Served, password: str = "secret") -> Client:
     return Client(Settings(endpoints=(server.endpoint,), user="root", password=password))
 
 
-def test_a_refused_token_is_replaced(server: Served) -> None:
+def test_a_rejected_token_is_replaced(server: Served) -> None:
     client = client_of(server)
     assert client.call("kv/range", {"a": 1}) == {"asked": {"a": 1}}
     assert client.call("kv/range", {"a": 2}) == {"asked": {"a": 2}}
@@ -104,16 +104,16 @@ def test_a_refused_token_is_replaced(server: Served) -> None:
     ]
 
 
-def test_a_stream_is_opened_again_with_a_new_token(server: Served) -> None:
+def test_a_stream_is_reopened_with_a_new_token(server: Served) -> None:
     client = client_of(server)
     client.call("kv/range", {})
     server.token = TOKENS[1]
     messages = client.open("watch", [{}, {}], None, 5.0)
     with messages:
-        answers = iter(messages)
-        assert [next(answers), next(answers)] == [{"number": 1}, {"number": 2}]
+        responses = iter(messages)
+        assert [next(responses), next(responses)] == [{"number": 1}, {"number": 2}]
         with pytest.raises(CallError, match="context deadline exceeded"):
-            next(answers)
+            next(responses)
 
 
 def test_a_wrong_password_has_its_own_error(server: Served) -> None:

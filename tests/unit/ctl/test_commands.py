@@ -1,6 +1,4 @@
-"""The requests of each command, and its output for a recorded answer, compared with etcdctl's
-output in every format.
-"""
+"""Each command's requests, and its output for a recorded response, compared with etcdctl's."""
 
 from __future__ import annotations
 
@@ -21,19 +19,19 @@ FLAT = SHOWN_HEADER[1:-1]
 
 
 class Recorder:
-    """Replaces the cluster: it answers by path and records the requests."""
+    """A fake cluster that responds by path and records the requests."""
 
     def __init__(self) -> None:
-        self.answers: dict[str, Any] = {}
+        self.responses: dict[str, Any] = {}
         self.asked: list[tuple[str, Mapping[str, Any]]] = []
 
     def call(self, path: str, body: Mapping[str, Any], endpoint: str | None = None) -> Any:
         self.asked.append((path, body))
-        answer = self.answers.get(path, {})
-        answer = answer.pop(0) if isinstance(answer, list) else answer
-        if isinstance(answer, Exception):
-            raise answer
-        return {"header": HEADER, **answer}
+        response = self.responses.get(path, {})
+        response = response.pop(0) if isinstance(response, list) else response
+        if isinstance(response, Exception):
+            raise response
+        return {"header": HEADER, **response}
 
     def stream(self, path: str, body: Mapping[str, Any], endpoint: str) -> Iterator[Any]:
         yield self.call(path, body)
@@ -218,11 +216,11 @@ PRINTED = [
 ]
 
 
-@pytest.mark.parametrize(("line", "answers", "printed"), PRINTED, ids=lambda part: str(part)[:40])
+@pytest.mark.parametrize(("line", "responses", "printed"), PRINTED, ids=lambda part: str(part)[:40])
 def test_output(
-    line: str, answers: dict[str, Any], printed: str, cluster: Recorder, capsys: Captured
+    line: str, responses: dict[str, Any], printed: str, cluster: Recorder, capsys: Captured
 ) -> None:
-    cluster.answers = answers
+    cluster.responses = responses
     assert run(line.split()) == 0
     assert capsys.readouterr() == (printed, "")
 
@@ -256,7 +254,7 @@ def test_requests(
     cluster: Recorder,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    cluster.answers = {
+    cluster.responses = {
         "lease/grant": {"ID": "1", "TTL": "9"},
         "cluster/member/add": MEMBERS,
     }
@@ -305,8 +303,8 @@ REFUSED = [
     ),
     ("user add :pw", 128, "empty user name is not allowed"),
     ("user grant-role u", 128, "user grant command requires user name and role name as its"),
-    ("user passwd u", 128, "there is no terminal to ask for a password"),
-    ("user list --user=root", 128, "there is no terminal to ask for a password"),
+    ("user passwd u", 128, "cannot prompt for a password"),
+    ("user list --user=root", 128, "cannot prompt for a password"),
     ("auth enable now", 128, "auth enable command does not accept any arguments"),
     ("member add", 128, "member name not provided"),
     ("member add a b", 128, "too many arguments"),
@@ -341,7 +339,7 @@ REFUSED = [
 
 
 @pytest.mark.parametrize(("line", "code", "message"), REFUSED, ids=lambda part: str(part)[:40])
-def test_refused_arguments(
+def test_rejected_arguments(
     *,
     line: str,
     code: int,
@@ -360,7 +358,7 @@ def test_refused_arguments(
 
 def test_auth_enable_gives_root_its_role(cluster: Recorder) -> None:
     missing = CallError("etcdserver: root user does not have root role", 400, 9)
-    cluster.answers = {"auth/enable": [missing, {}]}
+    cluster.responses = {"auth/enable": [missing, {}]}
     assert run(["auth", "enable"]) == 0
     assert [path for path, _ in cluster.asked] == [
         "auth/enable",
@@ -388,15 +386,15 @@ def test_the_shell_completes_words(monkeypatch: pytest.MonkeyPatch, capsys: Capt
     assert capsys.readouterr().out == "plain,keep-alive\n"
 
 
-def test_check_refuses_a_prefix_with_keys(cluster: Recorder, capsys: Captured) -> None:
-    cluster.answers = {"kv/range": {"kvs": [{"key": "YQ=="}]}}
+def test_check_rejects_a_prefix_with_keys(cluster: Recorder, capsys: Captured) -> None:
+    cluster.responses = {"kv/range": {"kvs": [{"key": "YQ=="}]}}
     assert run(["check", "perf", "--prefix=/here/"]) == 3
     assert 'prefix "/here/" has keys.' in capsys.readouterr().err
 
 
-def test_json_answers_are_json(cluster: Recorder, capsys: Captured) -> None:
-    cluster.answers = {"cluster/member/add": MEMBERS}
+def test_json_output_is_valid_json(cluster: Recorder, capsys: Captured) -> None:
+    cluster.responses = {"cluster/member/add": MEMBERS}
     assert run(["member", "add", "n2", "--peer-urls=http://b:2380", "-w", "json"]) == 0
-    answer = json.loads(capsys.readouterr().out)
-    assert answer["member"]["ID"] == 171
-    assert [one["ID"] for one in answer["members"]] == [9, 171]
+    response = json.loads(capsys.readouterr().out)
+    assert response["member"]["ID"] == 171
+    assert [one["ID"] for one in response["members"]] == [9, 171]

@@ -1,4 +1,4 @@
-"""The questions of `eskerctl doctor`, to members that get a write after each answer."""
+"""`eskerctl doctor` against members that apply a write after every response."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ DOCTOR = ["doctor", "--seconds=0.1"]
 
 
 class BusyMembers:
-    """Answers like etcd 3.5, or like esker. The member with the URL `damaged` has other data."""
+    """Responds like etcd 3.5 or esker. The member at `damaged` has diverged."""
 
     def __init__(self) -> None:
         self.urls = [["a"], ["b"], ["c"]]
@@ -51,7 +51,7 @@ class BusyMembers:
 def members(monkeypatch: pytest.MonkeyPatch) -> BusyMembers:
     members = BusyMembers()
     monkeypatch.setattr(Client, "call", members.call)
-    monkeypatch.setattr(Client, "page", members.page)
+    monkeypatch.setattr(Client, "get_page", members.get_page)
     return members
 
 
@@ -80,11 +80,8 @@ def test_a_member_with_several_urls_counts_once(members: BusyMembers, capsys: Ca
     members.urls = [["a", "also-a"], ["closed", "b"], ["c"]]
     assert run(DOCTOR) == 0
     assert capsys.readouterr().out.splitlines() == [
-        *(
-            f"{url}: 700 B of the quota (1.0 kB) are left. The database does not grow."
-            for url in "acb"
-        ),
-        "3 members were examined. No problem was found.",
+        *(f"{url}: 700 B left of the 1.0 kB quota. The database is not growing." for url in "acb"),
+        "Checked 3 members: no problems found.",
     ]
 
 
@@ -94,4 +91,4 @@ def test_a_member_without_a_quota_is_not_full(
 ) -> None:
     members.quota = quota
     assert run(DOCTOR) == 0
-    assert "a: no quota is known." in capsys.readouterr().out
+    assert "a: no known quota." in capsys.readouterr().out

@@ -1,4 +1,4 @@
-"""The problems that `eskerctl doctor` finds, each from the answers of three members."""
+"""The problems that `eskerctl doctor` finds in the responses of three members."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ HEALTHY = MemberFacts(
 
 
 def problems(earlier: dict[str, Any] | None = None, **changed: Any) -> list[Problem]:
-    """Examine three members, of which the first has these differences."""
+    """Examine three members, with these changes applied to the first."""
     others = [HEALTHY._replace(endpoint=name) for name in "bc"]
     before = [HEALTHY._replace(**earlier or changed), *others]
     return examine(before, [HEALTHY._replace(**changed), *others], 10.0)
@@ -49,9 +49,9 @@ def test_a_healthy_cluster_has_no_problem() -> None:
         ({"in_use": int(1.7 * GIB), "size": 2 * GIB}, Severity.WARNING, "quota"),
         ({"in_use": int(1.95 * GIB), "size": 2 * GIB}, Severity.CRITICAL, "quota"),
         ({"size": GIB}, Severity.ADVICE, "free"),
-        ({"revision": 2_000_000}, Severity.WARNING, "not compacted"),
-        ({"sync_seconds": 0.128}, Severity.WARNING, "128 ms"),
-        ({"quota": 16 * GIB}, Severity.ADVICE, "is above 8.6 GB"),
+        ({"revision": 2_000_000}, Severity.WARNING, "uncompacted"),
+        ({"fsync_p99_seconds": 0.128}, Severity.WARNING, "128 ms"),
+        ({"quota": 16 * GIB}, Severity.ADVICE, "exceeds 8.6 GB"),
     ],
 )
 def test_each_problem_has_its_figures(
@@ -73,23 +73,23 @@ def test_growth_is_no_problem_while_half_of_the_quota_is_free() -> None:
     assert problems({"in_use": GIB // 2}, in_use=GIB, size=GIB) == []
 
 
-def test_a_member_that_tells_only_its_status_is_not_away() -> None:
-    """A learner of etcd is such a member."""
+def test_a_member_that_serves_only_its_status_is_not_down() -> None:
+    """An etcd learner behaves like this."""
     assert problems(compact_revision=None, hash=0, hash_revision=0, revision=2_000_000) == []
 
 
-def test_without_a_majority_the_loss_of_members_is_critical() -> None:
-    away = HEALTHY._replace(error="no answer")
-    found = examine([HEALTHY], [HEALTHY, away, away], 1.0)
+def test_losing_quorum_is_critical() -> None:
+    down = HEALTHY._replace(error="no answer")
+    found = examine([HEALTHY], [HEALTHY, down, down], 1.0)
     assert [each.severity for each in found] == [Severity.CRITICAL, Severity.CRITICAL]
 
 
-def test_free_pages_count_only_for_the_quota_of_etcd() -> None:
+def test_free_pages_count_against_the_quota_only_for_etcd() -> None:
     sparse = {"size": 2 * GIB - 1000, "in_use": GIB}
     assert problems(is_esker=True, **sparse) == []
     (found,) = problems(is_esker=False, **sparse)
     assert found.severity is Severity.CRITICAL
-    assert "the file takes 2.1 GB of the quota" in found.what
+    assert "the file uses 2.1 GB of the 2.1 GB quota" in found.what
 
 
 @pytest.mark.parametrize(
@@ -112,4 +112,4 @@ def test_the_headroom(changed: dict[str, Any], left: int | None, seconds: int | 
 def test_the_forecast_names_the_alarm_that_stops_the_growth() -> None:
     member = HEALTHY._replace(alarms=("NOSPACE",))
     (room,) = headrooms([member], [member], 10.0)
-    assert room.forecast == "refuses writes until the alarm is disarmed"
+    assert room.forecast == "rejects writes until the alarm is disarmed"

@@ -1,4 +1,4 @@
-"""The output of bytes, sizes, durations and tables in eskerctl."""
+"""How eskerctl formats bytes, sizes, durations and tables."""
 
 from __future__ import annotations
 
@@ -8,11 +8,11 @@ import pytest
 from esker.ctl.__main__ import run
 from esker.ctl.options import BAD_ARGUMENTS, Command, Duration, _plain_booleans, setting
 from esker.ctl.output import (
-    render_table,
     field_lines,
     human_seconds,
-    numbered,
     quoted,
+    render_table,
+    with_numbers,
 )
 from esker.node.runtime.sizes import human_bytes
 
@@ -28,7 +28,7 @@ QUOTED = [
 
 
 @pytest.mark.parametrize(("data", "text"), QUOTED)
-def test_text_is_quoted_as_in_go(data: bytes, text: str) -> None:
+def test_strings_are_quoted_as_in_go(data: bytes, text: str) -> None:
     assert quoted(data) == text
 
 
@@ -56,7 +56,7 @@ def test_durations_are_printed_as_in_go(seconds: float, text: str) -> None:
     assert human_seconds(seconds) == text
 
 
-def test_tables_are_drawn_as_in_etcdctl() -> None:
+def test_tables_are_rendered_as_in_etcdctl() -> None:
     table = render_table(("ID", "STATUS"), [("8e9e05c52164694d", "started"), ("1", True)])
     assert table.splitlines() == [
         "+------------------+---------+",
@@ -79,14 +79,14 @@ def test_fields() -> None:
     ]
 
 
-def test_numbers_in_json_text_become_numbers() -> None:
-    answer = {
+def test_numeric_strings_become_json_numbers() -> None:
+    response = {
         "header": {"revision": "7", "member_id": "18446744073709551615"},
         "version": "3.6.6",
         "kvs": [{"version": "2", "key": "MTI=", "value": "MTI="}],
         "alarms": [{"memberID": "5", "alarm": "NOSPACE"}],
     }
-    assert numbered(answer) == {
+    assert with_numbers(response) == {
         "header": {"revision": 7, "member_id": 18446744073709551615},
         "version": "3.6.6",
         "kvs": [{"version": 2, "key": "MTI=", "value": "MTI="}],
@@ -133,12 +133,12 @@ UNUSABLE = [
     (["--endpoints=a:99999"], "'a:99999' is not an endpoint"),
     (["--cacert=none.pem"], "open none.pem: no such file or directory"),
     (["--cacert="], "empty string is passed to --cacert option"),
-    (["--cert=none.pem"], "a client certificate needs its key"),
+    (["--cert=none.pem"], "a client certificate and its key"),
 ]
 
 
 @pytest.mark.parametrize(("arguments", "message"), UNUSABLE)
-def test_settings_are_checked_before_a_connection(
+def test_settings_are_validated_before_connecting(
     arguments: list[str], message: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert run(["get", "a", *arguments]) == BAD_ARGUMENTS
@@ -163,7 +163,7 @@ SOURCES = [
 
 
 @pytest.mark.parametrize(("arguments", "environment", "printed"), SOURCES)
-def test_priority_of_flags_and_variables(
+def test_precedence_of_flags_and_variables(
     arguments: list[str],
     environment: dict[str, str],
     printed: str,

@@ -1,4 +1,4 @@
-"""`eskerctl quota`: sizes in several units, and one line for each result."""
+"""`eskerctl quota`: size parsing and output."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ HEADER = {"cluster_id": "7", "member_id": "9", "revision": "3", "raft_term": "2"
 
 @pytest.fixture
 def asked(monkeypatch: pytest.MonkeyPatch) -> list[Mapping[str, Any]]:
-    """The requests. The answer repeats the requested quota, or has that of a flag."""
+    """Record the requests. The response echoes the requested quota, or reports the flag's."""
     bodies: list[Mapping[str, Any]] = []
 
     def call(_: Client, path: str, body: Mapping[str, Any]) -> Any:
@@ -36,7 +36,7 @@ def asked(monkeypatch: pytest.MonkeyPatch) -> list[Mapping[str, Any]]:
         (
             "quota",
             {},
-            "2147483648 bytes (2.1 GB), from --quota-backend-bytes of the member that answered",
+            "2147483648 bytes (2.1 GB), from this member's --quota-backend-bytes",
         ),
         (
             "quota 64MiB",
@@ -46,7 +46,7 @@ def asked(monkeypatch: pytest.MonkeyPatch) -> list[Mapping[str, Any]]:
         (
             "quota --reset",
             {"action": "RESET"},
-            "2147483648 bytes (2.1 GB), from --quota-backend-bytes of the member that answered",
+            "2147483648 bytes (2.1 GB), from this member's --quota-backend-bytes",
         ),
         (
             "quota 5MB -w json",
@@ -98,11 +98,11 @@ def test_sizes(size: str, count: int) -> None:
         (["1e9"], "'1e9' is not a size such as 4GiB, 500MB or 4294967296"),
         (["4,5GB"], "'4,5GB' is not a size such as 4GiB, 500MB or 4294967296"),
         (["--", "-1"], "'-1' is not a size such as 4GiB, 500MB or 4294967296"),
-        (["4GB", "--reset"], "--reset needs no size"),
+        (["4GB", "--reset"], "--reset does not take a size"),
         (["4GB", "-w", "table"], "table not supported as output format"),
     ],
 )
-def test_bad_input_is_refused_before_anything_changes(
+def test_bad_input_is_rejected_before_anything_changes(
     asked: list[Mapping[str, Any]], capsys: Captured, arguments: list[str], complaint: str
 ) -> None:
     assert run(["quota", *arguments]) != 0
@@ -113,11 +113,11 @@ def test_bad_input_is_refused_before_anything_changes(
 def test_a_member_without_a_quota(monkeypatch: pytest.MonkeyPatch, capsys: Captured) -> None:
     monkeypatch.setattr(Client, "call", lambda *_: {"quota": "9223372036854775807"})
     assert run(["quota"]) == 0
-    line = "no quota, from --quota-backend-bytes of the member that answered\n"
+    line = "no quota, from this member's --quota-backend-bytes\n"
     assert capsys.readouterr().out == line
 
 
-def test_etcd_has_no_such_call(monkeypatch: pytest.MonkeyPatch, capsys: Captured) -> None:
+def test_etcd_lacks_the_quota_rpc(monkeypatch: pytest.MonkeyPatch, capsys: Captured) -> None:
     def call(*_: object) -> Any:
         raise CallError("Not Found", 404, 5)
 
@@ -131,7 +131,7 @@ def test_etcd_has_no_such_call(monkeypatch: pytest.MonkeyPatch, capsys: Captured
     [
         (
             {"quota": "4000000", "in_use": "4100000"},
-            "4.1 MB of the quota of 4.0 MB are in use. See `eskerctl space` and `eskerctl space"
+            "4.1 MB of the 4.0 MB quota is in use. See `eskerctl space` and `eskerctl space"
             " recover`.",
         ),
         (
@@ -142,13 +142,13 @@ def test_etcd_has_no_such_call(monkeypatch: pytest.MonkeyPatch, capsys: Captured
                 "largest_prefix": "/jobs/",
                 "largest_prefix_bytes": "3500000",
             },
-            "4.1 MB of the quota of 4.0 MB are in use, of which a compaction frees 3.0 MB. The"
+            "4.1 MB of the 4.0 MB quota is in use, of which compaction would free 3.0 MB. The"
             " largest prefix is /jobs/ with 3.5 MB. See `eskerctl space` and `eskerctl space"
             " recover`.",
         ),
     ],
 )
-def test_a_refused_put_says_why(
+def test_a_rejected_put_is_explained(
     monkeypatch: pytest.MonkeyPatch, capsys: Captured, facts: dict[str, str], sentence: str
 ) -> None:
     text = "etcdserver: mvcc: database space exceeded"

@@ -1,4 +1,4 @@
-"""`eskerctl space` with the databases of real etcd servers."""
+"""`eskerctl space` on databases written by real etcd servers."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ from tests.unit.analyzer.story import Story
         ("mixed-3.6", "history-that-is-not-compacted", "/mixed/"),
     ],
 )
-def test_the_reason_is_named(
+def test_the_cause_is_reported(
     name: str,
     cause: str,
     prefix: str,
@@ -50,13 +50,13 @@ def test_the_reason_is_named(
     assert report["tree"]["size"] == report["live"] + report["history"] + report["deleted"]
 
 
-def test_the_text_has_the_reason_and_the_largest_keys(
+def test_the_output_shows_the_cause_and_the_largest_keys(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert run(["space", "--from", str(unpack("lock-3.6", tmp_path))]) == 0
     text = capsys.readouterr().out
     assert "created 1,500 times and deleted 1,500 times" in text
-    assert "let the waiting program watch the lock" in text
+    assert "have waiters watch it" in text
 
 
 def test_explain_shows_the_difference_between_revisions(
@@ -85,11 +85,11 @@ def test_explain_shows_the_newest_revisions_and_the_holder_of_the_lease(
     first, second, *_, last = capsys.readouterr().out.splitlines()
     assert first == "(50 older revisions are not shown)"
     assert second.startswith("revision 55: unchanged")
-    assert last == "The holder of the lease also has these keys: /members/db-2"
+    assert last == "Other keys on the same lease: /members/db-2"
 
 
 @pytest.mark.parametrize("content", [b"", b"no database", b"\0" * 100_000])
-def test_a_file_that_is_no_database_is_refused_in_one_line(
+def test_a_file_that_is_not_a_database_is_rejected_in_one_line(
     content: bytes, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     path = tmp_path / "db"
@@ -101,8 +101,8 @@ def test_a_file_that_is_no_database_is_refused_in_one_line(
     assert str(path) in captured.err
 
 
-def refused(path: Path, capsys: pytest.CaptureFixture[str]) -> str:
-    """Return the error about a path, which must be one line. Nothing may be written."""
+def rejected(path: Path, capsys: pytest.CaptureFixture[str]) -> str:
+    """Return the error for a path, checking that it is one line and that nothing is written."""
     before = sorted((each, each.stat().st_mtime_ns) for each in path.parent.rglob("*"))
     assert run(["space", "--from", str(path)]) == 1
     assert sorted((each, each.stat().st_mtime_ns) for each in path.parent.rglob("*")) == before
@@ -113,23 +113,23 @@ def refused(path: Path, capsys: pytest.CaptureFixture[str]) -> str:
 
 
 @pytest.mark.parametrize("size", [100, 5_000, 300_000])
-def test_a_file_of_etcd_that_was_cut_off_is_refused(
+def test_a_truncated_etcd_file_is_rejected(
     size: int, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     path = unpack("services-3.5", tmp_path)
     path.write_bytes(path.read_bytes()[:size])
-    assert "is damaged" in refused(path, capsys)
+    assert "is damaged" in rejected(path, capsys)
 
 
 @pytest.mark.parametrize("size", [10_000, 300_000])
-def test_a_file_of_esker_that_was_cut_off_is_refused(
+def test_a_truncated_esker_file_is_rejected(
     size: int, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """Without the check, a read behind the end of the file would end the process."""
+    """Without the check, reading past the end of the file would kill the process."""
     path = tmp_path / "ours.db"
     to_esker(str(unpack("services-3.5", tmp_path)), str(path), lambda *_: None)
     path.write_bytes(path.read_bytes()[:size])
-    assert f"the file ends after {size} bytes" in refused(path, capsys)
+    assert f"the file ends after {size} bytes" in rejected(path, capsys)
 
 
 def test_a_damaged_page_is_named(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
@@ -137,21 +137,21 @@ def test_a_damaged_page_is_named(tmp_path: Path, capsys: pytest.CaptureFixture[s
     content = bytearray(path.read_bytes())
     content[40 * 4096 : 40 * 4096 + 16] = b"x" * 16
     path.write_bytes(content)
-    assert "is damaged: page 40" in refused(path, capsys)
+    assert "is damaged: page 40" in rejected(path, capsys)
 
 
-def test_a_directory_without_a_member_is_refused(
+def test_a_directory_without_a_member_is_rejected(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     (tmp_path / "empty").mkdir()
-    assert "is not the data directory of a member" in refused(tmp_path / "empty", capsys)
-    assert "No such file" in refused(tmp_path / "missing", capsys)
+    assert "is not the data directory of a member" in rejected(tmp_path / "empty", capsys)
+    assert "No such file" in rejected(tmp_path / "missing", capsys)
 
 
-def test_a_report_that_comes_with_the_progress_is_not_shown(
+def test_a_report_in_a_progress_response_is_ignored(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """The member may have made that report before the command began."""
+    """That report may predate the command."""
     asked = threading.Event()
 
     def call(_: Client, _path: str, body: dict[str, Any]) -> Any:

@@ -1,6 +1,6 @@
-"""The table in docs/etcdctl.md names commands and flags that exist.
+"""Every command and flag in the table in docs/etcdctl.md exists.
 
-With ETCDCTL=/path/to/etcdctl-3.5, a test also checks that the table is complete.
+With ETCDCTL=/path/to/etcdctl-3.5, a second test checks that the table is complete.
 """
 
 from __future__ import annotations

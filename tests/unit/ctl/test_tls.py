@@ -1,4 +1,4 @@
-"""The reasons that eskerctl gives when a secure connection fails, and the check of its files."""
+"""eskerctl's messages for failed TLS connections and invalid TLS files."""
 
 from __future__ import annotations
 
@@ -13,9 +13,9 @@ import pytest
 from esker.ctl.__main__ import run
 from esker.ctl.client import Client, Settings, Unreachable
 from esker.ctl.tls import (
-    CLOSED,
-    CERTIFICATE_REQUIRED,
     CERTIFICATE_REJECTED,
+    CERTIFICATE_REQUIRED,
+    CLOSED,
     BadFile,
     Files,
     make_context,
@@ -33,12 +33,12 @@ class Handler(BaseHTTPRequestHandler):
         self.wfile.write(b"{}")
 
     def log_message(self, *_: object) -> None:
-        """Print no log."""
+        """Suppress logging."""
 
 
 class Server(HTTPServer):
     def handle_error(self, *_: object) -> None:
-        """Print nothing about a client that has given up."""
+        """Ignore clients that disconnect."""
 
 
 @pytest.fixture
@@ -48,7 +48,7 @@ def authority(tmp_path: Path) -> Authority:
 
 @pytest.fixture
 def serve(authority: Authority) -> Iterator[Serve]:
-    """Starts an HTTPS server. With `ask`, clients need a certificate of the same authority."""
+    """Starts an HTTPS server. With `ask`, it requires a client certificate from the same CA."""
     servers: list[tuple[HTTPServer, threading.Thread]] = []
 
     def start(*, ask: bool = False, newest: ssl.TLSVersion = ssl.TLSVersion.TLSv1_3) -> str:
@@ -89,22 +89,20 @@ def test_a_client_with_a_certificate(serve: Serve, authority: Authority) -> None
 
 
 @pytest.mark.parametrize("newest", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
-def test_the_server_wants_a_certificate(
+def test_the_server_requires_a_certificate(
     serve: Serve, authority: Authority, newest: ssl.TLSVersion
 ) -> None:
     endpoint = serve(ask=True, newest=newest)
     assert failure(endpoint, files(authority)).endswith((f"{CERTIFICATE_REQUIRED})", f"{CLOSED})"))
 
 
-def test_the_certificate_of_another_authority(
-    serve: Serve, authority: Authority, tmp_path: Path
-) -> None:
+def test_a_certificate_from_another_ca(serve: Serve, authority: Authority, tmp_path: Path) -> None:
     stranger = files(Authority(tmp_path / "other", "stranger"), "client")
     told = failure(serve(ask=True), stranger._replace(ca=str(authority.certificate)))
     assert CERTIFICATE_REJECTED in told or CLOSED in told
     told = failure(serve(), stranger)
-    assert "the certificate of the server is not valid" in told
-    assert "--cacert names the CA" in told
+    assert "the server's certificate is not valid" in told
+    assert "pass the CA with --cacert" in told
 
 
 def test_a_server_without_tls(authority: Authority) -> None:
@@ -122,21 +120,21 @@ def test_the_files_are_checked(authority: Authority, tmp_path: Path) -> None:
     nonsense = tmp_path / "nonsense"
     nonsense.write_text("nonsense")
     for given, problem in (
-        (Files(cert=certificate), "a client certificate needs its key"),
-        (Files(key=key), "a client certificate needs its key"),
+        (Files(cert=certificate), "a client certificate and its key"),
+        (Files(key=key), "a client certificate and its key"),
         (Files(ca="missing"), "open missing: no such file or directory"),
         (Files(ca=str(tmp_path)), "is a directory"),
-        (Files(ca=str(nonsense)), "has no certificate in the PEM format"),
-        (Files(cert=certificate, key=str(nonsense)), "is not in the PEM format"),
-        (Files(cert=certificate, key=other_key), "does not belong to the certificate"),
+        (Files(ca=str(nonsense)), "contains no PEM certificate"),
+        (Files(cert=certificate, key=str(nonsense)), "is not in PEM format"),
+        (Files(cert=certificate, key=other_key), "does not match the certificate"),
     ):
         with pytest.raises(BadFile, match=problem):
             make_context(given, skip_verify=False)
 
 
-def test_a_wrong_file_is_found_before_a_connection(
+def test_an_invalid_file_is_reported_before_connecting(
     authority: Authority, capsys: pytest.CaptureFixture[str]
 ) -> None:
     code = run(["get", "a", "--endpoints=127.0.0.1:1", f"--cert={authority.certificate}"])
     assert code == 128
-    assert "a client certificate needs its key" in capsys.readouterr().err
+    assert "a client certificate and its key" in capsys.readouterr().err

@@ -28,7 +28,7 @@ UNQUOTED = [
 
 
 @pytest.mark.parametrize(("text", "data"), UNQUOTED)
-def test_unquoted(text: str, data: bytes) -> None:
+def test_unquote(text: str, data: bytes) -> None:
     assert unquote(text) == data
 
 

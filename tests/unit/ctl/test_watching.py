@@ -1,4 +1,4 @@
-"""A watch that continues after its connection broke. It loses no event and delivers none twice."""
+"""A watch resumes after a disconnect without losing or duplicating events."""
 
 from __future__ import annotations
 
@@ -34,9 +34,7 @@ def canceled(**members: Any) -> Message:
 
 
 class ScriptedClient:
-    """Returns one list of messages for each opened stream, and raises an exception that it finds
-    in the list.
-    """
+    """Plays one list of messages per opened stream, raising any exception in the list."""
 
     def __init__(self, *streams: Sequence[Message | Exception]) -> None:
         self.settings = SimpleNamespace(endpoints=("one", "two"))
@@ -82,7 +80,7 @@ class ScriptedStream:
                 raise message
             yield message
 
-    def cut(self) -> None:
+    def abort(self) -> None:
         self.ended = True
 
 
@@ -97,11 +95,11 @@ def watching(scripted: ScriptedClient, **request: Any) -> ResumableWatch:
 
 def taken(watch: ResumableWatch, number: int) -> list[int]:
     """The revisions of the next `number` responses."""
-    answers = iter(watch)
-    return [int(next(answers)["header"]["revision"]) for _ in range(number)]
+    responses = iter(watch)
+    return [int(next(responses)["header"]["revision"]) for _ in range(number)]
 
 
-def test_a_broken_watch_continues_at_the_next_endpoint() -> None:
+def test_a_broken_watch_resumes_on_the_next_endpoint() -> None:
     scripted = ScriptedClient(
         [created(4), event(5), event(7), BROKEN], [created(9), event(8)], [created(9), event(10)]
     )
@@ -110,13 +108,13 @@ def test_a_broken_watch_continues_at_the_next_endpoint() -> None:
     assert [endpoint for endpoint, _ in scripted.asked] == ["one", "two", "one"]
 
 
-def test_a_watch_without_events_continues_from_its_creation() -> None:
+def test_a_watch_without_events_resumes_from_its_creation() -> None:
     scripted = ScriptedClient([created(4), BROKEN], [BROKEN], [created(9), event(5)])
     assert taken(watching(scripted), 1) == [5]
     assert scripted.starts() == [0, 5, 5]
 
 
-def test_a_given_start_is_kept() -> None:
+def test_an_explicit_start_revision_is_kept() -> None:
     scripted = ScriptedClient([created(4), BROKEN], [created(9), event(3)])
     assert taken(watching(scripted, start_revision=3), 1) == [3]
     assert scripted.starts() == [3, 3]
@@ -147,10 +145,10 @@ def test_a_progress_request_follows_the_watch_on_a_new_stream() -> None:
         [event(10)],
     )
     watch = watching(scripted)
-    answers = iter(watch)
-    next(answers)
+    responses = iter(watch)
+    next(responses)
     watch.request_progress()
-    revisions = [int(next(answers)["header"]["revision"]) for _ in range(3)]
+    revisions = [int(next(responses)["header"]["revision"]) for _ in range(3)]
     assert revisions == [6, 9, 10]
     assert [len(bodies) for _, bodies in scripted.asked] == [1, 2, 1]
     assert scripted.asked[1][1][1] == {"progress_request": {}}
@@ -164,14 +162,14 @@ def test_a_compaction_ends_the_watch() -> None:
     assert ended.value.response["compact_revision"] == "8"
 
 
-def test_a_refused_watch_raises_the_members_reason() -> None:
+def test_a_rejected_watch_raises_the_members_reason() -> None:
     scripted = ScriptedClient([canceled(created=True, cancel_reason="permission denied")])
     with pytest.raises(Canceled, match="permission denied"):
         taken(watching(scripted), 1)
 
 
 @pytest.mark.parametrize("reason", ["etcdserver: no leader", "etcdserver: invalid auth token"])
-def test_a_watch_continues_after_a_missing_leader_or_an_old_token(reason: str) -> None:
+def test_a_watch_resumes_after_no_leader_or_a_stale_token(reason: str) -> None:
     scripted = ScriptedClient(
         [created(4), event(5), canceled(cancel_reason=reason)], [created(6), event(6)]
     )
@@ -179,7 +177,7 @@ def test_a_watch_continues_after_a_missing_leader_or_an_old_token(reason: str) -
     assert scripted.starts() == [0, 6]
 
 
-def test_a_watch_without_any_endpoint_fails_at_once() -> None:
+def test_a_watch_without_a_reachable_endpoint_fails_immediately() -> None:
     scripted = ScriptedClient([BROKEN], [BROKEN])
     with pytest.raises(Unreachable):
         taken(watching(scripted), 1)
@@ -187,27 +185,27 @@ def test_a_watch_without_any_endpoint_fails_at_once() -> None:
 
 
 @pytest.mark.parametrize("text", ["etcdserver: no leader", "etcdserver: leader changed"])
-def test_a_repeated_call_waits_for_a_leader(text: str) -> None:
-    """The errors of elections have no usable code, so the text decides."""
+def test_a_retried_stream_waits_for_a_leader(text: str) -> None:
+    """Election errors have no usable code, so they are matched by message."""
     scripted = ScriptedClient(
         [{"kv": 1}, CallError(text, 500)], [CallError(text, 500)], [{"kv": 2}]
     )
-    answers = stream_with_retry(scripted, "election/observe", lambda: [{}])  # type: ignore[arg-type]
-    assert [next(answers), next(answers)] == [{"kv": 1}, {"kv": 2}]
+    responses = stream_with_retry(scripted, "election/observe", lambda: [{}])  # type: ignore[arg-type]
+    assert [next(responses), next(responses)] == [{"kv": 1}, {"kv": 2}]
     assert [endpoint for endpoint, _ in scripted.asked] == ["one", "two", "one"]
 
 
 @pytest.mark.parametrize("first", [[CallError("etcdserver: no leader", 500)], []])
-def test_a_repeated_call_survives_the_death_of_its_member(
+def test_a_retried_stream_survives_the_death_of_its_member(
     first: Sequence[Message | Exception],
 ) -> None:
-    """The other members have no leader or do not answer, because one has just died."""
+    """A member has just died, so the others have no leader or do not respond."""
     scripted = ScriptedClient(first, [BROKEN], [BROKEN], [{"kv": 1}])
-    answers = stream_with_retry(scripted, "election/observe", lambda: [{}])  # type: ignore[arg-type]
-    assert next(answers) == {"kv": 1}
+    responses = stream_with_retry(scripted, "election/observe", lambda: [{}])  # type: ignore[arg-type]
+    assert next(responses) == {"kv": 1}
 
 
-def test_an_error_of_a_member_ends_a_repeated_call() -> None:
+def test_a_permanent_error_ends_a_retried_stream() -> None:
     scripted = ScriptedClient(
         [CallError("no leader", 503, 14)], [CallError("permission denied", 403, 7)]
     )

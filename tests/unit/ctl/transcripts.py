@@ -1,4 +1,4 @@
-"""Transcripts of commands that etcdctl and eskerctl must both answer in the same way.
+"""Transcripts of commands for which etcdctl and eskerctl must give the same result.
 
     # A comment.
     $ put a 1
@@ -12,10 +12,9 @@
     ! Error: another text
     = 3
 
-A line `$` is a command, with variables of the environment before it. Lines `<` are its standard
-input, `|` its output, `!` its errors, and `=` its exit code, if it is not 0. `^ 3` interrupts a
-command that runs without end after 3 lines of output. The lines after `~` are the result of
-eskerctl, if it differs from the result of etcdctl.
+`$` is a command, optionally preceded by environment variables. `<` is its stdin, `|` its stdout,
+`!` its stderr and `=` a non-zero exit code. `^ 3` interrupts a long-running command after 3 lines
+of output. The lines after `~` are eskerctl's result where it differs from etcdctl's.
 """
 
 from __future__ import annotations
@@ -30,7 +29,7 @@ from typing import NamedTuple
 
 
 class Result(NamedTuple):
-    """The result of a command: its exit code, its output and its errors."""
+    """A command's exit code, stdout and stderr."""
 
     code: int
     out: bytes
@@ -38,7 +37,7 @@ class Result(NamedTuple):
 
 
 class Invocation(NamedTuple):
-    """A command to run. With `lines`, it must be interrupted after so many lines of output."""
+    """A command to run. If `lines` is set, interrupt it after that many lines of output."""
 
     words: list[str]
     environment: dict[str, str]
@@ -51,9 +50,7 @@ Program = Callable[[Invocation], Result]
 
 @dataclass
 class Step:
-    """One command of a transcript. `expected` has the lines of etcdctl's result, and `ours` the
-    lines of eskerctl's result if `reason` is not empty.
-    """
+    """One command. `expected` is etcdctl's result; `ours` is eskerctl's, if `reason` is set."""
 
     line: int
     head: list[str] = field(default_factory=list)
@@ -65,7 +62,7 @@ class Step:
     ours: list[str] = field(default_factory=list)
 
     def text(self) -> list[str]:
-        """Return the lines of the step, as they stand in the file."""
+        """Return the step as it appears in the file."""
         parts = [*self.head, f"$ {self.command}", *(f"< {line}".rstrip() for line in self.stdin)]
         parts += [f"^ {self.lines}"] if self.lines else []
         parts += self.expected
@@ -110,17 +107,17 @@ _VARYING = {
     r"(false, 2, )\d+, \d+": r"\1N, N",
     r"(false \| +2 \| +)\d+( \| +)\d+": r"\1N\2N",
 }
-"""Patterns for the parts of an output that are long or differ in each run, and their replacements.
-A term of 2 is that of a new cluster. The index of the log and the size of the database depend on
-the time.
+"""Replacements for output that is long or varies between runs.
+
+A new cluster is always at term 2, but its log index and database size depend on timing.
 """
 
 
 class Session:
-    """Runs the steps of a transcript with one program against one member.
+    """Runs a transcript's steps with one program against one member.
 
-    Ports, leases and durations differ between two runs. Their names stand in the transcript, for
-    example `LEASE1` for the first lease. `_values` maps these names to their present values.
+    Ports, leases and durations vary between runs, so transcripts use placeholders such as `LEASE1`.
+    `_values` maps the placeholders to their current values.
     """
 
     def __init__(self, program: Program, address: str, directory: Path) -> None:
@@ -145,7 +142,7 @@ class Session:
         return lines + ([f"= {result.code}"] if result.code else [])
 
     def _named(self, output: bytes) -> Iterator[str]:
-        """Yield the lines of an output, with names instead of values that differ in each run."""
+        """Yield the output's lines, with placeholders for the values that vary between runs."""
         text = output.decode("utf-8", "backslashreplace")
         for lease in re.findall(r"^lease ([0-9a-f]{16}) granted with TTL\(\d+s\)$", text, re.M):
             number = len([name for name in self._values if name.startswith("LEASE")]) + 1
@@ -167,5 +164,5 @@ class Session:
 
 
 def _sorted(match: re.Match[str]) -> str:
-    """Sort a list of members, whose order depends on their ids."""
+    """Sort a member list, whose order depends on the member IDs."""
     return ",".join(sorted(match[0].split(",")))
