@@ -1,6 +1,6 @@
 """The messages of the API as classes of Google's library, made from their definitions.
 
-Tests use them as a second implementation of protobuf.
+Unlike the member's classes, these declare strings as strings, like a real client's.
 """
 
 from __future__ import annotations

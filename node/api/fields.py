@@ -93,6 +93,10 @@ def fields_of(message: Any) -> tuple[Field, ...]:
     return tuple(fields)
 
 
+def has_header(message: Any) -> bool:
+    return any(field.kind is FieldKind.HEADER for field in fields_of(message))
+
+
 def _field(name: str, number: int, hint: Any) -> Field:
     marks: list[Any] = []
     if get_origin(hint) is Annotated:

@@ -1,36 +1,38 @@
-"""Writes an error as the protobuf message google.rpc.Status. gRPC sends it in the trailer
-`grpc-status-details-bin`, beside the code and the text.
-
-    Status     code 1, message 2, details 3 (a list of Any)
-    Any        type_url 1, value 2
-    ErrorInfo  reason 1, domain 2, metadata 3 (a map: entries with key 1, value 2)
-"""
+"""Encodes an error as a google.rpc.Status, for gRPC's `grpc-status-details-bin` trailer."""
 
 from __future__ import annotations
 
-from esker.node.api.status import DOMAIN, ERROR_INFO, ErrorInfo, ErrorStatus
-from esker.node.codec.protobuf import write_varint
-
-_VARINT, _BYTES = 0, 2
-"""The wire types, which are the lowest three bits of a tag."""
+from esker.node.api.messages import ApiMessage
+from esker.node.api.status import DOMAIN, ERROR_INFO, ErrorStatus
+from esker.node.codec.protobuf import writer
 
 
-def status_message(refusal: ErrorStatus) -> bytes:
-    """Return the message google.rpc.Status for `refusal`, with its facts as details."""
-    status = write_varint(1 << 3 | _VARINT) + write_varint(refusal.code) + _text(2, refusal.text)
-    if refusal.info is None:
-        return status
-    return status + _sized(3, _text(1, ERROR_INFO) + _sized(2, _error_info(refusal.info)))
+class MapEntry(ApiMessage):
+    key: str
+    value: str
 
 
-def _error_info(info: ErrorInfo) -> bytes:
-    entries = (_sized(3, _text(1, key) + _text(2, value)) for key, value in info.metadata.items())
-    return _text(1, info.reason) + _text(2, DOMAIN) + b"".join(entries)
+class RpcErrorInfo(ApiMessage):
+    reason: str
+    domain: str
+    metadata: list[MapEntry]
 
 
-def _text(number: int, text: str) -> bytes:
-    return _sized(number, text.encode())
+class AnyMessage(ApiMessage):
+    type_url: str
+    value: bytes
 
 
-def _sized(number: int, content: bytes) -> bytes:
-    return write_varint(number << 3 | _BYTES) + write_varint(len(content)) + content
+class RpcStatus(ApiMessage):
+    code: int
+    message: str
+    details: list[AnyMessage]
+
+
+def status_message(status: ErrorStatus) -> bytes:
+    details = []
+    if status.info is not None:
+        metadata = [MapEntry(key, value) for key, value in status.info.metadata.items()]
+        info = RpcErrorInfo(status.info.reason, DOMAIN, metadata)
+        details.append(AnyMessage(ERROR_INFO, writer(RpcErrorInfo)(info)))
+    return writer(RpcStatus)(RpcStatus(status.code, status.text, details))

@@ -71,7 +71,7 @@ class EventEncoder:
         del encoded[self._parts]
         return True
 
-    def text(self, notice: Notice) -> bytes:
+    def encoded(self, notice: Notice) -> bytes:
         """Return the text of all events."""
         if self._name not in notice.encoded:
             if len(notice.events) <= SLICE_EVENTS:

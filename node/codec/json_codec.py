@@ -1,11 +1,8 @@
-"""JSON for all messages of the API, derived from their definitions.
+"""The JSON codec of the HTTP API.
 
-- `json_text` refuses a request that would take too long to decode.
-- `json_forms` reads requests in their usual form and writes responses, both at the speed of C.
-- `json_reader` reads requests in any other form that etcd accepts.
-
-This module chooses among them. It also cuts long responses into slices, so that the event loop is
-never busy for long. A pair is a key with its value.
+A request passes the size check in `json_text`, and is then decoded by `json_strict` or, failing
+that, by the lenient `json_reader`. Responses are converted by `dicts` and encoded by msgspec, in
+slices if they are long.
 """
 
 from __future__ import annotations
@@ -17,7 +14,7 @@ import msgspec
 from msgspec import Raw
 
 from esker.mvcc import kv
-from esker.node.api.fields import FieldKind, fields_of
+from esker.node.api.fields import Field, FieldKind, has_header
 from esker.node.api.messages import (
     DeleteRangeResponse,
     RangeResponse,
@@ -26,80 +23,83 @@ from esker.node.api.messages import (
     WatchResponse,
 )
 from esker.node.codec import json_reader
+from esker.node.codec.dicts import Convert, DictConverters
 from esker.node.codec.events import EventEncoder, shared_framer
-from esker.node.codec.json_forms import UNUSUAL, reader, writer
+from esker.node.codec.json_strict import NOT_CANONICAL, strict_decoder
 from esker.node.codec.json_text import check_values
 from esker.node.codec.long_responses import (
     LISTS,
-    cut_list,
     has_long_list,
     is_long,
-    lists_of_pairs,
-    take_slice,
+    kv_lists,
+    kv_slices,
+    list_slices,
 )
 
-_encode = msgspec.json.Encoder().encode
 
-_GAP = kv.KeyValue(Raw(b"\0"))
-_GAP_TEXT = _encode(writer(kv.KeyValue)(_GAP))
-"""A mark in place of a list of pairs that is encoded later. JSON has no zero byte, so the text
-of the mark cannot occur anywhere else in a response.
+def _scalar_converter(field: Field) -> Convert | None:
+    match field.kind:
+        case FieldKind.INT64 | FieldKind.UINT64:
+            return str
+        case FieldKind.JSON:
+            return Raw
+        case FieldKind.ENUM:
+            names = {member.value: member.name for member in field.of}
+            return lambda number: names.get(number, number)
+    return None
+
+
+_dicts = DictConverters(_scalar_converter)
+_encode = msgspec.json.Encoder().encode
+_header_to_dict = _dicts.get(ResponseHeader)
+_kv_to_dict = _dicts.get(kv.KeyValue)
+
+_PLACEHOLDER = kv.KeyValue(Raw(b"\0"))
+_PLACEHOLDER_JSON = _encode(_kv_to_dict(_PLACEHOLDER))
+"""Stands in for a list of key-values that is encoded later. Valid JSON never contains a zero byte,
+so it cannot match anything else in a response.
 """
 
 
 def decoder(request: type) -> Callable[[bytes], Any]:
-    """Return the function that reads a request of this type. The function raises
-    MalformedMessage if the request is invalid.
-    """
-    read_form, read = reader(request)
+    """Return a function that decodes this request type or raises MalformedMessage."""
+    decode_strictly = strict_decoder(request)
 
     def decode(body: bytes) -> Any:
         check_values(body)
         try:
-            return read(read_form(body))
-        except UNUSUAL:
+            return decode_strictly(body)
+        except NOT_CANONICAL:
             return json_reader.read(body, request)
 
     return decode
 
 
 class JsonCodec:
-    """Reads requests, and writes responses with the header of the answering member.
+    """Decodes requests, and encodes responses with this member's header.
 
-    Get each function once for a method, not for each request: the first call generates the
-    function, which takes about 0.2 ms.
-
-    - `_header`: the JSON of a header in the term `_header_term`. The number of the revision is
-      filled in for each response.
+    The methods return functions. Get them once per RPC method, not once per request.
     """
 
     def __init__(self, cluster_id: int, member_id: int, term: Callable[[], int]) -> None:
         self._cluster_id = cluster_id
         self._member_id = member_id
         self._term = term
-        self._header_term = -1
-        self._header = b""
 
     def decoder(self, request: type) -> Callable[[bytes], Any]:
-        """Return the function that reads a request of this type. The function raises
-        MalformedMessage if the request is invalid.
-        """
+        """Return a function that decodes this request type or raises MalformedMessage."""
         return decoder(request)
 
     def encoder(self, response: type) -> Callable[[Any], bytes]:
-        """Return the function that writes a response of this type."""
         if response is kv.WatchMessage:
             return self._encode_watch
-        write = writer(response)
-        if all(field.kind is not FieldKind.HEADER for field in fields_of(response)):
-            return lambda message: _encode(write(message))
-        header = self._header_of
-        return lambda message: _encode(write(message, header(message.revision)))
+        to_dict, header = _dicts.get(response), self._header
+        if not has_header(response):
+            return lambda message: _encode(to_dict(message))
+        return lambda message: _encode(to_dict(message, header(message.revision)))
 
     def framer(self, response: type) -> Callable[[Any], bytes]:
-        """Return the function that writes a response of this type as a message of a stream. Each
-        message is a line.
-        """
+        """Like `encoder`, but wraps the message as one line of a stream."""
         encode = self.encoder(response)
 
         def frame(message: Any) -> bytes:
@@ -108,90 +108,68 @@ class JsonCodec:
         return shared_framer("json line", frame) if response is kv.WatchMessage else frame
 
     def slicer(self, response: type) -> Callable[[Any], Iterator[bytes] | None] | None:
-        """Return the function that writes long responses of this type in slices, or None if no
-        response of this type is long.
-
-        The function makes each slice only when the caller asks for it. It returns None for a
-        response that is not long.
+        """Return a function that lazily encodes a long response in chunks, or None if this type is
+        never long. The function returns None for a short response, and consumes a long one.
         """
         if response in LISTS:
             return lambda message: (
-                _list_slices(message, self._header_of(message.revision))
+                _list_chunks(message, self._header(message.revision))
                 if has_long_list(message)
                 else None
             )
         if response not in (RangeResponse, DeleteRangeResponse, TxnResponse):
             return None
         encode = self.encoder(response)
-        return lambda message: _slices(encode, message) if is_long(message) else None
-
-    def _header_of(self, revision: int) -> Raw:
-        term = self._term()
-        if term != self._header_term:
-            self._header_term = term
-            header = ResponseHeader(self._cluster_id, self._member_id, 1, term)
-            text = _encode(writer(ResponseHeader)(header))
-            self._header = text.replace(b'"revision":"1"', b'"revision":"%d"')
-        if revision:
-            return Raw(self._header % revision)
-        header = ResponseHeader(self._cluster_id, self._member_id, 0, term)
-        return Raw(_encode(writer(ResponseHeader)(header)))
-
-    def _encode_watch(self, response: kv.WatchMessage) -> bytes:
-        """Encode a response of a watch. All streams share the encoded events of a notice."""
-        notice = response.notice
-        text = _encode(writer(WatchResponse)(response, self._header_of(response.revision)))
-        if notice is None:
-            return text
-        return b'%b,"events":[%b]}' % (text[:-1], _events.text(notice))
+        return lambda message: _chunks(encode, message) if is_long(message) else None
 
     def encode_ahead(self, notice: kv.Notice) -> bool:
-        """Encode a slice of the events in a notice. Return True when all of them are encoded."""
+        """Encode the next slice of a notice's events. Return True once all are encoded."""
         return _events.encode_slice(notice)
+
+    def _header(self, revision: int) -> dict[str, Any]:
+        header = ResponseHeader(self._cluster_id, self._member_id, revision, self._term())
+        return _header_to_dict(header)
+
+    def _encode_watch(self, response: kv.WatchMessage) -> bytes:
+        head = _encode(_dicts.get(WatchResponse)(response, self._header(response.revision)))
+        if response.notice is None:
+            return head
+        return b'%b,"events":[%b]}' % (head[:-1], _events.encoded(response.notice))
 
 
 def _encode_events(events: Sequence[kv.Event]) -> bytes:
-    return _encode(list(map(writer(kv.Event), events)))[1:-1]
+    return _encode(list(map(_dicts.get(kv.Event), events)))[1:-1]
 
 
 _events = EventEncoder("json", _encode_events, separator=b",")
 
 
-def _slices(encode: Callable[[Any], bytes], response: Any) -> Iterator[bytes]:
-    """Yield the JSON of a long response in slices.
-
-    First the response is encoded with a mark in place of each list of pairs. Then the pairs of each
-    list are encoded in slices. The pairs of a slice are freed at once, because freeing all pairs
-    together takes long.
-    """
+def _chunks(encode: Callable[[Any], bytes], response: Any) -> Iterator[bytes]:
+    """Encode a key-value response with a placeholder for each list, then fill in the lists."""
     lists = []
-    for message, name in lists_of_pairs(response):
+    for message, name in kv_lists(response):
         lists.append(getattr(message, name))
-        setattr(message, name, [_GAP])
-    text, *texts = encode(response).split(_GAP_TEXT)
-    yield text
-    write = writer(kv.KeyValue)
-    for pairs, text in zip(lists, texts, strict=True):
-        pairs.reverse()
+        setattr(message, name, [_PLACEHOLDER])
+    head, *tails = encode(response).split(_PLACEHOLDER_JSON)
+    yield head
+    for kvs, tail in zip(lists, tails, strict=True):
         comma = b""
-        while pairs:
-            yield comma + _encode([write(pair) for pair in take_slice(pairs)])[1:-1]
+        for part in kv_slices(kvs):
+            yield comma + _encode(list(map(_kv_to_dict, part)))[1:-1]
             comma = b","
-        yield text
+        yield tail
 
 
-def _list_slices(response: Any, header: Raw) -> Iterator[bytes]:
-    """Yield the JSON of a response with a long list in slices.
-
-    Each slice of the list is encoded as a response of its own. After the first of them, only the
-    items are taken from it.
+def _list_chunks(response: Any, header: dict[str, Any]) -> Iterator[bytes]:
+    """Encode a response whose last field is a long list. Each slice is encoded as a complete
+    response, from which the items are then cut out.
     """
-    write = writer(type(response))
-    texts = (_encode(write(part, header)) for part in cut_list(response))
-    items = next(texts)[:-1] + b',"%b":[' % LISTS[type(response)].encode()
-    yield items
+    to_dict = _dicts.get(type(response))
+    encoded = (_encode(to_dict(part, header)) for part in list_slices(response))
+    head = next(encoded)[:-1] + b',"%b":[' % LISTS[type(response)].encode()
+    yield head
     comma = b""
-    for text in texts:
-        yield comma + text[len(items) : -2]
+    for data in encoded:
+        yield comma + data[len(head) : -2]
         comma = b","
     yield b"]}"

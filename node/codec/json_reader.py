@@ -1,7 +1,7 @@
 """Reads the JSON of a request in every form that etcd's gateway accepts.
 
-The usual forms have a faster reader in `node.codec.json_forms`. This reader is for all other forms.
-If it refuses a request, its error tells the client what is wrong.
+The usual forms have a faster reader in `node.codec.json_strict`. This reader is for all other
+forms. If it refuses a request, its error tells the client what is wrong.
 
 It accepts what etcd accepts: camelCase names beside those of the table, 64-bit numbers as numbers
 or texts, integers written as 1.0 or 1e3, enums by name or number, `null` for an absent field, both

@@ -1,8 +1,4 @@
-"""Finds the responses that take long to encode, because they have very many pairs or large values,
-or another very long list.
-
-A pair is a key with its value. The codecs encode such responses in slices.
-"""
+"""Detects responses that would block the event loop if encoded in one go, and slices them."""
 
 from __future__ import annotations
 
@@ -31,19 +27,17 @@ LISTS: dict[type, str] = {
     AuthRoleListResponse: "roles",
     AuthRoleGetResponse: "perm",
 }
-"""The responses that may have a very long list of something else than pairs, and the name of that
-field. It is the last field of the response, in JSON and in protobuf.
+"""Responses with an unbounded list of something other than key-values, and that field's name. The
+list must be the last field.
 """
 ITEMS_IN_SLICE = 10_000
-"""The number of list items in one slice. To encode so many takes 1 to 5 ms."""
+"""The number of list items per slice. Encoding them takes 1 to 10 ms."""
 
 
-def lists_of_pairs(response: Any) -> list[tuple[Any, str]]:
-    """Return the lists of pairs in `response`. Each list is given as the message that holds it
-    and the name of its field.
-    """
+def kv_lists(response: Any) -> list[tuple[Any, str]]:
+    """Return (message, field name) for each non-empty list of key-values in `response`."""
     if isinstance(response, TxnResponse):
-        return [found for each in response.responses for found in lists_of_pairs(each)]
+        return [found for op in response.responses for found in kv_lists(op)]
     name = "kvs" if isinstance(response, RangeResponse) else "prev_kvs"
     return [(response, name)] if getattr(response, name, None) else []
 
@@ -55,30 +49,30 @@ def is_long(response: Any) -> bool:
         return False
     if isinstance(response, TxnResponse) and len(response.responses) == 1:
         return is_long(response.responses[0])
-    lists = [getattr(*place) for place in lists_of_pairs(response)]
+    lists = [getattr(message, name) for message, name in kv_lists(response)]
     return sum(map(len, lists)) > 1 and sum(map(kv.bytes_of, lists)) > SLICE_BYTES
 
 
-def take_slice(pairs: list[kv.KeyValue]) -> list[kv.KeyValue]:
-    """Remove the next slice from a list, and return it. The list is reversed, so the slice is at
-    its end.
+def kv_slices(kvs: list[kv.KeyValue]) -> Iterator[list[kv.KeyValue]]:
+    """Yield slices of about SLICE_BYTES, emptying `kvs` on the way. Freeing a million key-values
+    at the end would block the event loop too.
     """
-    part: list[kv.KeyValue] = []
-    size = 0
-    while pairs and size < SLICE_BYTES:
-        part.append(pairs.pop())
-        size += PAIR_BYTES + len(part[-1].value)
-    return part
+    kvs.reverse()
+    while kvs:
+        part: list[kv.KeyValue] = []
+        size = 0
+        while kvs and size < SLICE_BYTES:
+            part.append(kvs.pop())
+            size += PAIR_BYTES + len(part[-1].value)
+        yield part
 
 
 def has_long_list(response: Any) -> bool:
     return len(getattr(response, LISTS[type(response)])) > ITEMS_IN_SLICE
 
 
-def cut_list(response: Any) -> Iterator[Any]:
-    """Yield the response without its long list, and then once with each slice of the list. It is
-    always the same object.
-    """
+def list_slices(response: Any) -> Iterator[Any]:
+    """Yield `response` with its long list emptied, then once per slice. It is modified in place."""
     name = LISTS[type(response)]
     items = getattr(response, name)
     setattr(response, name, [])

@@ -1,92 +1,87 @@
-"""ProtobufCodec: protobuf for all messages of the API. gRPC clients use it.
+"""The protobuf codec of the gRPC API.
 
-`node.codec.protobuf` has the functions for single messages. This module adds the header of the
-answering member, and encodes long responses in steps, so that the event loop is never busy for
-long. A pair is a key with its value.
+`node.codec.protobuf` handles single messages. This module adds the response header and encodes long
+responses in slices. Slicing relies on a property of protobuf: concatenating two encoded messages
+of one type merges them, which appends their repeated fields.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import lru_cache
 from typing import Any
 
 from esker.mvcc import kv
 from esker.mvcc.steps import SLICE_BYTES, Steps, Work
-from esker.node.api.fields import FieldKind, fields_of
+from esker.node.api.fields import fields_of, has_header
 from esker.node.api.messages import (
     DeleteRangeResponse,
     PutResponse,
     RangeResponse,
+    ResponseHeader,
     ResponseOp,
+    RevisionResponse,
     TxnResponse,
     WatchResponse,
 )
+from esker.node.codec.dicts import nested_header
 from esker.node.codec.events import EventEncoder, shared_framer
 from esker.node.codec.long_responses import (
     LISTS,
-    cut_list,
     has_long_list,
     is_long,
-    take_slice,
+    kv_slices,
+    list_slices,
 )
 from esker.node.codec.protobuf import (
     FIELDS_MAX,
     FIELDS_PER_TXN_OP,
-    inner_header,
+    dicts,
     reader,
     write_varint,
     writer,
 )
-
-
-def _encode_events(events: Sequence[kv.Event]) -> bytes:
-    # The letter Z is the tag of `events` in a WatchResponse: 11 << 3 | 2.
-    written = map(writer(kv.Event), events)
-    return b"".join([b"Z" + write_varint(len(each)) + each for each in written])
-
-
-_events = EventEncoder("protobuf", _encode_events)
+from esker.node.codec.protobuf_checks import LENGTH_DELIMITED
 
 
 def prefix(size: int) -> bytes:
-    """Return the bytes before a gRPC message of `size` bytes that is not compressed."""
+    """Return the five-byte prefix of an uncompressed gRPC message."""
     return b"\0" + size.to_bytes(4)
 
 
 class ProtobufCodec:
-    """Reads requests, and writes responses with the header of the answering member.
+    """Decodes requests, and encodes responses with this member's header.
 
-    Get each function once for a method, not for each request.
-
-    - `_last_header`: the revision and the term of the last response, and its encoded header.
+    The methods return functions. Get them once per RPC method, not once per request.
     """
 
     def __init__(
         self, cluster_id: int, member_id: int, term: Callable[[], int], txn_ops_max: int = 0
     ) -> None:
         self._fields_max = max(FIELDS_MAX, FIELDS_PER_TXN_OP * txn_ops_max)
-        self._ids = b"\x08" + write_varint(cluster_id) + b"\x10" + write_varint(member_id)
         self._term = term
-        self._last_header = -1, -1, b""
+
+        # Consecutive reads and watch responses usually have the same header.
+        @lru_cache(maxsize=1)
+        def header(revision: int, term: int) -> bytes:
+            return _encode_header(ResponseHeader(cluster_id, member_id, revision, term))
+
+        self._header = header
 
     def decoder(self, request: type) -> Callable[[bytes], Any]:
-        """Return the function that reads a request of this type. The function raises
-        MalformedMessage if the request is invalid.
-        """
+        """Return a function that decodes this request type or raises MalformedMessage."""
         return reader(request, self._fields_max)
 
     def encoder(self, response: type) -> Callable[[Any], bytes]:
-        """Return the function that writes a response of this type."""
         if response is kv.WatchMessage:
             return self._encode_watch
-        write = writer(response)
-        if all(field.kind is not FieldKind.HEADER for field in fields_of(response)):
+        write, header, term = writer(response), self._header, self._term
+        if not has_header(response):
             return write
-        header = self._header
-        return lambda message: write(message, header(message.revision))
+        return lambda message: header(message.revision, term()) + write(message)
 
     def framer(self, response: type) -> Callable[[Any], bytes]:
-        """Return the function that writes a response of this type as a message of a stream."""
+        """Like `encoder`, but with the prefix that each message of a stream needs."""
         encode = self.encoder(response)
 
         def frame(message: Any) -> bytes:
@@ -96,101 +91,96 @@ class ProtobufCodec:
         return shared_framer("grpc message", frame) if response is kv.WatchMessage else frame
 
     def slicer(self, response: type) -> Callable[[Any], Steps[list[bytes]] | None] | None:
-        """Return the function that encodes long responses of this type in steps, or None if no
-        response of this type is long.
+        """Return a function that encodes a long response in steps, or None if this type is never
+        long. The function returns None for a short response, and consumes a long one.
 
-        The last step returns the pieces of the message. For a response that is not long, the
-        function returns None. A gRPC message begins with its length, so nothing can be sent before
-        the whole message is encoded.
+        The last step returns the chunks of the message. Nothing can be sent earlier, because a gRPC
+        message starts with its length.
         """
         if response in LISTS:
-            return lambda message: (
-                _list_pieces(message, self._header(message.revision))
-                if has_long_list(message)
-                else None
-            )
-        if response not in (RangeResponse, DeleteRangeResponse, TxnResponse):
+            needs_slices, chunks = has_long_list, _list_chunks
+        elif response in (RangeResponse, DeleteRangeResponse, TxnResponse):
+            needs_slices, chunks = is_long, _chunks
+        else:
             return None
         return lambda message: (
-            _pieces(message, self._header(message.revision)) if is_long(message) else None
+            chunks(message, self._header(message.revision, self._term()))
+            if needs_slices(message)
+            else None
         )
 
-    def _header(self, revision: int) -> bytes:
-        """Return the encoded field `header` of a response."""
-        term = self._term()
-        last_revision, last_term, header = self._last_header
-        if revision != last_revision or term != last_term:
-            fields = self._ids
-            if revision:
-                fields += b"\x18" + write_varint(revision)
-            if term:
-                fields += b"\x20" + write_varint(term)
-            header = b"\n" + write_varint(len(fields)) + fields
-            self._last_header = revision, term, header
-        return header
-
-    def _encode_watch(self, response: kv.WatchMessage) -> bytes:
-        """Encode a response of a watch. All streams share the encoded events of a notice."""
-        notice = response.notice
-        text = writer(WatchResponse)(response, self._header(response.revision))
-        return text if notice is None else text + _events.text(notice)
-
     def encode_ahead(self, notice: kv.Notice) -> bool:
-        """Encode a slice of the events in a notice. Return True when all of them are encoded."""
+        """Encode the next slice of a notice's events. Return True once all are encoded."""
         return _events.encode_slice(notice)
 
+    def _encode_watch(self, response: kv.WatchMessage) -> bytes:
+        head = self._header(response.revision, self._term()) + writer(WatchResponse)(response)
+        return head if response.notice is None else head + _events.encoded(response.notice)
 
-_MEMBER_TAGS = {field.of: bytes([field.number << 3 | 2]) for field in fields_of(ResponseOp)}
+
+def _encode_header(header: ResponseHeader) -> bytes:
+    """Encode the `header` field, which is the first field of every response."""
+    return writer(RevisionResponse)(None, dicts.get(ResponseHeader)(header))
 
 
-def _pieces(response: Any, header: bytes) -> Steps[list[bytes]]:
-    """Encode a long response in steps, and return the pieces of the message. The pairs of a slice
-    are freed at once, because freeing all pairs together takes long.
-    """
+def _encode_events(events: Sequence[kv.Event]) -> bytes:
+    return writer(WatchResponse)(WatchResponse(0, events=list(events)))
+
+
+_events = EventEncoder("protobuf", _encode_events)
+
+_OP_NUMBERS = {field.of: field.number for field in fields_of(ResponseOp)}
+_RESPONSES_NUMBER = next(each.number for each in fields_of(TxnResponse) if each.name == "responses")
+
+
+def _chunks(response: Any, header: bytes) -> Steps[list[bytes]]:
+    """Encode a key-value response in steps, with its fields in the usual order."""
+    write = writer(type(response))
     match response:
         case TxnResponse():
-            members, response.responses = response.responses, []
-            pieces = [writer(TxnResponse)(response, header)]
-            for member in members:
-                inner = yield from _pieces(member, inner_header(member))
-                size = sum(map(len, inner))
-                start = _MEMBER_TAGS[type(member)] + write_varint(size)
-                # The byte 0x1a is the tag of `responses`.
-                pieces += [b"\x1a" + write_varint(len(start) + size) + start, *inner]
+            ops, response.responses = response.responses, []
+            chunks = [header + write(response)]
+            for op in ops:
+                inner = yield from _chunks(op, _encode_header(nested_header(op)))
+                chunks += _as_field(_RESPONSES_NUMBER, _as_field(_OP_NUMBERS[type(op)], inner))
         case RangeResponse():
-            pairs, response.kvs = response.kvs, []
-            end = writer(RangeResponse)(response, b"")
-            pieces = [header, *(yield from _pairs(b"\x12", pairs)), end]
+            kvs, response.kvs = response.kvs, []
+            body = yield from _kv_chunks(kvs, lambda part: write(RangeResponse(0, kvs=part)))
+            chunks = [header, *body, write(response)]
         case DeleteRangeResponse():
-            pairs, response.prev_kvs = response.prev_kvs, []
-            start = writer(DeleteRangeResponse)(response, header)
-            pieces = [start, *(yield from _pairs(b"\x1a", pairs))]
-        case _:
-            pieces = [writer(PutResponse)(response, header)]
-            yield Work(len(pieces[0]), len(pieces[0]))
-    return pieces
+            kvs, response.prev_kvs = response.prev_kvs, []
+            body = yield from _kv_chunks(kvs, lambda part: write(DeleteRangeResponse(0, 0, part)))
+            chunks = [header + write(response), *body]
+        case PutResponse():
+            chunks = [header + write(response)]
+            yield Work(len(chunks[0]), len(chunks[0]))
+    return chunks
 
 
-def _pairs(tag: bytes, pairs: list[kv.KeyValue]) -> Steps[list[bytes]]:
-    """Encode the field `tag`, which is a list of pairs."""
-    write = writer(kv.KeyValue)
-    pieces = []
-    pairs.reverse()
-    while pairs:
-        part = [write(pair) for pair in take_slice(pairs)]
-        pieces.append(b"".join([tag + write_varint(len(each)) + each for each in part]))
-        yield Work(SLICE_BYTES, len(pieces[-1]))
-    return pieces
+def _as_field(number: int, chunks: list[bytes]) -> list[bytes]:
+    """Wrap the chunks of a message as a length-delimited field, without copying them."""
+    return [
+        write_varint(number << 3 | LENGTH_DELIMITED) + write_varint(sum(map(len, chunks))),
+        *chunks,
+    ]
 
 
-def _list_pieces(response: Any, header: bytes) -> Steps[list[bytes]]:
-    """Encode a response with a long list in steps. The list is the last field, so each slice of it
-    comes after the bytes of the other fields.
-    """
-    write = writer(type(response))
-    texts = (write(part, header) for part in cut_list(response))
-    pieces = [next(texts)]
-    for text in texts:
-        pieces.append(text[len(pieces[0]) :])
-        yield Work(SLICE_BYTES, len(pieces[-1]))
-    return pieces
+def _kv_chunks(
+    kvs: list[kv.KeyValue], encode: Callable[[list[kv.KeyValue]], bytes]
+) -> Steps[list[bytes]]:
+    chunks = []
+    for part in kv_slices(kvs):
+        chunks.append(encode(part))
+        yield Work(SLICE_BYTES, len(chunks[-1]))
+    return chunks
+
+
+def _list_chunks(response: Any, header: bytes) -> Steps[list[bytes]]:
+    """Encode a response whose last field is a long list."""
+    encoded = map(writer(type(response)), list_slices(response))
+    other_fields = next(encoded)
+    chunks = [header + other_fields]
+    for data in encoded:
+        chunks.append(data[len(other_fields) :])
+        yield Work(SLICE_BYTES, len(chunks[-1]))
+    return chunks

@@ -1,4 +1,4 @@
-"""The protobuf codec, compared with Google's library for random messages and random bytes."""
+"""The protobuf codec on random messages, random bytes and hostile requests."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ from esker.node.api import messages
 from esker.node.api.fields import Field, FieldKind, fields_of
 from esker.node.api.status import MalformedMessage
 from esker.node.codec import protobuf
+from esker.node.codec.protobuf_checks import check_fields
 from tests.protobuf_messages import google
 
 REQUESTS = [
@@ -93,6 +94,7 @@ def test_requests_are_read_as_by_google(request_type: Any, data: st.DataObject) 
     theirs = google(request_type).FromString(text)
     same(ours, theirs)
     assert protobuf.reader(request_type)(theirs.SerializeToString()) == ours
+    check_fields(text, request_type, limit=len(text))
 
 
 @given(st.data(), st.binary(max_size=60))
@@ -140,13 +142,39 @@ def test_unknown_fields_and_long_numbers_are_read_as_by_google(fields: list[byte
         read(text[:-1])
 
 
+def sized(number: int, content: bytes) -> bytes:
+    return protobuf.write_varint(number << 3 | 2) + protobuf.write_varint(len(content)) + content
+
+
 @pytest.mark.parametrize(
-    ("field", "allowed"),
-    [(b"\x18\x01", 49_000), (b"\x78\x01", 24_000), (b"\x18" + b"\xff" * 9 + b"\x01", 12_000)],
-    ids=["short", "unknown", "long"],
+    ("request_type", "item", "allowed"),
+    [
+        (messages.TxnRequest, sized(1, b""), 50),
+        (messages.TxnRequest, sized(2, sized(2, sized(1, b"key"))), 20),
+        (messages.MemberAddRequest, sized(1, b"url"), 100),
+        (messages.WatchCreateRequest, sized(5, b"\0\1\0"), 25),
+        (messages.PutRequest, b"\x78\x01", 100),
+        (messages.PutRequest, b"\x18" + b"\xff" * 9 + b"\x01", 25),
+    ],
+    ids=["messages", "nested", "strings", "packed", "unknown", "long varints"],
 )
-def test_fields_that_take_longer_reach_the_limit_sooner(field: bytes, allowed: int) -> None:
-    read = protobuf.reader(messages.PutRequest)
-    read(field * allowed)
+def test_the_number_of_fields_is_limited(request_type: Any, item: bytes, allowed: int) -> None:
+    read = protobuf.reader(request_type, fields_max=100)
+    with pytest.raises(MalformedMessage, match="more than 100 fields"):
+        read(item * (allowed + 1))
+    assert isinstance(read(item * allowed), request_type)
+
+
+@pytest.mark.parametrize("wrong", [b"\x08\x01", sized(3, b""), b"\x1d\0\0\0\0"])
+@pytest.mark.parametrize("value_size", [1, protobuf.FIELDS_MAX])
+def test_a_wrong_wire_type_is_rejected_at_any_depth(wrong: bytes, value_size: int) -> None:
+    wrong += sized(2, bytes(value_size))
     with pytest.raises(MalformedMessage):
-        read(field * (allowed + 1000))
+        protobuf.reader(messages.PutRequest)(wrong)
+    with pytest.raises(MalformedMessage):
+        protobuf.reader(messages.TxnRequest)(sized(2, sized(4, sized(3, sized(2, wrong)))))
+
+
+def test_invalid_utf8_is_escaped() -> None:
+    request = protobuf.reader(messages.AuthenticateRequest)(sized(1, b"a\xff") + sized(2, b"\xfe"))
+    assert (request.name, request.password) == ("a\\xff", "\\xfe")

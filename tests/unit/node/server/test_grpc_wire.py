@@ -250,9 +250,9 @@ async def test_the_messages_of_a_call(
     assert told[0] == code and told[1].startswith(text)
 
 
-@pytest.mark.parametrize(("depth", "code"), [(100, 0), (200, 3), (20_000, 13)])
+@pytest.mark.parametrize(("depth", "code"), [(49, 0), (51, 13), (20_000, 13)])
 async def test_nested_transactions(member: LoneMember, depth: int, code: int) -> None:
-    """Above 128 levels the check refuses a transaction, and far above that the decoder does."""
+    """The protobuf library rejects transactions that are nested more than 50 deep."""
     body = b""
     for _ in range(depth):
         for tag in (b"\x22", b"\x12"):  # The fields `request_txn` and `success`.
