@@ -70,6 +70,7 @@ nav:
       - errors.md
       - metrics.md
       - limits.md
+      - glossary.md
   - Explanation:
       - compaction.md
       - raft.md
