@@ -53,7 +53,7 @@ Check the result from another terminal:
 
 ```console
 $ eskerctl quota
-4294967296 bytes (4.3 GB), from --quota-backend-bytes of the member that answered
+4294967296 bytes (4.3 GB), from this member's --quota-backend-bytes
 ```
 
 The "etcd's default" column compares with etcd 3.4 to 3.6. Some flags exist only in the newer of
