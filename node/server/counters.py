@@ -9,6 +9,7 @@ from esker.node.services.methods import Method
 VERSIONS_MAX = 50
 """The number of client versions that are counted apart. A client can send any text as its version.
 """
+VERSION_LENGTH_MAX = 32
 
 
 class ApiCounters:
@@ -31,6 +32,6 @@ class ApiCounters:
 
     def count_version(self, method: Method, version: str) -> None:
         """Count a call of a client with this version of etcd's API."""
-        call = "unary" if method.kind == "unary" else "stream", version
+        call = "unary" if method.kind == "unary" else "stream", version[:VERSION_LENGTH_MAX]
         if call in self.versions or len(self.versions) < VERSIONS_MAX:
             self.versions[call] = self.versions.get(call, 0) + 1

@@ -153,8 +153,7 @@ def test_the_quota_is_changed_for_all_members_while_they_run(new_cluster) -> Non
     cluster.wait_healthy()
     for member in cluster:
         assert member.client.status()["dbSizeQuota"] == str(larger), member.name
-        line = f"\netcd_server_quota_backend_bytes {larger}.0\n".encode()
-        assert line in member.client.send("GET", "/metrics")[1]
+        assert member.client.metrics()["etcd_server_quota_backend_bytes"] == larger
     cluster.wait_same_history()
 
 

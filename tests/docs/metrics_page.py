@@ -17,16 +17,15 @@ PAGE = """\
 <!-- `python -m tests.docs.metrics_page` prints this page. -->
 <!-- cluster: 1 -->
 
-Each member serves its metrics at `/metrics`, in the format of Prometheus. They have the names of
-etcd's metrics, so dashboards and alerts for etcd work. Counters only grow, a gauge has the present
-value, and a histogram counts durations. Only esker has the metric that begins with `esker_`.
+Each member serves Prometheus metrics at `/metrics`. They have etcd's names, so dashboards and
+alerts written for etcd work unchanged. Only those that start with `esker_` are new.
 
 ```console
 $ curl -s http://127.0.0.1:2379/metrics | grep ^etcd_server_has_leader
-etcd_server_has_leader 1.0
+etcd_server_has_leader 1
 ```
 
-| metric | kind | meaning |
+| metric | type | description |
 | --- | --- | --- |"""
 
 

@@ -11,8 +11,7 @@ from esker.node.api.errors import LearnerNotReady
 from esker.node.api.messages import PutRequest
 from esker.node.member.client_port import all_methods
 from esker.node.member.metrics import render
-from esker.node.runtime.histograms import Histogram, Histograms, doubling
-from esker.node.server.counters import VERSIONS_MAX, ApiCounters
+from esker.node.server.counters import VERSION_LENGTH_MAX, VERSIONS_MAX, ApiCounters
 from esker.node.services.request_tasks import RequestTasks
 from tests.unit.node.fake_server import FakeConfig, FakeServer
 
@@ -124,12 +123,20 @@ def test_numbers_are_their_owners() -> None:
     assert shown["grpc_server_handled_total", full] == 2
 
 
-def test_a_histogram_counts_at_or_below_its_bounds() -> None:
-    histogram = Histogram("h", "Test.", (1.0, 2.0, 4.0))
-    for value in (0.5, 1.0, 1.5, 4.0, 100.0):
-        histogram.observe(value)
-    assert histogram.buckets() == [("1.0", 2.0), ("2.0", 3.0), ("4.0", 4.0), ("+Inf", 5.0)]
-    assert histogram.sum == 107.0
+def test_numbers_and_names_are_spelled_as_in_etcd() -> None:
+    server: Any = FakeServer()
+    server.histograms.lease_ttl.observe(1)
+    page = render(server, api_of(server)).decode()
+    assert {
+        "etcd_server_has_leader 1",
+        "etcd_server_health_success 0",
+        "etcd_debugging_mvcc_compact_revision -1",
+        "etcd_server_quota_backend_bytes 2.147483648e+09",
+        'etcd_debugging_lease_ttl_total_bucket{le="1"} 1',
+        'etcd_debugging_lease_ttl_total_bucket{le="1.048576e+06"} 1',
+        "etcd_debugging_lease_ttl_total_sum 1",
+    } <= set(page.splitlines())
+    assert "_created" not in page
 
 
 def test_a_histogram_has_a_sample_for_each_bucket() -> None:
@@ -163,11 +170,15 @@ def test_peers() -> None:
     assert shown[trip + "_sum", (("To", "b"),)] == 9.0
 
 
-def test_bounds_as_the_dashboards_expect_them() -> None:
-    assert doubling(0.001, 14)[-1] == pytest.approx(8.192)
-    histograms = Histograms()
-    assert histograms.wal_fsync.bounds == histograms.backend_commit.bounds == doubling(0.001, 14)
-    assert histograms.compaction_pause.bounds == doubling(1, 13)
+def test_buckets_are_those_that_the_dashboards_expect() -> None:
+    def bounds(name: str) -> list[float]:
+        return [float(labels[0][1]) for each, labels in samples() if each == name + "_bucket"]
+
+    disk = [0.001 * 2**power for power in range(14)] + [float("inf")]
+    assert bounds("etcd_disk_wal_fsync_duration_seconds") == disk
+    assert bounds("etcd_disk_backend_commit_duration_seconds") == disk
+    pauses = bounds("etcd_debugging_mvcc_db_compaction_pause_duration_milliseconds")
+    assert (pauses[0], pauses[-2]) == (1, 4096)
 
 
 def test_promotions_and_snapshots() -> None:
@@ -204,6 +215,16 @@ def test_calls_are_counted_by_the_version_of_the_client() -> None:
 
     assert (calls("unary", "3.6"), calls("unary", "unknown")) == (3, 2)
     assert calls("stream", "3.4") == 1
+
+
+def test_a_client_cannot_add_long_or_duplicate_labels() -> None:
+    server: Any = FakeServer()
+    api = api_of(server)
+    for version in ("v" * 10_000, "unknown"):
+        api.count_version(api.methods[0], version)
+    page = render(server, api).decode()
+    assert f'client_api_version="{"v" * VERSION_LENGTH_MAX}"' in page
+    assert page.count('client_api_version="unknown",type="unary"') == 1
 
 
 def test_durations_of_calls_are_measured_on_request() -> None:

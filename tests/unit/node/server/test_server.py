@@ -40,6 +40,7 @@ from esker.node.net.tls import Tls, client_listener
 from tests.examples import examples
 from tests.grpc_client import GrpcClient
 from tests.unit.node.fake_server import FakeConfig, FakeDatabase, FakeServer
+from tests.unit.node.histograms import observations
 from tests.unit.node.lone_member import LoneMember
 from tests.unit.node.raw_http import HEADER, b64, get, post, put
 
@@ -375,8 +376,7 @@ async def test_long_work(client: Client, database: FakeDatabase) -> None:
         (answer,) = await client.ask(post(path + "transfer-leadership", target, *extra))
         assert (answer.status, answer.body) == (200, b"{}")
     histograms = client.server.histograms
-    counts = histograms.defragment.counts, histograms.hash_rev.counts
-    assert [sum(count) for count in counts] == [2, 2]
+    assert (observations(histograms.defragment), observations(histograms.hash_rev)) == (2, 2)
     assert client.server.transferred == [2**64 - 1] * 2
 
 
@@ -483,7 +483,7 @@ async def test_connections_are_bounded() -> None:
 async def test_metrics_only_listener() -> None:
     client = await started(FakeServer(), metrics_only=True)
     assert (await client.get("/health")).json() == {"health": "true", "reason": ""}
-    assert b"etcd_server_has_leader 1.0" in (await client.get("/metrics")).body
+    assert b"etcd_server_has_leader 1\n" in (await client.get("/metrics")).body
     assert (await client.get("/version")).status == 404
     (answer,) = await client.ask(get(b"a"))
     assert answer.status == 404

@@ -9,6 +9,7 @@ import pytest
 
 from esker.node.runtime.histograms import Histograms
 from esker.node.storage.compactor import QUIET_SECONDS, SLICE_PAUSE_SECONDS, Compactor
+from tests.unit.node.histograms import observations
 
 
 class FakeBackend:
@@ -81,7 +82,7 @@ async def test_jobs_run_serially_in_order(running) -> None:
     compactor.submit(FakeJob(backend, 5, 2))
     compactor.submit(FakeJob(backend, 9, 1))
     await reached(compactor)
-    assert sum(backend.histograms.compaction_whole.counts) == 2
+    assert observations(backend.histograms.compaction_whole) == 2
     assert compactor.rows_deleted == 9
     steps = [event for event in backend.events if event.startswith("step")]
     assert steps == ["step 5", "step 5", "step 9"]
