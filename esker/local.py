@@ -1,13 +1,11 @@
-"""`esker local`: runs a whole cluster on this machine, to try esker out and to develop clients for
-it.
+"""`esker local`: runs a whole cluster on this machine, for trying esker and developing clients.
 
-Each member is a child process. Without a configuration file there are three members. A file names
-other members with their client and peer URLs, and flags for all of them. An example is
-`cluster-configs/local.toml`. The command line takes the flags of a member, too.
+By default there are three members. A configuration file (see `cluster-configs/local.toml`) can list
+other members and flags for all of them; member flags are also accepted on the command line.
 
-The data of a member are in `<data-dir>/<name>`, and its output is in `<data-dir>/<name>.log`. A
-member that ends is started again after a pause. The pause doubles each time. Ctrl-C or SIGTERM
-stops all members in order.
+Each member is a child process with its data in `<data-dir>/<name>` and its output in
+`<data-dir>/<name>.log`. A member that exits is restarted with exponential backoff. Ctrl-C or
+SIGTERM shuts the members down gracefully, one at a time.
 """
 
 from __future__ import annotations
@@ -16,13 +14,11 @@ import shutil
 import signal
 import socket
 import subprocess
-import sys
 import tempfile
 import time
 import tomllib
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass, field
 from pathlib import Path
 from types import MappingProxyType
 from typing import Any
@@ -33,10 +29,10 @@ from rich.console import Console
 from rich.table import Table
 
 from esker.ctl.client import CallError, Client, Settings, b64, unb64
+from esker.launcher import MemberProcess, initial_cluster
 from esker.node.config.load import ConfigError, load
 from esker.node.config.settings import READERS
 from esker.node.config.sources import RawSettings, read_arguments
-from esker.node.runtime.interpreter import environment
 
 DEFAULT_TABLE: Mapping[str, Any] = {
     "flags": {"initial-cluster-token": "esker-local"},
@@ -48,73 +44,51 @@ DEFAULT_TABLE: Mapping[str, Any] = {
         for number, port in ((1, ""), (2, "2"), (3, "3"))
     },
 }
-"""The cluster without a configuration file."""
-OF_ONE_MEMBER = {
+"""The default cluster."""
+PER_MEMBER_FLAGS = {
     *("name", "data-dir", "wal-dir", "config-file", "initial-cluster", "initial-cluster-state"),
     *("listen-client-urls", "advertise-client-urls", "listen-client-http-urls"),
     *("listen-peer-urls", "initial-advertise-peer-urls", "listen-metrics-urls"),
 }
-"""The flags that no two members can have in common."""
+"""Flags that members cannot share."""
 START_SECONDS = 30.0
-STOP_SECONDS = 20.0
 POLL_SECONDS = 0.2
-ROLE_SECONDS = 2.0
-PAUSE_FIRST_SECONDS = 0.5
-PAUSE_MAX_SECONDS = 15.0
-SETTLED_SECONDS = 30.0
-"""After a member has run for this long, the pause before its next start is short again."""
+LEADER_POLL_SECONDS = 2.0
+BACKOFF_INITIAL_SECONDS = 0.5
+BACKOFF_MAX_SECONDS = 15.0
+BACKOFF_RESET_SECONDS = 30.0
+"""A member that has run this long gets the initial backoff again."""
 
 console = Console(highlight=False, width=max(120, shutil.get_terminal_size().columns))
 
 
 class LocalError(Exception):
-    """The cluster cannot be started. The text gives the reasons, in one or more lines."""
+    """The cluster cannot be started. The message has one reason per line."""
 
 
-@dataclass
-class Child:
-    """A member of the cluster: its command line, and the process that runs it."""
+class Child(MemberProcess):
+    """A supervised member."""
 
-    name: str
-    client_url: str
-    peer_url: str
-    data_dir: Path
-    arguments: list[str]
-    process: subprocess.Popen[bytes] | None = None
-    started_at: float = 0.0
-    pause_seconds: float = PAUSE_FIRST_SECONDS
-    restart_at: float | None = None
-    client: Client = field(init=False)
-
-    def __post_init__(self) -> None:
+    def __init__(self, name: str, urls: Mapping[str, str], root: Path) -> None:
+        super().__init__(
+            name,
+            client_url=urls["client"],
+            peer_url=urls["peer"],
+            data_dir=root / name,
+            log_path=root / f"{name}.log",
+        )
         self.client = Client(Settings(endpoints=(self.client_url,), command_seconds=3.0))
-
-    @property
-    def log_path(self) -> Path:
-        return self.data_dir.with_suffix(".log")
-
-    @property
-    def running(self) -> bool:
-        return self.process is not None and self.process.poll() is None
+        self.started_at = 0.0
+        self.backoff_seconds = BACKOFF_INITIAL_SECONDS
+        self.restart_at: float | None = None
 
     def start(self) -> None:
-        with self.log_path.open("ab") as log:
-            # Start the process in a new session. Then Ctrl-C in the terminal reaches only this
-            # program, which stops the members in order.
-            self.process = subprocess.Popen(
-                # With -P, a directory `node` in the working directory is not taken for the program.
-                [sys.executable, "-P", "-m", "esker", *self.arguments],
-                env={name: text for name, text in environment().items() if name[:5] != "ETCD_"},
-                stdin=subprocess.DEVNULL,
-                stdout=log,
-                stderr=subprocess.STDOUT,
-                start_new_session=True,
-            )
+        self.launch()
         self.started_at = time.monotonic()
         self.restart_at = None
 
     def role(self) -> str:
-        """Return the role that the member reports, or another word if it does not answer."""
+        """Return the role that the member reports, or "starting" or "down" if it is unreachable."""
         try:
             status = self.client.call("maintenance/status", {})
         except CallError:
@@ -124,42 +98,46 @@ class Child:
             return "no leader"
         return "leader" if member == leader else "follower"
 
-    def last_words(self) -> str:
-        return "\n".join(self.log_path.read_text(errors="replace").splitlines()[-5:])
-
 
 def read_flags(arguments: Sequence[str]) -> dict[str, str]:
-    """Return the flags for all members from the command line. Raises LocalError with all faults."""
+    """Parse the member flags on the command line. Raises LocalError listing every problem."""
     given = RawSettings(READERS)
     read_arguments(given, arguments)
     found = {name: text for name, (text, _) in (given.values | given.unused).items()}
-    own = [f"--{name} differs from member to member" for name in found if name in OF_ONE_MEMBER]
-    if faults := given.errors + own:
-        raise LocalError("\n".join(faults))
+    own = [
+        f"--{name} cannot be shared by all members" for name in found if name in PER_MEMBER_FLAGS
+    ]
+    if errors := given.errors + own:
+        raise LocalError("\n".join(errors))
     return found
 
 
 def read_members(
-    path: Path | None, data_dir: Path, more_flags: Mapping[str, str] = MappingProxyType({})
+    path: Path | None, data_dir: Path, overrides: Mapping[str, str] = MappingProxyType({})
 ) -> list[Child]:
-    """Return the members that a file describes, or the usual three members without a file.
+    """Return the members that a file describes, or the default three if `path` is None.
 
-    `more_flags` have priority over the flags in the file. Raises LocalError with all faults.
+    `overrides` take precedence over the file's flags. Raises LocalError listing every problem.
     """
     table = DEFAULT_TABLE if path is None else _read_table(path)
     unknown = table.keys() - {"flags", "members"}
     if unknown:
         raise LocalError(f"{path}: unknown tables {', '.join(sorted(unknown))}")
-    members, flags = table.get("members", {}), {**table.get("flags", {}), **more_flags}
+    members, flags = table.get("members", {}), {**table.get("flags", {}), **overrides}
     if not members:
-        raise LocalError(f"{path}: [members] names nobody")
+        raise LocalError(f"{path}: [members] is empty")
     for name, urls in members.items():
         if not isinstance(urls, dict) or urls.keys() != {"client", "peer"}:
             raise LocalError(f'{path}: {name} must be {{ client = "URL", peer = "URL" }}')
-    children = [_child(name, members, flags, data_dir) for name in members]
-    faults = [fault for child in children for fault in _faults(child)]
-    if faults:
-        raise LocalError("\n".join(dict.fromkeys(faults)))
+    children = [Child(name, urls, data_dir) for name, urls in members.items()]
+    shared = {name: str(value) for name, value in flags.items()}
+    for child in children:
+        child.flags = (
+            shared | child.identity_flags() | {"initial-cluster": initial_cluster(children)}
+        )
+    errors = [message for child in children for message in _errors(child)]
+    if errors:
+        raise LocalError("\n".join(dict.fromkeys(errors)))
     return children
 
 
@@ -172,46 +150,26 @@ def _read_table(path: Path) -> Mapping[str, Any]:
         raise LocalError(f"cannot read {path}: {error}") from error
 
 
-def _child(
-    name: str, members: Mapping[str, Mapping[str, str]], flags: Mapping[str, object], data_dir: Path
-) -> Child:
-    client, peer = members[name]["client"], members[name]["peer"]
-    own = {
-        **flags,
-        "name": name,
-        "data-dir": str(data_dir / name),
-        "listen-client-urls": client,
-        "advertise-client-urls": client,
-        "listen-peer-urls": peer,
-        "initial-advertise-peer-urls": peer,
-        "initial-cluster": ",".join(f"{each}={urls['peer']}" for each, urls in members.items()),
-    }
-    return Child(name, client, peer, data_dir / name, [f"--{key}={own[key]}" for key in own])
-
-
-def _faults(child: Child) -> list[str]:
+def _errors(child: Child) -> list[str]:
     try:
-        load(child.arguments, {})
+        load(child.options(), {})
     except ConfigError as error:
-        return [f"{child.name}: {fault}" for fault in error.errors]
+        return [f"{child.name}: {message}" for message in error.errors]
     return []
 
 
 class Supervisor:
-    """Starts the members, restarts them when they end, and stops them. It reports all this on
-    the console.
-    """
+    """Starts, restarts and stops the members, and reports what it does on the console."""
 
     def __init__(self, children: Sequence[Child]) -> None:
         self.children = children
         self.stopping = False
 
     def start(self, *, fresh: bool = False) -> None:
-        """Start all members, and wait until all are healthy. Raises LocalError if this fails; then
-        no member is running.
+        """Start all members and wait until they are healthy, or stop them and raise LocalError.
 
-        With `fresh`, delete the data of earlier runs first. This cannot delete the data of a
-        running cluster, because its ports are in use, and that is checked before.
+        `fresh` first deletes the data of earlier runs. The ports are checked before that, so the
+        data of a running cluster is never deleted.
         """
         for url in (url for child in self.children for url in (child.client_url, child.peer_url)):
             _check_free(url)
@@ -232,7 +190,7 @@ class Supervisor:
         while waiting and not self.stopping:
             for child in waiting:
                 if not child.running:
-                    raise LocalError(f"{child.name} did not start:\n{child.last_words()}")
+                    raise LocalError(f"{child.name} did not start:\n{child.log_tail(5)}")
             waiting = [child for child in waiting if child.role() not in ("leader", "follower")]
             if waiting and time.monotonic() > deadline:
                 names = ", ".join(child.name for child in waiting)
@@ -250,62 +208,56 @@ class Supervisor:
         return table
 
     def watch(self) -> None:
-        """Restart members that have ended, and report each new leader, until `stopping` is set."""
+        """Restart members that exit and report leader changes, until `stopping` is set."""
         leader = self._leader()
-        look_at = time.monotonic() + ROLE_SECONDS
+        next_poll = time.monotonic() + LEADER_POLL_SECONDS
         while not self.stopping:
             now = time.monotonic()
             for child in self.children:
-                self._tend(child, now)
-            if now >= look_at:
-                look_at = now + ROLE_SECONDS
+                self._restart_if_down(child, now)
+            if now >= next_poll:
+                next_poll = now + LEADER_POLL_SECONDS
                 found = self._leader()
                 if found and found != leader:
-                    console.print(f"{found} is the leader now")
+                    console.print(f"{found} is now the leader")
                     leader = found
             time.sleep(POLL_SECONDS)
 
     def _leader(self) -> str:
         return next((child.name for child in self.children if child.role() == "leader"), "")
 
-    def _tend(self, child: Child, now: float) -> None:
+    def _restart_if_down(self, child: Child, now: float) -> None:
         if child.running:
             return
         if child.restart_at is None:
             assert child.process is not None
-            if now - child.started_at > SETTLED_SECONDS:
-                child.pause_seconds = PAUSE_FIRST_SECONDS
-            child.restart_at = now + child.pause_seconds
+            if now - child.started_at > BACKOFF_RESET_SECONDS:
+                child.backoff_seconds = BACKOFF_INITIAL_SECONDS
+            child.restart_at = now + child.backoff_seconds
             console.print(
-                f"{child.name} ended ({_ending(child.process.returncode)});"
-                f" starting it again in {child.pause_seconds:g} s, its log is {child.log_path}"
+                f"{child.name} exited ({_exit_reason(child.process.returncode)});"
+                f" restarting in {child.backoff_seconds:g} s (log: {child.log_path})"
             )
-            child.pause_seconds = min(child.pause_seconds * 2, PAUSE_MAX_SECONDS)
+            child.backoff_seconds = min(child.backoff_seconds * 2, BACKOFF_MAX_SECONDS)
         elif now >= child.restart_at:
             child.start()
             assert child.process is not None
-            console.print(f"{child.name} is started again, pid {child.process.pid}")
+            console.print(f"{child.name} restarted, pid {child.process.pid}")
 
     def stop(self) -> None:
-        """Stop the members one after the other with SIGTERM, so that the leader can hand its
-        leadership over. Kill a member that does not stop in time.
-        """
+        """Stop the members one at a time, so that the leader can transfer its leadership."""
         for child in self.children:
-            if child.process is None or not child.running:
-                continue
-            child.process.send_signal(signal.SIGTERM)
             try:
-                child.process.wait(STOP_SECONDS)
+                if child.running:
+                    child.stop()
             except subprocess.TimeoutExpired:
-                console.print(f"{child.name} does not stop, killing it")
-                child.process.kill()
-                child.process.wait()
+                console.print(f"{child.name} did not stop in time; killing it")
+            finally:
+                child.kill()
 
 
 def _check_free(url: str) -> None:
-    """Raise LocalError if another process listens at `url`. Without this check the error would
-    only be in the log file of the member.
-    """
+    """Raise LocalError if `url` is in use. Otherwise only the member's log would say so."""
     parts = urlsplit(url)
     with socket.socket() as probe:
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -315,7 +267,7 @@ def _check_free(url: str) -> None:
             raise LocalError(f"cannot listen on {url}: {error.strerror}") from error
 
 
-def _ending(code: int) -> str:
+def _exit_reason(code: int) -> str:
     return f"exit code {code}" if code >= 0 else f"killed by {signal.Signals(-code).name}"
 
 
@@ -332,25 +284,26 @@ def demonstrate(children: Sequence[Child]) -> None:
 @click.command(
     "local",
     context_settings={"help_option_names": ["-h", "--help"], "ignore_unknown_options": True},
-    options_metavar="[OPTIONS] [FLAGS OF A MEMBER]",
+    options_metavar="[OPTIONS] [MEMBER FLAGS]",
 )
 @click.option(
     "--config",
     "path",
     type=click.Path(path_type=Path),
-    help="TOML file with other members, and flags for all of them",
+    help="TOML file that lists the members and their shared flags",
 )
-@click.option("--data-dir", type=click.Path(path_type=Path), help="where the data goes [data]")
-@click.option("--fresh", is_flag=True, help="forget what earlier runs left")
+@click.option(
+    "--data-dir", type=click.Path(path_type=Path), help="parent directory for data and logs [data]"
+)
+@click.option("--fresh", is_flag=True, help="delete the data of earlier runs")
 @click.option("--demo", is_flag=True, help="start, write, read, stop; data is not kept")
 @click.argument("flags", nargs=-1, type=click.UNPROCESSED, metavar="")
 def command(
     path: Path | None, data_dir: Path | None, fresh: bool, demo: bool, flags: Sequence[str]
 ) -> int:
-    """Run a cluster of three members on this machine.
+    """Run a three-member cluster on this machine.
 
-    Flags of a member, such as --log-level=debug, are given to each member. `esker --help` lists
-    them.
+    Member flags, such as --log-level=debug, are passed to every member; see `esker --help`.
     """
     with _directory(data_dir, demo) as root:
         try:
@@ -374,7 +327,7 @@ def _run(supervisor: Supervisor, demo: bool) -> int:
         try:
             demonstrate(supervisor.children)
         except (CallError, LookupError) as error:
-            click.echo(f"esker local: the demonstration failed: {error}", err=True)
+            click.echo(f"esker local: the demo failed: {error}", err=True)
             return 1
         return 0
     endpoints = ",".join(child.client_url for child in supervisor.children)
@@ -388,12 +341,10 @@ def _run(supervisor: Supervisor, demo: bool) -> int:
 
 @contextmanager
 def _directory(data_dir: Path | None, demo: bool) -> Iterator[Path]:
-    """Return the directory for the data, and create it if necessary. A demonstration without a
-    given directory gets a temporary directory.
-    """
+    """Yield the data directory, creating it if needed. A demo defaults to a temporary one."""
     if demo and data_dir is None:
-        with tempfile.TemporaryDirectory(prefix="esker-demo-") as passing:
-            yield Path(passing)
+        with tempfile.TemporaryDirectory(prefix="esker-demo-") as temporary:
+            yield Path(temporary)
         return
     root = data_dir or Path("data")
     root.mkdir(parents=True, exist_ok=True)
@@ -401,7 +352,7 @@ def _directory(data_dir: Path | None, demo: bool) -> Iterator[Path]:
 
 
 def main(arguments: Sequence[str]) -> int:
-    """Run `esker local` with these arguments. Return the exit code."""
+    """Run `esker local` and return its exit code."""
     try:
         code: object = command.main(list(arguments), prog_name="esker local", standalone_mode=False)
     except click.ClickException as error:

@@ -1,10 +1,10 @@
-"""Fixtures for pytest, available wherever esker is installed.
+"""pytest fixtures, available wherever esker is installed.
 
     def test_write(esker_member):
         client = etcd3gw.client(host=esker_member.host, port=esker_member.port)
 
-The members are those of `esker.testing`. They start with the first test that uses them, and each
-test finds them empty.
+The members come from `esker.testing`. They start on first use, are shared by the whole test run,
+and are emptied before each test.
 """
 
 from __future__ import annotations
@@ -14,14 +14,14 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-# Each run of pytest loads this file, so the members are imported only by the fixtures.
+# Every pytest run loads this plugin, so `esker.testing` is imported only when a fixture is used.
 if TYPE_CHECKING:
     from esker.testing import Cluster, Member
 
 
 @pytest.fixture(scope="session")
 def _esker_clusters() -> Iterator[dict[int, Cluster]]:
-    """The running clusters of this session by their size."""
+    """The running clusters, keyed by size."""
     clusters: dict[int, Cluster] = {}
     yield clusters
     for cluster in clusters.values():
@@ -42,11 +42,11 @@ def _empty_cluster(clusters: dict[int, Cluster], size: int) -> Cluster:
 
 @pytest.fixture
 def esker_member(_esker_clusters: dict[int, Cluster]) -> Member:
-    """A cluster of one empty member."""
+    """An empty single-member cluster."""
     return _empty_cluster(_esker_clusters, 1)[0]
 
 
 @pytest.fixture
 def esker_cluster(_esker_clusters: dict[int, Cluster]) -> Cluster:
-    """A cluster of three empty members."""
+    """An empty three-member cluster."""
     return _empty_cluster(_esker_clusters, 3)

@@ -1,123 +1,128 @@
-"""Real members of esker for the tests of your program.
+"""Real esker members for your program's tests.
 
     with Cluster() as cluster:
         client = etcd3gw.client(host=cluster[0].host, port=cluster[0].port)
 
-A member is a child process on free ports of the loopback interface, with its data in a temporary
-directory. It starts in about 0.3 seconds, and it ends with your program, even if your program is
-killed. pytest has the fixtures `esker_member` and `esker_cluster` for this (`esker.pytest_plugin`).
+Each member is a child process on free loopback ports, with its data in a temporary directory. It
+starts in under a second and exits with your program, even if your program is killed. Under pytest,
+use the `esker_member` and `esker_cluster` fixtures (`esker.pytest_plugin`).
 """
 
 from __future__ import annotations
 
+import itertools
 import json
 import os
 import random
 import shutil
 import signal
 import socket
-import subprocess
-import sys
 import tempfile
-import threading
 import time
 from base64 import b64encode
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
+from functools import cache
+from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any, Self
+from urllib.parse import urlsplit
 
+from esker.launcher import MemberProcess, initial_cluster
+
+HOST = "127.0.0.1"
 START_SECONDS = 60.0
-"""On a busy machine, a member may take this long to start or to answer."""
+"""How long a member may take to start or to respond. Generous, because CI machines are busy."""
 ATTEMPTS_MAX = 4
-"""A port is free when it is chosen, but another process can take it before the member starts."""
+"""Start attempts per cluster: another process can grab a free port before the member binds it."""
 PORTS = range(20_000, 32_000)
-"""Below the ports that systems give to outgoing connections, so a stopped member keeps its port."""
+"""Below the ephemeral range, so that no outgoing connection takes the port of a stopped member."""
 EVERYTHING = b64encode(b"\0").decode()
-"""As the key and the end of a range, it means all keys."""
+"""Selects all keys when used as both `key` and `range_end`."""
 
 
 class StartFailed(Exception):
-    """Raised when a member does not start. The text has the end of its log."""
+    """A member did not start. The message includes the tail of its log."""
 
 
 class CallFailed(Exception):
-    """Raised when a member refuses a request."""
+    """A member rejected a request."""
 
 
-class Member:
-    """One member and its process.
+class Member(MemberProcess):
+    """One member. Point your client at `host` and `port`, which survive restarts."""
 
-    Give `host` and `port` to your client. They stay the same when the member starts again.
-    """
-
-    host = "127.0.0.1"
+    host = HOST
 
     def __init__(self, name: str, directory: Path) -> None:
-        self.name = name
-        self.port = _free_port()
-        self.peer_port = _free_port()
-        self.flags: dict[str, str] = {}
-        self._directory = directory
-        self._process: subprocess.Popen[bytes] | None = None
+        super().__init__(
+            name,
+            client_url=f"http://{HOST}:{free_port()}",
+            peer_url=f"http://{HOST}:{free_port()}",
+            data_dir=directory / "data",
+            log_path=directory / "log",
+        )
+        self.directory = directory
         self._paused = False
-        directory.mkdir()
+        directory.mkdir(parents=True, exist_ok=True)
+
+    @property
+    def port(self) -> int:
+        return urlsplit(self.client_url).port or 0
+
+    @property
+    def peer_port(self) -> int:
+        return urlsplit(self.peer_url).port or 0
 
     @property
     def endpoint(self) -> str:
-        """The address as `host:port`."""
+        """The client address as `host:port`."""
         return f"{self.host}:{self.port}"
 
     @property
     def url(self) -> str:
-        return f"http://{self.endpoint}"
-
-    @property
-    def running(self) -> bool:
-        """Whether the process exists. It does while the member is paused, too."""
-        return self._process is not None and self._process.poll() is None
-
-    def log(self) -> str:
-        """Return the log of the member since its first start."""
-        path = self._directory / "log"
-        return path.read_text(errors="replace") if path.exists() else ""
+        return self.client_url
 
     def start(self) -> None:
-        """Start the member with its present data, and wait until it serves clients."""
-        self._wait_ready(self._launch())
+        """Start the member on its existing data and wait until it serves clients."""
+        self._wait_ready(self._launch_with_notify_socket())
 
-    def stop(self) -> None:
-        """Stop the member in order, with SIGTERM. Its data stay."""
-        self._end(signal.SIGTERM)
+    def stop(self) -> int:
+        """Shut the member down gracefully and return its exit code. Its data is kept."""
+        if self._paused:
+            self.resume()
+        return super().stop()
 
     def kill(self) -> None:
-        """Kill the member, as a crash does. Its data stay."""
-        self._end(signal.SIGKILL)
+        """Kill the member, as a crash would. Its data is kept."""
+        super().kill()
+        self._paused = False
 
     def restart(self) -> None:
-        """Kill the member, and start it again with its data. Its clients lose their connections."""
+        """Kill the member and start it again. Its clients lose their connections."""
         self.kill()
         self.start()
 
     def pause(self) -> None:
-        """Cut the member off: connections to it stay open, but it answers nothing. After some
-        seconds, the other members of a cluster elect another leader.
+        """Freeze the member with SIGSTOP: its connections stay open, but it does not respond.
+
+        If it was the leader, the other members elect a new one within a few seconds.
         """
-        self._signal(signal.SIGSTOP)
+        self.send_signal(signal.SIGSTOP)
         self._paused = True
-        # The signal takes effect a moment later, and until then the member could still answer.
-        # macOS has `waitid` only from Python 3.13 on.
-        if self._process is not None and self.running and hasattr(os, "waitid"):
-            os.waitid(os.P_PID, self._process.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
+        # Signals are asynchronous, and the member could still respond until this one is delivered.
+        # macOS has `waitid` only since Python 3.13.
+        if self.process is not None and self.running and hasattr(os, "waitid"):
+            os.waitid(os.P_PID, self.process.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
 
     def resume(self) -> None:
-        """Let a paused member go on."""
-        self._signal(signal.SIGCONT)
+        """Let a paused member continue."""
+        self.send_signal(signal.SIGCONT)
         self._paused = False
 
     @contextmanager
     def paused(self) -> Iterator[None]:
-        """Cut the member off until the end of the block."""
+        """Pause the member for the duration of the block."""
         self.pause()
         try:
             yield
@@ -125,105 +130,65 @@ class Member:
             self.resume()
 
     def expire_leases(self, *ids: int) -> None:
-        """End the leases with these ids now, or all leases without an id.
+        """Expire the given leases immediately, or all leases if no ID is given.
 
-        The effect is that of a lease whose time is over: its keys are deleted, watchers get the
-        events, and a renewal finds no lease.
+        As with a real expiry, their keys are deleted, watchers see the events, and keep-alives
+        fail.
         """
         found = ids or [int(lease["ID"]) for lease in self.call("lease/leases").get("leases", [])]
         for lease in found:
             self.call("lease/revoke", ID=str(lease))
 
     def call(self, path: str, **fields: object) -> dict[str, Any]:
-        """Send a request to a path of the JSON API, such as `kv/range`, and return the answer.
+        """Send a request to a path of the JSON API, such as `kv/range`, and return the response.
 
-        Raises CallFailed if the member refuses the request, and OSError if it does not answer.
+        Raises CallFailed if the member rejects the request, and OSError if it is unreachable.
         """
-        from http.client import HTTPConnection
-
         connection = HTTPConnection(self.host, self.port, timeout=START_SECONDS)
         try:
             connection.request("POST", f"/v3/{path}", json.dumps(fields))
             response = connection.getresponse()
-            answer: dict[str, Any] = json.loads(response.read())
+            body: dict[str, Any] = json.loads(response.read())
         finally:
             connection.close()
         if response.status != 200:
-            raise CallFailed(answer.get("message", str(response.status)))
-        return answer
+            raise CallFailed(body.get("message", str(response.status)))
+        return body
 
-    def _launch(self) -> socket.socket:
-        """Start the process, and return the socket on which it will say that it is ready."""
-        assert not self.running, f"{self.name} is already running"
-        arguments = {
-            "name": self.name,
-            "data-dir": str(self._directory / "data"),
-            "listen-client-urls": self.url,
-            "advertise-client-urls": self.url,
-            "listen-peer-urls": f"http://{self.host}:{self.peer_port}",
-            "initial-advertise-peer-urls": f"http://{self.host}:{self.peer_port}",
-            **self.flags,
-        }
-        ready = self._directory / "ready"
-        ready.unlink(missing_ok=True)
-        messages = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
-        messages.bind(str(ready))
-        environment = {name: text for name, text in os.environ.items() if name[:5] != "ETCD_"}
-        with (self._directory / "log").open("ab") as log:
-            self._process = subprocess.Popen(
-                [sys.executable, "-P", "-m", "esker.testing"]
-                + [f"--{name}={text}" for name, text in arguments.items()],
-                env={**environment, "NOTIFY_SOCKET": str(ready)},
-                stdin=subprocess.PIPE,
-                stdout=log,
-                stderr=subprocess.STDOUT,
-                # Ctrl-C in the terminal is for the tests, which then end the member.
-                process_group=0,
-            )
-        return messages
+    def _launch_with_notify_socket(self) -> socket.socket:
+        """Start the process and return the socket on which it reports readiness (sd_notify)."""
+        path = self.directory / "ready"
+        path.unlink(missing_ok=True)
+        notifications = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
+        notifications.bind(str(path))
+        self.launch({"NOTIFY_SOCKET": str(path)})
+        return notifications
 
-    def _wait_ready(self, messages: socket.socket) -> None:
+    def _wait_ready(self, notifications: socket.socket) -> None:
         deadline = time.monotonic() + START_SECONDS
-        with messages:
-            messages.settimeout(0.1)
+        with notifications:
+            notifications.settimeout(0.1)
             while self.running and time.monotonic() < deadline:
                 with suppress(TimeoutError):
-                    messages.recv(64)
+                    notifications.recv(64)
                     return
-        last = "\n".join(self.log().splitlines()[-10:])
-        state = "does not become ready" if self.running else "ended"
-        raise StartFailed(f"{self.name} {state}:\n{last}")
-
-    def _signal(self, number: signal.Signals) -> None:
-        assert self._process is not None, f"{self.name} was never started"
-        if self.running:
-            self._process.send_signal(number)
-
-    def _end(self, number: signal.Signals) -> None:
-        if self._process is None:
-            return
-        if self._paused:
-            self.resume()
-        self._signal(number)
-        try:
-            self._process.wait(START_SECONDS)
-        except subprocess.TimeoutExpired:
-            self._process.kill()
-            self._process.wait()
-        if self._process.stdin is not None:
-            self._process.stdin.close()
+        state = "did not become ready" if self.running else "exited"
+        raise StartFailed(f"{self.name} {state}:\n{self.log_tail(10)}")
 
 
 class Cluster:
-    """A new cluster of one or more members. The `with` block starts and ends them.
+    """A new cluster of one or more members, started and torn down by a `with` block.
 
-    `flags` are flags for all members, with `_` for `-`: `Cluster(3, quota_backend_bytes=16 << 20)`.
+    Keyword arguments become flags of every member, with `_` for `-`:
+    `Cluster(3, quota_backend_bytes=16 << 20)`.
     """
+
+    member_class = Member
 
     def __init__(self, size: int = 1, **flags: object) -> None:
         self._size = size
         self._flags = {name.replace("_", "-"): str(value) for name, value in flags.items()}
-        self._directory: Path | None = None
+        self._temporary: Path | None = None
         self.members: list[Member] = []
 
     def __getitem__(self, number: int) -> Member:
@@ -233,48 +198,47 @@ class Cluster:
         return iter(self.members)
 
     def __len__(self) -> int:
-        return self._size
+        return len(self.members) or self._size
 
     def __enter__(self) -> Self:
-        self.start()
-        return self
+        return self.start()
 
     def __exit__(self, *_: object) -> None:
         self.end()
 
     @property
     def endpoints(self) -> str:
-        """The addresses of all members, as `eskerctl --endpoints` takes them."""
+        """All client addresses, in the format of `eskerctl --endpoints`."""
         return ",".join(member.endpoint for member in self.members)
 
-    def start(self) -> None:
-        """Start a new cluster without data, and wait until all members serve clients."""
-        for attempt in range(1, ATTEMPTS_MAX + 1):
+    def start(self) -> Self:
+        """Start an empty cluster and wait until all members serve clients."""
+        attempt = 1
+        while True:
             try:
                 self._start()
-            except StartFailed as error:
+            except BaseException as error:
                 self.end()
-                if attempt == ATTEMPTS_MAX or "Address already in use" not in str(error):
+                port_taken = isinstance(error, StartFailed) and "already in use" in str(error)
+                if not port_taken or attempt == ATTEMPTS_MAX:
                     raise
-            except BaseException:
-                self.end()
-                raise
+                attempt += 1
             else:
-                return
+                return self
 
     def end(self) -> None:
-        """End all members, and delete their data."""
+        """Kill all members and delete their temporary directory."""
         for member in self.members:
             member.kill()
-        self.members = []
-        if self._directory is not None:
-            shutil.rmtree(self._directory)
-            self._directory = None
+        if self._temporary is not None:
+            shutil.rmtree(self._temporary)
+            self._temporary = None
+            self.members = []
 
     def leader(self) -> Member:
-        """Wait until the cluster has a leader, and return it. Paused members are not asked.
+        """Wait until the cluster has a leader and return it. Paused members are skipped.
 
-        Raises CallFailed while authentication is on.
+        Raises CallFailed while authentication is enabled.
         """
         deadline = time.monotonic() + START_SECONDS
         while time.monotonic() < deadline:
@@ -289,11 +253,11 @@ class Cluster:
         raise TimeoutError(f"no leader within {START_SECONDS:g} s")
 
     def clear(self) -> None:
-        """Delete everything that a test has left, and start the members that do not run.
+        """Delete everything that a test left behind, and restart any member that is down.
 
-        This takes some milliseconds, and the revision goes on from its present number. If a test
-        has enabled authentication, added or removed members, or raised an alarm, a new cluster
-        starts instead, with other ports.
+        This takes a few milliseconds and does not reset the revision. If the test enabled
+        authentication, changed the membership or raised an alarm, a new cluster is started
+        instead, on different ports.
         """
         for member in self.members:
             if member.running:
@@ -308,23 +272,29 @@ class Cluster:
             self.end()
             self.start()
 
-    def _start(self) -> None:
-        self._directory = Path(tempfile.mkdtemp(prefix="esker-test-"))
-        for number in range(1, self._size + 1):
-            self.members.append(Member(f"n{number}", self._directory / f"n{number}"))
-        initial = ",".join(
-            f"{member.name}=http://{member.host}:{member.peer_port}" for member in self.members
-        )
+    def _create_members(self, root: Path, token: str) -> None:
+        """Create members n1, n2, ... under `root`, without starting them."""
+        names = (f"n{number}" for number in range(1, self._size + 1))
+        self.members = [self.member_class(name, root / name) for name in names]
+        bootstrap = {"initial-cluster": initial_cluster(self), "initial-cluster-token": token}
         for member in self.members:
-            own = {"initial-cluster": initial, "initial-cluster-token": self._directory.name}
-            member.flags = {**own, **self._flags}
-        starting = [(member, member._launch()) for member in self.members]
-        for member, messages in starting:
-            member._wait_ready(messages)
+            member.flags = bootstrap | self._flags
+
+    def _start(self) -> None:
+        self._temporary = Path(tempfile.mkdtemp(prefix="esker-test-"))
+        self._create_members(self._temporary, token=self._temporary.name)
+        with ExitStack() as sockets:
+            starting = [
+                (member, sockets.enter_context(member._launch_with_notify_socket()))
+                for member in self.members
+            ]
+            for member, notifications in starting:
+                member._wait_ready(notifications)
 
     def _delete_all(self, member: Member) -> bool:
-        """Delete keys, leases, users and roles, and reset the quota. Return whether this makes the
-        cluster empty.
+        """Delete keys, leases, users and roles, and reset the quota.
+
+        Returns False if that is not enough to make the cluster as good as new.
         """
         found = member.call("cluster/member/list")["members"]
         if sorted(each.get("name", "") for each in found) != [each.name for each in self.members]:
@@ -339,36 +309,24 @@ class Cluster:
         for role in member.call("auth/role/list").get("roles", []):
             member.call("auth/role/delete", role=role)
         for each in self.members:
-            # This read waits until the member has applied the requests above.
+            # A linearizable read waits until the member has applied the deletions.
             each.call("kv/range", key=EVERYTHING)
         return True
 
 
-def _free_port() -> int:
-    """Return a port of the loopback interface on which no process listens."""
-    for port in random.SystemRandom().sample(PORTS, 1000):
+def free_port() -> int:
+    """Return an unused loopback port. A port is reused only after all others have been."""
+    for port in itertools.islice(_candidate_ports(), len(PORTS)):
         with socket.socket() as probe, suppress(OSError):
-            probe.bind((Member.host, port))
+            probe.bind((HOST, port))
             return port
     raise StartFailed("no free port on the loopback interface")
 
 
-def _end_with_standard_input() -> None:
-    """End this process as soon as the other end of its standard input is closed. This happens when
-    the process that has started the member ends for any reason.
-    """
-    while os.read(0, 1):
-        pass
-    os._exit(1)
-
-
-def _main() -> None:
-    """Run a member that ends with its standard input."""
-    from esker.node.__main__ import main
-
-    threading.Thread(target=_end_with_standard_input, daemon=True).start()
-    main()
-
-
-if __name__ == "__main__":
-    _main()
+@cache
+def _candidate_ports() -> Iterator[int]:
+    """Cycle through this process's share of PORTS. Workers of pytest-xdist get disjoint shares."""
+    worker = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
+    workers = int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))
+    share = PORTS[worker % workers :: workers]
+    return itertools.cycle(random.SystemRandom().sample(share, len(share)))

@@ -22,7 +22,7 @@ from tests.chaos.faulty_disk import (
     last_words,
 )
 from tests.cluster.client import NO_ANSWER, ApiError
-from tests.cluster.harness import Member, Overdue, wait_until
+from tests.cluster.harness import ROOT, Member, Overdue, wait_until
 
 DEAD_AT_FAILPOINT = 77
 DIE_SECONDS = 12.0
@@ -485,8 +485,8 @@ def clock_steps(arena: Arena) -> Iterator[str]:
     """Set a member's wall clock one hour ahead, and then two hours back."""
     member = arena.anybody()
     arena.clock_file.write_text("0")
-    path = Path(__file__).with_name("clock")
-    environment = {"PYTHONPATH": str(path), "ESKER_TEST_CLOCK": str(arena.clock_file)}
+    path = f"{Path(__file__).with_name('clock')}:{ROOT}"
+    environment = {"PYTHONPATH": path, "ESKER_TEST_CLOCK": str(arena.clock_file)}
     member.kill()
     member.start(environment=environment)
     with suppress(Overdue):

@@ -1,6 +1,4 @@
-"""Fixtures for clusters. A cluster ends with its test, and a failed test shows the members'
-logs.
-"""
+"""Cluster fixtures. A cluster is killed after its test, and a failed test shows its logs."""
 
 from __future__ import annotations
 
@@ -25,15 +23,12 @@ def pytest_runtest_makereport(item: pytest.Item) -> Iterator[None]:
 
 @pytest.fixture
 def new_cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[NewCluster]:
-    """Make a cluster without starting it: `new_cluster(size, flag_name="text")`, with `_` for
-    `-`.
-    """
+    """Create a cluster without starting it: `new_cluster(size, flag_name=value)`."""
     clusters: list[Cluster] = []
     request.node.clusters = clusters
 
     def make(size: int = 3, **flags: object) -> Cluster:
-        named = {name.replace("_", "-"): str(value) for name, value in flags.items()}
-        clusters.append(Cluster(tmp_path / f"c{len(clusters)}", size, named))
+        clusters.append(Cluster(tmp_path / f"c{len(clusters)}", size, flags))
         return clusters[-1]
 
     yield make

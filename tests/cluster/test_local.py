@@ -93,9 +93,9 @@ def test_members_are_restarted_and_data_is_kept(
     first.put(b"k", b"kept")
 
     os.kill(pids(local.text())["n2"], signal.SIGKILL)
-    wait_until("n2 is started again", lambda: "n2 is started again" in local.text())
+    wait_until("n2 restarted", lambda: "n2 restarted" in local.text())
     wait_until("n2 answers", second.healthy)
-    assert "n2 ended (killed by SIGKILL); starting it again in 0.5 s" in local.text()
+    assert "n2 exited (killed by SIGKILL); restarting in 0.5 s" in local.text()
     assert local.stop() == 0
 
     runs.append(again := Local(file, tmp_path))

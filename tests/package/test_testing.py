@@ -94,7 +94,7 @@ def test_clear_restores_the_quota(cluster: Cluster) -> None:
 @pytest.mark.slow
 def test_member_has_stopped_when_pause_returns(cluster: Cluster) -> None:
     cluster.clear()
-    process = cluster[0]._process
+    process = cluster[0].process
     assert process is not None
     for _ in range(20):
         with cluster[0].paused():

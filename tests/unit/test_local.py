@@ -1,4 +1,4 @@
-"""Reading the file of a local cluster, and what is said about a wrong one."""
+"""The configuration file of `esker local`, and its error messages."""
 
 from __future__ import annotations
 
@@ -30,14 +30,14 @@ def test_members_get_their_flags(tmp_path: Path) -> None:
         "http://127.0.0.1:1",
         "http://127.0.0.1:2",
     )
-    assert second.arguments == [
-        "--max-txn-ops=7",
+    assert second.options() == [
         "--name=b",
         f"--data-dir={tmp_path}/data/b",
         "--listen-client-urls=http://127.0.0.1:3",
         "--advertise-client-urls=http://127.0.0.1:3",
         "--listen-peer-urls=http://127.0.0.1:4",
         "--initial-advertise-peer-urls=http://127.0.0.1:4",
+        "--max-txn-ops=7",
         "--initial-cluster=a=http://127.0.0.1:2,b=http://127.0.0.1:4",
     ]
     assert second.log_path == tmp_path / "data" / "b.log"
@@ -46,17 +46,17 @@ def test_members_get_their_flags(tmp_path: Path) -> None:
 def test_the_example_describes_the_cluster_without_a_file(tmp_path: Path) -> None:
     example = ROOT / "cluster-configs/local.toml"
     with_file, without = read_members(example, tmp_path), read_members(None, tmp_path)
-    assert [child.arguments for child in with_file] == [child.arguments for child in without]
+    assert [child.options() for child in with_file] == [child.options() for child in without]
 
 
 def test_flags_of_the_command_line_have_priority(tmp_path: Path) -> None:
     flags = read_flags(["--max-txn-ops", "9", "--enable-pprof", "--debug"])
     first, _ = read_members(written(tmp_path / "c.toml", GOOD), tmp_path, flags)
-    assert first.arguments[:3] == ["--max-txn-ops=9", "--log-level=debug", "--enable-pprof=true"]
+    assert first.options()[6:9] == ["--max-txn-ops=9", "--log-level=debug", "--enable-pprof=true"]
 
 
 def test_flags_that_members_cannot_share() -> None:
-    with pytest.raises(LocalError, match=r"--name differs from member to member\n.*--wal-dir"):
+    with pytest.raises(LocalError, match=r"--name cannot be shared by all members\n.*--wal-dir"):
         read_flags(["--name=x", "--wal-dir=y"])
     with pytest.raises(LocalError, match="unknown flag --frobnicate"):
         read_flags(["--frobnicate=x"])
@@ -65,7 +65,7 @@ def test_flags_that_members_cannot_share() -> None:
 WRONG = [
     ("x =", "cannot read"),
     ("[member]\n", "unknown tables member"),
-    ("[flags]\n", r"\[members\] names nobody"),
+    ("[flags]\n", r"\[members\] is empty"),
     ('[members]\na = "http://127.0.0.1:1"\n', 'a must be { client = "URL", peer = "URL" }'),
     (GOOD.replace("max-txn-ops", "max-ops"), "a: --max-ops: unknown flag --max-ops"),
     (GOOD.replace(":4", ":4/x"), "b: --listen-peer-urls: URL .* must not contain a path"),
