@@ -1,14 +1,14 @@
-# One member. The base image is any Debian with Python 3.11: python3, python3-venv, ca-certificates.
+# One esker member. BASE_IMAGE can be any Debian image with Python 3.11, venv and ca-certificates.
 ARG BASE_IMAGE=python:3.11-slim
 
 FROM ${BASE_IMAGE} AS build
-COPY pyproject.toml README.md LICENSE /usr/src/esker/
+COPY pyproject.toml constraints.txt README.md LICENSE /usr/src/esker/
 COPY esker /usr/src/esker/esker
 COPY raft /usr/src/esker/raft
 COPY mvcc /usr/src/esker/mvcc
 COPY node /usr/src/esker/node
 RUN python3 -m venv /opt/esker \
-    && /opt/esker/bin/pip install --no-cache-dir /usr/src/esker \
+    && /opt/esker/bin/pip install --no-cache-dir -c /usr/src/esker/constraints.txt /usr/src/esker \
     && /opt/esker/bin/pip uninstall --yes setuptools pip
 RUN groupadd --gid 2379 esker \
     && useradd --uid 2379 --gid esker --home-dir /var/lib/esker esker

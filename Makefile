@@ -1,66 +1,80 @@
-# One command each; `make` lists them. All of them work in a virtual environment of the tree's own.
+# `make` lists the targets. They run in a virtual environment that is created on first use.
 
 PYTHON ?= python3
 VENV ?= .venv
 BIN := $(VENV)/bin
 READY := $(VENV)/.ready
+INSTALL := $(BIN)/python -m pip install --quiet --constraint constraints.txt --editable
+SEEDS ?= 300
 
-.PHONY: help demo run check format test slow bench chaos soak site docker clean
+.PHONY: help demo run check format test test-all coverage sim planted-seeds chaos soak bench site \
+	docker constraints clean
 
 help:
-	@grep -hE '^[a-z]+:.*## ' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 10
+	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 15
 
-$(READY): pyproject.toml
+$(READY): pyproject.toml constraints.txt
 	$(PYTHON) -m venv $(VENV)
-	$(BIN)/python -m pip install --quiet --editable '.[dev]'
+	$(INSTALL) '.[dev]'
 	@touch $@
 
-demo: $(READY) ## start three members, write through one, read from another, stop
+demo: $(READY) ## start three members, write through one, read from another, and stop
 	$(BIN)/esker local --demo
 
-run: $(READY) ## run three members until Ctrl-C; their data is kept in data/
+run: $(READY) ## run three members until Ctrl-C, with their data in data/
 	$(BIN)/esker local
 
-check: $(READY) ## format, lint, types, rules for the source, fast tests: every change must pass this
+check: $(READY) ## format, lint, imports, types and the fast tests (about a minute)
 	$(BIN)/ruff format --check .
 	$(BIN)/ruff check .
 	$(BIN)/lint-imports --no-cache
 	$(BIN)/mypy
 	$(BIN)/python -m pytest -q -m "not slow"
 
-format: $(READY) ## rewrite the source in its format
+format: $(READY) ## format the code and apply the linter's automatic fixes
+	$(BIN)/ruff check --fix-only .
 	$(BIN)/ruff format .
-	$(BIN)/ruff check --fix .
 
-test: $(READY) ## all tests, the slow ones too
-	$(BIN)/python -m pytest -q -m "not slow"
-	$(BIN)/python -m pytest -q -m slow
+test: ## the gate: `check`, the docs, 50 simulation seeds and the cluster tests (15 minutes)
+	.ci/run
 
-slow: $(READY) ## only the tests that start processes or take long
-	$(BIN)/python -m pytest -q -m slow
+test-all: $(READY) ## everything that the gate leaves out; PARTS="simulation browser" selects parts
+	VENV=$(VENV) .ci/test-all $(PARTS)
 
-SEEDS ?= 300
+coverage: $(READY) ## branch coverage of the fast tests, with an HTML report in build/coverage
+	$(BIN)/python -m pytest -q -m "not slow" --timeout=600 --cov --cov-report=term --cov-report=html
 
-sim: $(READY) ## simulate whole clusters under faults, each decided by its seed (SEEDS=300)
+sim: $(READY) ## simulate clusters under faults, one run per seed (SEEDS=300)
 	$(BIN)/python -m tests.simulation.simulator --seeds 0..$(SEEDS)
 
-bench: $(READY) ## our own measurements, each with its environment
-	for file in tests/bench/bench_*.py; do \
-		$(BIN)/python -m tests.bench.$$(basename $$file .py) || exit 1; \
-	done
+planted-seeds: $(READY) ## find a seed for each planted bug whose seed is stale, and record it
+	$(BIN)/python -m tests.simulation.planted --refresh
 
 chaos: $(READY) ## five minutes of faults against three real members; report in build/chaos
 	$(BIN)/python -m tests.chaos --seconds 300
 
-soak: $(READY) ## half an hour of constant load: memory, descriptors, disk and latency stay flat
+soak: $(READY) ## 30 minutes of steady load; memory, descriptors, disk and latency must stay flat
 	$(BIN)/python -m tests.chaos.soak --minutes 30
 
-site: $(READY) ## build the documentation in build/site, with all links checked
-	$(BIN)/python -m pip install --quiet --editable '.[docs]'
+bench: $(READY) ## run all benchmarks
+	for file in tests/bench/bench_*.py; do \
+		$(BIN)/python -m tests.bench.$$(basename $$file .py) || exit 1; \
+	done
+
+site: $(READY) ## build the documentation in build/site and check its links
+	$(INSTALL) '.[docs]'
 	NO_MKDOCS_2_WARNING=1 $(BIN)/mkdocs build --strict
 
-docker: ## build the image, run three containers, stop one, read from another
+docker: ## build the image and test the compose file, including faults
 	tests/docker/run.sh
 
-clean: ## remove what the commands above made, but no data
+constraints: ## pin the latest versions in constraints.txt; use the oldest supported Python
+	$(PYTHON) -m venv --clear build/constraints
+	build/constraints/bin/python -m pip install --quiet --no-compile --editable '.[dev,docs]'
+	echo '# The versions that CI and the image use. Regenerate with `make constraints`.' >build/pins
+	build/constraints/bin/python -m pip freeze --exclude-editable >>build/pins
+	mv build/pins constraints.txt
+	rm -rf build/constraints
+
+clean: ## remove the environment, caches and build output, but not data/
 	rm -rf $(VENV) build .mypy_cache .ruff_cache .pytest_cache .hypothesis *.egg-info

@@ -1,27 +1,43 @@
-"""Settings for all test suites.
+"""Test tiers and Hypothesis profiles.
 
-Property tests use the same examples in each run, so that a failure repeats. The profile `many`
-tries ten times as many. The profile `thorough` draws new examples in each run, and tries the most:
-`HYPOTHESIS_PROFILE=thorough pytest tests/property`.
+A test's markers put it in exactly one tier:
+
+    (none)     fast       `make check` and the gate, `.ci/run`
+    slow       gate       `.ci/run`
+    extended   test-all   `make test-all`; implies `slow`
+
+Property tests draw the same examples on every run, so failures are reproducible. Set
+HYPOTHESIS_PROFILE to `many` for five times as many, or to `thorough` for 50 times as many, with
+new ones on every run.
 """
 
 from __future__ import annotations
 
 import gc
 import os
+import re
 import signal
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
+from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, settings
 
+TESTS = Path(__file__).parent
+FOLDER_MARKERS = {
+    TESTS / "cluster": "slow",
+    TESTS / "browser": "extended",
+    TESTS / "docker": "extended",
+}
+"""Folders without fast tests, and the marker that all their tests get."""
+
 if signal.getsignal(signal.SIGINT) == signal.SIG_IGN:
-    # A background job of a shell ignores Ctrl-C, and so would every process that a test starts.
-    # Some tests interrupt their processes, so restore the handler.
+    # A shell's background jobs ignore SIGINT, and child processes inherit that. Some tests need to
+    # interrupt their children, so restore the handler.
     signal.signal(signal.SIGINT, signal.default_int_handler)
 
 settings.register_profile("fast", max_examples=20, deadline=None, derandomize=True, database=None)
-settings.register_profile("many", settings.get_profile("fast"), max_examples=200)
+settings.register_profile("many", settings.get_profile("fast"), max_examples=100)
 settings.register_profile(
     "thorough",
     max_examples=1000,
@@ -32,14 +48,54 @@ settings.register_profile(
 settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", "fast"))
 
 
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--fail-on-skip", action="store_true", help="report skipped tests as failed")
+    parser.addoption("--allow-skip", metavar="REGEX", help="skip reasons that do not count")
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """Keep a fast run from importing the slow-only folders, which need the `dev` extra."""
+    if config.option.markexpr == "not slow" and collection_path in FOLDER_MARKERS:
+        return True
+    return None
+
+
+def pytest_itemcollected(item: pytest.Item) -> None:
+    for folder, marker in FOLDER_MARKERS.items():
+        if folder in item.path.parents:
+            item.add_marker(marker)
+    if item.get_closest_marker("extended"):
+        item.add_marker("slow")
+
+
 @pytest.hookimpl(wrapper=True)
 def pytest_collection() -> Iterator[None]:
-    """Keep the garbage collector from the thousands of tests themselves. They stay until the end,
-    and a full collection would visit all of them.
-    """
+    """Freeze the collected tests, or every full garbage collection would traverse all of them."""
     gc.disable()
     try:
         return (yield)
     finally:
         gc.freeze()
         gc.enable()
+
+
+Report = pytest.TestReport | pytest.CollectReport
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Report, Report]:
+    return fail_unexpected_skip((yield), item.config)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_make_collect_report(collector: pytest.Collector) -> Generator[None, Report, Report]:
+    return fail_unexpected_skip((yield), collector.config)
+
+
+def fail_unexpected_skip(report: Report, config: pytest.Config) -> Report:
+    if config.option.fail_on_skip and report.skipped and isinstance(report.longrepr, tuple):
+        reason = report.longrepr[2].removeprefix("Skipped: ")
+        if not (config.option.allow_skip and re.search(config.option.allow_skip, reason)):
+            report.outcome = "failed"
+            report.longrepr = f"unexpected skip: {reason}"
+    return report

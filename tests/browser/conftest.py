@@ -7,14 +7,11 @@ from __future__ import annotations
 import shutil
 from collections.abc import Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import pytest
 
+from tests.browser.page import Page
 from tests.cluster.conftest import cluster, new_cluster, pytest_runtest_makereport
-
-if TYPE_CHECKING:
-    from tests.browser.page import Page
 
 __all__ = ["cluster", "new_cluster", "pytest_runtest_makereport"]
 
@@ -22,12 +19,9 @@ __all__ = ["cluster", "new_cluster", "pytest_runtest_makereport"]
 @pytest.fixture
 def page(tmp_path: Path) -> Iterator[Page]:
     """A browser without a page."""
-    pytest.importorskip("selenium", reason="drives the browser")
     driver = shutil.which("chromedriver")
     if driver is None:
         pytest.skip("chromedriver is missing; Debian has it in the package chromium-driver")
-    from tests.browser.page import Page
-
     opened = Page(tmp_path / "profile", driver)
     try:
         yield opened

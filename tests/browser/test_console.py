@@ -13,7 +13,7 @@ from tests.cluster.client import ApiError, b64
 from tests.cluster.conftest import NewCluster
 from tests.cluster.harness import Cluster, wait_until
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
 HOSTILE = {
     b"evil/<script>window.pwned=1": b"<script>window.pwned=1</script>",

@@ -11,7 +11,7 @@ from tests.cluster.conftest import NewCluster
 from tests.cluster.harness import Cluster, Member, wait_until
 from tests.cluster.test_members import add, eventually, newcomer
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
 VIEWS = {"space": "The largest histories", "data/app/?key=app/color": "crimson", "now": "app/color"}
 """The views other than Cluster, and a text that each shows once it has loaded `write_key`'s key."""

@@ -19,7 +19,7 @@ import pytest
 from tests.cluster import eskerctl
 from tests.cluster.certificates import Authority
 from tests.cluster.conftest import NewCluster
-from tests.cluster.etcd_programs import RELEASES, Release
+from tests.cluster.etcd_programs import RELEASE_PARAMS, RELEASES, Release
 from tests.cluster.etcdctl import ENVIRONMENT, Etcdctl, Transcript
 from tests.cluster.harness import Cluster, Member, wait_until
 
@@ -611,7 +611,7 @@ def test_all_documented_commands_and_flags_are_compared(release: Release) -> Non
 
 
 @pytest.mark.parametrize("scenario", SCENARIOS, ids=lambda scenario: scenario.__name__)
-@pytest.mark.parametrize("release", RELEASES, ids=lambda release: release.name)
+@pytest.mark.parametrize("release", RELEASE_PARAMS)
 def test_same_output_as_with_etcd(
     release: Release, scenario: Callable[[Etcdctl], None], new_cluster: NewCluster
 ) -> None:
@@ -624,7 +624,7 @@ def test_same_output_as_with_etcd(
             assert by_esker == by_etcd, command
 
 
-@pytest.fixture(params=RELEASES, ids=lambda release: release.name)
+@pytest.fixture(params=RELEASE_PARAMS)
 def on_three_members(request: pytest.FixtureRequest, cluster: Cluster) -> Etcdctl:
     """etcdctl with three members, of which the first leads."""
     program = request.param.etcdctl
@@ -664,6 +664,7 @@ def test_eskerctl_reads_a_snapshot_of_etcdctl(on_three_members: Etcdctl, tmp_pat
     assert (tmp_path / "new/member").is_dir()
 
 
+@pytest.mark.extended
 def test_check_perf_and_datascale_run_without_errors(cluster: Cluster) -> None:
     """`check perf` takes a minute, so only one release runs. Its verdict depends on the speed of
     the machine, and may be FAIL.

@@ -26,7 +26,7 @@ CLIENTS = 32
 """Requests that are under way at once."""
 
 pytestmark = [
-    pytest.mark.slow,
+    pytest.mark.extended,
     pytest.mark.timeout(1800),
     pytest.mark.skipif(not PROGRAM, reason="KUBE_APISERVER does not name an API server"),
 ]

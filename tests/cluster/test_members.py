@@ -136,6 +136,7 @@ def learner_answers_little(learner: Member) -> None:
         assert refusal(learner, path, body) == refused, path
 
 
+@pytest.mark.extended
 def test_a_hundred_changes_back_to_back(tmp_path: Path) -> None:
     """Each change is answered after raft has applied it, so the next one is not refused. The
     calls go to each member in turn.

@@ -22,7 +22,7 @@ import pytest
 from tests.cluster.etcd_programs import RELEASES
 from tests.cluster.harness import Cluster
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
 LIMIT_SECONDS = 300
 URL = "http://127.0.0.1:PORT"

@@ -23,7 +23,7 @@ SERVERS = ("esker", "etcd")
 ETCD = RELEASES[-1]
 QUOTA_BYTES = 2 << 20
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
 
 def full_server(server: str, name: str, new_cluster: NewCluster, directory: Path) -> Cluster:

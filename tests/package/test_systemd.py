@@ -98,7 +98,7 @@ def check(run: Run, step: Step) -> None:
         assert pattern(step.output).fullmatch(done.stdout.strip()), f"{step}\n{done.stdout}"
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.timeout(900)
 def test_commands_of_the_page(machine: Run) -> None:
     # This machine has none of the addresses in the file. The command could not know this if the

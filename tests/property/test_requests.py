@@ -130,7 +130,7 @@ def test_every_path_is_tested() -> None:
     assert kinds.count(Unary) > 40
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @settings(max_examples=examples(60), deadline=None)
 @given(calls=st.lists(CALLS, min_size=1, max_size=12), auth=st.booleans())
 def test_any_requests(calls: list[tuple[str, Any, bool, str]], auth: bool) -> None:

@@ -3,7 +3,8 @@ fails.
 
     python -m tests.simulation.planted                       all bugs, from seed 0 on
     python -m tests.simulation.planted victim-gap --jobs 4   one bug
-    python -m tests.simulation.planted --known               start with the seeds found before
+    python -m tests.simulation.planted --known               try the recorded seeds first
+    python -m tests.simulation.planted --refresh             the same, and record the seeds found
 
 A seed counts only if it passes without the bug. The bugs are listed in `planted_bugs.py`,
 `planted_rights.py` and `planted_grpc.py`.
@@ -16,19 +17,21 @@ import importlib
 import inspect
 import logging
 import os
+import re
 import sys
 import textwrap
 import time
 from collections.abc import Iterable, Iterator
 from concurrent.futures import ProcessPoolExecutor, as_completed
 from contextlib import ExitStack, contextmanager
+from pathlib import Path
 from random import Random
 from types import CodeType, FunctionType
 from typing import Any, NamedTuple
 
 from tests.simulation import planted_bugs, planted_grpc, planted_rights
 from tests.simulation.planted_bugs import Bug, Change
-from tests.simulation.simulator import SECONDS, NoEnd, Report, _one
+from tests.simulation.simulator import NoEnd, Report, run_bounded
 from tests.simulation.swarm import draw
 
 BUGS: dict[str, Bug] = {**planted_bugs.BUGS, **planted_rights.BUGS, **planted_grpc.BUGS}
@@ -145,13 +148,13 @@ def hunt(bug: Bug, seeds: Iterable[int]) -> Catch:
     for seed in seeds:
         tried += 1
         with planted(bug):
-            report = _one((seed, SECONDS))
+            report = run_bounded(seed)
         if not report.problem or NoEnd.__name__ in report.problem:
             continue  # An endless loop shows no broken invariant.
         broken = next((kind for kind in _BROKEN_PATCH if kind in report.problem), None)
         if broken is not None:
             raise CannotPlant(f"{bug.name} does not run: {report.problem[:1500]}")
-        if not _one((seed, SECONDS)).problem:
+        if not run_bounded(seed).problem:
             took = time.process_time() - began
             return Catch(bug.name, seed, tried, invariant(report), report.problem, took)
     return Catch(bug.name, -1, tried, "", "", time.process_time() - began)
@@ -181,11 +184,25 @@ def hunt_named(name: str, seeds: list[int]) -> Catch:
     return hunt(BUGS[name], seeds)
 
 
+def record_seed(name: str, seed: int) -> None:
+    """Rewrite the `seed=` argument of a bug in the file that defines it."""
+    pattern = re.compile(rf'(bug\(\s*"{re.escape(name)}",.*?\bseed=)[\d_]+', re.DOTALL)
+    for path in Path(__file__).parent.glob("planted_*.py"):
+        source, found = pattern.subn(rf"\g<1>{seed}", path.read_text(), count=1)
+        if found:
+            # Replace the file atomically, because new worker processes import it meanwhile.
+            path.with_suffix(".new").write_text(source)
+            path.with_suffix(".new").replace(path)
+            return
+    raise LookupError(f"no file defines the bug {name}")
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(description="plant bugs, and see the simulation find them")
     parser.add_argument("names", nargs="*", metavar="NAME", help="all when none is given")
     parser.add_argument("--jobs", type=int, default=os.cpu_count() or 1)
-    parser.add_argument("--known", action="store_true", help="begin at the known seeds")
+    parser.add_argument("--known", action="store_true", help="try the recorded seeds first")
+    parser.add_argument("--refresh", action="store_true", help="--known, and record new seeds")
     parser.add_argument("--seeds", type=int, help="from 0; each bug has its own number")
     parser.add_argument("--why", action="store_true", help="print what was seen")
     arguments = parser.parse_args()
@@ -194,7 +211,7 @@ def main() -> int:
     with ProcessPoolExecutor(arguments.jobs, max_tasks_per_child=1) as pool:
         jobs = {}
         for name in arguments.names or BUGS:
-            seeds = seeds_of(BUGS[name], known=arguments.known)
+            seeds = seeds_of(BUGS[name], known=arguments.known or arguments.refresh)
             if arguments.seeds is not None:
                 seeds = list(range(arguments.seeds))
             jobs[pool.submit(hunt_named, name, seeds)] = name
@@ -212,6 +229,8 @@ def main() -> int:
                 f"{catch.name:27} {by:27} {seed:>5} {catch.tried:>5} {catch.seconds:>8.1f}",
                 flush=True,
             )
+            if arguments.refresh and catch.seed not in (-1, BUGS[catch.name].seed):
+                record_seed(catch.name, catch.seed)
             if arguments.why:
                 print(f"    {catch.problem.partition(chr(10))[0][:400]}", flush=True)
     return int(missed > 0)

@@ -26,7 +26,7 @@ import traceback
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from pathlib import Path
+from functools import partial
 from random import Random
 
 from esker.mvcc import steps
@@ -48,8 +48,6 @@ from tests.simulation.swarm import Options, draw
 from tests.simulation.watchdog import Watchdog
 from tests.simulation.watching import Listener, Watcher
 from tests.simulation.workload import KvClient, Lessee, Locker
-
-SEEDS = Path(__file__).with_name("seeds.txt")
 
 SECONDS = 8.0
 """The default duration of the faults, in simulated seconds."""
@@ -440,7 +438,8 @@ def run(seed: int, seconds: float = SECONDS, tell: Callable[[str], None] | None 
     return report
 
 
-def _one(job: tuple[int, float]) -> Report:
+def run_bounded(seed: int, seconds: float = SECONDS) -> Report:
+    """Like `run`, but disables logging and reports an endless loop as a problem."""
     logging.disable(logging.CRITICAL)
 
     def give_up(_signal: int, _frame: object) -> None:
@@ -448,7 +447,7 @@ def _one(job: tuple[int, float]) -> Report:
 
     signal.signal(signal.SIGPROF, give_up)
     signal.setitimer(signal.ITIMER_PROF, _REAL_SECONDS)
-    report = run(*job)
+    report = run(seed, seconds)
     signal.setitimer(signal.ITIMER_PROF, 0)
     gc.collect()
     return report
@@ -461,12 +460,12 @@ def run_many(seeds: range, seconds: float, jobs: int) -> list[Report]:
     started = time.monotonic()
     # The pool of concurrent.futures can hang when it replaces a process.
     with multiprocessing.get_context("spawn").Pool(jobs, maxtasksperchild=25) as pool:
-        for report in pool.imap(_one, [(seed, seconds) for seed in seeds]):
+        for report in pool.imap(partial(run_bounded, seconds=seconds), seeds):
             reports.append(report)
             total.update(report.counts)
             if report.problem:
                 print(f"\nseed {report.seed} FAILED: {report.problem[:2000]}")
-                print(_replay(report.seed), flush=True)
+                print(replay_hint(report.seed), flush=True)
             if sys.stderr.isatty() or len(reports) % _PROGRESS_SEEDS == 0:
                 progress = f"\r{len(reports)}/{len(seeds)} seeds, {_failed(reports)} failed"
                 print(progress, end="", file=sys.stderr, flush=True)
@@ -480,26 +479,11 @@ def run_many(seeds: range, seconds: float, jobs: int) -> list[Report]:
     return reports
 
 
-def found_seeds() -> list[int]:
-    """The seeds of seeds.txt: each has found a bug once."""
-    lines = SEEDS.read_text().splitlines()
-    return [int(line.split()[0]) for line in lines if line and not line.startswith("#")]
-
-
-def keep(failing: list[int]) -> None:
-    """Add the seeds to seeds.txt, so that the tests run them from now on."""
-    new = sorted(set(failing) - set(found_seeds()))
-    with SEEDS.open("a") as file:
-        file.writelines(f"{seed}\n" for seed in new)
-    if new:
-        print(f"kept in {SEEDS.name}: {new}")
-
-
 def _failed(reports: list[Report]) -> int:
     return sum(bool(report.problem) for report in reports)
 
 
-def _replay(seed: int) -> str:
+def replay_hint(seed: int) -> str:
     found = subprocess.run(
         ["git", "rev-parse", "--short", "HEAD"], capture_output=True, text=True, check=False
     )
@@ -523,10 +507,7 @@ def main() -> int:
     arguments = parser.parse_args()
     if arguments.seeds is not None:
         reports = run_many(arguments.seeds, arguments.seconds, arguments.jobs)
-        failing = [report.seed for report in reports if report.problem]
-        if arguments.seconds == SECONDS:
-            keep(failing)
-        return int(bool(failing))
+        return int(_failed(reports) > 0)
     if arguments.logs:
         logging.basicConfig(level=logging.INFO, stream=sys.stdout, format="%(name)s %(message)s")
     else:
@@ -536,7 +517,7 @@ def main() -> int:
     print(f"digest {report.digest}, {report.simulated:.1f} simulated s in {report.took:.1f} CPU s")
     if report.problem:
         print(report.detail)
-        print(_replay(report.seed))
+        print(replay_hint(report.seed))
     return int(bool(report.problem))
 
 

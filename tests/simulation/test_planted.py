@@ -13,9 +13,8 @@ from tests.simulation.planted import BUGS
 from tests.simulation.planted_bugs import Bug, Change
 
 RARE = {"newcomers-join-round", "read-token-ignored", "renewed-by-deposed"}
-"""Only one of some hundred seeds catches these bugs. After a change of the random draws, the
-search for a new seed takes longer than all other tests of this file. So run it by hand: `python
--m tests.simulation.planted --known NAME`.
+"""Only one seed in several hundred catches these bugs, so a stale seed would cost more than the
+rest of this file. `make planted-seeds` checks them.
 """
 
 
@@ -26,7 +25,7 @@ def process() -> Iterator[ProcessPoolExecutor]:
         yield pool
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("name", [name for name in BUGS if name not in RARE])
 def test_a_planted_bug_is_caught(process: ProcessPoolExecutor, name: str) -> None:

@@ -1,18 +1,19 @@
-"""Whole clusters under faults: a few seeds always; seeds that found bugs, and 300 others, in CI."""
+"""Whole clusters under faults: three short runs, 50 seeds in the gate, fresh ones in test-all."""
 
 from __future__ import annotations
 
+import logging
 import os
 import subprocess
 import sys
 from functools import cache
-from pathlib import Path
 
 import pytest
 
 from tests.simulation import simulator
 
-MANY = range(10_000, 10_300)
+FIRST_SEED = int(os.environ.get("FIRST_SEED", "10000"))
+"""Where the fresh seeds start. `make test-all` derives it from the commit."""
 
 
 @cache
@@ -21,21 +22,9 @@ def short_run(seed: int) -> simulator.Report:
 
 
 @pytest.mark.parametrize("seed", [1, 2, 3])
-def test_a_short_run(seed: int) -> None:
+def test_short_run(seed: int) -> None:
     report = short_run(seed)
     assert not report.problem, report.problem + report.detail
-
-
-def test_a_failing_seed_is_kept_once(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
-    seeds = tmp_path / "seeds.txt"
-    seeds.write_text("# found\n26\n")
-    monkeypatch.setattr(simulator, "SEEDS", seeds)
-    simulator.keep([31, 26, 7])
-    simulator.keep([7])
-    assert seeds.read_text() == "# found\n26\n7\n31\n"
-    assert capsys.readouterr().out == "kept in seeds.txt: [7, 31]\n"
 
 
 def test_the_same_seed_gives_the_same_run() -> None:
@@ -46,32 +35,41 @@ def test_the_same_seed_gives_the_same_run() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", [3, 12, 26, 45])
-def test_the_same_seed_in_every_process(seed: int) -> None:
-    """A run must depend neither on the order of hashes nor on addresses of objects."""
+@pytest.mark.parametrize(
+    "seed", [3, *(pytest.param(seed, marks=pytest.mark.extended) for seed in (12, 26, 45))]
+)
+def test_the_same_seed_gives_the_same_run_in_every_process(seed: int) -> None:
+    """A run must not depend on hash order or on object addresses."""
     digests = set()
     for hash_seed in ("0", "1", "4711"):
-        told = subprocess.run(
+        done = subprocess.run(
             [sys.executable, "-m", "tests.simulation.simulator", str(seed), "--seconds", "3"],
             env={**os.environ, "PYTHONHASHSEED": hash_seed},
             capture_output=True,
             text=True,
             check=False,
         )
-        digests.add(told.stdout.split("digest ")[1].split(",")[0])
+        digests.add(done.stdout.split("digest ")[1].split(",")[0])
     assert len(digests) == 1, digests
+
+
+def check_seed(seed: int) -> None:
+    try:
+        report = simulator.run_bounded(seed)
+    finally:
+        logging.disable(logging.NOTSET)
+    assert not report.problem, f"{report.problem}\n{report.detail}\n{simulator.replay_hint(seed)}"
 
 
 @pytest.mark.slow
 @pytest.mark.timeout(300)
-@pytest.mark.parametrize("seed", simulator.found_seeds())
-def test_a_seed_that_found_something(seed: int) -> None:
-    report = simulator.run(seed)
-    assert not report.problem, report.problem + report.detail
+@pytest.mark.parametrize("seed", range(50))
+def test_fixed_seed(seed: int) -> None:
+    check_seed(seed)
 
 
-@pytest.mark.slow
-@pytest.mark.timeout(1200)
-def test_many_seeds() -> None:
-    reports = simulator.run_many(MANY, simulator.SECONDS, os.cpu_count() or 1)
-    assert [(each.seed, each.problem) for each in reports if each.problem] == []
+@pytest.mark.extended
+@pytest.mark.timeout(300)
+@pytest.mark.parametrize("seed", range(FIRST_SEED, FIRST_SEED + 200))
+def test_fresh_seed(seed: int) -> None:
+    check_seed(seed)

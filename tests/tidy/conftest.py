@@ -1,4 +1,4 @@
-"""The parsed files, while the rules need them."""
+"""Limits the lifetime of the parsed files."""
 
 from __future__ import annotations
 
@@ -12,9 +12,7 @@ from tests.tidy import source
 
 @pytest.fixture(scope="package", autouse=True)
 def parsed_files() -> Iterator[None]:
-    """Free the parsed files after the last rule. They are millions of objects, and the garbage
-    collector would visit them again and again, here and during all later tests.
-    """
+    """Free the syntax trees afterwards: millions of objects would slow every later collection."""
     gc.disable()
     yield
     source.modules.cache_clear()

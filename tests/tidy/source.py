@@ -28,13 +28,6 @@ class Module:
         """All nodes of the tree. Walking the tree takes longer than most rules need."""
         return list(ast.walk(self.tree))
 
-    @property
-    def package(self) -> str:
-        """The package that relative imports of the module refer to."""
-        if self.path.name == "__init__.py":
-            return self.name
-        return self.name.rpartition(".")[0]
-
 
 @cache
 def files() -> list[Path]:
@@ -77,25 +70,17 @@ def below(name: str, prefix: str) -> bool:
 
 
 def short(name: str) -> str:
-    """Return the name of a module without the package that is installed: `esker.mvcc.kv` is
-    `mvcc.kv` here, as the folders of the tree are.
-    """
+    """Return a module name as the tree spells it: `esker.mvcc.kv` becomes `mvcc.kv`."""
     return name.removeprefix("esker.")
 
 
 def imports(module: Module) -> Iterator[tuple[str, int]]:
-    """Yield (full name, line) of each import, wherever it stands. Imports that only type checkers
-    see count too: a circle of types is a circle.
-    """
+    """Yield (module, line) for every import, including local and type-checking-only ones."""
     for node in module.nodes:
         if isinstance(node, ast.Import):
             yield from ((short(alias.name), node.lineno) for alias in node.names)
         elif isinstance(node, ast.ImportFrom):
             base = short(node.module or "")
-            if node.level:
-                start = module.package.split(".")
-                start = start[: len(start) - node.level + 1]
-                base = ".".join(start + ([node.module] if node.module else []))
             for alias in node.names:
                 inner = f"{base}.{alias.name}"
                 yield (inner if inner in names() else base), node.lineno

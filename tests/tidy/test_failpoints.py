@@ -1,4 +1,4 @@
-"""The registry of failpoints and the places that hit them are the same list."""
+"""The failpoint registry matches the calls in the source."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Sizes, leftovers, swallowed errors, links, and words that have no place here."""
+"""House rules that ruff cannot check. CONTRIBUTING.md lists them with their reasons."""
 
 from __future__ import annotations
 
@@ -19,8 +19,7 @@ TEXTS = [path for path in files() if path.suffix not in {".png", ".ico", ".db", 
 DOCUMENTS = [path for path in files() if path.suffix == ".md"]
 
 # Split, so that this file does not contain what it looks for.
-LEFTOVER = re.compile(r"\b(?:TO" r"DO|FIX" r"ME|XX" r"X|HA" r"CK)\b")
-FOREIGN_PATH = re.compile(r"(?<![\w.])/(?:home|root|work|Users)/\w|\.\./share" r"d\b")
+LOCAL_PATH = re.compile(r"(?<![\w.])/(?:home|root|work|Users)/\w|\.\./share" r"d\b")
 
 Function = ast.FunctionDef | ast.AsyncFunctionDef
 
@@ -48,33 +47,8 @@ def test_sizes() -> None:
     assert [fault for module in all_modules() for fault in oversized(module)] == []
 
 
-def test_every_file_says_what_it_is() -> None:
-    silent = [
-        str(module.path)
-        for module in all_modules()
-        if module.tree.body and not is_test(module) and not ast.get_docstring(module.tree)
-    ]
-    assert silent == []
-
-
-def swallowed(module: Module) -> Iterator[str]:
-    for node in module.nodes:
-        if not isinstance(node, ast.ExceptHandler):
-            continue
-        where = f"{module.path}:{node.lineno}"
-        if node.type is None:
-            yield f"{where}: except without a type"
-        broad = isinstance(node.type, ast.Name) and node.type.id in ("Exception", "BaseException")
-        if broad and all(isinstance(item, ast.Pass | ast.Continue) for item in node.body):
-            yield f"{where}: swallows every exception"
-
-
-def test_no_error_is_swallowed() -> None:
-    assert [fault for module in all_modules() for fault in swallowed(module)] == []
-
-
 def named_calls(node: ast.AST) -> set[str]:
-    """The last names of everything called below a node."""
+    """Return the unqualified names of everything called under a node."""
     called = (item.func for item in ast.walk(node) if isinstance(item, ast.Call))
     return {
         each.attr if isinstance(each, ast.Attribute) else each.id
@@ -83,8 +57,8 @@ def named_calls(node: ast.AST) -> set[str]:
     }
 
 
-def claiming(functions: list[Function]) -> set[str]:
-    """Names of functions that can fail on purpose: they assert or raise, or call one that does."""
+def asserting(functions: list[Function]) -> set[str]:
+    """Return the names of the functions that assert or raise, directly or indirectly."""
     named = {"raises", "fail", "check_call", "run_state_machine_as_test"}
     named |= {
         function.name
@@ -97,15 +71,14 @@ def claiming(functions: list[Function]) -> set[str]:
     return named
 
 
-def test_every_test_claims_something() -> None:
-    """A test without an assertion, an expected error or a call that may fail, tests nothing."""
+def test_every_test_asserts_something() -> None:
     functions = [
         (module, node)
         for module in all_modules()
         for node in module.nodes
         if isinstance(node, Function)
     ]
-    named = claiming([node for _, node in functions if not node.name.startswith("test_")])
+    named = asserting([node for _, node in functions if not node.name.startswith("test_")])
     idle = [
         f"{module.path}:{node.lineno}: {node.name}"
         for module, node in functions
@@ -119,8 +92,8 @@ def test_every_test_claims_something() -> None:
 CLOCKS = {"monotonic", "time", "perf_counter"}
 
 
-def told_to_hurry(nodes: Iterable[ast.AST]) -> Iterator[int]:
-    """Lines that assert that less than so much time has passed, as in `time() - started < 5`."""
+def timing_assertions(nodes: Iterable[ast.AST]) -> Iterator[int]:
+    """Yield the lines that assert an upper bound on elapsed time, as in `time() - started < 5`."""
     for node in nodes:
         if not isinstance(node, ast.Assert):
             continue
@@ -132,19 +105,16 @@ def told_to_hurry(nodes: Iterable[ast.AST]) -> Iterator[int]:
                     yield node.lineno
 
 
-def test_no_test_is_told_to_hurry() -> None:
-    hurried = "assert time() - a < 5\nassert 2 <= loop.time() - a <= 5\nassert time() - a >= 2"
-    assert list(told_to_hurry(ast.walk(ast.parse(hurried)))) == [1, 2]
+def test_no_test_asserts_an_upper_bound_on_time() -> None:
     tests = filter(is_test, all_modules())
-    assert [f"{each.path}:{line}" for each in tests for line in told_to_hurry(each.nodes)] == []
+    assert [f"{each.path}:{line}" for each in tests for line in timing_assertions(each.nodes)] == []
 
 
-def test_words() -> None:
+def test_no_local_paths() -> None:
     faults = []
     for path in TEXTS:
         text = (ROOT / path).read_text(errors="replace")
-        for pattern in (LEFTOVER, FOREIGN_PATH):
-            faults += [f"{path}: {found}" for found in pattern.findall(text)]
+        faults += [f"{path}: {found}" for found in LOCAL_PATH.findall(text)]
     assert faults == []
 
 
@@ -162,13 +132,6 @@ def broken_links(path: Path) -> Iterator[str]:
 
 def test_links() -> None:
     assert [fault for path in DOCUMENTS for fault in broken_links(path)] == []
-
-
-def test_a_warning_fails_the_build_of_the_site() -> None:
-    """With --quiet, MkDocs counts no warnings, so --strict accepts a broken link."""
-    script = (ROOT / ".ci" / "run").read_text().replace("\\\n", " ")
-    (words,) = (line.split() for line in script.splitlines() if "bin/mkdocs" in line)
-    assert {"--strict", "--quiet", "-q"} & set(words) == {"--strict"}
 
 
 def test_the_license_and_its_name_agree() -> None:

@@ -119,6 +119,7 @@ def test_eskerctl_matches_etcdctl(
 
 @pytest.mark.skipif(not ETCDCTL, reason="ETCDCTL does not name an etcdctl of version 3.5")
 @pytest.mark.parametrize("path", FILES, ids=lambda path: path.stem)
+@pytest.mark.extended
 def test_transcripts_match_real_etcdctl(path: Path, address: str, tmp_path: Path) -> None:
     session = Session(process([ETCDCTL], address), address, tmp_path)
     steps = parse(path.read_text(encoding="utf-8"))
