@@ -1,25 +1,21 @@
-"""Backend: the interface of the tables in which the store and the node keep their rows.
+"""The storage interface: the tables in which the store and the node keep their rows.
 
-The store works with any class that has these methods. The members use `mvcc/lmdb`, and the tests
-also use `tests/memory_backend.py`.
+Members use `mvcc/lmdb`; tests also use `tests/memory_backend.py`.
 
-An entry is one request in raft's log. A batch holds all effects of some entries, and the index of
-the last of them. Each write goes to the open batch, and reads see it at once. Later the whole batch
-becomes durable in one commit.
+Writes go to the open batch and are immediately visible to reads. The batch later becomes durable in
+one commit, together with the index of the last Raft entry that it covers.
 
-A batch never holds only a part of an entry's effects. So the caller marks the beginning and the end
-of the entries:
+A batch must never hold only part of an entry's effects, so the caller brackets its entries:
 
-    begin_entries()   from here on no batch is closed, even if the loop turns many times
-    put, delete ...   the effects of one entry or of several
-    end_entries(7, 2) all rows of the entries up to index 7 are written: the batch may be closed
+    begin_entries()    the batch stays open from here on, even across loop iterations
+    put, delete ...    the effects of one or more entries
+    end_entries(7, 2)  all entries up to index 7 are written: the batch may be closed
 
-Writes outside of `begin_entries` and `end_entries` may be committed at any moment, without the
-writes that follow them. Only a compaction makes such writes, because after each of its steps the
-rows are a correct state.
+A write outside the brackets may be committed at any time, without the writes that follow it. Only
+compaction does this, because each of its steps leaves the rows in a valid state.
 
-After a crash the write-ahead log replays the entries that the last commit did not hold. So the log
-keeps all entries after `durable_index`.
+After a crash, the entries missing from the last commit are replayed from the WAL, which must
+therefore keep every entry after `durable_index`.
 """
 
 from __future__ import annotations
@@ -28,26 +24,22 @@ from collections.abc import Callable, Sequence
 from typing import NamedTuple, Protocol
 
 KEY = "key"
-"""The table with one row for each revision. Its keys have 17 bytes (18 for a tombstone) and are
-written in ascending order.
-"""
+"""One row per revision. Keys are 17 bytes (18 for a tombstone) and written in ascending order."""
 META = "meta"
-"""The table for single facts: the index of the last entry, and the progress of the compaction."""
+"""Metadata, such as the last applied index and the compaction progress."""
 
 
 class BackendSize(NamedTuple):
-    """The size of the file after the last commit, and the part of it that is in use, in bytes."""
+    """The file size after the last commit, and how much of it is in use, in bytes."""
 
     size: int
     in_use: int
 
 
 class ReadSnapshot(Protocol):
-    """A view of the last commit that never changes. Any thread may read it, but only one thread at
-    a time.
+    """An immutable view of the last commit. Any thread may read it, but only one at a time.
 
-    While a view is open, the database cannot use freed pages again, so the file grows. Close it
-    soon.
+    Close it promptly: while it is open, freed pages cannot be reused and the file grows.
     """
 
     def range(
@@ -58,74 +50,61 @@ class ReadSnapshot(Protocol):
 
 
 class Backend(Protocol):
-    """The tables of one member. Call all methods on the event loop's thread. Only `close` waits
-    for the disk.
-    """
+    """A member's tables. Call every method on the event loop thread; only `close` blocks on I/O."""
 
     @property
     def durable_index(self) -> int:
-        """The index of the last entry that is durable together with all entries before it."""
+        """The highest index up to which all entries are durable."""
 
     def put(self, table: str, key: bytes, value: bytes) -> None:
-        """Write one row. New rows of the table KEY must come in ascending order, and are never
-        overwritten.
-        """
+        """Write one row. KEY rows must be written in ascending order and are never overwritten."""
 
     def delete(self, table: str, key: bytes) -> None:
         """Delete one row. Deleting a missing row is not an error."""
 
     def delete_many(self, table: str, keys: Sequence[bytes]) -> None:
-        """Delete rows, whose keys must be ascending. Deleting a missing row is not an error."""
+        """Delete rows, given in ascending key order. Deleting a missing row is not an error."""
 
     def get(self, table: str, key: bytes) -> bytes | None:
-        """Return the value of a row after the last write, or None if there is no such row."""
+        """Return a row's latest value, or None if it does not exist."""
 
     def get_many(self, table: str, keys: Sequence[bytes]) -> list[bytes | None]:
-        """Return the values of these keys, in the same order. The value of a missing row is
-        None.
-        """
+        """Return the values of these keys in the same order, with None for missing rows."""
 
     def range(self, table: str, start: bytes, end: bytes, limit: int) -> list[tuple[bytes, bytes]]:
         """Return the rows with start <= key < end, ascending, at most `limit` (0: all)."""
 
     def begin_entries(self) -> None:
-        """Keep the batch open until `end_entries` is called. A second call changes nothing.
+        """Keep the batch open until `end_entries`. Idempotent.
 
-        If an entry fails, the caller does not call `end_entries`. So the rows of that entry never
-        reach the disk.
+        If an entry fails, the caller skips `end_entries`, so its rows never reach the disk.
         """
 
     def end_entries(self, index: int, term: int) -> None:
-        """Record that all effects of the entries up to `index` are written. Now the batch may be
-        closed.
-        """
+        """Record that the entries up to `index` are fully written, allowing the batch to close."""
 
     def force_commit(self, done: Callable[[], None] | None = None) -> None:
-        """Close the batch now, or at `end_entries` if an entry is being written. The backend
-        calls `done` on the loop when all writes before this call are durable.
+        """Close the batch now, or at `end_entries` if an entry is in progress.
+
+        `done` is called on the loop once all earlier writes are durable.
         """
 
     def blocked(self, resume: Callable[[], None]) -> bool:
-        """Return whether too many rows wait to be stored. After True, the caller must not begin an
-        entry until the backend calls `resume()`.
+        """Return whether too many rows are waiting to be stored. If so, the caller must not begin
+        another entry until the backend calls `resume()`.
 
-        The result is always False while an entry is being written, because the batch can be closed
-        only after that entry.
+        Always False while an entry is in progress, because the batch cannot close before it ends.
         """
 
     def applied(self) -> tuple[int, int]:
-        """Return (index, term) of the last `end_entries`, also after a restart. A new backend
-        returns (0, 0).
-        """
+        """Return the (index, term) of the last `end_entries`, even across restarts, or (0, 0)."""
 
     def size(self) -> BackendSize: ...
 
     def pending_bytes(self) -> int:
-        """Return the size of the writes that `size` does not include yet."""
+        """Return the size of the writes not yet included in `size`."""
 
     def snapshot(self) -> ReadSnapshot:
-        """Return a view of the last commit. To include the newest writes, call `force_commit`
-        first.
-        """
+        """Return a view of the last commit. Call `force_commit` first to include recent writes."""
 
     def close(self) -> None: ...

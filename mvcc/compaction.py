@@ -1,15 +1,15 @@
-"""Compaction: deletes old revisions, so that the database does not grow for ever.
+"""Compaction deletes old revisions so that the database does not grow forever.
 
-After a compaction at revision R no client can read below R. A row is dead if no read at or above R
-needs it. There may be millions of dead rows, so they are deleted in steps:
+After a compaction at revision R, nothing below R is readable. A row is dead if no read at or above
+R needs it. There can be millions of dead rows, so they are deleted in steps:
 
-    accept    compact_rev := R and row scheduledCompactedRev := R, together; the caller commits
-    hash      optional: remember the hash that R has before any row is deleted
-    step      the next dead rows, at most `limit`, are deleted from the index and the backend
-    finish    row finishedCompactedRev := R, together with the last dead row
+    accept    set compact_rev and scheduledCompactedRev to R together; the caller commits
+    hash      optional: record the hash at R before any row is deleted
+    step      delete up to `limit` dead rows from the index and the backend
+    finish    set finishedCompactedRev to R, together with deleting the last dead row
 
-After a crash between accept and finish, the restored index finds exactly the dead rows that are
-still stored. So the same job runs again and deletes them. No list of dead rows has to be stored.
+After a crash between accept and finish, the rebuilt index finds exactly the dead rows that remain,
+so the job simply runs again. No list of dead rows needs to be persisted.
 """
 
 from __future__ import annotations
@@ -23,11 +23,9 @@ from esker.mvcc.state import StoreState
 
 
 class Compaction:
-    """The work of one accepted compaction. If there are several, run them one after the other, in
-    the order of their revisions.
+    """The job for one accepted compaction. Run jobs one at a time, in revision order.
 
-    Writes may happen between two steps, because a step deletes only rows that are dead at
-    `revision`.
+    Writes may happen between steps, because a step deletes only rows that are dead at `revision`.
     """
 
     __slots__ = ("_dead", "_hashing", "_index", "_store", "deleted", "finished", "revision")
@@ -50,12 +48,12 @@ class Compaction:
         """Hash a slice of rows or delete at most `limit` rows. Return True when finished."""
         assert limit > 0 and not self.finished, (limit, self.finished)
         store = self._store
-        assert self._index is store.index, "the job of a state that was replaced by a restore"
+        assert self._index is store.index, "a restore replaced this job's index"
         for _ in self._hashing:
             return False
         drained = self._collect(limit)
-        # Keep one row until it is known whether more rows follow: the last row must be deleted
-        # together with the write in `_finish`.
+        # Hold back one row until we know whether more follow: the last row must be deleted in the
+        # same batch as the write in `_finish`.
         count = min(limit, max(0, len(self._dead) - (0 if drained else 1)))
         rows, self._dead = sorted(self._dead[:count]), self._dead[count:]
         if rows:
@@ -68,8 +66,8 @@ class Compaction:
         return True
 
     def _hash(self) -> Iterator[None]:
-        """Hash the history up to `revision`. Its rows cannot change between two slices: writes only
-        add later rows, and earlier compactions have finished.
+        """Hash the history up to `revision`. Those rows cannot change between slices: writes only
+        append later rows, and earlier compactions have finished.
         """
         store = self._store
         previous = store.finished_compact_rev
@@ -81,17 +79,18 @@ class Compaction:
                 store.compaction_hashes.append(value)
 
     def _collect(self, limit: int) -> bool:
-        """Find dead rows until there are more than `limit`, but do only a limited amount of
-        work. Return True when there are no more dead rows to find.
+        """Collect dead rows until there are more than `limit`, doing a bounded amount of work.
+
+        Return True once there are none left to find.
         """
         visits = 2 * limit
         while visits > 0 and len(self._dead) <= limit:
-            now = min(visits, limit + 1 - len(self._dead))
-            dead = self._index.compact(self.revision, now)
+            chunk = min(visits, limit + 1 - len(self._dead))
+            dead = self._index.compact(self.revision, chunk)
             if dead is None:
                 return True
             self._dead += dead
-            visits -= now
+            visits -= chunk
         return False
 
     def _finish(self) -> None:

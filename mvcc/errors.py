@@ -1,7 +1,6 @@
-"""The errors of the store: refused requests, damaged data, and a database that fails.
+"""The store's errors.
 
-They differ in what the caller does: it answers a refused request, but damaged data or a failed
-database stop the member.
+A rejected request is reported to the client. Corruption or a backend failure stops the member.
 """
 
 from __future__ import annotations
@@ -12,9 +11,7 @@ class MvccError(Exception):
 
 
 class Compacted(MvccError):
-    """Raised for a read below the revision of the last compaction, because its rows may be
-    deleted. Also raised for a compaction that is not above the last one.
-    """
+    """A read is below the compact revision, or a compaction is not above it."""
 
     def __init__(self, revision: int, compact_revision: int) -> None:
         super().__init__(f"revision {revision} is compacted, the oldest is {compact_revision}")
@@ -23,7 +20,7 @@ class Compacted(MvccError):
 
 
 class FutureRevision(MvccError):
-    """Raised for a revision that is greater than the current one."""
+    """A revision is above the current one."""
 
     def __init__(self, revision: int, current_revision: int) -> None:
         super().__init__(
@@ -34,25 +31,19 @@ class FutureRevision(MvccError):
 
 
 class CorruptionError(MvccError):
-    """Raised when the stored data contradict each other. The member stops before it sends
-    another message.
-    """
+    """The stored data is inconsistent. The member must stop before it sends another message."""
 
 
 class BackendFailed(MvccError):
-    """Raised when the database under `path` could not be read or written. No later write is
-    durable.
-    """
+    """The database at `path` could not be read or written. No later write is durable."""
 
-    def __init__(self, path: str, why: object) -> None:
-        super().__init__(f"backend {path}: {why}")
+    def __init__(self, path: str, reason: object) -> None:
+        super().__init__(f"backend {path}: {reason}")
         self.path = path
 
 
 class SnapshotExpired(MvccError):
-    """Raised by reads of a view that was cancelled. A view that stays open for too long makes
-    the file grow.
-    """
+    """A read view was cancelled because it stayed open too long, which makes the file grow."""
 
     def __init__(self, owner: str, seconds: float) -> None:
         super().__init__(f"the read view of {owner} was cancelled after {seconds:.0f} s")

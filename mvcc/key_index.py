@@ -1,8 +1,6 @@
-"""KeyIndex: the revisions of one key. With them a read finds the right row without a search on
-disk.
+"""The revisions of one key, which let a read find the right row without searching the disk.
 
-A generation is one life of the key: from the put that creates it to the delete that ends it. The
-delete is recorded as a tombstone, marked `t` in this example:
+In this example, `t` marks a tombstone:
 
     put 2, put 4, delete 6, put 8, put 9        generations  {2 4 6t} {8 9}
 
@@ -11,10 +9,9 @@ delete is recorded as a tombstone, marked `t` in this example:
     get at 7    -                               compact(7)   {8 9}          it must still see the
     get at 9    9                               compact(9)   {9}            delete
 
-Most keys of a large store have one revision. So the newest revision is in fields of the object
-itself. Only keys with older revisions have `past`, which takes 17 bytes for each of them. Python's
-garbage collector visits neither a struct with gc=False nor a bytearray, so it stays fast with
-millions of keys.
+Most keys in a large store have a single revision, so the latest one is stored inline. Only keys
+with older revisions have `past`, at 17 bytes each. The garbage collector scans neither a gc=False
+struct nor a bytearray, so it stays fast with millions of keys.
 """
 
 from __future__ import annotations
@@ -33,14 +30,14 @@ _PUT, _TOMBSTONE = b"_", b"t"
 
 
 class KeyIndex(msgspec.Struct, gc=False):
-    """The history of one key. Only put(), tombstone(), compact() and a restore change it.
+    """One key's history. Only put(), tombstone(), compact() and a restore modify it.
 
-    - `main`, `sub`: the newest revision. It is greater than all revisions in `past`.
-    - `created`: main of the put that began the current generation; 0 when the key is deleted.
-    - `version`: the number of puts in the current generation, including compacted ones; 0 when the
+    - `main`, `sub`: the latest revision, above every revision in `past`.
+    - `created`: main of the put that started the current generation; 0 if the key is deleted.
+    - `version`: the number of puts in the current generation, including compacted ones; 0 if the
       key is deleted.
-    - `past`: the older revisions, ascending, as row keys of 17 bytes. A tombstone has `t` instead
-      of `_`. There are never two tombstones in a row.
+    - `past`: the older revisions, ascending, as 17-byte row keys with `t` in place of `_` for a
+      tombstone. Two tombstones are never adjacent.
     """
 
     key: bytes
@@ -51,7 +48,7 @@ class KeyIndex(msgspec.Struct, gc=False):
     past: bytearray | None = None
 
     def put(self, main: int, sub: int) -> None:
-        """Add a revision. If the key is deleted, this begins a new generation."""
+        """Add a revision, starting a new generation if the key is deleted."""
         self._push(main, sub)
         if self.created:
             self.version += 1
@@ -73,8 +70,8 @@ class KeyIndex(msgspec.Struct, gc=False):
         self.sub = sub
 
     def past_with_newest(self) -> bytearray:
-        """Append the newest revision to `past`, and return `past`. The caller must then set or
-        append a newer revision.
+        """Append the latest revision to `past` and return it. The caller must then set or append
+        a newer one.
         """
         newest = _PAST.pack(self.main, _PUT if self.created else _TOMBSTONE, self.sub)
         if self.past is None:
@@ -84,19 +81,16 @@ class KeyIndex(msgspec.Struct, gc=False):
         return self.past
 
     def take_newest(self) -> None:
-        """Move the newest revision from `past` to `main` and `sub`, at the end of a restore (see
-        restore.py).
-        """
+        """Move the last revision in `past` to `main` and `sub`, to finish a restore."""
         assert self.past
         self.main, _, self.sub = _PAST.unpack_from(self.past, len(self.past) - ROW_KEY_BYTES)
         del self.past[-ROW_KEY_BYTES:]
         self.version += len(self.past) // ROW_KEY_BYTES
 
     def at(self, revision: int) -> tuple[int, int] | None:
-        """Return (main, sub) of the change that a read at `revision` sees, or None if the key did
-        not exist then.
+        """Return the (main, sub) visible at `revision`, or None if the key did not exist then.
 
-        If one transaction changed the key several times, the read sees the last change.
+        If a transaction changed the key several times, its last change is visible.
 
         >>> entry = KeyIndex(b"k", 2, 0, 2, 1)
         >>> entry.put(4, 0); entry.tombstone(6, 0)
@@ -112,12 +106,11 @@ class KeyIndex(msgspec.Struct, gc=False):
         return None if dead else found
 
     def compact(self, revision: int) -> list[bytes]:
-        """Remove all revisions that no read at or above `revision` needs. Return their row keys,
-        ascending.
+        """Remove the revisions that no read at or above `revision` needs; return their row keys in
+        ascending order.
 
-        The state at `revision` is kept, and so is a tombstone exactly at `revision`. If
-        `vanishes(revision)` is true, all revisions are removed, and the caller must delete this
-        object from the index.
+        The state at `revision` is kept, as is a tombstone exactly at `revision`. If
+        `vanishes(revision)`, nothing is left and the caller must drop this entry from the index.
         """
         if self.vanishes(revision):
             rows = self._take(self._past_len())
@@ -137,9 +130,7 @@ class KeyIndex(msgspec.Struct, gc=False):
         return not self.created and self.main < revision
 
     def starts_dead_at(self, revision: int) -> bool:
-        """Return whether the oldest revision is a tombstone at `revision`, which
-        compact(revision) had to keep.
-        """
+        """Return whether the oldest revision is a tombstone that compact(revision) had to keep."""
         if self.past:
             oldest, dead = self._past_at(0)
             return dead and oldest.main == revision
@@ -149,7 +140,7 @@ class KeyIndex(msgspec.Struct, gc=False):
         return len(self.past) // ROW_KEY_BYTES if self.past else 0
 
     def _past_at(self, i: int) -> tuple[Revision, bool]:
-        """Return a revision of `past`, and whether it is a tombstone."""
+        """Return the i-th revision in `past` and whether it is a tombstone."""
         assert self.past is not None
         main, mark, sub = _PAST.unpack_from(self.past, i * ROW_KEY_BYTES)
         return Revision(main, sub), mark == _TOMBSTONE
@@ -166,7 +157,7 @@ class KeyIndex(msgspec.Struct, gc=False):
         )
 
     def _take(self, count: int) -> list[bytes]:
-        """Remove the `count` oldest revisions of `past`, and return their row keys."""
+        """Remove the `count` oldest revisions from `past` and return their row keys."""
         rows: list[bytes] = []
         for i in range(count):
             (main, sub), dead = self._past_at(i)
@@ -178,7 +169,6 @@ class KeyIndex(msgspec.Struct, gc=False):
         return rows
 
     def check_invariants(self) -> None:
-        """Assert the rules in the class docstring."""
         assert (self.created == 0) == (self.version == 0), (self.key, self.created, self.version)
         assert self.created <= self.main, (self.key, self.created, self.main)
         flat = [self._past_at(i) for i in range(self._past_len())]

@@ -1,6 +1,4 @@
-"""The data types that the whole package shares: a key with its value, an event, a watch, and the
-options and the result of a range read.
-"""
+"""Data types shared by the package: key-value pairs, events, watches and range reads."""
 
 from __future__ import annotations
 
@@ -13,17 +11,15 @@ import msgspec
 from esker.mvcc.steps import PAIR_BYTES
 
 _EVENT_BYTES = 64
-"""About how many bytes an event takes besides its keys and values: revisions, version, lease,
-and the names of the fields.
-"""
+"""An event's approximate size without keys and values: revisions, version, lease, field names."""
 
 
 class KeyValue(msgspec.Struct, frozen=True, gc=False):
-    """A key with its value at one revision. A `lease` of 0 means that the key has no lease. After a
-    delete only `key` and `mod_revision` are set.
+    """A key and its value at one revision. `lease` is 0 if there is none. For a delete, only `key`
+    and `mod_revision` are set.
 
-    This is a struct with gc=False and not a NamedTuple. Python's garbage collector visits every
-    NamedTuple, and an answer may hold a million pairs.
+    This is a gc=False struct because the garbage collector scans every NamedTuple, and a response
+    can hold a million pairs.
     """
 
     key: bytes
@@ -35,7 +31,7 @@ class KeyValue(msgspec.Struct, frozen=True, gc=False):
 
 
 def bytes_of(kvs: list[KeyValue]) -> int:
-    """Return about how many bytes these pairs take in memory."""
+    """Estimate the memory that these pairs use."""
     return PAIR_BYTES * len(kvs) + sum([len(kv.value) for kv in kvs])
 
 
@@ -45,8 +41,8 @@ class EventType(IntEnum):
 
 
 class Event(NamedTuple):
-    """One change of one key. `prev_kv` is the pair before the change. It is None if the client
-    did not ask for it, or if the key did not exist.
+    """One change to one key. `prev_kv` is the previous pair, or None if it was not requested or
+    the key did not exist.
     """
 
     type: EventType
@@ -55,15 +51,15 @@ class Event(NamedTuple):
 
 
 def event_bytes(event: Event) -> int:
-    """Return about how many bytes an event takes in memory and in an answer."""
+    """Estimate an event's size in memory and in a response."""
     kv, prev = event.kv, event.prev_kv
     size = _EVENT_BYTES + len(kv.key) + len(kv.value)
     return size if prev is None else size + _EVENT_BYTES + len(prev.key) + len(prev.value)
 
 
 class WatchOptions(NamedTuple):
-    """The keys that a client wants to watch, and the events that it wants. The range [key,
-    range_end) has the same meaning as in a range read. An empty key stands for b"\\0".
+    """The keys and event types to watch. [key, range_end) is interpreted as in a range read, and
+    an empty key means b"\\0".
     """
 
     key: bytes
@@ -78,14 +74,12 @@ class WatchOptions(NamedTuple):
 
 
 class Notice:
-    """Events for watchers. All watchers that get the same events share one notice.
+    """A list of events, shared by all watchers that receive exactly these events.
 
-    - `events`: all changes of one or more transactions that these watchers want, in order.
-    - `revision`: the store's revision when the events were collected. It is sent in the header of
-      the response.
-    - `size`: about how many bytes the events take.
-    - `encoded`: the encoded forms of this notice. A codec stores its result here, so that it need
-      not encode the same events again for the next stream.
+    - `events`: the matching changes of one or more whole transactions, in order.
+    - `revision`: the store's revision when they were collected, sent in the response header.
+    - `size`: their approximate size in bytes.
+    - `encoded`: a cache for codecs, so that the events are encoded once for all streams.
     """
 
     __slots__ = ("encoded", "events", "revision", "size")
@@ -98,16 +92,14 @@ class Notice:
 
 
 class WatchMessage(msgspec.Struct, frozen=True, gc=False):
-    """One message of a watch stream: events, an answer to a request, or progress.
+    """One message on a watch stream: events, a response to a request, or progress.
 
-    - `watch_id`: -1 when the response belongs to no watcher. Then it refuses a request, or it
-      reports the progress of the whole stream.
-    - `revision`: the revision for the header; 0 when the watcher was canceled because of a
-      compaction.
-    - `notice`: the events; None in all other messages.
-    - `compact_revision`: set when the watcher was canceled because its history is compacted.
-    - `fragment`: True when the next response continues the events of this one.
-    - `events`: always empty. The codecs encode the events of `notice` once for all streams.
+    - `watch_id`: -1 for a rejected request or for the progress of the whole stream.
+    - `revision`: for the header; 0 if the watcher was canceled by a compaction.
+    - `notice`: the events, or None if there are none.
+    - `compact_revision`: set if the watcher was canceled by a compaction.
+    - `fragment`: the events continue in the next response.
+    - `events`: always empty; the codecs encode `notice` once for all streams.
     """
 
     events: ClassVar[Sequence[Event]] = ()
@@ -137,8 +129,8 @@ class SortTarget(IntEnum):
 
 
 class RangeOptions(msgspec.Struct, frozen=True, gc=False):
-    """The options of a range read. A revision <= 0 means the current revision, a limit <= 0
-    means no limit, and a minimum or maximum of 0 means no bound.
+    """Options for a range read. A revision <= 0 means the current one, a limit <= 0 means no
+    limit, and a minimum or maximum of 0 means unbounded.
     """
 
     revision: int = 0
@@ -154,10 +146,10 @@ class RangeOptions(msgspec.Struct, frozen=True, gc=False):
 
 
 class RangeResult(msgspec.Struct, frozen=True, gc=False):
-    """The result of a range read. `revision` is the store's current revision, also for a read of
-    the past.
+    """The result of a range read.
 
-    `count` is the number of keys in the range, without regard to the limit and the filters.
+    `revision` is the store's current revision, even for a historical read. `count` is the number of
+    keys in the range, ignoring the limit and filters.
     """
 
     kvs: list[KeyValue]

@@ -1,22 +1,19 @@
-"""Overlay: keeps the rows that are written but not stored yet, and lets reads see them.
+"""Buffers rows that have been written but not yet stored, and makes them visible to reads.
 
-A backend stores rows in batches, some time after they were written. A batch is the group of rows
-that are stored together. Until then its rows are in memory:
+A backend stores rows in batches, some time after they are written. Until then they are in memory:
 
     put ──► open batch ── _close_batch() ──► closed batches ── _stored(n) ──► removed from memory
 
-A read looks for a row in the batches first, from the newest to the oldest. If no batch has the row,
-the read takes it from the stored rows.
-
-The value of a deleted row is None in its batch, so that the batch hides the stored row:
+A read checks the batches from newest to oldest, then the stored rows. A deleted row is None in its
+batch, which hides the stored row:
 
     stored          a=1  b=1  c=1
     closed batch         b=2
     open batch                c=None  d=3
     a read sees     a=1  b=2          d=3
 
-Another thread may write a closed batch to the disk while reads use the same dicts. So a closed
-batch never changes.
+Closed batches are immutable, because another thread may be writing one to disk while reads use the
+same dicts.
 """
 
 from __future__ import annotations
@@ -31,7 +28,7 @@ Row = tuple[bytes, bytes]
 
 
 class StoredRows(Protocol):
-    """The rows that are stored already. They show the state after the newest stored batch."""
+    """The stored rows, as of the newest stored batch."""
 
     def get(self, table: str, key: bytes) -> bytes | None: ...
 
@@ -43,20 +40,15 @@ class StoredRows(Protocol):
 
 
 class Batch:
-    """All effects of some entries of the log: the last state of each row that they changed.
+    """The effects of consecutive log entries: the final state of each row that they changed.
 
-    - `tables`: table -> key -> value, or None for a deleted row. Tables without changes are
-      missing.
-    - `revisions`: the keys of the rows that were put into the table KEY, ascending, for binary
-      search. This table has one row for each revision, and the revision is the key of the row.
-    - `ops`, `size`: the number of changes, and the bytes of their keys and values.
-    - `index`, `term`: the last entry whose effects are in the batch. Set when the batch is closed.
-    - `changed`: whether there is something to store: a row, or only a later `index` than that of
-      the previous batch. Set when the batch is closed.
-    - `sync`: the backend must make this batch durable at once, and then call all functions in
-      `done`.
-    - `opened_at`: the time at which the backend first found a change in this batch; None before
-      that.
+    - `tables`: table -> key -> value, or None for a deleted row. Unchanged tables are absent.
+    - `revisions`: the keys put into the KEY table, ascending, for binary search.
+    - `ops`, `size`: the number of changes, and the bytes in their keys and values.
+    - `index`, `term`: the last entry that the batch covers. Set on close.
+    - `changed`: whether there is anything to store, if only a higher `index`. Set on close.
+    - `sync`: the backend must make the batch durable immediately, then call the `done` callbacks.
+    - `opened_at`: when the backend first saw a change in the batch; None until then.
     """
 
     def __init__(self) -> None:
@@ -69,28 +61,26 @@ class Batch:
 
 
 class Overlay:
-    """The base class of every backend. It receives the writes and answers the reads. The derived
-    class decides when a batch is closed, and stores the batch.
+    """The base class of every backend, which buffers writes and serves reads. Subclasses decide
+    when to close a batch, and store it.
 
-    - `_open`: the batch that receives the writes.
-    - `_batches`: all batches that are not stored, oldest first. The last one is `_open`.
+    - `_open`: the batch that receives writes.
+    - `_batches`: all unstored batches, oldest first, ending with `_open`.
     - `_rows`: the stored rows.
-    - `_applied`: (index, term) of the last entry whose effects are all in the batches or stored.
-    - `_closed_applied`: the value that `_applied` had when the last batch was closed.
-    - `_in_entry`: an entry is being written. The open batch may hold only a part of its effects, so
-      the batch must not be closed.
+    - `_applied`: (index, term) of the last fully written entry.
+    - `_closed_applied`: the value of `_applied` when the last batch was closed.
+    - `_in_entry`: an entry is partly written, so the open batch must not be closed.
 
-    Closing or storing a batch never changes the result of a read. For a short time, `_rows` may
-    already have the effects of the oldest batches, because `_stored` is called later. Reads are
-    correct then, too.
+    Closing or storing a batch never changes the result of a read. This also holds in the short
+    window in which `_rows` already contains the oldest batches but `_stored` has not been called.
     """
 
     def __init__(self, rows: StoredRows, applied: tuple[int, int]) -> None:
-        """Start with these stored rows. `applied` is the last entry whose effects they have."""
+        """`applied` is the last entry that `rows` covers."""
         self._replace_rows(rows, applied)
 
     def _replace_rows(self, rows: StoredRows, applied: tuple[int, int]) -> None:
-        """Read from `rows` from now on, and drop all batches."""
+        """Switch to `rows` and drop all batches."""
         self._rows = rows
         self._applied = self._closed_applied = applied
         self._in_entry = False
@@ -137,12 +127,12 @@ class Overlay:
     # From the open batch to the stored rows
 
     def _has_changes(self) -> bool:
-        """Return whether the open batch has something to store: a row, or only a later index."""
+        """Return whether the open batch has anything to store, if only a higher index."""
         return self._open.ops > 0 or self._applied != self._closed_applied
 
     def _close_batch(self) -> Batch:
-        """Close the open batch and begin the next one. Return the closed batch."""
-        assert not self._in_entry, f"a batch must not hold a part of entry {self._applied[0] + 1}"
+        """Close and return the open batch, and start a new one."""
+        assert not self._in_entry, f"a batch must not hold part of entry {self._applied[0] + 1}"
         batch = self._open
         batch.changed = self._has_changes()
         batch.index, batch.term = self._closed_applied = self._applied
@@ -151,9 +141,7 @@ class Overlay:
         return batch
 
     def _stored(self, count: int) -> list[Batch]:
-        """Drop the `count` oldest batches, because the stored rows have their effects now.
-        Return these batches.
-        """
+        """Drop and return the `count` oldest batches, which the stored rows now contain."""
         assert count < len(self._batches), f"{count} of {len(self._batches) - 1} batches are stored"
         stored, self._batches = self._batches[:count], self._batches[count:]
         return stored
@@ -177,18 +165,16 @@ class Overlay:
         return [found.get(key) for key in keys]
 
     def range(self, table: str, start: bytes, end: bytes, limit: int) -> list[Row]:
-        """Return the rows of a range, with the changes of all batches.
+        """Return a range of rows with all batches applied.
 
-        This looks at every changed key of the table. The table KEY has too many of them, so it has
-        its own method.
+        This scans every changed key in the table, which would be too slow for KEY.
         """
         if table == KEY:
             return self._range_revisions(start, end, limit)
         changes: dict[bytes, bytes | None] = {}
         for rows in self._changes(table):
             changes.update((key, rows[key]) for key in rows if start <= key < end)
-        # Each deleted row may hide a stored row. Read that many rows more, so that enough rows are
-        # left for the limit.
+        # Each delete may hide a stored row, so read that many extra rows to still fill the limit.
         hidden = sum(value is None for value in changes.values())
         found = self._rows.range(table, start, end, limit and limit + hidden)
         if not changes:
@@ -198,11 +184,9 @@ class Overlay:
         return present[:limit] if limit else present
 
     def _range_revisions(self, start: bytes, end: bytes, limit: int) -> list[Row]:
-        """Return a range of the table KEY, in a time that depends only on the number of rows
-        returned.
+        """Return a range of the KEY table in time proportional to the result.
 
-        The keys of this table are revisions, and each new revision is greater than all earlier
-        revisions. So the stored rows come first, and then the rows of each batch.
+        Revisions only increase, so the stored rows come first, followed by each batch in turn.
         """
         changes = self._changes(KEY)
         found: list[Row] = []
@@ -211,8 +195,8 @@ class Overlay:
                 found += [row for row in stored if not _is_deleted(row[0], changes)]
             else:
                 found += stored
-            # The oldest batches may be stored already. Continue after the last row that was found,
-            # so that no row is returned twice.
+            # The oldest batches may already be stored. Resume after the last row found, so that
+            # none is returned twice.
             start = stored[-1][0] + b"\x00"
             if not limit or len(found) == limit:
                 break
@@ -227,11 +211,10 @@ class Overlay:
         return found
 
     def _changes(self, table: str) -> list[dict[bytes, bytes | None]]:
-        """Return the changes of each batch to the table, oldest first."""
+        """Return each batch's changes to the table, oldest first."""
         return [rows for batch in self._batches if (rows := batch.tables.get(table))]
 
     def check_invariants(self) -> None:
-        """Assert the rules in the docstrings of the classes."""
         assert self._batches[-1] is self._open, "the open batch is not the last one"
         indexes = [batch.index for batch in self._batches[:-1]] + [self._applied[0]]
         assert indexes == sorted(indexes), f"batches out of order: {indexes}"
@@ -244,7 +227,7 @@ class Overlay:
 
 
 def _is_deleted(key: bytes, changes: list[dict[bytes, bytes | None]]) -> bool:
-    """Return whether any batch deletes this row of KEY. The order of the batches does not matter,
-    because a deleted revision is never written again.
+    """Return whether any batch deletes this KEY row. Batch order is irrelevant, because a deleted
+    revision is never rewritten.
     """
     return any(key in rows and rows[key] is None for rows in changes)

@@ -1,13 +1,12 @@
-"""The format of the values in the table KEY. Each row of this table records one change of one key.
+"""The format of values in the KEY table, where each row records one change to one key.
 
-The key of the row is the revision, and the user's key is in the value. It cannot be the key of the
-row, because LMDB limits the length of its keys.
+The row key is the revision. The user's key goes in the value, because LMDB limits key length.
 
     put        format 1 | create_revision 8 | version 8 | lease 8 | key length 4 | key | value
     tombstone  key
 
-The numbers are big endian and signed. A tombstone records a delete. When a member starts, it builds
-the index again from these rows, and for that it reads only the numbers and the key.
+Integers are signed and big-endian. Rebuilding the index at startup reads only the header and the
+key.
 """
 
 from __future__ import annotations
@@ -24,9 +23,7 @@ FORMAT = 1
 _HEAD = struct.Struct(">BqqqI")
 HEAD_BYTES = _HEAD.size
 unpack_summary = struct.Struct(">9xqqI").unpack_from
-"""Return (version, lease, key length) of a put, without any check. The rebuild of the index uses
-this, because a call of `decode_head` for each row would take too long.
-"""
+"""Return a put's (version, lease, key length) unchecked. `decode_head` is too slow for restore."""
 
 
 def encode_put(create_revision: int, version: int, lease: int, key: bytes, value: bytes) -> bytes:
@@ -61,9 +58,9 @@ def decode_put(mod_revision: int, row: bytes) -> KeyValue:
 def decode_puts(
     revisions: Sequence[tuple[int, int]], rows: Sequence[bytes | None]
 ) -> list[KeyValue]:
-    """Return the pairs of many puts. `rows` has the row of each revision, or None if it is missing.
+    """Decode many puts. `rows` holds each revision's row, or None if it is missing.
 
-    A range read of 100 keys spends most of its time here, so this loop calls no function of ours.
+    This loop dominates a range read of 100 keys, so the decoding is inlined.
     """
     kvs = []
     unpack = _HEAD.unpack_from
@@ -91,12 +88,12 @@ def _head(row: bytes) -> tuple[int, int, int, int]:
 
 
 def _not_a_put(row: bytes) -> CorruptionError:
-    return CorruptionError(f"not the row of a put: {len(row)} bytes, {row[:32].hex()}")
+    return CorruptionError(f"invalid put record: {len(row)} bytes, {row[:32].hex()}")
 
 
 def as_protobuf(key: bytes, row: bytes) -> bytes:
-    """Return a row of the table KEY as etcd stores it: the message `mvccpb.KeyValue`. Raises
-    CorruptionError if the row is damaged.
+    """Encode a KEY row as etcd stores it, as an `mvccpb.KeyValue`. Raises CorruptionError if the
+    row is corrupt.
 
     >>> from esker.mvcc.revision import row_key
     >>> as_protobuf(row_key(3, 0), encode_put(2, 1, 0, b"k", b"v")).hex(" ")
@@ -129,7 +126,7 @@ def _varint(number: int) -> bytes:
 
 
 def decode_event(key: bytes, row: bytes) -> Event:
-    """Return the change that a row of the table KEY records. `prev_kv` stays None.
+    """Decode a KEY row into an event, without `prev_kv`.
 
     >>> from esker.mvcc.revision import tombstone_key
     >>> decode_event(tombstone_key(4, 0), b"key").type

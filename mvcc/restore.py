@@ -1,11 +1,10 @@
-"""IndexRestore: builds the index from the stored rows, because the index exists only in memory.
+"""Rebuilds the in-memory index from the stored rows.
 
-Each start reads all rows of the table KEY once, in the order of revisions. With many revisions this
-is the longest part of a start. So the loop over the rows must be fast.
+Startup reads the whole KEY table in revision order. With a long history this dominates startup
+time, so the row loop must be fast.
 
-Most rows add a version to a key that exists. For such a row, the loop only appends the revision to
-`past`, the list of revisions in the key's entry of the index (`key_index.py`). It does not change
-the newest revision and the version in this entry. The method `finish` corrects them at the end:
+Most rows add a version to an existing key. For those, the loop only appends the revision to the
+entry's `past` (see `key_index.py`) and leaves its latest revision and version for `finish` to fix:
 
     rows                     while rows are read                    after `finish`
     2 put, 4 put, 8 put      newest 2, version 1, past {2 4 8}      newest 8, version 3, past {2 4}
@@ -25,17 +24,14 @@ from esker.mvcc.revision import ROW_KEY_BYTES, decode_row_key, is_tombstone
 from esker.mvcc.tree_index import TreeIndex
 
 FINISH_KEYS = 5000
-"""The number of keys in one step of `finish`, which takes about 5 ms. A member that installs a
-snapshot still answers requests between the steps.
-"""
+"""Keys per step of `finish` (about 5 ms), so that a member installing a snapshot keeps serving."""
 
 
 class IndexRestore:
-    """An index that is being built, and the leases of its keys.
+    """An index under construction, and the leases of its keys.
 
-    A generation is one life of a key, from its creation to its delete. If a key was deleted and
-    created again, its entry in the index has only the current generation until `finish`. `_earlier`
-    has the revisions of its earlier generations.
+    Until `finish`, the entry of a key that was deleted and recreated holds only the current
+    generation; the revisions of earlier ones are in `_earlier`.
     """
 
     def __init__(self) -> None:
@@ -44,7 +40,7 @@ class IndexRestore:
         self._earlier: dict[bytes, bytearray] = {}
 
     def add(self, rows: Sequence[Row]) -> None:
-        """Add the next rows. Raises CorruptionError if a row cannot follow the rows before it."""
+        """Add the next rows. Raises CorruptionError if one contradicts the rows before it."""
         entries, leases, head_bytes = self.index.entries, self.leases, HEAD_BYTES
         row_keys: list[bytes] = []
         changed: list[KeyIndex] = []
@@ -66,17 +62,18 @@ class IndexRestore:
                         elif leases:
                             leases.pop(key, None)
                         continue
-                entry = self._begin_or_end_life(row_key, row)
+                entry = self._add_generation_boundary(row_key, row)
                 if not entry.created:
                     row_keys.append(row_key[:ROW_KEY_BYTES])
                     changed.append(entry)
         except struct.error as error:
-            raise CorruptionError(f"row {row_key.hex()} is no put: {error}") from error
+            raise CorruptionError(f"row {row_key.hex()} is not a put: {error}") from error
         self.index.journal.note_rows(row_keys, changed)
 
-    def _begin_or_end_life(self, row_key: bytes, row: bytes) -> KeyIndex:
-        """Add a row that begins or ends a generation, or the first row that a compaction has
-        left of a key. Return the entry of the key.
+    def _add_generation_boundary(self, row_key: bytes, row: bytes) -> KeyIndex:
+        """Add a row that starts or ends a generation, or a key's first row after a compaction.
+
+        Return the key's entry.
         """
         main, sub = decode_row_key(row_key)
         dead = is_tombstone(row_key)
@@ -89,7 +86,7 @@ class IndexRestore:
         if entry is None:
             entry = self.index.entries[key] = KeyIndex(key, main, sub, created, version)
             return entry
-        self._finish_life(entry)
+        self._finish_entry(entry)
         follows = entry.created if dead else not entry.created and (created, version) == (main, 1)
         if not follows or (main, sub) <= (entry.main, entry.sub):
             raise CorruptionError(f"row {main}.{sub} of {key!r} does not continue its history")
@@ -101,10 +98,8 @@ class IndexRestore:
             self._earlier[key], entry.past = entry.past, None
         return entry
 
-    def _finish_life(self, entry: KeyIndex) -> None:
-        """Correct the entry of a key: its newest revision, its version and its earlier
-        generations.
-        """
+    def _finish_entry(self, entry: KeyIndex) -> None:
+        """Fix up an entry's latest revision and version, and prepend its earlier generations."""
         if entry.created and entry.past:
             entry.take_newest()
         earlier = self._earlier.pop(entry.key, None) if self._earlier else None
@@ -112,17 +107,17 @@ class IndexRestore:
             entry.past = earlier + (entry.past or b"")
 
     def finish(self) -> Iterator[None]:
-        """Correct all entries and sort their keys, in steps."""
+        """Fix up all entries and sort their keys, in steps."""
         index = self.index
         live: list[bytes] = []
         gone: list[bytes] = []
         entries = iter(index.entries.values())
         while part := list(islice(entries, FINISH_KEYS)):
             for entry in part:
-                self._finish_life(entry)
+                self._finish_entry(entry)
                 (live if entry.created else gone).append(entry.key)
             index.modified = max(index.modified, *(entry.main for entry in part))
-            # The keys of earlier steps are sorted already, so this is fast.
+            # Fast, because the keys from earlier steps are already sorted.
             live.sort()
             gone.sort()
             yield

@@ -1,11 +1,11 @@
-"""Revision: the number of a change, and the row key that is made from it.
+"""Revisions, and their encoding as row keys.
 
-`main` is the number of the transaction, and `sub` is the number of the change in it:
+`main` numbers the transaction and `sub` the change within it:
 
-main  8 bytes   '_'   sub  8 bytes   ['t']        big endian, so rows are sorted by revision
+    main  8 bytes   '_'   sub  8 bytes   ['t']        big-endian, so rows sort by revision
 
-00 00 00 00 00 00 00 05  5f  00 00 00 00 00 00 00 00       the first change of transaction 5
-00 00 00 00 00 00 00 05  5f  00 00 00 00 00 00 00 01  74   its second change, a delete (tombstone)
+    00 00 00 00 00 00 00 05  5f  00 00 00 00 00 00 00 00       the first change of transaction 5
+    00 00 00 00 00 00 00 05  5f  00 00 00 00 00 00 00 01  74   its second change, a tombstone
 """
 
 from __future__ import annotations
@@ -24,8 +24,7 @@ _MAIN = struct.Struct(">q")
 
 
 class Revision(NamedTuple):
-    """The `sub`-th change (from 0) of the `main`-th transaction. Revisions are ordered by main,
-    then by sub.
+    """Change number `sub` (from 0) of transaction `main`. Ordered by main, then sub.
 
     >>> Revision(5, 0) < Revision(5, 1) < Revision(6, 0)
     True
@@ -36,7 +35,7 @@ class Revision(NamedTuple):
 
 
 def row_key(main: int, sub: int) -> bytes:
-    """Return the key of a put's row: 17 bytes.
+    """Return the 17-byte row key of a put.
 
     >>> row_key(5, 1).hex()
     '00000000000000055f0000000000000001'
@@ -45,13 +44,13 @@ def row_key(main: int, sub: int) -> bytes:
 
 
 def row_keys(revisions: Iterable[tuple[int, int]]) -> list[bytes]:
-    """Return `row_key` of each revision."""
+    """Return the `row_key` of each revision."""
     pack = _ROW_KEY.pack
     return [pack(main, b"_", sub) for main, sub in revisions]
 
 
 def tombstone_key(main: int, sub: int) -> bytes:
-    """Return the key of a delete's row: 18 bytes.
+    """Return the 18-byte row key of a delete.
 
     >>> is_tombstone(tombstone_key(5, 1)), is_tombstone(row_key(5, 1))
     (True, False)
@@ -60,13 +59,12 @@ def tombstone_key(main: int, sub: int) -> bytes:
 
 
 def is_tombstone(key: bytes) -> bool:
-    """Return whether a row key belongs to a tombstone. `decode_row_key` must accept the key."""
+    """Return whether a valid row key is a tombstone's."""
     return len(key) != ROW_KEY_BYTES
 
 
 def decode_row_key(key: bytes) -> Revision:
-    """Return the revision in the key of a row. Raises CorruptionError if the bytes are not such a
-    key.
+    """Decode a row key. Raises CorruptionError if it is invalid.
 
     >>> decode_row_key(tombstone_key(5, 1))
     Revision(main=5, sub=1)
@@ -77,12 +75,11 @@ def decode_row_key(key: bytes) -> Revision:
         main, mark, sub = _ROW_KEY.unpack_from(key)
         if mark == b"_" and main >= 0 and sub >= 0:
             return Revision(main, sub)
-    raise CorruptionError(f"not the key of a revision: {key.hex()}")
+    raise CorruptionError(f"invalid row key: {key.hex()}")
 
 
 def first_row_key(main: int) -> bytes:
-    """Return the lower bound for a scan from revision `main` on. It is greater than all row keys of
-    earlier revisions, and not greater than any row key of `main`.
+    """Return a scan bound that sorts after all earlier revisions and before every row of `main`.
 
     >>> row_key(4, 9) < first_row_key(5) < row_key(5, 0)
     True

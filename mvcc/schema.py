@@ -1,17 +1,11 @@
-"""The keys and the number format of this package's rows in the table META.
-
-A compaction deletes old revisions. After a restart, these rows tell the store whether a compaction
-is unfinished.
-"""
+"""This package's rows in the META table. After a restart they reveal an unfinished compaction."""
 
 from __future__ import annotations
 
 import struct
 
 SCHEDULED_COMPACTED_REV = b"scheduledCompactedRev"
-"""The revision of the last accepted compaction. The rows that it must delete may still be
-stored.
-"""
+"""The revision of the last accepted compaction, whose dead rows may still be stored."""
 FINISHED_COMPACTED_REV = b"finishedCompactedRev"
 """The revision of the last compaction that has deleted all its rows."""
 

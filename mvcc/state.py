@@ -1,7 +1,6 @@
-"""StoreState: the data of one store.
+"""The state of a store.
 
-Transactions and compactions both work on these data. They are in their own class, so that neither
-has to import the store.
+It is separate from `Store` so that transactions and compactions need not import the store.
 """
 
 from __future__ import annotations
@@ -22,17 +21,14 @@ FIRST_REV = 1
 """The revision of an empty store. Its first write gets revision 2."""
 NEVER_COMPACTED = -1
 FIRST_ROWS = 10
-"""The number of rows in the first read of a range, when the size of the rows is not known yet.
-Each row may have 1.5 MiB.
-"""
+"""Rows in the first read of a range, before their size is known. A row can be 1.5 MiB."""
 COMPACTION_HASHES_MAX = 10
 
 
 class Counts:
-    """The number of operations on a store since the member started, for its metrics.
+    """Operation counters for metrics, incremented by the code that executes requests.
 
-    `put_bytes` is the size of all keys and values that were put. The code that executes the
-    requests increases these numbers.
+    `put_bytes` is the total size of the keys and values written.
     """
 
     __slots__ = ("deletes", "put_bytes", "puts", "ranges", "txns")
@@ -42,21 +38,19 @@ class Counts:
 
 
 class StoreState:
-    """The index, the rows that it refers to, and the revisions that may be read.
+    """The index, the rows that it points to, and the range of readable revisions.
 
-    - `current_rev`: main of the newest finished transaction. It never decreases, not even after a
-      crash.
-    - `compact_rev`: reads below this revision are refused. It changes when a compaction is
-      accepted. -1: there was none yet.
+    - `current_rev`: main of the last finished transaction. It never decreases, even after a crash.
+    - `compact_rev`: reads below it are rejected. Set when a compaction is accepted; initially -1.
     - `finished_compact_rev` <= compact_rev: the last compaction that has deleted all its rows.
-    - `leases`: key -> lease, for every key that has a lease.
-    - `compaction_hashes`: for the most recent compactions, the hash that their revision had just
-      before. They are kept in memory only, as in etcd.
+    - `leases`: key -> lease, for every key that has one.
+    - `compaction_hashes`: the hashes taken just before the most recent compactions. In memory only,
+      as in etcd.
 
-    While a write transaction is open, the index and the rows already hold its changes, with the
-    revision `current_rev` + 1. A read at `current_rev` does not see them.
+    While a write transaction is open, the index and rows already hold its changes at revision
+    `current_rev` + 1, where a read at `current_rev` does not see them.
 
-    `hit` is called with a name at the points where a test may want to stop the process.
+    `hit` is the failpoint hook.
     """
 
     def __init__(self, backend: Backend, hit: Callable[[str], None] = lambda name: None) -> None:
@@ -71,7 +65,7 @@ class StoreState:
         self.compaction_hashes: deque[HashKV] = deque(maxlen=COMPACTION_HASHES_MAX)
 
     def read(self, revision: tuple[int, int]) -> KeyValue:
-        """Return the pair that was put at a revision. The revision must come from the index."""
+        """Return the pair written at a revision, which must come from the index."""
         main, sub = revision
         row = self.backend.get(KEY, row_key(main, sub))
         if row is None:
@@ -79,13 +73,11 @@ class StoreState:
         return decode_put(main, row)
 
     def read_many(self, revisions: Sequence[tuple[int, int]]) -> list[KeyValue]:
-        """Return the pairs that were put at these revisions, in this order."""
+        """Return the pairs written at these revisions, in the same order."""
         return decode_puts(revisions, self.backend.get_many(KEY, row_keys(revisions)))
 
     def read_parts(self, revisions: Sequence[tuple[int, int]]) -> Iterator[list[KeyValue]]:
-        """Do the same as read_many, but yield the pairs in parts. Each part takes about one
-        slice of memory.
-        """
+        """Like `read_many`, but yield the pairs in chunks of about one slice."""
         start, count = 0, min(FIRST_ROWS, steps.keys_in_slice())
         while start < len(revisions):
             part = self.read_many(revisions[start : start + count])

@@ -1,9 +1,9 @@
-"""Long work in steps, so that one large request does not stop the event loop.
+"""Runs long operations in steps, so that one large request cannot stall the event loop.
 
-A request may concern a million keys. Meanwhile the member must still send heartbeats and answer
-other clients. So every function of this package that may take long is a generator. At each `yield`
-it reports how much work it has done since the last `yield`. The caller then decides whether to
-continue at once or to let the loop do something else first:
+A request can touch a million keys, and the member must keep sending heartbeats and serving other
+clients meanwhile. So every potentially slow function in this package is a generator that yields the
+amount of work done since its last `yield`. The caller decides whether to continue immediately or
+return to the loop first:
 
     def count(parts) -> Steps[int]:          work = LongWork(count(parts))
         total = 0                            while not work.do_slice():
@@ -12,8 +12,8 @@ continue at once or to let the loop do something else first:
             yield Work(PAIR_BYTES * len(part))
         return total                         finish(count(parts))    # the same, all at once
 
-Work is measured in bytes of memory that were read, written or looked at. This amount depends only
-on the request and the data, so a test always gets the same slices. With a clock they would differ.
+Work is measured in bytes read, written or scanned. Unlike elapsed time, that depends only on the
+request and the data, so slicing is deterministic.
 """
 
 from __future__ import annotations
@@ -26,41 +26,34 @@ import msgspec
 T = TypeVar("T")
 
 SLICE_BYTES = 1 << 18
-"""The amount of work in one turn of the loop, called a slice.
+"""The amount of work per loop iteration, called a slice.
 
-It is about 1000 keys with small values, which take 2 to 5 ms, or a few large values, which take
-less. An election timeout is 1000 ms. So a leader can serve many such requests at the same time and
-still send its heartbeats.
+That is about 1000 small keys (2 to 5 ms) or a few large values (less). With a 1000 ms election
+timeout, a leader can serve many such requests concurrently and still send its heartbeats.
 """
 
 PAIR_BYTES = 256
-"""The cost of a key without its value: the objects that hold the key, and the bytes of a short
-key.
-"""
+"""The cost of a pair excluding its value: the Python objects and a short key."""
 
 
 class Work(msgspec.Struct, frozen=True, gc=False):
-    """The work since the last step, in bytes. `kept` is the part that stays in memory, because
-    it belongs to the result.
-    """
+    """Bytes of work since the last step. `kept` is the part retained in memory for the result."""
 
     done: int
     kept: int = 0
 
 
 Steps = Generator[Work, None, T]
-"""Long work: a generator that yields after each step and returns its result at the end."""
+"""A long operation: a generator that yields after each step and returns its result."""
 
 
 def keys_in_slice() -> int:
-    """Return how many keys a function may handle between two steps if it does not read their
-    values.
-    """
+    """Return how many keys fit into one step if their values are not read."""
     return SLICE_BYTES // PAIR_BYTES or 1
 
 
 def finish(steps: Steps[T]) -> T:
-    """Do all the work at once, and return its result."""
+    """Run all steps without pausing and return the result."""
     try:
         while True:
             next(steps)
@@ -70,10 +63,10 @@ def finish(steps: Steps[T]) -> T:
 
 
 class LongWork(Generic[T]):
-    """Long work that the caller does slice by slice.
+    """A long operation that the caller drives one slice at a time.
 
-    - `result`: None until `do_slice` has returned True.
-    - `kept`: the bytes that the finished part of the result takes in memory.
+    - `result`: None until `do_slice` returns True.
+    - `kept`: bytes held in memory by the partial result.
     """
 
     __slots__ = ("_steps", "kept", "result")
@@ -84,8 +77,9 @@ class LongWork(Generic[T]):
         self.result: T | None = None
 
     def do_slice(self) -> bool:
-        """Do SLICE_BYTES of the work or slightly more. Return True when all the work is done.
-        Errors of the work are raised here.
+        """Do SLICE_BYTES of work or slightly more, and return True when finished.
+
+        The operation's exceptions propagate.
         """
         done = 0
         try:

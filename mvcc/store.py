@@ -1,7 +1,6 @@
-"""Store: the versioned key-value store of one member.
+"""The MVCC store: reads, writes, compaction, hashing and restore.
 
-It offers reads, writes, compaction, a hash and a restore. The index is in memory, and the rows are
-in the backend (see backend.py). A compaction deletes old revisions.
+The index is in memory and the rows are in the backend (see backend.py).
 """
 
 from __future__ import annotations
@@ -27,16 +26,15 @@ from esker.mvcc.state import FIRST_REV, NEVER_COMPACTED, StoreState
 from esker.mvcc.txn import DEFAULT_OPTIONS, ReadTxn, WriteTxn
 
 RESTORE_ROWS = 1000
-"""The number of rows in one step of restore(), which takes about 2 ms. A member that installs a
-snapshot still answers requests between the steps.
-"""
+"""Rows per step of restore() (about 2 ms), so that a member installing a snapshot keeps serving."""
 _ROWS_END = b"\xff"
 
 
 class StoreStatus(NamedTuple):
-    """The revisions and sizes of a store, for metrics. `journal` is the length of the list of
-    old revisions that a compaction can delete. A compaction at the current revision needs about
-    one step for each of them.
+    """A store's revisions and sizes, for metrics.
+
+    `journal` is the number of compactable revisions, which determines the cost of compacting at the
+    current revision.
     """
 
     current_rev: int
@@ -47,10 +45,7 @@ class StoreStatus(NamedTuple):
 
 
 class Store(StoreState):
-    """The store itself. Make all calls on one thread. StoreState has the data and explains them.
-
-    `hit` is called with a name at the points where a test may want to stop the process.
-    """
+    """The store. Not thread-safe. StoreState documents the fields."""
 
     def __init__(self, backend: Backend, hit: Callable[[str], None] = lambda name: None) -> None:
         super().__init__(backend, hit)
@@ -62,14 +57,12 @@ class Store(StoreState):
     def range(
         self, key: bytes, range_end: bytes = b"", options: RangeOptions = DEFAULT_OPTIONS
     ) -> RangeResult:
-        """Read the keys in [key, range_end) at a revision. Raises Compacted or FutureRevision if
-        that revision cannot be read.
+        """Read [key, range_end) at a revision. Raises Compacted or FutureRevision.
 
-        A `range_end` of b"" means only the key itself, and b"\\0" means all keys from `key` on. If
-        `range_end` is not above `key`, the range is empty. The filters apply first, then the sort
-        order, then the limit. A sort target without a sort order means ascending. In this case the
-        limit applies before the sort: only the first limit + 1 keys, in the order of the keys, are
-        read and then sorted.
+        A `range_end` of b"" selects only `key`, and b"\\0" every key from `key` on. Any other
+        `range_end` <= `key` gives an empty range. Filters apply first, then the sort, then the
+        limit. A sort target without a sort order sorts ascending, but only the first limit + 1
+        keys in key order are read and sorted.
 
         >>> from tests.memory_backend import MemoryBackend
         >>> store = Store(MemoryBackend())
@@ -86,19 +79,15 @@ class Store(StoreState):
         return ReadTxn(self, self.current_rev)
 
     def check_revision(self, revision: int) -> int:
-        """Return the revision at which a client's read of `revision` takes place. A number <= 0
-        means the current revision.
-
-        Raises Compacted or FutureRevision if that revision cannot be read.
-        """
+        """Resolve a requested revision (<= 0: current). Raises Compacted or FutureRevision."""
         return self.view().check_revision(revision)
 
     def with_previous(self, event: Event) -> Event:
-        """Return the event together with the pair that the key had before the change.
+        """Return the event with `prev_kv` filled in.
 
-        The event stays without that pair if the key did not exist, or if the earlier revision is
-        compacted. The row of a compacted revision may still be stored. But members delete rows at
-        different times, and all members must give the same answer.
+        It stays empty if the key did not exist or the previous revision is compacted. A compacted
+        row may still be stored, but members delete rows at different times and must all return the
+        same result.
         """
         kv = event.kv
         entry = self.index.entries.get(kv.key)
@@ -108,11 +97,10 @@ class Store(StoreState):
         return event if before is None else event._replace(prev_kv=self.read(before))
 
     def read_events(self, row: bytes, limit: int) -> tuple[list[Event], bytes]:
-        """Return the next changes of all keys in order, at most `limit` (0: all), and the start for
-        the next call. `row` is a start from an earlier call, or `first_row_key` of a revision.
+        """Return up to `limit` (0: all) events starting at `row`, and the cursor for the next call.
 
-        Because of the limit, the last transaction may be incomplete. Below `compact_rev` some
-        changes are missing, so the caller must check its start.
+        `row` is an earlier cursor or a `first_row_key`. The limit may cut the last transaction
+        short. The history below `compact_rev` has gaps, so the caller must validate its start.
         """
         rows = self.backend.range(KEY, row, first_row_key(self.current_rev + 1), limit)
         events = [decode_event(key, value) for key, value in rows]
@@ -131,7 +119,7 @@ class Store(StoreState):
     # Writing
 
     def write(self) -> WriteTxn:
-        """Begin the next write transaction. The one before must have ended.
+        """Begin a write transaction. The previous one must have ended.
 
         >>> from tests.memory_backend import MemoryBackend
         >>> store = Store(MemoryBackend())
@@ -145,8 +133,8 @@ class Store(StoreState):
         return self._writing
 
     def _end_write(self, txn: WriteTxn) -> None:
-        """Make the revision of the transaction the current one, and call the observer."""
-        assert self._writing is txn, "the txn has ended already"
+        """Advance the current revision and notify the observer."""
+        assert self._writing is txn, "the txn has already ended"
         self._writing = None
         changed = txn.revision != self.current_rev
         self.current_rev = txn.revision
@@ -154,21 +142,22 @@ class Store(StoreState):
             self._observer(txn)
 
     def observe(self, write_ended: Callable[[WriteTxn], None]) -> None:
-        """Call `write_ended` at the end of each later transaction that changes something. Its
-        revision is the current one by then. A store has only one observer.
+        """Set the store's only observer. It is called after each transaction that changes
+        something, once that revision is current.
         """
         self._observer = write_ended
 
     # Compaction
 
     def compact(self, revision: int, *, hashed: bool = False) -> Compaction:
-        """Accept a compaction, and refuse reads below `revision` from now on. Return the job that
-        deletes the rows. With `hashed`, the job first reads all rows up to `revision` and adds
-        their hash to `compaction_hashes`.
+        """Accept a compaction, rejecting reads below `revision` from now on, and return the job
+        that deletes the rows.
+
+        With `hashed`, the job first hashes the rows up to `revision` into `compaction_hashes`. The
+        caller must commit the backend before the job's first step.
 
         Raises Compacted if `revision` is not above the last compaction, and FutureRevision if it is
-        above the current revision. The caller must commit the backend before the first step of the
-        job.
+        above the current revision.
         """
         if revision <= self.compact_rev:
             raise Compacted(revision, self.compact_rev)
@@ -189,13 +178,13 @@ class Store(StoreState):
     # Comparing replicas
 
     def hash_kv(self, snapshot: ReadSnapshot, revision: int = 0) -> Iterator[HashKV | None]:
-        """Compute the hash of the history up to `revision` (0: the current one). Take the snapshot
-        when it has the effects of all entries that are applied then. Later writes do no harm, but
-        apply no compaction between the snapshot and this call.
+        """Hash the history up to `revision` (0: the current one).
 
-        The call itself raises Compacted or FutureRevision if the revision cannot be read. The
-        returned generator yields None after each slice and the result at the end. It may run in any
-        thread.
+        The snapshot must cover every entry applied when it was taken. Later writes are harmless,
+        but no compaction may be applied between taking it and this call.
+
+        Raises Compacted or FutureRevision immediately. The returned generator, which may run in any
+        thread, yields None after each slice and finally the result.
         """
         at = self.check_revision(revision)
         compacted, current = self.compact_rev, self.current_rev
@@ -208,11 +197,10 @@ class Store(StoreState):
     # Restoring
 
     def restore(self) -> Iterator[None]:
-        """Build the index of a new store from the rows of its backend, in steps. Raises
-        CorruptionError if the rows contradict each other.
+        """Build a new store's index from its backend, in steps. Raises CorruptionError if the rows
+        are inconsistent.
 
-        Until the last step the store looks empty. Afterwards `pending_compaction` returns an
-        unfinished compaction, if there is one.
+        The store looks empty until the last step. Afterwards, check `pending_compaction`.
         """
         restore = IndexRestore()
         start = b"\x00"
@@ -224,20 +212,18 @@ class Store(StoreState):
         scheduled = _meta(self.backend, SCHEDULED_COMPACTED_REV)
         finished = _meta(self.backend, FINISHED_COMPACTED_REV)
         self.index, self.leases = restore.index, restore.leases
-        # The revision of the newest row is not enough. If that row was a tombstone, a compaction
-        # may have deleted it. Then the current revision would decrease, and the next transaction
-        # would get a revision that was used before.
+        # The newest row is not enough: if it was a tombstone, a compaction may have deleted it. The
+        # revision would then go backwards, and the next transaction would reuse one.
         self.current_rev = max(FIRST_REV, self.index.modified, scheduled, finished)
         self.compact_rev = max(scheduled, finished)
         self.finished_compact_rev = finished
 
     def dismantle(self) -> Iterator[None]:
-        """Free the memory of a store in steps, after another store has replaced it."""
+        """Free a replaced store's memory, in steps."""
         assert self._writing is None, "a write txn is open"
         return self.index.dismantle(RESTORE_ROWS)
 
     def check_invariants(self) -> None:
-        """Assert the rules in the docstring of StoreState."""
         assert self.finished_compact_rev <= self.compact_rev <= self.current_rev
         assert self._writing is not None or self.index.modified <= self.current_rev
         assert all(lease and self.index.get(key) for key, lease in self.leases.items())

@@ -1,11 +1,10 @@
-"""TreeIndex: finds the revisions of every key in memory, and the rows that the next compaction
-deletes.
+"""The in-memory index of every key's revisions, and of the rows that compaction can delete.
 
-Existing and deleted keys are in two lists, so that a read of the current state does not have to
-skip deleted keys. There may be many of them, for example if a client uses the store as a queue.
+Live and deleted keys are in separate lists, so that a current read never has to skip deleted keys.
+There can be many of those, for example when a client uses the store as a queue.
 
-The journal lists the keys that have rows to delete. So the time of a compaction depends on the
-number of these rows, and not on the number of all keys.
+The journal lists the keys with deletable rows, so the cost of a compaction depends on the number of
+those rows and not on the total number of keys.
 """
 
 from __future__ import annotations
@@ -24,16 +23,15 @@ from esker.mvcc.revision import ROW_KEY_BYTES
 _INT64 = struct.Struct(">q")
 _WIDTH = _INT64.size
 
-_ENDLESS = b"\x00"
+_UNBOUNDED = b"\x00"
 _REVISION_MAX = 2**63 - 1
 
 
 class Span:
-    """The half-open range of keys [start, end) that a request names. If `end` is None, the range
-    has no upper bound.
+    """A half-open key range [start, end). `end` is None if it is unbounded.
 
-    A `range_end` of b"" means only the key itself, and b"\\0" means all keys from `key` on. If
-    `range_end` is not above `key`, the range is empty.
+    A `range_end` of b"" selects only `key`, and b"\\0" every key from `key` on. Any other
+    `range_end` <= `key` gives an empty range.
 
     >>> Span(b"a", b"").single, Span(b"a", b"\\0").end, Span(b"b", b"a").empty
     (True, None, True)
@@ -44,29 +42,28 @@ class Span:
     def __init__(self, key: bytes, range_end: bytes) -> None:
         self.start = key
         self.single = not range_end
-        self.end = key + b"\x00" if not range_end else None if range_end == _ENDLESS else range_end
+        self.end = (
+            key + b"\x00" if not range_end else None if range_end == _UNBOUNDED else range_end
+        )
         self.empty = self.end is not None and self.end <= key
 
     def after(self, key: bytes) -> Span | None:
-        """Return the part of the range after `key`, or None if that part is empty. The range
-        must not be a single key.
-        """
-        rest = Span(key + b"\x00", _ENDLESS if self.end is None else self.end)
+        """Return the rest of a multi-key range after `key`, or None if it is empty."""
+        rest = Span(key + b"\x00", _UNBOUNDED if self.end is None else self.end)
         return None if rest.empty else rest
 
 
 class Journal:
-    """The keys with revisions that a compaction can delete, in the order of revisions.
+    """The keys with compactable revisions, in revision order.
 
-    Each overwrite and each delete of a key adds a pair (main, entry). The entry is the KeyIndex of
-    the key. When a compaction processes such a pair, this is called a visit:
+    Every overwrite or delete appends (main, KeyIndex). Processing such a pair is called a visit:
 
-    - A compaction at `main` or later deletes the revision before this change.
-    - If the change is a delete, only a compaction at `main` + 1 or later deletes its tombstone. So
-      a compaction exactly at `main` keeps the visit in `_kept` for the next compaction.
+    - A compaction at or above `main` deletes the revision that this change superseded.
+    - A tombstone can be deleted only at `main` + 1 or above, so a compaction exactly at `main`
+      defers the visit to the next one, in `_kept`.
 
-    `_mains` is a bytearray, because that removes its beginning without moving the rest. An array of
-    ten million numbers would move 80 MB for each slice of a compaction.
+    `_mains` is a bytearray because deleting from its front does not move the rest. An array of ten
+    million integers would move 80 MB for every slice of a compaction.
     """
 
     __slots__ = ("_entries", "_kept", "_mains")
@@ -80,25 +77,25 @@ class Journal:
         return len(self._entries) + len(self._kept)
 
     def note(self, main: int, entry: KeyIndex) -> None:
-        """Add a change. `main` must not be lower than in the call before."""
+        """Record a change. `main` must not decrease between calls."""
         self._mains += _INT64.pack(main)
         self._entries.append(entry)
 
     def note_rows(self, row_keys: list[bytes], entries: list[KeyIndex]) -> None:
-        """Add many changes at once. `row_keys` are the keys of their rows."""
+        """Record many changes, given their row keys."""
         joined = b"".join(row_keys)
         mains = bytearray(_WIDTH * len(row_keys))
-        for i in range(_WIDTH):  # A row key begins with main: copy byte i of all keys at once.
+        for i in range(_WIDTH):  # A row key starts with main: copy byte i of every key in one go.
             mains[i::_WIDTH] = joined[i::ROW_KEY_BYTES]
         self._mains += mains
         self._entries += entries
 
     def keep(self, main: int, entry: KeyIndex) -> None:
-        """Store this visit for the next compaction."""
+        """Defer a visit to the next compaction."""
         self._kept.append((main, entry))
 
     def take(self, revision: int, limit: int) -> list[tuple[int, KeyIndex]]:
-        """Remove and return the oldest visits of a compaction at `revision`, at most `limit`."""
+        """Remove and return up to `limit` of the oldest visits that are due at `revision`."""
         if self._kept and self._kept[0][0] < revision:
             due = [visit for visit in self._kept[:limit] if visit[0] < revision]
             del self._kept[: len(due)]
@@ -117,14 +114,12 @@ class Journal:
 
 
 class TreeIndex:
-    """All keys of the store.
+    """The index of all keys.
 
-    - `entries`: key -> KeyIndex. A deleted key stays here until a compaction removes it. When the
-      dict has to grow, one put takes longer: 9 ms at 175,000 keys, 35 ms at 700,000.
-    - `live`, `gone`: the same keys in order, divided into existing and deleted keys. The newest
-      revision of a deleted key is a tombstone.
-    - `modified`: main of the newest change. A read at or above this revision sees the current
-      state.
+    - `entries`: key -> KeyIndex, including deleted keys until they are compacted. A put that
+      resizes this dict takes 9 ms at 175,000 keys and 35 ms at 700,000.
+    - `live`, `gone`: the same keys, sorted, split by whether their latest revision is a tombstone.
+    - `modified`: main of the latest change. A read at or above it sees the current state.
     """
 
     __slots__ = ("entries", "gone", "journal", "live", "modified")
@@ -137,7 +132,7 @@ class TreeIndex:
         self.modified = 0
 
     def put(self, key: bytes, main: int, sub: int) -> KeyIndex:
-        """Record a put. The returned entry has the create revision and the version of the key."""
+        """Record a put and return the key's updated entry."""
         self.modified = main
         entry = self.entries.get(key)
         if entry is None:
@@ -153,7 +148,7 @@ class TreeIndex:
         return entry
 
     def tombstone(self, entry: KeyIndex, main: int, sub: int) -> None:
-        """Record a delete of a key that exists."""
+        """Record the deletion of a live key."""
         self.modified = main
         entry.tombstone(main, sub)
         self.journal.note(main, entry)
@@ -161,29 +156,28 @@ class TreeIndex:
         self.gone.add(entry.key)
 
     def get(self, key: bytes) -> KeyIndex | None:
-        """Return the entry of a key, or None if the key does not exist now."""
+        """Return a live key's entry, or None."""
         entry = self.entries.get(key)
         return entry if entry is not None and entry.created else None
 
     def count(self, span: Span) -> int:
-        """Return the number of keys in the range that exist now, in O(log n)."""
-        return _within(self.live, span)
+        """Count the live keys in a range, in O(log n)."""
+        return _count_in(self.live, span)
 
     @property
     def known_total(self) -> int:
-        """The number of all keys, including deleted keys that no compaction has removed yet."""
+        """The number of keys, including deleted ones that are not yet compacted."""
         return len(self.entries)
 
     def known(self, span: Span) -> int:
-        """Return the number of keys in the range, including deleted keys that no compaction has
-        removed yet, in O(log n). A read of the past has to look at all of them.
+        """Count the keys that a historical read of a range must scan, in O(log n).
+
+        This includes deleted keys that are not yet compacted.
         """
-        return _within(self.live, span) + _within(self.gone, span)
+        return _count_in(self.live, span) + _count_in(self.gone, span)
 
     def present(self, span: Span, limit: int | None, reverse: bool = False) -> list[KeyIndex]:
-        """Return the keys that exist now, in order, at most `limit`. With `reverse` the order is
-        descending.
-        """
+        """Return up to `limit` live entries in key order, descending with `reverse`."""
         if span.single:
             entry = self.get(span.start)
             return [] if entry is None else [entry]
@@ -194,8 +188,8 @@ class TreeIndex:
     def past(
         self, span: Span, revision: int, limit: int | None
     ) -> tuple[list[tuple[int, int]], Span | None]:
-        """Look at the first `limit` keys of the range. Return the revisions of the keys that
-        existed at `revision`, and the rest of the range. The rest is None if no key is left.
+        """Scan the first `limit` keys of a range. Return the revisions of those that existed at
+        `revision`, and the rest of the range (None when done).
         """
         live = self.live.irange(span.start, span.end, (True, False))
         gone = self.gone.irange(span.start, span.end, (True, False))
@@ -205,12 +199,11 @@ class TreeIndex:
         return [state for state in states if state is not None], rest
 
     def compact(self, revision: int, visits: int) -> list[bytes] | None:
-        """Process the next `visits` visits of a compaction at `revision` (see Journal). Return the
-        row keys that must be deleted, or None when no visit is left.
+        """Process up to `visits` journal visits for a compaction at `revision`. Return the row keys
+        to delete, or None if no visit is left.
 
-        The visits come in the order of revisions, and each finds one or two rows. A visit of (main,
-        entry) compacts the key only up to `main` + 1. Later visits of the same key delete the other
-        rows.
+        Visits come in revision order and each yields one or two rows: visiting (main, entry)
+        compacts the key only up to `main` + 1, leaving the rest to its later visits.
         """
         due = self.journal.take(revision, visits)
         if not due:
@@ -229,7 +222,7 @@ class TreeIndex:
         return dead
 
     def dismantle(self, slice_keys: int) -> Iterator[None]:
-        """Free all memory in steps. To free a million keys at once would take 0.2 s."""
+        """Free all memory in steps; freeing a million keys in one go takes 0.2 s."""
         for keys in (self.live, self.gone):
             while keys:
                 for _ in range(min(slice_keys, len(keys))):
@@ -243,7 +236,6 @@ class TreeIndex:
             yield
 
     def check_invariants(self) -> None:
-        """Assert the rules in the class docstring."""
         assert list(self.live) == sorted(k for k, e in self.entries.items() if e.created)
         assert list(self.gone) == sorted(k for k, e in self.entries.items() if not e.created)
         for key, entry in self.entries.items():
@@ -252,7 +244,7 @@ class TreeIndex:
             entry.check_invariants()
 
 
-def _within(keys: SortedList, span: Span) -> int:
+def _count_in(keys: SortedList, span: Span) -> int:
     """Return the number of `keys` in the range."""
     if span.empty:
         return 0

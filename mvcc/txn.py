@@ -1,7 +1,7 @@
-"""ReadTxn and WriteTxn: reads at one revision, and writes that together get one revision.
+"""Read transactions at a fixed revision, and write transactions that share one new revision.
 
-A long read or write runs in steps, so that the event loop can serve other clients in between (see
-steps.py). So a write may take several turns of the loop, but it still gets only one revision:
+Long reads and writes run in steps (see steps.py). A write can therefore span several loop
+iterations, but it still gets a single revision:
 
     delete_steps   a b c │ d e f │ g          end
     index          3 keys  6 keys  7 keys deleted at revision 9
@@ -38,11 +38,9 @@ from esker.mvcc.steps import PAIR_BYTES, SLICE_BYTES, Steps, T, Work, finish, ke
 from esker.mvcc.tree_index import Span
 
 SORT_KEYS = 5000
-"""The number of keys that are sorted in one step, which takes about 2 ms. A longer list is
-sorted in parts, which are then merged.
-"""
+"""Keys sorted per step (about 2 ms). Longer lists are sorted in runs and then merged."""
 BACKWARDS_KEYS_MAX = 1000
-"""A read in descending order with a limit up to this number starts at the end of the range."""
+"""A descending read with at most this limit scans from the end of the range."""
 ALL_KEYS = 1 << 63
 
 DEFAULT_OPTIONS = RangeOptions()
@@ -56,7 +54,7 @@ _SORT_KEYS: dict[int, Callable[[KeyValue], Any]] = {
 
 
 class LeaseChange(NamedTuple):
-    """A key changed its lease from `before` to `after`. 0 means no lease."""
+    """A key moved from lease `before` to lease `after`; 0 means no lease."""
 
     key: bytes
     before: int
@@ -64,18 +62,14 @@ class LeaseChange(NamedTuple):
 
 
 class Deleted(NamedTuple):
-    """The number of keys that were deleted, and their pairs before the delete if the client
-    asked for them.
-    """
+    """The number of keys deleted and, if requested, their previous pairs."""
 
     keys: int
     prev_kvs: list[KeyValue]
 
 
 class ReadTxn:
-    """Reads of the store at `revision`, which is the current revision when the transaction
-    begins.
-    """
+    """Reads the store at `revision`, which was current when the transaction began."""
 
     __slots__ = ("_store", "revision")
 
@@ -84,10 +78,10 @@ class ReadTxn:
         self.revision = revision
 
     def get(self, key: bytes, *, needs_value: bool = True) -> KeyValue | None:
-        """Return the pair of a key at `revision`, or None if the key did not exist then.
+        """Return a key's pair at `revision`, or None if it did not exist then.
 
-        Without `needs_value`, the value may be empty. Then the row of a key's newest version is not
-        read, because the index has all other fields.
+        Without `needs_value` the value may be empty, which saves reading the row of a key's latest
+        version: the index has all the other fields.
         """
         store = self._store
         entry = store.index.entries.get(key)
@@ -100,7 +94,7 @@ class ReadTxn:
     def range(
         self, key: bytes, range_end: bytes = b"", options: RangeOptions = DEFAULT_OPTIONS
     ) -> RangeResult:
-        """Read a range at once; see Store.range."""
+        """Read a range without pausing; see Store.range."""
         if not range_end:
             return self._point(key, options)
         return finish(self.range_steps(key, range_end, options))
@@ -108,11 +102,9 @@ class ReadTxn:
     def range_steps(
         self, key: bytes, range_end: bytes = b"", options: RangeOptions = DEFAULT_OPTIONS
     ) -> Steps[RangeResult]:
-        """Read a range in steps. Writes and compactions may happen between two steps, but the
-        result does not show these writes.
+        """Read a range in steps. Writes between steps do not affect the result.
 
-        Raises Compacted or FutureRevision if the revision cannot be read, also when it is compacted
-        between two steps.
+        Raises Compacted or FutureRevision, including when the revision is compacted between steps.
         """
         revision = self.check_revision(options.revision)
         if not range_end:
@@ -136,7 +128,7 @@ class ReadTxn:
                 yield Work(size, size)
                 self.check_revision(revision)
             return _result(kvs, count, options.limit, self.revision)
-        wanted = 0 if options.count_only else _wanted(options)
+        wanted = 0 if options.count_only else _pairs_needed(options)
         for found, part in self.parts(span, revision, wanted, keys_only=keys_only):
             if not present:
                 count += found
@@ -144,19 +136,19 @@ class ReadTxn:
                 yield Work(SLICE_BYTES)
                 continue
             size = bytes_of(part)
-            shown = _filter(part, options)
+            filtered = _filter(part, options)
             if keys_only and size > PAIR_BYTES * len(part):
-                shown = [replace(kv, value=b"") for kv in shown]
-            kvs += shown
-            yield Work(size, size if shown is part else bytes_of(shown))
+                filtered = [replace(kv, value=b"") for kv in filtered]
+            kvs += filtered
+            yield Work(size, size if filtered is part else bytes_of(filtered))
         if options.sort_target != SortTarget.KEY:
-            # Equal pairs stay in the order of their keys.
+            # The sort is stable, so ties stay in key order.
             reverse = options.sort_order == SortOrder.DESCEND
             kvs = yield from sorted_steps(kvs, _SORT_KEYS[options.sort_target], reverse=reverse)
         elif options.sort_order == SortOrder.DESCEND:
             kvs.reverse()
         if options.limit > 0:
-            yield from _cut_steps(kvs, options.limit + 1)
+            yield from _truncate_steps(kvs, options.limit + 1)
         if options.keys_only and not keys_only:
             # The values were only needed for sorting.
             yield from _strip_steps(kvs)
@@ -165,14 +157,12 @@ class ReadTxn:
     def parts(
         self, span: Span, revision: int, wanted: int = ALL_KEYS, *, keys_only: bool = False
     ) -> Iterator[tuple[int, list[KeyValue]]]:
-        """Yield the keys in `span` that exist at `revision`, ascending, slice by slice. Each item
-        is a number of keys, and their pairs.
+        """Yield (count, pairs) slices of the keys in `span` at `revision`, in ascending order.
 
-        Only the first `wanted` pairs are read. For a read of the past, the keys after them are
-        still counted, in items without pairs. For a read of the current state they are not, because
-        the index can count them faster.
+        Only the first `wanted` pairs are read. A historical read still counts the remaining keys,
+        in slices without pairs; a current read does not, because the index can count them faster.
 
-        Raises Compacted if the revision is compacted between two items.
+        Raises Compacted if the revision is compacted between slices.
         """
         store = self._store
         rest: Span | None = span
@@ -198,9 +188,7 @@ class ReadTxn:
     def _read_entries(
         self, entries: list[KeyIndex], *, keys_only: bool
     ) -> Iterator[list[KeyValue]]:
-        """Yield the current pairs of these keys. Without the values, no rows have to be read,
-        because the index has all other fields.
-        """
+        """Yield the current pairs of these keys. With `keys_only`, the index alone suffices."""
         store = self._store
         if not keys_only:
             return store.read_parts([(each.main, each.sub) for each in entries])
@@ -209,10 +197,7 @@ class ReadTxn:
         return iter([kvs] if kvs else [])
 
     def check_revision(self, revision: int) -> int:
-        """Return the revision to read at. A number <= 0 means the revision of this transaction.
-
-        Raises Compacted or FutureRevision if that revision cannot be read.
-        """
+        """Resolve a requested revision (<= 0: this txn's). Raises Compacted or FutureRevision."""
         if revision > self.revision:
             raise FutureRevision(revision, self.revision)
         if revision <= 0:
@@ -222,7 +207,7 @@ class ReadTxn:
         return revision
 
     def _point(self, key: bytes, options: RangeOptions) -> RangeResult:
-        """Read a range of a single key, which needs no sorting and no limit."""
+        """Read a single key, which needs no sort or limit."""
         revision = self.check_revision(options.revision)
         entry = self._store.index.entries.get(key)
         found = None if entry is None else entry.at(revision)
@@ -239,48 +224,45 @@ class ReadTxn:
 
 
 class WriteTxn(ReadTxn):
-    """A write transaction. A store has only one at a time. Its reads see its own changes. Before
-    each call, the caller must check that the call cannot fail.
+    """A write transaction; a store has at most one open. Its reads see its own writes. There is no
+    rollback, so the caller must validate each operation first.
 
-    `revision` is the store's revision until the first change, and then one more. All changes of the
-    transaction get this revision as their main. `end` makes it the store's current revision.
+    `revision` is the store's revision until the first change and one higher after it. All changes
+    use it as their main, and `end` makes it the store's current revision.
     """
 
-    __slots__ = ("_end", "_main", "_trail", "lease_changes")
+    __slots__ = ("_changes", "_end", "_main", "lease_changes")
 
     def __init__(self, store: StoreState, end: Callable[[WriteTxn], None]) -> None:
         super().__init__(store, store.current_rev)
         self._main = store.current_rev + 1
         self._end = end
-        self._trail: list[tuple[bytes, bytes, int, int, int, int]] = []
+        self._changes: list[tuple[bytes, bytes, int, int, int, int]] = []
         self.lease_changes: list[LeaseChange] = []
 
     def put(self, key: bytes, value: bytes, lease: int = 0) -> None:
-        """Write one key. With a lease of 0, the key no longer belongs to any lease."""
-        main, sub, store = self._main, len(self._trail), self._store
+        """Write one key. A lease of 0 detaches it from its lease."""
+        main, sub, store = self._main, len(self._changes), self._store
         entry = store.index.put(key, main, sub)
         store.backend.put(
             KEY, row_key(main, sub), encode_put(entry.created, entry.version, lease, key, value)
         )
-        self._trail.append((entry.key, value, entry.created, main, entry.version, lease))
+        self._changes.append((entry.key, value, entry.created, main, entry.version, lease))
         self.revision = main
         if lease or store.leases:
             self._move_lease(entry.key, lease)
 
     def delete_range(self, key: bytes, range_end: bytes = b"") -> int:
-        """Delete the keys of a range at once, and return their number."""
+        """Delete a range without pausing and return the number of keys deleted."""
         return finish(self.delete_steps(key, range_end)).keys
 
     def delete_steps(
         self, key: bytes, range_end: bytes = b"", *, prev_kv: bool = False
     ) -> Steps[Deleted]:
-        """Delete the keys of a range in steps, ascending. With `prev_kv` the result has the
-        pairs before the delete.
-        """
+        """Delete a range in ascending order, in steps. `prev_kv` collects the previous pairs."""
         span, limit, keys = Span(key, range_end), keys_in_slice(), 0
         prev_kvs: list[KeyValue] = []
-        # The index no longer returns deleted keys. So each slice begins with the first key that is
-        # left.
+        # The index skips deleted keys, so each slice starts at the first remaining one.
         while entries := self._store.index.present(span, limit):
             if prev_kv:
                 for part in self._store.read_parts([(each.main, each.sub) for each in entries]):
@@ -289,24 +271,24 @@ class WriteTxn(ReadTxn):
                     yield Work(size, size)
             self._delete(entries)
             keys += len(entries)
-            # A transaction may have many deletes that are shorter than a slice, so each one counts.
+            # Always yield: a transaction can hold many deletes that are each smaller than a slice.
             yield Work(PAIR_BYTES * len(entries))
             if len(entries) < limit:
                 break
         return Deleted(keys, prev_kvs)
 
     def delete_keys(self, keys: Iterable[bytes]) -> None:
-        """Delete these keys, in this order. All of them must exist."""
+        """Delete these keys in order. All of them must exist."""
         entries = self._store.index.entries
         self._delete([entries[key] for key in keys])
 
     def _delete(self, entries: list[KeyIndex]) -> None:
-        store, main, trail = self._store, self._main, self._trail
+        store, main, changes = self._store, self._main, self._changes
         for entry in entries:
-            sub = len(trail)
+            sub = len(changes)
             store.index.tombstone(entry, main, sub)
             store.backend.put(KEY, tombstone_key(main, sub), entry.key)
-            trail.append((entry.key, b"", 0, main, 0, 0))
+            changes.append((entry.key, b"", 0, main, 0, 0))
             if store.leases:
                 self._move_lease(entry.key, 0)
         if entries:
@@ -315,23 +297,21 @@ class WriteTxn(ReadTxn):
     @property
     def count(self) -> int:
         """The number of changes so far."""
-        return len(self._trail)
+        return len(self._changes)
 
     def changes(self) -> list[Event]:
         """Return the changes so far, in order, without the previous values."""
         return [
             Event(EventType.PUT if kv.version else EventType.DELETE, kv)
-            for kv in [KeyValue(*fields) for fields in self._trail]
+            for kv in [KeyValue(*fields) for fields in self._changes]
         ]
 
     def changed_keys(self) -> Iterator[bytes]:
-        """Return the keys of `changes`, in order. This is much faster than `changes`."""
-        return (fields[0] for fields in self._trail)
+        """Return just the keys of `changes`, which is much faster."""
+        return (fields[0] for fields in self._changes)
 
     def end(self) -> int:
-        """End the transaction and return the store's revision. It has grown by one if the
-        transaction changed anything.
-        """
+        """End the transaction and return the store's revision, one higher if anything changed."""
         self._end(self)
         return self.revision
 
@@ -346,15 +326,14 @@ class WriteTxn(ReadTxn):
             del self._store.leases[key]
 
 
-def _wanted(options: RangeOptions) -> int:
-    """Return how many pairs to read in the order of their keys.
+def _pairs_needed(options: RangeOptions) -> int:
+    """Return how many pairs must be read in key order.
 
-    Without a limit, or with filters, this is all pairs. With a limit it is one pair more, which
-    shows that there are more keys than the limit. A sort order needs all pairs, except the
-    ascending order of keys.
+    With a limit, one extra pair shows whether there are more. Filters need all pairs, and so does
+    any sort order other than ascending by key.
 
-    A sort target without a sort order does not need all pairs. etcd then sorts only the pairs
-    within the limit, and clients can see that.
+    A sort target without a sort order does not: etcd then sorts only the pairs within the limit,
+    and clients can observe that.
     """
     if options.limit <= 0 or has_filters(options):
         return ALL_KEYS
@@ -363,9 +342,7 @@ def _wanted(options: RangeOptions) -> int:
 
 
 def _reads_backwards(options: RangeOptions) -> bool:
-    """Return whether the range can be read from its end, because the client wants only its last
-    keys in descending order.
-    """
+    """Return whether the client wants only the last few keys, in descending order."""
     return (
         0 < options.limit <= BACKWARDS_KEYS_MAX
         and options.sort_order == SortOrder.DESCEND
@@ -376,7 +353,7 @@ def _reads_backwards(options: RangeOptions) -> bool:
 
 
 def has_filters(options: RangeOptions) -> bool:
-    """Return whether the options may remove some of the keys from the answer."""
+    """Return whether the options can filter keys out of the response."""
     return bool(
         options.min_mod_revision
         or options.max_mod_revision
@@ -386,9 +363,7 @@ def has_filters(options: RangeOptions) -> bool:
 
 
 def _filter(kvs: list[KeyValue], options: RangeOptions) -> list[KeyValue]:
-    """Return the pairs that lie within the minimum and maximum revisions of `options`, both
-    included. 0 means no bound.
-    """
+    """Return the pairs within the inclusive revision bounds of `options`; 0 means unbounded."""
     if not has_filters(options):
         return kvs
     min_mod, max_mod = options.min_mod_revision, options.max_mod_revision
@@ -406,7 +381,7 @@ def _filter(kvs: list[KeyValue], options: RangeOptions) -> list[KeyValue]:
 def sorted_steps(
     items: list[T], key: Callable[[T], Any], *, reverse: bool = False
 ) -> Steps[list[T]]:
-    """Sort a long list in steps, like `sorted`. `items` is empty afterwards."""
+    """Like `sorted`, but in steps. Empties `items`."""
     parts = []
     while items:
         parts.append(sorted(items[-SORT_KEYS:], key=key, reverse=reverse))
@@ -423,16 +398,16 @@ def sorted_steps(
     return found
 
 
-def _cut_steps(kvs: list[KeyValue], length: int) -> Steps[None]:
-    """Shorten a list in steps. To free a million pairs at once would take 0.1 s."""
+def _truncate_steps(kvs: list[KeyValue], length: int) -> Steps[None]:
+    """Truncate a list in steps; freeing a million pairs in one go takes 0.1 s."""
     while len(kvs) > length:
-        cut = min(keys_in_slice(), len(kvs) - length)
-        del kvs[-cut:]
-        yield Work(PAIR_BYTES * cut)
+        excess = min(keys_in_slice(), len(kvs) - length)
+        del kvs[-excess:]
+        yield Work(PAIR_BYTES * excess)
 
 
 def _strip_steps(kvs: list[KeyValue]) -> Steps[None]:
-    """Remove the values of all pairs, in steps."""
+    """Drop the values from all pairs, in steps."""
     for start in range(0, len(kvs), keys_in_slice()):
         part = slice(start, start + keys_in_slice())
         kvs[part] = [replace(kv, value=b"") for kv in kvs[part]]
@@ -440,8 +415,6 @@ def _strip_steps(kvs: list[KeyValue]) -> Steps[None]:
 
 
 def _result(kvs: list[KeyValue], count: int, limit: int, revision: int) -> RangeResult:
-    """Return the answer to a range read. `kvs` are sorted, and there is one pair more than the
-    limit if the range has more keys.
-    """
+    """Build the result from sorted `kvs`, which exceed the limit if the range has more keys."""
     more = 0 < limit < len(kvs)
     return RangeResult(kvs[:limit] if more else kvs, count, more, revision)

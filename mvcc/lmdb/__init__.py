@@ -1,3 +1,1 @@
-"""The durable backend: stores the rows of a member in an LMDB database. `backend.py` explains
-the other files.
-"""
+"""The durable backend, on LMDB. Start with `backend.py`, which maps out the other modules."""

@@ -1,27 +1,25 @@
-"""LmdbBackend: stores the rows of a member on disk, without making the event loop wait for the
-disk.
+"""Stores a member's rows in LMDB without blocking the event loop on disk I/O.
 
-A batch is a group of writes that are committed together. The open batch is in memory and receives
-the writes. A closed batch is written to LMDB by another thread. Reads look into the batches first,
-and then into LMDB:
+Writes accumulate in an in-memory batch, which a writer thread commits once it is closed. Reads
+check the batches first, then LMDB:
 
     put ──► open batch ──► closed batches ──► writer thread ──► LMDB
                                  ▲                │
                                  └── committed ◄──┘  the loop renews its read transaction,
                                                      then it drops the stored batches
 
-This file decides when a batch is closed, and does the work on the event loop. The other parts:
+This module runs on the event loop and decides when to close a batch. The others:
 
-    mvcc/overlay.py   the batches, and reads that look into them first
-    rows.py           the read transaction of the loop
-    writer.py         the thread and its write transactions
-    rebuild.py        a new generation of the database: defragmented, or received from a peer
-    generations.py    the files
-    removal.py        the deletion of a replaced generation
+    mvcc/overlay.py   the batches, and reads through them
+    rows.py           the loop's read transaction
+    writer.py         the writer thread and its transactions
+    rebuild.py        building a new generation, by defragmenting or from a peer's snapshot
+    generations.py    the on-disk layout
+    removal.py        deleting a replaced generation
     view.py           long reads in other threads, and copies for peers
 
-Only opening, closing and `open_copy` wait for the disk. The writer is a thread and not a process;
-tests/bench/bench_backend.py has the measurements for this decision.
+Only opening, closing and `open_copy` block on the disk. For why the writer is a thread and not a
+process, see the measurements in tests/bench/bench_backend.py.
 """
 
 from __future__ import annotations
@@ -41,27 +39,21 @@ from esker.mvcc.lmdb.writer import CommitStats, Reports, Writer
 from esker.mvcc.overlay import Batch, Overlay
 
 CLOSED_MAX = 2
-"""The number of closed batches that may wait. With more, the member must stop applying entries.
-Two are enough to keep the writer busy, and more would only take memory.
-"""
+"""Closed batches allowed to queue before apply pauses. Two keep the writer busy."""
 OVERLAY_BYTES_MAX = 64 << 20
-"""The bytes of rows that may be in memory. With more, the member must stop applying entries,
-also during a defragmentation.
-"""
+"""Buffered bytes allowed before apply pauses. This also holds during a defragmentation."""
 OVERLAY_OPS_MAX = 500_000
-"""The number of changes that may be in memory. This limit is for small and deleted rows, which
-take about 150 bytes each in their dict.
-"""
+"""Buffered changes allowed. This bounds small and deleted rows, which cost 150 bytes each."""
 IDLE_SECONDS = 1.0
-"""After this many seconds without a commit, the last commit is synced. Normally the next commit
-does that. Without traffic there is no next commit, so the last one would never be durable.
+"""Sync the last commit after this long without another. Normally the next commit syncs it, so
+without traffic it would never become durable.
 """
 FREE_ROWS = 20_000
-"""The number of rows that are freed in one turn of the loop, which takes about 2 ms."""
+"""Rows freed per loop iteration (about 2 ms)."""
 
 
 class BatchLimits(NamedTuple):
-    """The limits of a batch. It is closed when it reaches one of them."""
+    """A batch is closed when it reaches any of these limits."""
 
     seconds: float = 0.1
     ops: int = 10_000
@@ -72,13 +64,12 @@ DEFAULT_LIMITS = BatchLimits()
 
 
 class BackendInfo(NamedTuple):
-    """The state of a backend, for metrics.
+    """Backend state, for metrics.
 
-    - `waiting_batches`: the number of closed batches that are not stored yet.
-    - `rebuilding`: "defrag" or "install" while a new generation of the database is made, otherwise
-      "".
-    - `readers`: the number of open views, and of copies that are being made.
-    - `path`: the file of the current generation.
+    - `waiting_batches`: closed batches not yet stored.
+    - `rebuilding`: "defrag" or "install" while a new generation is being built, otherwise "".
+    - `readers`: open views plus copies in progress.
+    - `path`: the current generation's data file.
     """
 
     generation: int
@@ -93,29 +84,29 @@ def _raise(error: Exception) -> None:
 
 
 class LmdbBackend(Overlay):
-    """The backend with these `tables`, in the directory `path`.
+    """An LMDB backend in the directory `path`.
 
-    - `_commit`: the last commit that the writer has reported. The report came at `_committed_at`.
-      `_size` is the size of the database after it.
-    - `_rebuilds`: the requested new generations that are not finished, oldest first.
-    - `_resume`: the function to call when entries may be applied again (see `blocked`).
-    - `_failure`: the error that has stopped the writing.
+    - `_commit`: the last commit reported by the writer, at `_committed_at`. `_size` is the database
+      size after it.
+    - `_rebuilds`: unfinished rebuilds, oldest first.
+    - `_resume`: called when apply may continue (see `blocked`).
+    - `_failure`: the error that stopped the writer.
 
-    The functions that the caller passes:
+    Injected functions:
 
-    - `post` runs a function on the event loop. Any thread may call it (call_soon_threadsafe).
+    - `post` schedules a function on the event loop from any thread (call_soon_threadsafe).
     - `clock` returns seconds.
     - `on_commit` is called after every transaction.
-    - `on_fatal` is called once, with the error, when the backend can no longer write. After that,
-      nothing is reported as durable, and the member must stop.
+    - `on_fatal` is called once if the backend can no longer write. Nothing is reported as durable
+      after that, and the member must stop.
 
-    A read of a damaged page raises BackendFailed.
+    Reading a corrupt page raises BackendFailed.
 
     Invariants, in addition to those of `Overlay`:
 
-    - The durable index is not above the committed index, which is not above the last closed batch.
-    - A forced commit stays in the open batch only while that batch must not be closed.
-    - `_resume` waits only while the batches are too full or a rebuild runs.
+    - durable index <= committed index <= index of the last closed batch.
+    - A forced commit stays in the open batch only while that batch cannot be closed.
+    - `_resume` is pending only while the batches are overfull or a rebuild is running.
     """
 
     _rows: CommittedRows
@@ -133,11 +124,10 @@ class LmdbBackend(Overlay):
         on_fatal: Callable[[Exception], None] = _raise,
         hit: Callable[[str], None] = lambda name: None,
     ) -> None:
-        """Open or create the database, and remove the files of interrupted work. This waits for the
-        disk.
+        """Open or create the database and clean up after interrupted work. Blocks on the disk.
 
-        Raises CorruptionError, BackendFailed or OSError if the database cannot be opened. Then
-        nothing has changed.
+        Raises CorruptionError, BackendFailed or OSError, without changing anything, if the database
+        cannot be opened.
         """
         generations = Generations(os.fspath(path), map_size, tables)
         generation = generations.open()
@@ -152,17 +142,17 @@ class LmdbBackend(Overlay):
         self._failure: Exception | None = None
         self._ended = False
         super().__init__(CommittedRows(generation), generation.applied())
-        self._note_commit(_last_commit(generation))
+        self._record_commit(_last_commit(generation))
         self._writer = Writer(
             generations,
             generation,
             Reports(self._committed, self._switched, self._finish, self._fail),
-            post=lambda report: post(partial(self._take_report, report)),
+            post=lambda report: post(partial(self._handle_report, report)),
             hit=hit,
         )
         self._readers = Readers(generations, self._writer, clock=clock, hit=hit)
 
-    # When a batch is closed
+    # Closing batches
 
     def end_entries(self, index: int, term: int) -> None:
         super().end_entries(index, term)
@@ -175,14 +165,13 @@ class LmdbBackend(Overlay):
         self._close_if_due()
 
     def poll(self) -> None:
-        """Do the work that depends on time. The member calls this about every 50 ms.
+        """Run the timers: close an old batch, sync when idle, and cancel overdue views.
 
-        It closes an old batch, syncs the last commit when there is no traffic, and cancels views
-        that are open for too long.
+        The member calls this about every 50 ms.
         """
         self._readers.cancel_overdue()
-        # Other processes may read the database, too. If such a process is killed, LMDB keeps the
-        # pages that it was reading, and the file grows with every commit. This check takes 10 us.
+        # If another process is killed while reading the database, LMDB keeps its pages pinned and
+        # the file grows with every commit. Clearing stale readers takes 10 us.
         self._rows.generation.env.reader_check()
         self._close_if_due()
         idle = len(self._batches) == 1 and self._clock() - self._committed_at >= IDLE_SECONDS
@@ -192,17 +181,16 @@ class LmdbBackend(Overlay):
     def _close_if_due(self) -> None:
         if not (self._open.sync or self._is_due()):
             return
-        # During an install, the batch would be written into the installed database.
-        installing = any(order.source for order in self._rebuilds)
+        # A batch closed during an install would be written into the installed database.
+        installing = any(rebuild.source for rebuild in self._rebuilds)
         if not (self._in_entry or installing or self._failure or self._ended):
             self._writer.submit(self._close_batch())
 
     def _is_due(self) -> bool:
         """Return whether the open batch has reached a limit.
 
-        While two closed batches wait, the open batch is not closed because of its age. So there are
-        never many batches, and reads stay fast. This matters during a defragmentation, which keeps
-        the writer busy for seconds.
+        Age is ignored while two closed batches are waiting, which keeps the batch count low and
+        reads fast. That matters when a defragmentation occupies the writer for seconds.
         """
         if not self._has_changes():
             return False
@@ -226,7 +214,7 @@ class LmdbBackend(Overlay):
         for batch in self._batches:
             size += batch.size
             ops += batch.ops
-        # During a rebuild the writer is busy for seconds. Then only the memory is limited.
+        # A rebuild occupies the writer for seconds, so only the memory limits apply during one.
         return (
             self._failure is not None
             or (len(self._batches) > CLOSED_MAX + 1 and not self._rebuilds)
@@ -234,10 +222,8 @@ class LmdbBackend(Overlay):
             or ops > OVERLAY_OPS_MAX
         )
 
-    def _go_on(self) -> None:
-        """Close the open batch if it has reached a limit, and let the member apply entries
-        again. Call this when the writer has finished something.
-        """
+    def _resume_if_ready(self) -> None:
+        """Close the open batch if it is due and resume apply if there is room."""
         self._close_if_due()
         if self._resume is not None and not self._is_overfull():
             resume, self._resume = self._resume, None
@@ -266,70 +252,64 @@ class LmdbBackend(Overlay):
         indexes = [self.durable_index, self._commit.applied_index, self._closed_applied[0]]
         assert indexes == sorted(indexes), f"durable, committed and closed index: {indexes}"
         held = self._in_entry or self._rebuilds or self._failure or self._ended
-        assert held or not self._open.sync, "a forced commit was forgotten"
-        assert self._resume is None or self._rebuilds or self._is_overfull(), "apply waits in vain"
+        assert held or not self._open.sync, "a forced commit was lost"
+        assert self._resume is None or self._rebuilds or self._is_overfull(), "apply is stuck"
 
     # Reads of the last commit, for other threads
 
     def snapshot(self, owner: str = "snapshot") -> View:
-        """Return a view of the last commit, which any thread may read. Close it after use. It is
+        """Return a view of the last commit for use in any thread. Close it when done; it is
         cancelled after 60 s.
 
-        Raises BackendFailed if 64 views are open.
+        Raises BackendFailed if 64 views are already open.
         """
         return self._readers.view(owner)
 
     def open_copy(self) -> Copy:
-        """Write the last commit to a compacted and synced file. Close the copy after use. Call this
-        in a pool thread, because it waits for the disk.
+        """Write the last commit to a compacted, fsynced file. Close the copy when done.
 
-        Raises BackendFailed if that is impossible, for example because the disk is full. Then the
-        incomplete file is removed.
+        Blocks on the disk, so call it in a pool thread. On failure, such as a full disk, removes
+        the partial file and raises BackendFailed.
         """
         return self._readers.copy()
 
     # New generations
 
     def defragment(self, done: Outcome) -> None:
-        """Copy the used pages to a new generation of the database, and use that generation from
-        then on. Reads and writes continue meanwhile.
+        """Copy the used pages to a new generation and switch to it, without blocking requests.
 
-        `done(None)` reports success. After `done(error)` the old generation stays in use, for
-        example because the disk is full or another rebuild has not finished.
+        `done(None)` reports success. After `done(error)`, for example because the disk is full or
+        another rebuild is running, the old generation stays in use.
         """
         self._rebuild(Rebuild("defrag", "", done))
 
     def install(self, source: str | os.PathLike[str], done: Outcome) -> None:
-        """Replace the whole database by the one in the file `source`. The file no longer exists
-        afterwards.
+        """Replace the whole database with the file `source`, which is consumed.
 
-        The caller must not write between this call and the call of `done`. If a defragmentation is
-        running, it is finished first.
+        The caller must not write until `done` is called. A running defragmentation finishes first.
 
-        After `done(None)` all reads and `applied()` use the new database, which is durable. The
-        batches of the old one are dropped. Their forced commits are reported as done, because the
-        new database replaces them. After `done(error)` nothing has changed.
+        After `done(None)`, reads and `applied()` use the new, durable database. The old batches are
+        dropped and their forced commits reported as done, since the new database supersedes them.
+        After `done(error)`, nothing has changed.
         """
         self._rebuild(Rebuild("install", os.fspath(source), done))
 
-    def _rebuild(self, order: Rebuild) -> None:
-        if self._rebuilds and not order.source:
-            why = f"{self._rebuilds[0].name} is under way"
+    def _rebuild(self, rebuild: Rebuild) -> None:
+        if self._rebuilds and not rebuild.source:
+            reason = f"{self._rebuilds[0].name} is in progress"
         elif self._failure is not None or self._ended:
-            why = "it writes no more"
+            reason = "no longer accepting writes"
         else:
-            self._rebuilds.append(order)
-            self._writer.submit(order)
+            self._rebuilds.append(rebuild)
+            self._writer.submit(rebuild)
             return
-        self._post(partial(order.done, BackendFailed(self._rows.generation.directory, why)))
+        self._post(partial(rebuild.done, BackendFailed(self._rows.generation.directory, reason)))
 
     def close(self) -> None:
-        """Write and sync all complete entries, and stop the writer thread. This waits for the disk.
-        No function of the caller is called.
+        """Write and sync all complete entries and stop the writer. Blocks, and calls no callbacks.
 
-        The effects of an incomplete entry are not written, because the log replays that entry. If
-        the writing fails, the error is raised here, unless `on_fatal` was called with it. The
-        backend is closed in any case.
+        An incomplete entry is left out; the log replays it. A write error is raised here unless
+        `on_fatal` has already reported it. The backend is closed either way.
         """
         if self._ended:
             return
@@ -348,13 +328,13 @@ class LmdbBackend(Overlay):
         if self._writer.failure is not None and self._failure is None:
             raise self._writer.failure
 
-    # Reports of the writer
+    # Reports from the writer
 
-    def _take_report(self, report: Callable[[], None]) -> None:
-        """Handle a report of the writer, on the loop.
+    def _handle_report(self, report: Callable[[], None]) -> None:
+        """Handle a report from the writer, on the loop.
 
-        Every error in here stops the member. No caller could handle it, and after half a report
-        other callers would wait for ever.
+        Any error here is fatal: there is no caller to handle it, and a half-processed report would
+        leave others waiting forever.
         """
         if self._ended or self._failure is not None:
             return
@@ -365,7 +345,7 @@ class LmdbBackend(Overlay):
                 raise  # `on_fatal` itself has failed.
             self._fail(error)
 
-    def _note_commit(self, commit: CommitStats) -> None:
+    def _record_commit(self, commit: CommitStats) -> None:
         self._commit = commit
         self._size = BackendSize(commit.size, commit.in_use)
         self._committed_at = self._clock()
@@ -373,47 +353,46 @@ class LmdbBackend(Overlay):
     def _committed(self, commit: CommitStats) -> None:
         self._rows.renew()
         stored = self._stored(commit.batches)
-        self._note_commit(commit)
+        self._record_commit(commit)
         self._on_commit(commit)
         _call_done(stored)
         tables = [rows for batch in stored for rows in batch.tables.values()]
         _free([rows for rows in tables if len(rows) > FREE_ROWS], self._post)
-        self._go_on()
+        self._resume_if_ready()
 
-    def _switched(self, generation: Generation, order: Rebuild) -> None:
-        assert self._rebuilds[0] is order, "rebuilds are reported in their order"
+    def _switched(self, generation: Generation, rebuild: Rebuild) -> None:
+        assert self._rebuilds[0] is rebuild, "rebuilds are reported in their order"
         old, superseded = self._rows, self._batches
         old.close()
         rows, commit = CommittedRows(generation), _last_commit(generation)
-        if order.source:
+        if rebuild.source:
             assert len(superseded) == 1, "a batch was closed during an install"
             self._replace_rows(rows, generation.applied())
         else:
             self._rows = rows
-            # The copy was synced. It may also have later commits by now, but these are reported
-            # later.
+            # The copy was synced. Any later commits to it are reported separately.
             index = self._commit.applied_index
             commit = commit._replace(applied_index=index, durable_index=index)
-        self._note_commit(commit)
+        self._record_commit(commit)
         self._readers.release(old.generation)
-        self._finish(order, None)
-        if order.source:
+        self._finish(rebuild, None)
+        if rebuild.source:
             _call_done(superseded)
 
-    def _finish(self, order: Rebuild, error: Exception | None) -> None:
-        self._rebuilds.remove(order)
-        order.done(error)
-        self._go_on()
+    def _finish(self, rebuild: Rebuild, error: Exception | None) -> None:
+        self._rebuilds.remove(rebuild)
+        rebuild.done(error)
+        self._resume_if_ready()
 
     def _fail(self, error: Exception) -> None:
         self._failure = error
         self._on_fatal(error)
-        for order in self._rebuilds:
-            order.done(error)
+        for rebuild in self._rebuilds:
+            rebuild.done(error)
 
 
 def _last_commit(generation: Generation) -> CommitStats:
-    """Return the state of a generation that was just opened. All its data are durable."""
+    """Return the stats of a freshly opened generation, all of whose data is durable."""
     index, _ = generation.applied()
     return CommitStats(index, index, *generation.size())
 
@@ -427,9 +406,7 @@ def _call_done(batches: list[Batch]) -> None:
 def _free(
     tables: list[dict[bytes, bytes | None]], post: Callable[[Callable[[], None]], object]
 ) -> None:
-    """Free large dicts in steps. To free half a million rows at once would stop the loop for 50
-    ms.
-    """
+    """Free large dicts in steps; half a million rows in one go would stall the loop for 50 ms."""
     if not tables:
         return
     rows = tables[-1]

@@ -1,17 +1,16 @@
-"""Generations: the files of the database, and the way to replace the database without losing data.
+"""The on-disk layout, and how the database is replaced without losing data.
 
-A generation is one complete database in its own directory. A defragmentation makes a new
-generation, and so does a database that was received from a peer. The file CURRENT names the
-generation that is in use:
+A generation is a complete database in its own directory. Defragmenting or installing a peer's
+snapshot creates a new one. The file CURRENT names the generation in use:
 
-    backend/CURRENT              "00000002\\n"; replaced by a rename, so it is always complete
+    backend/CURRENT              "00000002\\n"; replaced atomically by a rename
     backend/00000002/data.mdb    the generation in use
-    backend/00000003/            a copy or a received database; not read before CURRENT names it
-    backend/*.tmp                a CURRENT that is being written, or a copy for a peer
+    backend/00000003/            a copy or received database; unused until CURRENT names it
+    backend/*.tmp                a CURRENT being written, or a copy for a peer
 
-A new database never replaces the file of the old one, because LMDB would continue to write to the
-old file. A crash can leave directories that CURRENT does not name. The next start removes them,
-after it has opened the right one.
+A new database is never renamed over the old file, because LMDB would keep writing to the old inode.
+A crash can leave directories that CURRENT does not name; the next start removes them once it has
+opened the right one.
 """
 
 from __future__ import annotations
@@ -36,9 +35,7 @@ from esker.mvcc.backend import KEY, META, BackendSize
 from esker.mvcc.errors import BackendFailed, CorruptionError
 
 CONSISTENT_INDEX = b"consistentIndex"
-"""The key in the table META for the last entry whose effects are in the rows. Its value is
-(index, term), big-endian.
-"""
+"""The META key of the last entry that the rows cover. The value is (index, term), big-endian."""
 DATA = "data.mdb"
 
 _CURRENT = "CURRENT"
@@ -48,14 +45,14 @@ _INDEX = struct.Struct(">QQ")
 _META_PAGES = 2
 _READERS_MAX = 126
 _DBS_MAX = 16
-_PIECE_BYTES_MIN, _PIECE_BYTES_MAX = 128 << 10, 8 << 20
+_CHUNK_BYTES_MIN, _CHUNK_BYTES_MAX = 128 << 10, 8 << 20
 _COPY_BYTES_PER_SECOND = 50 << 20
-"""If a copy is slower, its pieces grow. New rows wait in memory until the copy is complete, so it
-must not take minutes on a disk with slow syncs.
+"""A copy that falls below this rate uses larger chunks. New rows stay in memory until it finishes,
+so it must not take minutes on a disk with slow fsyncs.
 """
 
-# Newer versions of the Python binding have two engines with different file formats. This selects
-# the engine that older versions have, too.
+# Newer versions of the Python binding bundle two engines with different file formats. Select the
+# one that older versions also have.
 _ENGINE: dict[str, Any] = {"lib_version": 0} if hasattr(lmdb.Environment, "lib_version") else {}
 
 
@@ -64,8 +61,8 @@ def encode_index(index: int, term: int) -> bytes:
 
 
 @contextmanager
-def _naming(path: str) -> Iterator[None]:
-    """Add the path to an OSError, because the error of an open file does not name the file."""
+def _with_filename(path: str) -> Iterator[None]:
+    """Attach the path to an OSError, since errors on an open file do not carry it."""
     try:
         yield
     except OSError as error:
@@ -74,21 +71,21 @@ def _naming(path: str) -> Iterator[None]:
 
 
 def sync_path(path: str) -> None:
-    """Sync a file or a directory to the disk."""
-    handle = os.open(path, os.O_RDONLY)
+    """Fsync a file or directory."""
+    fd = os.open(path, os.O_RDONLY)
     try:
-        with _naming(path):
-            os.fsync(handle)
+        with _with_filename(path):
+            os.fsync(fd)
             if hasattr(fcntl, "F_FULLFSYNC"):
                 # On macOS, only this flushes the drive's cache, including earlier fsyncs of other
                 # files. Network file systems do not support it.
                 try:
-                    fcntl.fcntl(handle, fcntl.F_FULLFSYNC)
+                    fcntl.fcntl(fd, fcntl.F_FULLFSYNC)
                 except OSError as error:
                     if error.errno not in (errno.ENOTSUP, errno.EINVAL):
                         raise
     finally:
-        os.close(handle)
+        os.close(fd)
 
 
 def free_bytes(path: str) -> int:
@@ -98,8 +95,8 @@ def free_bytes(path: str) -> int:
 def copy_compact(env: lmdb.Environment, directory: str) -> None:
     """Write a compacted copy of the last commit to `directory`/data.mdb.
 
-    LMDB itself would write megabytes at once, and each sync of the log would wait behind them. So
-    LMDB writes into a pipe, and this thread syncs each small piece before it takes the next.
+    LMDB would write megabytes at a time, and every WAL fsync would queue behind them. So it writes
+    into a pipe, and this thread fsyncs each small chunk before reading the next.
     """
     path = os.path.join(directory, DATA)
     read_end, write_end = os.pipe()
@@ -108,14 +105,14 @@ def copy_compact(env: lmdb.Environment, directory: str) -> None:
         with open(write_end, "wb"):
             env.copyfd(write_end, compact=True)
 
-    # After an error of the disk, the pipe is closed first. That ends the other thread.
+    # On a disk error the pipe is closed first, which unblocks the other thread.
     with ThreadPoolExecutor(1, "copy") as thread, open(read_end, "rb") as pipe:
         copying = thread.submit(fill_pipe)
-        with _naming(path), open(path, "xb") as file:
+        with _with_filename(path), open(path, "xb") as file:
             os.fchmod(file.fileno(), 0o600)
             started, behind = time.monotonic(), 0
-            while piece := pipe.read(min(max(behind, _PIECE_BYTES_MIN), _PIECE_BYTES_MAX)):
-                file.write(piece)
+            while chunk := pipe.read(min(max(behind, _CHUNK_BYTES_MIN), _CHUNK_BYTES_MAX)):
+                file.write(chunk)
                 file.flush()
                 os.fsync(file.fileno())
                 behind = int((time.monotonic() - started) * _COPY_BYTES_PER_SECOND) - file.tell()
@@ -123,19 +120,16 @@ def copy_compact(env: lmdb.Environment, directory: str) -> None:
 
 
 class Generation:
-    """One LMDB database with all its tables open, and the number of its readers.
+    """One LMDB database with all its tables open, reference-counted by its readers.
 
-    - `readers`: the number of views, copies and event loops that read it. A lock protects the
-      number, because views are closed in other threads.
-    - `retired`: the generation was replaced by another one, or the backend was closed. A retired
-      generation accepts no new reader. When its last reader has gone, it is closed. If it was
-      replaced, its files are removed, too.
+    - `readers`: the views, copies and event loops reading it. Guarded by a lock, because views are
+      closed in other threads.
+    - `retired`: it was replaced or the backend was closed, so it accepts no new readers. It is
+      closed when the last reader leaves and, if it was replaced, its files are removed.
     """
 
     def __init__(self, directory: str, map_size: int, tables: Sequence[str]) -> None:
-        """Open the database. Raises BackendFailed if LMDB refuses the file, and CorruptionError
-        if a part of the file is missing.
-        """
+        """Raises BackendFailed if LMDB rejects the file, and CorruptionError if it is truncated."""
         self.directory = directory
         self.readers = 0
         self.retired = False
@@ -150,22 +144,21 @@ class Generation:
                 max_dbs=_DBS_MAX,
                 **_ENGINE,
             )
-            self._require_whole()
+            self._check_not_truncated()
             with self.env.begin(write=True) as txn:
                 self.tables = {name: self.env.open_db(name.encode(), txn=txn) for name in tables}
-            # After a crash, the last commit may be only in the page cache and not on the disk.
+            # After a crash, the last commit may exist only in the page cache.
             self.env.sync(True)
         except lmdb.Error as error:
             raise BackendFailed(directory, error) from error
 
-    def _require_whole(self) -> None:
-        """Raise CorruptionError if the end of the file is missing.
+    def _check_not_truncated(self) -> None:
+        """Raise CorruptionError if the file is truncated.
 
-        LMDB maps the file into memory. A read after the end of the file would stop the process
-        without an error message.
+        LMDB memory-maps the file, so reading past its end would kill the process with SIGBUS.
 
-        Other damage is not searched for, because that would mean reading every page (see `check`).
-        LMDB reports a page of the wrong kind when it reads that page.
+        Finding other corruption would mean reading every page (see `check`). LMDB reports a page of
+        the wrong type when it reads it.
         """
         self._page_bytes = int(self.env.stat()["psize"])
         data = os.path.join(self.directory, DATA)
@@ -188,9 +181,7 @@ class Generation:
             raise BackendFailed(self.directory, error) from error
 
     def size(self) -> BackendSize:
-        """Return the size after the last commit. The pages that LMDB uses for its list of free
-        pages count as free.
-        """
+        """Return the size after the last commit. LMDB's own freelist pages count as free."""
         try:
             with self.env.begin() as txn:
                 stats = [txn.stat(), *(txn.stat(db) for db in self.tables.values())]
@@ -211,8 +202,8 @@ class Generation:
             return True
 
     def release(self) -> bool:
-        """Remove a reader. Return True if it was the last reader of a retired generation. Then
-        the caller must have the generation closed.
+        """Remove a reader. Return True if it was the last one of a retired generation, which the
+        caller must then arrange to close.
         """
         with self._lock:
             assert self.readers > 0, f"generation {self.number} released more often than acquired"
@@ -237,10 +228,9 @@ def applied_in(txn: lmdb.Transaction[bytes], meta: Any) -> tuple[int, int]:
 
 
 class Generations:
-    """All generations in the directory `path`. This class opens the current generation, makes the
-    next one, and removes the others.
+    """Opens, creates and removes the generations in the directory `path`.
 
-    `map_size` and `tables` are the same for every generation.
+    `map_size` and `tables` apply to every generation.
     """
 
     def __init__(self, path: str, map_size: int, tables: Sequence[str]) -> None:
@@ -251,15 +241,14 @@ class Generations:
     def open(self) -> Generation:
         """Open the generation that CURRENT names, or create the first one. Remove all others.
 
-        Raises CorruptionError in these cases: CURRENT cannot be read, it names a generation that
-        does not exist, or it is missing although a generation has data. A crash cannot cause any of
-        them. To guess the right generation could lose a database.
+        Raises CorruptionError if CURRENT is unreadable, names a missing generation, or is absent
+        although a generation has data. No crash can cause these, and guessing could lose data.
         """
         os.makedirs(self.path, mode=0o700, exist_ok=True)
         sync_path(os.path.dirname(os.path.abspath(self.path)))
         number = self._current()
         if number is None:
-            self._refuse_orphans()
+            self._check_no_orphans()
             number = 1
             generation = self.load(self.prepare(number))
             sync_path(generation.directory)
@@ -276,19 +265,15 @@ class Generations:
         return generation
 
     def load(self, directory: str) -> Generation:
-        """Open the database in `directory`. Create it if it does not exist."""
+        """Open or create the database in `directory`."""
         return Generation(directory, self._map_size, self._tables)
 
     def temporary(self, name: str) -> str:
-        """Return a path for a temporary file. If this process does not remove the file, the next
-        start does.
-        """
+        """Return a path for a temporary file. Leftovers are removed at the next start."""
         return self._file(name + _TEMPORARY)
 
     def prepare(self, number: int) -> str:
-        """Create an empty directory for a generation, and return it. Files of an earlier attempt
-        are removed.
-        """
+        """Create and return an empty directory for a generation, replacing any earlier attempt."""
         directory = self._file(f"{number:08d}")
         if os.path.lexists(directory):
             shutil.rmtree(directory)
@@ -297,25 +282,21 @@ class Generations:
         return directory
 
     def stage(self, number: int) -> None:
-        """Write and sync the next CURRENT under a temporary name. The old CURRENT is still
-        valid.
-        """
+        """Write and fsync the next CURRENT under a temporary name; the old one stays in effect."""
         path = self.temporary(_CURRENT)
-        with _naming(path), open(path, "w", encoding="ascii") as file:
+        with _with_filename(path), open(path, "w", encoding="ascii") as file:
             os.fchmod(file.fileno(), 0o600)
             file.write(f"{number:08d}\n")
             file.flush()
             os.fsync(file.fileno())
 
     def switch(self) -> None:
-        """Replace CURRENT by the file that `stage` has written. After an error, either of the
-        two files may be in use.
-        """
+        """Rename the staged file to CURRENT. After an error, either version may be in effect."""
         os.rename(self.temporary(_CURRENT), self._file(_CURRENT))
         sync_path(self.path)
 
     def unstage(self, number: int) -> None:
-        """Remove the files of a failed attempt to make generation `number`."""
+        """Clean up after a failed attempt to build generation `number`."""
         shutil.rmtree(self._file(f"{number:08d}"), ignore_errors=True)
         if os.path.lexists(self.temporary(_CURRENT)):
             os.unlink(self.temporary(_CURRENT))
@@ -330,7 +311,7 @@ class Generations:
             raise CorruptionError(f"{self._file(_CURRENT)} holds {text!r}, not a generation")
         return int(text)
 
-    def _refuse_orphans(self) -> None:
+    def _check_no_orphans(self) -> None:
         for name in os.listdir(self.path):
             if not os.path.exists(os.path.join(self.path, name, DATA)):
                 continue
@@ -355,9 +336,7 @@ class Generations:
 
 
 def open_file(path: str) -> lmdb.Environment:
-    """Open a database that is a single file and never changes: a copy, or a snapshot from a
-    peer.
-    """
+    """Open an immutable single-file database: a copy, or a snapshot from a peer."""
     return lmdb.open(
         path,
         subdir=False,
@@ -370,7 +349,7 @@ def open_file(path: str) -> lmdb.Environment:
 
 
 def new_file(path: str, map_size: int) -> lmdb.Environment:
-    """Create a database that is a single file. The caller must sync it at the end."""
+    """Create a single-file database. The caller must sync it when done."""
     return lmdb.open(
         path,
         map_size=map_size,
@@ -384,27 +363,24 @@ def new_file(path: str, map_size: int) -> lmdb.Environment:
 
 
 def applied_in_file(path: str) -> tuple[int, int]:
-    """Return (index, term) of the last entry in a database file. Raises CorruptionError if the
-    file does not have them.
-    """
+    """Return a database file's applied (index, term). Raises CorruptionError if it has none."""
     try:
         with open_file(path) as env:
             meta = env.open_db(META.encode(), create=False)
             with env.begin() as txn:
                 applied = applied_in(txn, meta)
     except lmdb.Error as error:
-        raise CorruptionError(f"{path} is not a database of ours: {error}") from error
+        raise CorruptionError(f"{path} is not an esker database: {error}") from error
     if applied == (0, 0):
         raise CorruptionError(f"{path} holds no consistentIndex")
     return applied
 
 
 def check(path: str) -> list[str]:
-    """Check a received file, and return a description of each fault. If the list is empty, the file
-    may be installed.
+    """Validate a received file and return its faults. It may be installed if there are none.
 
-    Newer versions of the Python binding can check every page without LMDB. So a file from an
-    attacker cannot crash the process. This takes seconds per gigabyte, so call it in a pool thread.
+    Newer versions of the Python binding verify every page without LMDB, so a malicious file cannot
+    crash the process. This takes seconds per gigabyte; call it in a pool thread.
     """
     try:
         verifier: Any = importlib.import_module("lmdb.verify")

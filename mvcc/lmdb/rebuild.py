@@ -1,8 +1,4 @@
-"""Rebuild: makes a new generation of the database, either a compacted copy of the current one or a
-database received from a peer.
-
-A generation is one complete database in its own directory (see generations.py).
-"""
+"""Builds a new generation from a compacted copy of the current one or from a peer's snapshot."""
 
 from __future__ import annotations
 
@@ -23,18 +19,14 @@ from esker.mvcc.lmdb.generations import (
 )
 
 DISK_RESERVE = 64 << 20
-"""The free disk space that a defragmentation must leave. The log and the next batches need it."""
+"""Disk space that a defragmentation must leave free for the WAL and the next batches."""
 
 Outcome = Callable[[Exception | None], None]
-"""Called once on the loop, with None after success. Otherwise it gets the error, and nothing has
-changed.
-"""
+"""Called once on the loop, with None on success or with the error if nothing was changed."""
 
 
 class Rebuild(NamedTuple):
-    """A request to make a new generation. With the name "defrag" it is a copy of the current
-    one. With the name "install" it is made from the file `source`.
-    """
+    """A request for a new generation: "defrag" copies the current one, "install" uses `source`."""
 
     name: str
     source: str
@@ -42,54 +34,52 @@ class Rebuild(NamedTuple):
 
 
 def build(
-    order: Rebuild, present: Generation, generations: Generations, hit: Callable[[str], None]
+    rebuild: Rebuild, current: Generation, generations: Generations, hit: Callable[[str], None]
 ) -> Generation:
-    """Write the next generation to the disk, and prepare the file CURRENT that names it.
+    """Write the next generation and stage the CURRENT that names it.
 
-    The current generation stays in use until `generations.switch()` is called. If this function
-    raises an error, the caller must remove the files of the attempt.
+    The current generation stays in use until `generations.switch()`. On error, the caller must
+    clean up.
     """
-    number = present.number + 1
-    # Read the index before the file gets its new name. LMDB would turn an empty file into a valid
-    # database without an error.
-    expected = applied_in_file(order.source) if order.source else present.applied()
+    number = current.number + 1
+    # Read the index before opening the file as a generation: LMDB would silently turn an empty file
+    # into a valid database.
+    expected = applied_in_file(rebuild.source) if rebuild.source else current.applied()
     directory = generations.prepare(number)
     data = os.path.join(directory, DATA)
-    if order.source:
-        _take_file(order.source, data)
+    if rebuild.source:
+        _link_or_copy(rebuild.source, data)
     else:
-        _require_space(present, generations.path)
+        _require_space(current, generations.path)
         hit("defrag.before_copy")
-        copy_compact(present.env, directory)
+        copy_compact(current.env, directory)
     sync_path(data)
     sync_path(directory)
-    if not order.source:
+    if not rebuild.source:
         hit("defrag.after_copy")
     fresh = generations.load(directory)
     try:
         if fresh.applied() != expected:
             raise CorruptionError(f"{directory} holds {fresh.applied()}, expected {expected}")
         generations.stage(number)
-        hit(f"{order.name}.before_current")
+        hit(f"{rebuild.name}.before_current")
     except Exception:
         fresh.env.close()
         raise
     return fresh
 
 
-def _require_space(present: Generation, path: str) -> None:
-    need = present.size().in_use * 11 // 10 + DISK_RESERVE
+def _require_space(current: Generation, path: str) -> None:
+    need = current.size().in_use * 11 // 10 + DISK_RESERVE
     free = free_bytes(path)
     if free < need:
-        raise BackendFailed(path, f"a copy needs {need} bytes of free disk, there are {free}")
+        raise BackendFailed(path, f"a copy needs {need} bytes of free disk space, {free} available")
 
 
-def _take_file(source: str, target: str) -> None:
-    """Give the file the name `target`. The name `source` also stays until CURRENT names the new
-    generation.
+def _link_or_copy(source: str, target: str) -> None:
+    """Hard-link `source` to `target`, or copy it across file systems.
 
-    A second name for a file takes no time. On another file system that is impossible, so the file
-    is copied.
+    `source` must remain until CURRENT names the new generation.
     """
     try:
         os.link(source, target)

@@ -1,7 +1,4 @@
-"""CommittedRows: the rows of the last commit, for the reads of the event loop.
-
-Newer rows are still in memory (see mvcc/overlay.py).
-"""
+"""The event loop's view of the last commit. Newer rows are in memory (see mvcc/overlay.py)."""
 
 from __future__ import annotations
 
@@ -16,11 +13,9 @@ from esker.mvcc.overlay import Row
 
 
 class CommittedRows:
-    """The stored rows, read through one LMDB transaction. After each commit, the event loop calls
-    `renew`, which begins a new transaction.
+    """The stored rows, read through one LMDB transaction that the loop renews after each commit.
 
-    `generation` is the database that is read. The caller must have called `generation.acquire`, so
-    that the database is not closed while this object reads it.
+    The caller must have acquired `generation`, so that it is not closed while being read.
     """
 
     def __init__(self, generation: Generation) -> None:
@@ -28,7 +23,7 @@ class CommittedRows:
         self._txn = generation.env.begin()
 
     def renew(self) -> None:
-        """Read from the newest commit from now on."""
+        """Switch to the latest commit."""
         self._txn.abort()
         self._txn = self.generation.env.begin()
 
@@ -58,8 +53,7 @@ class CommittedRows:
 
 def read_rows(cursor: lmdb.Cursor[bytes], start: bytes, end: bytes, limit: int) -> list[Row]:
     """Return the rows with start <= key < end, ascending, at most `limit` (0: all)."""
-    # Most ranges end after the last key of the table. Then it is not necessary to compare each row
-    # with `end`.
+    # Most ranges extend past the table's last key, so their rows need no comparison with `end`.
     open_ended = cursor.last() and cursor.key() < end
     if not cursor.set_range(start):
         return []

@@ -1,8 +1,7 @@
-"""Long reads of the database in other threads: a view of the last commit, and a copy of it as a
-file. A generation is one complete database in its own directory (see generations.py).
+"""Long reads in other threads: views of the last commit, and copies of it to a file.
 
-While a view or a copy is open, LMDB cannot use freed pages again, so the file grows. So this module
-cancels a view that is open for too long.
+While either is open, LMDB cannot reuse freed pages and the file grows, so views that stay open too
+long are cancelled.
 """
 
 from __future__ import annotations
@@ -22,28 +21,22 @@ from esker.mvcc.overlay import Row
 
 VIEW_SECONDS_MAX = 60.0
 VIEWS_MAX = 64
-"""Half of LMDB's slots for readers. The event loop needs a slot for its own reads at any time."""
+"""Half of LMDB's reader slots, so that the event loop can always get one."""
 _SLICE_ROWS = 1000
-"""The number of rows that are read before the next check whether the view was cancelled. They
-take about a millisecond.
-"""
+"""Rows read between cancellation checks (about a millisecond)."""
 
 
 class View:
-    """A view of the last commit that never changes. Any thread may use it, but only one thread at a
-    time.
+    """An immutable view of the last commit. Any thread may use it, but only one at a time.
 
-    `_lock` is held while rows are read. If the transaction ended during a read, the process would
-    crash. So `cancel` ends the transaction only if no read is running. Otherwise the running read
-    notices `_expired` and ends the transaction itself.
+    Ending the transaction during a read would crash the process, so reads hold `_lock`. `cancel`
+    ends the transaction only if the lock is free; otherwise the read sees `_expired` and ends it.
     """
 
     def __init__(
         self, generation: Generation, owner: str, started: float, closed: Callable[[View], None]
     ) -> None:
-        """Begin the view. The caller has already counted it as a reader of `generation`.
-        `closed` is called once, in any thread.
-        """
+        """The caller must have acquired `generation`. `closed` is called once, in any thread."""
         self.generation = generation
         self.owner = owner
         self.started = started
@@ -54,9 +47,7 @@ class View:
         self._lock = threading.Lock()
 
     def range(self, table: str, start: bytes, end: bytes, limit: int) -> list[Row]:
-        """Return a range of rows, as Backend.range does. Raises SnapshotExpired if the view was
-        cancelled.
-        """
+        """Like Backend.range. Raises SnapshotExpired if the view was cancelled."""
         rows: list[Row] = []
         with self._lock:
             while True:
@@ -73,16 +64,12 @@ class View:
                 start = part[-1][0] + b"\0"
 
     def close(self) -> None:
-        """Close the view. This waits for a read that is running in another thread. A second call
-        does nothing.
-        """
+        """Close the view, waiting for a read in another thread to finish. Idempotent."""
         with self._lock:
             self._end()
 
     def cancel(self, seconds: float) -> None:
-        """Make all further reads fail, because the view was open for `seconds`. This never
-        waits.
-        """
+        """Make further reads fail because the view has been open for `seconds`. Never blocks."""
         self._expired = SnapshotExpired(self.owner, seconds)
         if self._lock.acquire(blocking=False):
             try:
@@ -98,25 +85,22 @@ class View:
 
 
 class Copy:
-    """A compacted and synced copy of one commit, in the file `path`. `close` removes the file.
+    """A compacted, fsynced copy of one commit in the file `path`, which `close` removes.
 
-    `index` and `term` are read from the file. They may be later than the last commit that was
-    reported to the loop.
+    `index` and `term` come from the file, and may be ahead of the last commit reported to the loop.
     """
 
     def __init__(self, generation: Generation, path: str) -> None:
-        """Write the copy. This takes seconds per gigabyte, so call it in a pool thread. If it
-        fails, the file is removed.
-        """
+        """Write the copy, removing it on failure. Takes seconds per gigabyte; use a pool thread."""
         self.path = path
-        handle = os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL, 0o600)
+        fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL, 0o600)
         try:
             try:
-                generation.env.copyfd(handle, compact=True)
-                os.fsync(handle)
-                self.size = os.fstat(handle).st_size
+                generation.env.copyfd(fd, compact=True)
+                os.fsync(fd)
+                self.size = os.fstat(fd).st_size
             finally:
-                os.close(handle)
+                os.close(fd)
             self.index, self.term = applied_in_file(path)
         except BaseException:
             os.unlink(path)
@@ -127,16 +111,15 @@ class Copy:
         return not os.path.lexists(self.path)
 
     def close(self) -> None:
-        """Remove the file. A second call does nothing."""
+        """Remove the file. Idempotent."""
         if not self.closed:
             os.unlink(self.path)
 
 
 class Readers:
-    """All open views and copies. When the last reader of a replaced generation has gone, this class
-    has the generation removed.
+    """Tracks open views and copies, and has a replaced generation removed after its last reader.
 
-    Views are opened on the loop. Copies are made in any thread. Both may be closed in any thread.
+    Views are opened on the loop and copies in any thread. Both may be closed in any thread.
     """
 
     def __init__(
@@ -185,13 +168,11 @@ class Readers:
                 view.cancel(now - view.started)
 
     def __len__(self) -> int:
-        """Return the number of open views, and of copies that are being made."""
+        """Return the number of open views plus copies in progress."""
         return len(self._views) + len(self._copies)
 
     def release(self, generation: Generation) -> None:
-        """Remove a reader of a generation. If it was the last reader of a retired generation,
-        have the generation closed. Any thread may call this.
-        """
+        """Release a generation, closing it if it is retired and now unused. Thread-safe."""
         if not generation.release():
             return
         if self._ended:
@@ -200,9 +181,7 @@ class Readers:
             self._writer.submit(Retired(generation))
 
     def close(self) -> None:
-        """Close all views. Copies that are being made continue, and the last of them closes its
-        generation.
-        """
+        """Close all views. Copies in progress continue; the last one closes its generation."""
         self._ended = True
         for view in list(self._views):
             view.close()
@@ -212,11 +191,9 @@ class Readers:
         self.release(view.generation)
 
     def _acquire(self) -> Generation:
-        """Return the newest generation, with one more reader. The writer may retire it at any
-        moment. Then try again with the next one.
-        """
+        """Acquire the newest generation, retrying if the writer retires it concurrently."""
         while not self._ended:
             generation = self._writer.generation
             if generation.acquire():
                 return generation
-        raise BackendFailed(self._generations.path, "it is closed")
+        raise BackendFailed(self._generations.path, "already closed")

@@ -1,16 +1,15 @@
-"""Writer: the only thread that writes to the database. It receives batches (groups of writes), and
-reports each commit to the event loop.
+"""The only thread that writes to the database. It commits batches and reports to the event loop.
 
-LMDB binds a write transaction to the thread that began it. If another thread ended the transaction,
-the write lock would stay locked for ever. So all writes go through the queue of this thread.
+LMDB ties a write transaction to the thread that began it; ending it in another thread would leave
+the write lock held forever. So every write goes through this thread's queue.
 
-The thread also makes new generations of the database (see generations.py), which takes seconds.
-Meanwhile the batches wait in memory, where the event loop can still read them.
+The thread also builds new generations (see generations.py), which takes seconds. Meanwhile the
+batches wait in memory, where the loop can still read them.
 
-When is a batch durable? A commit writes and syncs its pages. Then it writes the meta page, which
-makes these pages valid. It does not sync the meta page (`metasync` is off). The next commit does
-that. So after a power loss the last batch may be lost, but no batch before it. If a batch must be
-durable at once, the thread calls `env.sync`.
+Durability: a commit writes and syncs its data pages, then writes the meta page that makes them
+valid. `metasync` is off, so the meta page is synced only by the next commit. A power loss can
+therefore lose the last batch, but none before it. For a batch that must be durable immediately, the
+thread calls `env.sync`.
 """
 
 from __future__ import annotations
@@ -34,11 +33,11 @@ from esker.mvcc.overlay import Batch
 
 
 class CommitStats(NamedTuple):
-    """The result of one transaction: it wrote `batches` with `ops` changes in `seconds`.
+    """The result of one transaction, which wrote `batches` with `ops` changes in `seconds`.
 
-    - `applied_index`: the last entry whose effects are written.
-    - `durable_index`: the last entry whose effects survive a power loss.
-    - `size`, `in_use`: the size of the file, and the part of it that is in use, in bytes.
+    - `applied_index`: the last entry written.
+    - `durable_index`: the last entry that would survive a power loss.
+    - `size`, `in_use`: the file size and how much of it is in use, in bytes.
     """
 
     applied_index: int
@@ -51,9 +50,7 @@ class CommitStats(NamedTuple):
 
 
 class Retired(NamedTuple):
-    """A request to close a replaced generation that has no readers left, and to remove its
-    files.
-    """
+    """A request to close and remove a replaced generation that has no readers left."""
 
     generation: Generation
 
@@ -62,22 +59,21 @@ Job = Batch | Rebuild | Retired
 
 
 class Reports(NamedTuple):
-    """The functions that the writer calls on the loop, in the order of the events."""
+    """Callbacks that the writer posts to the loop, in order."""
 
     committed: Callable[[CommitStats], None]
     switched: Callable[[Generation, Rebuild], None]
-    refused: Callable[[Rebuild, Exception], None]
+    rebuild_failed: Callable[[Rebuild, Exception], None]
     failed: Callable[[Exception], None]
 
 
 class Writer:
-    """The thread, its queue and every write transaction.
+    """The writer thread and its job queue.
 
-    - `generation`: the generation that is written. The loop uses it after the report `switched`.
-    - `failure`: the error that has stopped the thread; None while it works.
-    - `_ahead`: a job that was removed from the queue too early. It is done before the jobs in the
-      queue.
-    - `_removals`: the old generations whose files are not completely freed yet.
+    - `generation`: the generation being written. The loop adopts it on `switched`.
+    - `failure`: the error that stopped the thread, or None.
+    - `_lookahead`: a job dequeued early, which runs before those still in the queue.
+    - `_removals`: old generations whose files are not yet fully freed.
     """
 
     def __init__(
@@ -96,20 +92,18 @@ class Writer:
         self._post = post
         self._hit = hit
         self._jobs: SimpleQueue[Job | None] = SimpleQueue()
-        self._ahead: list[Job | None] = []
+        self._lookahead: list[Job | None] = []
         self._removals: list[Removal] = []
         self._committed_index = self._durable_index = generation.applied()[0]
         self._thread = threading.Thread(target=self._run, name="backend", daemon=True)
         self._thread.start()
 
     def submit(self, job: Job) -> None:
-        """Add a job to the queue. Any thread may call this, and it never waits."""
+        """Queue a job. Thread-safe and never blocks."""
         self._jobs.put(job)
 
     def stop(self) -> None:
-        """Do all jobs in the queue, and then stop the thread. This waits until the thread has
-        ended.
-        """
+        """Finish the queued jobs, then stop and join the thread."""
         self._jobs.put(None)
         self._thread.join()
         while not self._jobs.empty():
@@ -121,7 +115,7 @@ class Writer:
     def _run(self) -> None:
         try:
             self._work()
-        except Exception as error:  # After any error this thread writes nothing more.
+        except Exception as error:  # Never write again after an error.
             failure = error
             if isinstance(error, OSError | lmdb.Error):
                 failure = BackendFailed(self.generation.directory, error)
@@ -132,7 +126,7 @@ class Writer:
     def _work(self) -> None:
         while (job := self._next_job()) is not None:
             if isinstance(job, Batch):
-                self._commit(self._with_waiting(job))
+                self._commit(self._coalesce(job))
             elif isinstance(job, Rebuild):
                 self._finish_removals()  # The new generation may need the space.
                 self._rebuild(job)
@@ -140,27 +134,25 @@ class Writer:
                 self._removals.append(Removal(job.generation))
 
     def _next_job(self) -> Job | None:
-        """Wait for the next job. Until it comes, free old files, with at least one step."""
+        """Wait for the next job, freeing old files meanwhile (always at least one step)."""
         while self._removals:
             if not self._removals[-1].step():
                 self._removals.pop()
-            if self._ahead or not self._jobs.empty():
+            if self._lookahead or not self._jobs.empty():
                 break
-        return self._ahead.pop() if self._ahead else self._jobs.get()
+        return self._lookahead.pop() if self._lookahead else self._jobs.get()
 
     def _finish_removals(self) -> None:
         while self._removals:
             self._removals.pop().finish()
 
-    def _with_waiting(self, first: Batch) -> list[Batch]:
-        """Return this batch and all batches directly after it in the queue. They share one
-        transaction.
-        """
+    def _coalesce(self, first: Batch) -> list[Batch]:
+        """Return this batch plus those queued right behind it, to share one transaction."""
         batches = [first]
         while not self._jobs.empty():
             job = self._jobs.get()
             if not isinstance(job, Batch):
-                self._ahead.append(job)
+                self._lookahead.append(job)
                 break
             batches.append(job)
         return batches
@@ -174,9 +166,8 @@ class Writer:
             with generation.env.begin(write=True) as txn:
                 for batch in batches:
                     write_batch(txn, generation, batch)
-                # Write the index even if it has not changed. A transaction without any change
-                # writes no meta page and syncs nothing. Then the batch before would be reported as
-                # durable although it is not.
+                # Write the index even if it is unchanged. An empty transaction writes no meta page
+                # and syncs nothing, so the previous batch would wrongly be reported as durable.
                 index = encode_index(last.index, last.term)
                 txn.put(CONSISTENT_INDEX, index, db=generation.tables[META])
             self._durable_index = self._committed_index
@@ -197,40 +188,34 @@ class Writer:
         )
         self._post(partial(self._reports.committed, stats))
 
-    def _rebuild(self, order: Rebuild) -> None:
-        """Make a new generation and use it. Until CURRENT is replaced, the old generation stays
-        in use, also after an error.
-        """
+    def _rebuild(self, rebuild: Rebuild) -> None:
+        """Build a new generation and switch to it. The old one is used until CURRENT changes."""
         old = self.generation
         try:
-            fresh = build(order, old, self._generations, self._hit)
+            fresh = build(rebuild, old, self._generations, self._hit)
         except (OSError, lmdb.Error, CorruptionError, BackendFailed) as error:
             self._generations.unstage(old.number + 1)
-            self._post(partial(self._reports.refused, order, error))
+            self._post(partial(self._reports.rebuild_failed, rebuild, error))
             return
         self._generations.switch()
         self.generation = fresh
-        self._hit(f"{order.name}.after_current")
+        self._hit(f"{rebuild.name}.after_current")
         self._committed_index = self._durable_index = fresh.applied()[0]
-        # The loop reads the old generation until it gets the report. Already count the loop as a
-        # reader of the new generation: a second rebuild may retire it before the first report
-        # arrives.
+        # The loop keeps reading the old generation until it gets the report. Acquire the new one on
+        # its behalf now, because a second rebuild could retire it before the report arrives.
         fresh.acquire()
         assert not old.retire(), f"generation {old.number} lost its reader before it was replaced"
-        if order.source:
-            os.unlink(order.source)
-        self._post(partial(self._reports.switched, fresh, order))
+        if rebuild.source:
+            os.unlink(rebuild.source)
+        self._post(partial(self._reports.switched, fresh, rebuild))
 
 
 def write_batch(txn: lmdb.Transaction[bytes], generation: Generation, batch: Batch) -> None:
-    """Write the rows of a batch. Raises CorruptionError if a new row of KEY is not above the
-    stored rows.
-    """
+    """Write a batch. Raises CorruptionError if a new KEY row is not above the stored ones."""
     for name, rows in batch.tables.items():
         puts = [(key, value) for key, value in rows.items() if value is not None]
         with txn.cursor(generation.tables[name]) as cursor:
-            # Write all rows in one call. With one call for each row, the two threads would pass the
-            # interpreter's lock to each other each time.
+            # Use a single call: with one per row, the two threads would trade the GIL every time.
             _, added = cursor.putmulti(puts, append=name == KEY)
             if name == KEY and added != len(puts):
                 raise CorruptionError(

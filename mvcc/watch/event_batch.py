@@ -1,12 +1,11 @@
-"""EventBatch: the events of some transactions, and the events among them for each watcher.
+"""The events of consecutive transactions, matched against a group of watchers.
 
-An event is one change of a key, and a watcher is one watch of a client. Many watchers often want
-the same events. So each event is matched once with the watched ranges, and watchers that get the
-same events share one notice:
+Many watchers often want the same events, so each event is matched against the watched ranges once,
+and watchers that receive the same events share one notice:
 
     events             0 put a/1     1 delete b     2 put a/2
     matched            [a/, a0) > 0, 2     [b] > 1
-    notices            made for the first watcher that wants these events, shared by the others
+    notices            built for the first watcher that wants these events, shared by the rest
 """
 
 from __future__ import annotations
@@ -22,25 +21,22 @@ from esker.mvcc.watch.watcher import Limits, Watcher
 from esker.mvcc.watch.watcher_group import WatchedRange, WatcherGroup
 
 _FIRST_ROWS = 16
-"""The number of rows in the first read of history. Each row may have 1.5 MiB, so that is at most
-24 MiB.
-"""
+"""Rows in the first read of history. At up to 1.5 MiB per row, that is at most 24 MiB."""
 
 
 class EventBatch:
-    """The events of a store with start <= revision < end that match the watchers of a group.
+    """The events with start <= revision < end that match a group of watchers.
 
-    - `group`: watchers may join and leave it while the batch is read. A new watcher must have
+    - `group`: watchers may join or leave while the batch is being read. A new watcher must have
       min_rev > current revision.
-    - `_events`: the events that match at least one watcher. `_matched`: for each watched range, the
-      positions of its events in `_events`. Both may also hold the first events of a transaction at
-      `end` that is not completely read yet.
-    - `_sizes`: the bytes of each event, without its previous value.
-    - `_prev_kv_ranges`: the matched ranges that have a watcher with `prev_kv`. `_unread`: the
-      positions of their events whose previous values have not been read yet.
-    - `_complete`: by position, the events with their previous values, and the bytes of both.
-    - `_recipients`: the matching watchers that `next_recipients` has not returned yet; None before
-      its first call.
+    - `_events`: the events that match at least one watcher. `_matched`: each watched range's
+      positions in `_events`. Both may include the start of a partly read transaction at `end`.
+    - `_sizes`: each event's size, excluding its previous value.
+    - `_prev_kv_ranges`: the matched ranges that have a `prev_kv` watcher. `_unread`: the positions
+      of their events whose previous values are still to be read.
+    - `_complete`: by position, the event with its previous value, and their combined size.
+    - `_recipients`: matching watchers that `next_recipients` has yet to return; None before its
+      first call.
     """
 
     def __init__(self, store: Store, group: WatcherGroup, start: int, limits: Limits) -> None:
@@ -60,14 +56,12 @@ class EventBatch:
         self._recipients: list[tuple[WatchedRange, Watcher]] | None = None
 
     def add(self, events: Iterable[Event]) -> int:
-        """Match more events, which must follow the earlier ones. Return the number of matching
-        pairs of an event and a watched range.
-        """
+        """Match the next events in order. Return the number of (event, range) matches."""
         found, matched, pairs = self._events, self._matched, 0
         for event in events:
             ranges = self.group.find(event.kv.key)
             if ranges:
-                place = len(found)
+                position = len(found)
                 found.append(event)
                 self._sizes.append(event_bytes(event))
                 pairs += len(ranges)
@@ -76,15 +70,15 @@ class EventBatch:
                         matched[watched] = []
                         if any(watcher.prev_kv for watcher in watched.watchers.values()):
                             self._prev_kv_ranges.add(watched)
-                    matched[watched].append(place)
+                    matched[watched].append(position)
                 if not self._prev_kv_ranges.isdisjoint(ranges):
-                    self._unread.append(place)
+                    self._unread.append(position)
         return pairs
 
     def read(self) -> bool:
-        """Read about one slice more of history. Return True when the events may be delivered:
-        the batch holds whole transactions with their previous values. A large transaction takes
-        several calls.
+        """Read about one more slice of history; a large transaction takes several calls.
+
+        Return True once the batch holds whole transactions with their previous values.
         """
         if self.end == self.start:
             self._read_rows()
@@ -94,8 +88,7 @@ class EventBatch:
         limits, store = self._limits, self._store
         rows = size = pairs = 0
         count = _FIRST_ROWS
-        # Read one row more than the slice has. That row shows whether the last transaction is
-        # complete.
+        # Read one extra row, which shows whether the last transaction is complete.
         rows_max = limits.slice_rows + 1
         while rows < rows_max and size < limits.slice_bytes and pairs < limits.slice_matches:
             count = min(count, rows_max - rows)
@@ -134,9 +127,7 @@ class EventBatch:
         return sum([len(watched.watchers) for watched in self._matched])
 
     def next_recipients(self) -> list[tuple[WatchedRange, Watcher]]:
-        """Return the next `slice_watchers` watchers that match at least one event, with their
-        ranges. The last list is shorter.
-        """
+        """Return the next `slice_watchers` matching watchers and their ranges, fewer at the end."""
         rest, count = self._recipients, self._limits.slice_watchers
         if rest is None:
             rest = [(each, watcher) for each in self._matched for watcher in each.watchers.values()]
@@ -144,45 +135,47 @@ class EventBatch:
         return rest[:count]
 
     def share(self, watched: WatchedRange, watcher: Watcher) -> Notice | None:
-        """Return the events for a watcher of this range, or None if it wants none of them. Watchers
-        that get the same events share a notice.
-        """
+        """Return the shared notice for a watcher of this range, or None if it wants no event."""
         start = watcher.min_rev if watcher.min_rev > self.start else self.start
-        wish = watched, start, watcher.no_put, watcher.no_delete, watcher.prev_kv
-        if wish not in self._shares:
-            self._shares[wish] = self._new_share(watched, start, watcher)
-        return self._shares[wish]
+        share_key = watched, start, watcher.no_put, watcher.no_delete, watcher.prev_kv
+        if share_key not in self._shares:
+            self._shares[share_key] = self._new_share(watched, start, watcher)
+        return self._shares[share_key]
 
     def _new_share(self, watched: WatchedRange, start: int, watcher: Watcher) -> Notice | None:
         events, end = self._events, self.end
-        places = self._matched.get(watched, [])
-        first = bisect_left(places, start, key=self._revision)
-        wanted = tuple(places[first : bisect_left(places, end, key=self._revision)])
+        positions = self._matched.get(watched, [])
+        first = bisect_left(positions, start, key=self._revision)
+        wanted = tuple(positions[first : bisect_left(positions, end, key=self._revision)])
         if watcher.no_put:
-            wanted = tuple([place for place in wanted if events[place].type != EventType.PUT])
+            wanted = tuple(
+                [position for position in wanted if events[position].type != EventType.PUT]
+            )
         if watcher.no_delete:
-            wanted = tuple([place for place in wanted if events[place].type != EventType.DELETE])
+            wanted = tuple(
+                [position for position in wanted if events[position].type != EventType.DELETE]
+            )
         if not wanted:
             return None
-        same = watcher.prev_kv, wanted
-        notice = self._notices.get(same)
+        notice_key = watcher.prev_kv, wanted
+        notice = self._notices.get(notice_key)
         if notice is None:
             if watcher.prev_kv:
-                complete = [self._with_previous(place) for place in wanted]
+                complete = [self._with_previous(position) for position in wanted]
                 chosen = tuple([event for event, _ in complete])
                 size = sum([event_size for _, event_size in complete])
             else:
-                chosen = tuple([events[place] for place in wanted])
-                size = sum([self._sizes[place] for place in wanted])
-            notice = self._notices[same] = Notice(self._store.current_rev, chosen, size)
+                chosen = tuple([events[position] for position in wanted])
+                size = sum([self._sizes[position] for position in wanted])
+            notice = self._notices[notice_key] = Notice(self._store.current_rev, chosen, size)
         return notice
 
-    def _with_previous(self, place: int) -> tuple[Event, int]:
-        complete = self._complete.get(place)
+    def _with_previous(self, position: int) -> tuple[Event, int]:
+        complete = self._complete.get(position)
         if complete is None:
-            event = self._store.with_previous(self._events[place])
-            complete = self._complete[place] = event, event_bytes(event)
+            event = self._store.with_previous(self._events[position])
+            complete = self._complete[position] = event, event_bytes(event)
         return complete
 
-    def _revision(self, place: int) -> int:
-        return self._events[place].kv.mod_revision
+    def _revision(self, position: int) -> int:
+        return self._events[position].kv.mod_revision

@@ -1,17 +1,15 @@
-"""RangeTree: finds the half-open ranges that contain a key. The store uses it to find the watchers
-of a written key without looking at all watchers.
+"""An interval tree that finds the watched ranges containing a key without scanning them all.
 
-A search that finds k of n ranges takes at most O((k + 1) log n) steps. The tree is a treap (a
-search tree with random weights), ordered by the starts of the ranges. Each node stores its reach:
-the greatest end among its own range and all ranges in the nodes under it. An open range has no end.
+Finding k of n ranges takes O((k + 1) log n). The tree is a treap ordered by range start. Each node
+stores its reach, the maximum end in its subtree; an open range has no end.
 
         [d, k) reach: open
        /               \\
     [a, e) reach e    [f, open)           find(b"c") goes only to the left, because the
                                           root starts after c
 
-The weights come from a fixed sequence of numbers and not from a random source. So the same calls
-always build the same tree, and a failed test can be repeated.
+Weights come from a fixed pseudo-random sequence, so the same calls always build the same tree and
+test failures are reproducible.
 """
 
 from __future__ import annotations
@@ -27,12 +25,11 @@ _MASK = 2**64 - 1
 
 
 class _Node(Generic[Item]):
-    """One range and its position in the tree.
+    """A tree node holding one range.
 
-    - `end`: None when the range has no end.
-    - `reach`: the greatest end of this node and of all nodes below it; None when one of them has no
-      end.
-    - `weight`: at least as great as the weights of its children.
+    - `end`: None if the range is unbounded.
+    - `reach`: the maximum end in this subtree; None if any range in it is unbounded.
+    - `weight`: at least that of either child.
     """
 
     __slots__ = ("end", "item", "left", "order", "reach", "right", "start", "weight")
@@ -46,8 +43,8 @@ class _Node(Generic[Item]):
         self.left: _Node[Item] | None = None
         self.right: _Node[Item] | None = None
 
-    def settle(self) -> _Node[Item]:
-        """Compute `reach` again after a child has changed. Return this node."""
+    def update_reach(self) -> _Node[Item]:
+        """Recompute `reach` after a child has changed, and return this node."""
         reach = self.end
         for child in (self.left, self.right):
             if child is not None and reach is not None:
@@ -57,8 +54,7 @@ class _Node(Generic[Item]):
 
 
 class RangeTree(Generic[Item]):
-    """A set of ranges [start, end), each with an item. The same range can be added only once. A
-    range whose `end` is None has no upper bound.
+    """A set of distinct ranges [start, end), each with an item. An `end` of None is unbounded.
 
     >>> tree = RangeTree()
     >>> tree.add(b"a", b"e", "early"); tree.add(b"d", None, "late")
@@ -84,20 +80,18 @@ class RangeTree(Generic[Item]):
         self._root = _remove(self._root, _order(start, end))
 
     def find(self, key: bytes) -> list[Item]:
-        """Return the items whose range contains the key, in the order of their starts."""
+        """Return the items whose range contains the key, ordered by range start."""
         found: list[Item] = []
         _find(self._root, key, found)
         return found
 
     def check_invariants(self) -> int:
-        """Assert the rules in the docstring of the node, and the order of the ranges. Return the
-        number of ranges.
-        """
+        """Check the node invariants and the range order, and return the number of ranges."""
         nodes: list[_Node[Item]] = []
         _check(self._root, nodes)
         orders = [node.order for node in nodes]
         assert orders == sorted(orders), "ranges out of order"
-        assert all(a != b for a, b in pairwise(orders)), "a range twice"
+        assert all(a != b for a, b in pairwise(orders)), "duplicate range"
         return len(nodes)
 
 
@@ -110,12 +104,12 @@ def _add(node: _Node[Item] | None, new: _Node[Item]) -> _Node[Item]:
         return new
     if new.weight > node.weight:
         new.left, new.right = _split(node, new.order)
-        return new.settle()
+        return new.update_reach()
     if new.order < node.order:
         node.left = _add(node.left, new)
     else:
         node.right = _add(node.right, new)
-    return node.settle()
+    return node.update_reach()
 
 
 def _remove(node: _Node[Item] | None, order: tuple[bytes, bool, bytes]) -> _Node[Item] | None:
@@ -126,20 +120,20 @@ def _remove(node: _Node[Item] | None, order: tuple[bytes, bool, bytes]) -> _Node
         node.left = _remove(node.left, order)
     else:
         node.right = _remove(node.right, order)
-    return node.settle()
+    return node.update_reach()
 
 
 def _split(
     node: _Node[Item] | None, order: tuple[bytes, bool, bytes]
 ) -> tuple[_Node[Item] | None, _Node[Item] | None]:
-    """Split a tree into the nodes below `order` and all other nodes."""
+    """Split a tree into the nodes below `order` and the rest."""
     if node is None:
         return None, None
     if node.order < order:
         node.right, rest = _split(node.right, order)
-        return node.settle(), rest
+        return node.update_reach(), rest
     below, node.left = _split(node.left, order)
-    return below, node.settle()
+    return below, node.update_reach()
 
 
 def _join(left: _Node[Item] | None, right: _Node[Item] | None) -> _Node[Item] | None:
@@ -148,9 +142,9 @@ def _join(left: _Node[Item] | None, right: _Node[Item] | None) -> _Node[Item] | 
         return left or right
     if left.weight > right.weight:
         left.right = _join(left.right, right)
-        return left.settle()
+        return left.update_reach()
     right.left = _join(left, right.left)
-    return right.settle()
+    return right.update_reach()
 
 
 def _find(node: _Node[Item] | None, key: bytes, found: list[Item]) -> None:
@@ -168,7 +162,9 @@ def _check(node: _Node[Item] | None, nodes: list[_Node[Item]]) -> None:
     if node is None:
         return
     reach = node.reach
-    assert node.settle().reach == reach, f"reach of [{node.start!r}, {node.end!r}) is {reach!r}"
+    assert node.update_reach().reach == reach, (
+        f"reach of [{node.start!r}, {node.end!r}) is {reach!r}"
+    )
     for child in (node.left, node.right):
         assert child is None or child.weight <= node.weight, "a child outweighs its parent"
     _check(node.left, nodes)

@@ -1,11 +1,10 @@
-"""UnsyncedWatchers: the watchers that must read missed events from history, and the order in which
-they do.
+"""The watchers that must replay missed events from history, and the order in which they do so.
 
-A watcher has got all its events with a revision below its `min_rev`. Watchers with a similar
-`min_rev` read the same slice of history together:
+A watcher has received all its events below its `min_rev`. Watchers with a similar `min_rev` share
+one slice of history:
 
-(min_rev, serial)     (3, 7)     (9_995, 2)   (9_997, 9)       the current revision is 10_000
-turns                 every second turn serves the first, the others serve the last two
+    (min_rev, serial)   (3, 7)   (9_995, 2)   (9_997, 9)       the current revision is 10_000
+    slices              alternate between the first watcher and the last two
 """
 
 from __future__ import annotations
@@ -20,14 +19,12 @@ from esker.mvcc.watch.watcher_group import WatcherGroup
 
 
 class UnsyncedWatchers:
-    """The unsynced watchers, ordered by (min_rev, serial). These two numbers must not change
-    while a watcher is in this set.
-    """
+    """Unsynced watchers ordered by (min_rev, serial), which must not change while they are here."""
 
     def __init__(self, limits: Limits) -> None:
         self._limits = limits
         self._watchers: SortedDict[tuple[int, int], Watcher] = SortedDict()
-        self._near_turn = False
+        self._serve_near = False
 
     def __len__(self) -> int:
         return len(self._watchers)
@@ -47,18 +44,17 @@ class UnsyncedWatchers:
         return watcher
 
     def next_group(self, current_rev: int) -> tuple[WatcherGroup, int]:
-        """Return the watchers that read the next slice of history together, and the revision at
-        which the slice starts.
+        """Return the watchers that share the next slice of history, and its start revision.
 
-        Some watchers read all of history, and many others have missed only one second. Neither
-        group may delay the other for long. So every second call starts the slice at the lowest
-        min_rev. The other calls start it at the first watcher that has missed less than one slice.
-        If there is none, they start it at the watcher that has missed the fewest revisions.
+        A few watchers may be replaying all of history while many have missed only a second, and
+        neither group may starve the other. So calls alternate between starting at the lowest
+        min_rev and starting at the first watcher that is less than one slice behind (or, failing
+        that, the one that is least behind).
         """
         rows = self._limits.slice_rows
-        self._near_turn = not self._near_turn
+        self._serve_near = not self._serve_near
         start = self.first().min_rev
-        if self._near_turn:
+        if self._serve_near:
             near = next(self._watchers.irange((current_rev - rows, -1)), None)
             start = (near or self._watchers.peekitem(-1)[0])[0]
         group = WatcherGroup()
@@ -69,7 +65,6 @@ class UnsyncedWatchers:
         return group, start
 
     def check_invariants(self) -> None:
-        """Assert the rule in the class docstring."""
         for (min_rev, serial), watcher in self._watchers.items():
             assert watcher.state == State.UNSYNCED, watcher.state
             assert (min_rev, serial) == (watcher.min_rev, watcher.serial)

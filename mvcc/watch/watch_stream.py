@@ -1,9 +1,4 @@
-"""WatchStream: the watchers of one client connection. It accepts the client's requests, and returns
-the responses that must be sent.
-
-A watcher is one watch of a client: a range of keys and a start revision. One stream can have many
-watchers.
-"""
+"""One client's watch stream: takes its requests and produces the responses to send."""
 
 from __future__ import annotations
 
@@ -20,11 +15,10 @@ COMPACTED = "etcdserver: mvcc: required revision has been compacted"
 
 
 class WatchStream:
-    """The watchers of one client's stream. Each request gets a response in the queue.
+    """The watchers on one stream. Responses to requests are queued along with events.
 
-    `on_ready()` is called when the queue has responses to send. The call comes from inside the
-    write or the request that caused them. So it must not do the sending itself, but only note that
-    it is needed.
+    `on_ready()` is called when there are responses to send. It runs inside the write or request
+    that produced them, so it must only schedule the sending.
     """
 
     def __init__(self, watches: WatchableStore, on_ready: Callable[[], None]) -> None:
@@ -33,7 +27,7 @@ class WatchStream:
         self._next_id = 0
 
     def __len__(self) -> int:
-        """Return the number of watchers that have not ended."""
+        """Return the number of active watchers."""
         return len(self._queue.watchers)
 
     @property
@@ -47,22 +41,21 @@ class WatchStream:
         return self._queue.full
 
     def watch_ids(self) -> list[int]:
-        """Return the ids of the watchers that have not ended."""
+        """Return the IDs of the active watchers."""
         return list(self._queue.watchers)
 
     def watched(self, watch_ids: Iterable[int]) -> list[tuple[int, bytes, bytes]]:
-        """Return (watch id, key, range_end) for each of these watchers that has not ended."""
+        """Return (watch ID, key, range_end) for those of these watchers that are active."""
         found = [self._queue.watchers.get(watch_id) for watch_id in watch_ids]
         return [(each.watch_id, each.key, each.range_end) for each in found if each is not None]
 
     def watch(self, options: WatchOptions) -> int:
-        """Begin a watcher and return its id, or -1 if the request is refused.
+        """Create a watcher and return its ID, or -1 if the request is rejected.
 
-        The client gets a `created` response before any event. If the request is refused, that
-        response is also `canceled` and has the reason: an empty range, an id that is in use, or a
-        negative start revision.
+        A `created` response precedes any event. On rejection it is also `canceled` and gives the
+        reason: an empty range, a duplicate ID or a negative start revision.
         """
-        reason = self._refusal(options)
+        reason = self._rejection_reason(options)
         if reason:
             self.refuse(reason)
             return -1
@@ -73,11 +66,11 @@ class WatchStream:
         return watch_id
 
     def refuse(self, reason: str) -> None:
-        """Refuse a request for a watcher, with a response that is both `created` and `canceled`."""
+        """Reject a create request with a response that is both `created` and `canceled`."""
         revision = self._watches.store.current_rev
         self._queue.push(WatchMessage(-1, revision, None, True, True, 0, reason))
 
-    def _refusal(self, options: WatchOptions) -> str:
+    def _rejection_reason(self, options: WatchOptions) -> str:
         if options.start_rev < 0:
             return COMPACTED
         if Span(options.key or b"\x00", options.range_end).empty:
@@ -93,7 +86,7 @@ class WatchStream:
         return self._next_id - 1
 
     def cancel(self, watch_id: int, reason: str = "") -> bool:
-        """End a watcher and queue a `canceled` response. Return False if the id is unknown."""
+        """End a watcher and queue a `canceled` response. Return False if the ID is unknown."""
         watcher = self._queue.watchers.get(watch_id)
         if watcher is None:
             return False
@@ -103,31 +96,27 @@ class WatchStream:
         return True
 
     def revoke(self, reasons: Mapping[int, str]) -> None:
-        """Cancel watchers that the client is no longer allowed to have, each with its reason.
-        Their events that are still in the queue are not sent.
-        """
+        """Cancel watchers that the client is no longer permitted, dropping their queued events."""
         self._queue.drop_events(reasons.keys())
         for watch_id, reason in reasons.items():
             self.cancel(watch_id, reason)
         self._watches.resume(self._queue)
 
     def request_progress(self) -> None:
-        """Report the progress of the whole stream to the client, with a response that has the id
-        -1.
+        """Request a progress response (watch ID -1) for the whole stream.
 
-        The response is queued as soon as all watchers of this stream have all events up to its
-        revision, and the queue has room. Several requests before that get one response together.
-        There is no response if a watcher starts at a revision that the store has not reached.
+        It is queued once every watcher on the stream has all events up to its revision and the
+        queue has room; requests made until then share one response. There is no response if a
+        watcher starts at a revision that the store has not reached.
         """
         self._queue.progress_due = True
         self._watches.answer_progress(self._queue)
 
     def notify_progress(self) -> None:
-        """Queue a progress response for each synced watcher that asked for such responses and had
-        no events since the last call, unless it is ahead of the store.
+        """Queue a progress response for each synced `progress_notify` watcher that has had no
+        events since the last call, unless it is ahead of the store.
 
-        Nothing is queued while the queue is full, or while the events of a large write are still
-        being read.
+        Nothing is queued while the queue is full or a large write's events are still being read.
         """
         revision = self._watches.store.current_rev
         for watcher in self._queue.watchers.values() if self._watches.up_to_date else ():
@@ -137,21 +126,17 @@ class WatchStream:
                 watcher.quiet = True
 
     def large_notices(self) -> list[Notice]:
-        """Return the notices with very many events that `take` will return as a whole. The caller
-        may encode them in slices first.
-        """
+        """Return the large notices that `take` will return whole, for encoding in slices first."""
         return self._queue.large_notices()
 
     def take(self) -> list[WatchMessage]:
-        """Remove and return the next responses, with about 1 MiB of events. Afterwards `pending`
-        says whether more responses follow.
-        """
+        """Dequeue responses with about 1 MiB of events. `pending` then says if more remain."""
         taken = self._queue.take()
         self._watches.resume(self._queue)
         return taken
 
     def close(self) -> bool:
-        """End the watchers and free the stream. Return False if watchers are left, because there
-        are very many. Then call this again in a later turn of the event loop.
+        """End the watchers and free the stream. Return False if there were too many for one call;
+        the caller must then call again in a later loop iteration.
         """
         return self._watches.close(self._queue)

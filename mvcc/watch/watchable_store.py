@@ -1,25 +1,22 @@
-"""WatchableStore: delivers every matching event to each watcher once, in order.
+"""Delivers every matching event to each watcher exactly once, in order.
 
-A watcher is one watch of a client, and an event is one change of a key. The responses of all
-watchers of one client wait in a queue until they are sent. Until it ends, a watcher is in one of
-three states:
+All watchers on a stream share one response queue. An active watcher is in one of three states:
 
-- synced: it gets its events directly from each write.
-- unsynced: it has missed events, and reads them from history.
-- victim: it has missed events, and waits until its queue has room again.
+- synced: it receives events directly from each write.
+- unsynced: it has missed events and is replaying them from history.
+- victim: it has missed events and is waiting for room in its queue.
 
     write ends ─► synced watchers that match ─► their queues ─► taken by the client's stream
-                                  queue full ─► victim ─► (queue taken) unsynced
+                                  queue full ─► victim ─► (queue drained) unsynced
     watch from the past ─► unsynced ─► catch_up() reads history ─► synced
 
-A watcher got every matching event with revision < min_rev, and an unsynced watcher or a victim got
-none from min_rev on.
+A watcher has received every matching event with revision < min_rev. An unsynced watcher or victim
+has received none from min_rev on, and buffers none of them.
 
-This module has no clock and no task. The caller decides when to call `catch_up`. A watcher that has
-missed events keeps none of them in memory.
+This module has no clock or tasks; the caller decides when to call `catch_up`.
 
-A write may match 100,000 watchers, and one stream may have as many. So each function serves a
-limited number of them at once, and `catch_up` serves the next ones.
+A write can match 100,000 watchers, and one stream can have as many. So each call handles a bounded
+number and leaves the rest to `catch_up`.
 """
 
 from __future__ import annotations
@@ -40,9 +37,7 @@ from esker.mvcc.watch.watcher_group import WatchedRange, WatcherGroup
 
 
 class WatchStatus(NamedTuple):
-    """The numbers for metrics. `slow_watchers` are unsynced or victims. `pending_events` are in
-    a queue and not sent yet.
-    """
+    """Watch metrics. `slow_watchers` are unsynced or victims; `pending_events` are still queued."""
 
     streams: int
     watchers: int
@@ -52,20 +47,17 @@ class WatchStatus(NamedTuple):
 
 
 class WatchableStore:
-    """The watches of one store. After a snapshot, `attach` connects them to the new store.
+    """The watches on one store. `attach` moves them to a new store after a snapshot install.
 
-    - Each watcher is in `_synced`, in `_unsynced` or among the victims of its queue, according to
-      its state.
-    - `_synced_rev`: the synced watchers got all their events up to this revision. Usually it is the
-      store's current revision. After a write with very many changes or watchers it is lower, until
-      `catch_up` has read these changes from history and delivered them. To do that at once would
-      stop the event loop for too long.
+    - Depending on its state, each watcher is in `_synced`, `_unsynced` or its queue's victims.
+    - `_synced_rev`: synced watchers have all their events up to this revision, normally the current
+      one. It lags after a write with too many changes or watchers to deliver without stalling the
+      loop, until `catch_up` has delivered them from history.
     - `_batch`: the part of history that `catch_up` is reading.
-    - `_noted`: `on_behind()` was called since the last `catch_up`.
+    - `_catch_up_requested`: `on_behind()` has been called since the last `catch_up`.
 
-    `on_behind()` is called once when `catch_up` has something to do. The call comes from inside the
-    write or the request that caused it. So it must not call `catch_up` itself, but only note that
-    it is needed.
+    `on_behind()` is called once when `catch_up` has work to do. It runs inside the write or request
+    that caused the work, so it must only schedule `catch_up`, not call it.
     """
 
     def __init__(
@@ -79,13 +71,13 @@ class WatchableStore:
         self._unsynced = UnsyncedWatchers(self.limits)
         self._synced_rev = store.current_rev
         self._batch: EventBatch | None = None
-        self._begun = self._events_total = 0
-        self._noted = False
+        self._next_serial = self._events_total = 0
+        self._catch_up_requested = False
         store.observe(self._write_ended)
 
     def attach(self, store: Store) -> None:
-        """Use another store, because a snapshot has replaced the old one. Each watcher continues
-        at its min_rev: it gets the events that it has missed, and none a second time.
+        """Switch to a store restored from a snapshot. Each watcher resumes at its min_rev, without
+        gaps or duplicates.
         """
         older = store.current_rev < self.store.current_rev
         self.store = store
@@ -94,7 +86,7 @@ class WatchableStore:
         if older or not self.watched:
             self._place_all()
         if self.behind:
-            self._note_behind()
+            self._request_catch_up()
 
     @property
     def behind(self) -> bool:
@@ -112,7 +104,7 @@ class WatchableStore:
 
     @property
     def watched(self) -> bool:
-        """Whether there is a synced watcher, which needs the events of the next write."""
+        """Whether any synced watcher needs the next write's events."""
         return len(self._synced) > 0
 
     def catch_up(self) -> bool:
@@ -136,12 +128,12 @@ class WatchableStore:
         for queue in self._queues:
             released += self._release(queue, self.limits.slice_watchers - released)
             self.answer_progress(queue)
-        self._noted = self.behind
-        return self._noted
+        self._catch_up_requested = self.behind
+        return self._catch_up_requested
 
-    def _note_behind(self) -> None:
-        if not self._noted:
-            self._noted = True
+    def _request_catch_up(self) -> None:
+        if not self._catch_up_requested:
+            self._catch_up_requested = True
             self._on_behind()
 
     def status(self) -> WatchStatus:
@@ -154,7 +146,7 @@ class WatchableStore:
             sum(queue.events for queue in self._queues),
         )
 
-    # The calls of a stream (mvcc/watch/watch_stream.py)
+    # Called by WatchStream
 
     def open(self, on_ready: Callable[[], None]) -> ResponseQueue:
         """Return a queue for the watchers of a new stream."""
@@ -163,8 +155,8 @@ class WatchableStore:
         return queue
 
     def close(self, queue: ResponseQueue) -> bool:
-        """End the watchers of the queue without a response, and free their memory. Return False
-        if some are left, because there are very many. Then call this again.
+        """End a queue's watchers without responses and free their memory. Return False if there
+        were too many for one call; the caller must then call again.
         """
         queue.progress_due = False
         for watcher in list(islice(queue.watchers.values(), self.limits.slice_watchers)):
@@ -176,14 +168,14 @@ class WatchableStore:
         return True
 
     def begin(self, queue: ResponseQueue, watch_id: int, options: WatchOptions) -> None:
-        """Begin a watcher. Without a start revision it gets only events of later writes."""
-        watcher = queue.watchers[watch_id] = Watcher(queue, watch_id, self._begun, options)
-        self._begun += 1
+        """Start a watcher. Without a start revision, it sees only later writes."""
+        watcher = queue.watchers[watch_id] = Watcher(queue, watch_id, self._next_serial, options)
+        self._next_serial += 1
         self._place(watcher, options.start_rev or self.store.current_rev + 1)
 
     def end(self, watcher: Watcher, canceled: WatchMessage | None = None) -> None:
-        """End a watcher in any state. `canceled` is the last response for it. If the client waits
-        for a progress response, the next call of `resume` sends it.
+        """End a watcher in any state, with `canceled` as its last response. A pending progress
+        response is sent by the next `resume`.
         """
         del watcher.queue.watchers[watcher.watch_id]
         if canceled is not None:
@@ -191,47 +183,45 @@ class WatchableStore:
         self._move(watcher, State.ENDED, watcher.min_rev)
 
     def resume(self, queue: ResponseQueue) -> None:
-        """Let the victims of a queue continue if it has room again. Call this after responses
-        were removed from the queue.
-        """
+        """Release a queue's victims if it has room again. Call this after dequeuing responses."""
         self._release(queue, self.limits.slice_watchers)
         self.answer_progress(queue)
 
     def _release(self, queue: ResponseQueue, count: int) -> int:
-        """Let at most `count` victims of a queue continue if it has room. Return their number."""
+        """Release up to `count` victims if their queue has room, and return how many."""
         if queue.full or not queue.victims:
             return 0
         victims = list(islice(queue.victims.values(), count))
         for watcher in victims:
             self._place(watcher, watcher.min_rev)
         if queue.victims:
-            self._note_behind()
+            self._request_catch_up()
         return len(victims)
 
     def answer_progress(self, queue: ResponseQueue) -> None:
-        """Queue the progress response that the client asked for, if all watchers of the stream
-        have all events up to its revision. If a watcher is ahead of that revision, drop the
-        request, as etcd does.
+        """Queue a requested progress response once every watcher on the stream has caught up.
+
+        If a watcher is ahead of the store, drop the request, as etcd does.
         """
         if queue.progress_due and self.up_to_date and not queue.lagging and not queue.full:
             queue.progress_due = False
             if not queue.is_ahead_of(self.store.current_rev):
                 queue.push(WatchMessage(-1, self.store.current_rev))
 
-    # Only these methods change the state and the min_rev of a watcher.
+    # Only these methods change a watcher's state and min_rev.
 
     def _place(self, watcher: Watcher, min_rev: int) -> None:
-        """Set the state of a watcher that has all its events before min_rev."""
+        """Assign the state of a watcher that has all its events below min_rev."""
         if min_rev > self.store.current_rev:
             self._move(watcher, State.SYNCED, min_rev)
         else:
             self._move(watcher, State.VICTIM if watcher.queue.full else State.UNSYNCED, min_rev)
 
     def _place_all(self) -> None:
-        """Set the state of every watcher again, each with its own min_rev.
+        """Reassign every watcher's state from its own min_rev.
 
-        This is needed when the synced watchers no longer continue at the same revision. It is rare,
-        and takes about 10 us for each watcher.
+        Needed when the synced watchers can no longer all resume at one revision. That is rare, and
+        costs about 10 us per watcher.
         """
         reached = self._synced_rev + 1
         places = [(watcher, max(watcher.min_rev, reached)) for watcher in self._synced]
@@ -262,22 +252,20 @@ class WatchableStore:
                 queue.ahead[watcher.serial] = watcher
         elif state == State.UNSYNCED:
             self._unsynced.add(watcher)
-            self._note_behind()
+            self._request_catch_up()
         elif state == State.VICTIM:
             queue.victims[watcher.serial] = watcher
 
-    # Events of new writes
+    # Events from new writes
 
     def _write_ended(self, txn: WriteTxn) -> None:
-        """Deliver the events of a write. The store calls this when the transaction's revision
-        has become the current one.
-        """
+        """Deliver a write's events. The store calls this once the write's revision is current."""
         revision = txn.revision
         if not self._synced:
             self._synced_rev = revision
             return
         if self._synced_rev < revision - 1 or txn.count > self.limits.slice_rows:
-            self._note_behind()
+            self._request_catch_up()
             return
         batch = None
         if any(map(self._synced.find, txn.changed_keys())):
@@ -285,31 +273,32 @@ class WatchableStore:
             batch.add(txn.changes())
             batch.end = revision + 1
             if batch.watchers > self.limits.slice_watchers or not batch.read_previous():
-                self._note_behind()
+                self._request_catch_up()
                 return
         self._synced_rev = revision
         if batch is not None:
             self._deliver(batch)
 
     def _deliver(self, batch: EventBatch) -> bool:
-        """Give the next synced watchers their events. Return True when all watchers have them. A
-        watcher that cannot get all of its events is no longer synced.
+        """Deliver to the next slice of synced watchers, and return True when all are served.
+
+        A watcher whose queue cannot take its events stops being synced.
         """
         recipients, synced, end = batch.next_recipients(), State.SYNCED, batch.end
         for watched, watcher in recipients:
             if watcher.state != synced:
-                continue  # It has ended since the delivery began.
-            reached = self._give(watcher, watched, batch)
+                continue  # It ended after the delivery began.
+            reached = self._enqueue(watcher, watched, batch)
             if reached < end:
                 self._place(watcher, reached)
             elif end > watcher.min_rev:
-                # If the delivery begins again, this watcher must not get these events twice.
+                # Avoid duplicates if the delivery restarts.
                 watcher.min_rev = end
         return len(recipients) < self.limits.slice_watchers
 
-    def _give(self, watcher: Watcher, watched: WatchedRange, batch: EventBatch) -> int:
-        """Queue the events of a batch for one watcher. Afterwards the watcher has all its events
-        below the returned revision.
+    def _enqueue(self, watcher: Watcher, watched: WatchedRange, batch: EventBatch) -> int:
+        """Queue a batch's events for one watcher. Return the revision below which it now has all
+        of its events.
         """
         notice, end = batch.share(watched, watcher), batch.end
         if notice is None:
@@ -328,14 +317,14 @@ class WatchableStore:
     # Events from history
 
     def _next_batch(self) -> EventBatch | None:
-        """Return the part of history to read next, or None.
+        """Return the next part of history to read, or None.
 
-        A part that was begun is continued if it is still needed. Otherwise the synced watchers come
-        first. The others do not wait long, because reading is faster than writing.
+        A batch in progress continues if it is still needed. Otherwise synced watchers go first; the
+        rest do not wait long, because reading is faster than writing.
         """
         store, batch, compacted = self.store, self._batch, self.store.compact_rev
-        # If the last synced watcher has ended since then, the begun batch is no longer needed. The
-        # next synced watcher starts at the current revision.
+        # If the last synced watcher has ended, their batch is obsolete: the next one to join starts
+        # at the current revision.
         starts = self._synced_rev + 1 if batch and batch.group is self._synced else None
         if batch is not None and batch.start >= compacted and starts in (None, batch.start):
             return batch
@@ -346,15 +335,15 @@ class WatchableStore:
         return EventBatch(store, *self._unsynced.next_group(store.current_rev), self.limits)
 
     def _replay(self, batch: EventBatch) -> None:
-        """Give unsynced watchers their events. A watcher that now has all events becomes synced."""
+        """Deliver to unsynced watchers. Any watcher that has caught up becomes synced."""
         for watcher in batch.group:
             if watcher.state == State.UNSYNCED and watcher.min_rev < batch.end:
-                reached = self._give(watcher, batch.group.range_of(watcher), batch)
+                reached = self._enqueue(watcher, batch.group.range_of(watcher), batch)
                 self._place(watcher, reached)
 
     def _cancel_compacted(self) -> None:
-        """End the watchers whose next events are compacted. If the queue of such a watcher is
-        full, the watcher becomes a victim and ends later.
+        """Cancel watchers whose next events are compacted. If the queue is full, the watcher
+        becomes a victim and is canceled later.
         """
         compacted = self.store.compact_rev
         for _ in range(self.limits.batch_watchers):
@@ -367,7 +356,6 @@ class WatchableStore:
                 self.end(watcher, WatchMessage(watcher.watch_id, 0, None, False, True, compacted))
 
     def check_invariants(self) -> None:
-        """Assert the rules in the class docstring."""
         self._synced.check_invariants()
         assert self._synced_rev <= self.store.current_rev
         assert self.watched or self.up_to_date

@@ -1,11 +1,11 @@
-"""Watcher: one watch of a client. ResponseQueue: the responses that must be sent to one client.
+"""Watchers, and the per-stream queue of responses waiting to be sent.
 
     watcher 0 ─┐
     watcher 1 ─┼─► ResponseQueue ─► take() ─► stream ─► client
     watcher 2 ─┘
 
-A client may read slowly, so the size of the queue is limited. A full queue accepts no events. Its
-watchers wait until the queue has been sent. Then they read the missed events from history.
+The queue is bounded, because a client may read slowly. A full queue accepts no events; its watchers
+wait for it to drain and then replay what they missed from history.
 """
 
 from __future__ import annotations
@@ -22,24 +22,20 @@ _FIRST_KEY = b"\x00"
 
 
 class Limits(NamedTuple):
-    """The limits for the memory that watches take, and for the time that they take in one turn of
-    the event loop.
+    """Bounds on the memory that watches use and on their work per loop iteration.
 
-    - `queue_bytes`: the queue of one stream is full when its events take this many bytes. The last
-      notice may exceed the limit. 4 MiB are 20,000 events of 200 bytes. So at 10,000 writes/s a
-      client may pause for two seconds before its watchers must read from history. 1000 such streams
-      take at most 4 GB, and less if they share events.
-    - `queue_responses`: the queue is also full when it has this many responses. They take
-      4096 x 100 bytes.
-    - `batch_watchers`: the number of watchers that read the same slice of history. Each takes about
-      10 us.
-    - `slice_watchers`: the number of watchers that one call serves or ends, and the number of
-      responses that one call of `take` returns. 2000 of them take up to 10 ms.
-    - `slice_rows`, `slice_bytes`: the part of history that one call reads, in about 2 ms. One call
-      of `take` also returns about `slice_bytes`.
-    - `slice_matches`: the number of pairs of an event and a watched range in one slice. 20,000 of
-      them take 2 ms.
-    - `fragment_bytes`: the size of one message to a watcher that allows fragments.
+    - `queue_bytes`: a stream's queue is full at this many bytes of events; the last notice may
+      overshoot. 4 MiB holds 20,000 events of 200 bytes, so at 10,000 writes/s a client can stall
+      for two seconds before its watchers fall back to history. 1000 such streams use at most 4 GB,
+      less if they share events.
+    - `queue_responses`: the queue is also full at this many responses, about 100 bytes each.
+    - `batch_watchers`: watchers that share one slice of history, at about 10 us each.
+    - `slice_watchers`: watchers served or ended per call, and responses returned per `take`. 2000
+      take up to 10 ms.
+    - `slice_rows`, `slice_bytes`: history read per call (about 2 ms). `take` also returns about
+      `slice_bytes`.
+    - `slice_matches`: (event, range) matches per slice. 20,000 take 2 ms.
+    - `fragment_bytes`: the message size for a watcher that allows fragments.
     """
 
     queue_bytes: int = 4 << 20
@@ -55,7 +51,7 @@ class Limits(NamedTuple):
 class State(IntEnum):
     """Whether a watcher has all its events. Only WatchableStore changes the state.
 
-    synced ─ its queue is full ─► victim ─ the queue was taken ─► unsynced ─ caught up ─► synced
+    synced ─ queue full ─► victim ─ queue drained ─► unsynced ─ caught up ─► synced
     """
 
     ENDED = 0
@@ -65,16 +61,15 @@ class State(IntEnum):
 
 
 class Watcher:
-    """One watch of one stream.
+    """One watch on one stream.
 
-    - `min_rev`: the watcher got every matching event with a lower revision. WatchableStore changes
-      the number, and it never decreases. An unsynced watcher got no event from min_rev on. A synced
-      watcher also got the events of later writes.
-    - `start_rev`: the start revision that the client requested, or 0.
-    - `state`: see State. An unsynced watcher reads its next events from history. A victim becomes
-      unsynced as soon as its queue has room. An ended watcher gets no more events.
-    - `quiet`: the watcher had no events since the last progress response of the stream.
-    - `serial`: the number of the watcher in the store. It gives all watchers a fixed order.
+    - `min_rev`: the watcher has received every matching event below it. Set by WatchableStore, and
+      never decreases. An unsynced watcher has received nothing from min_rev on; a synced one has
+      also received the events of later writes.
+    - `start_rev`: the requested start revision, or 0.
+    - `state`: see State.
+    - `quiet`: no events since the stream's last progress notification.
+    - `serial`: unique within the store; gives all watchers a fixed order.
     """
 
     __slots__ = (
@@ -122,24 +117,21 @@ class Watcher:
 
 
 class ResponseQueue:
-    """The responses that must be sent to one client, in order, and the watchers that they come
-    from.
+    """A stream's watchers and its ordered queue of unsent responses.
 
-    - `watchers`: by watch id, the watchers that have not ended. WatchableStore changes this field
-      and the next three.
-    - `victims`: by serial, the watchers that wait for room in the queue. While there is room,
-      `catch_up` lets them continue.
-    - `ahead`: by serial, the watchers that may still be ahead of the store (`Watcher.is_ahead_of`).
+    - `watchers`: the active watchers by watch ID. WatchableStore maintains this field and the next
+      three.
+    - `victims`: watchers waiting for room, by serial. `catch_up` releases them while there is room.
+    - `ahead`: watchers that may be ahead of the store (`Watcher.is_ahead_of`), by serial.
     - `lagging`: the number of watchers that are not synced.
-    - `full`: the queue accepts no events. It becomes True when a limit is reached, and False when
-      the queue is empty. Answers to requests are still accepted.
-    - `progress_due`: the client asked for the progress of the stream and has no answer yet.
-    - `_bytes`: the size of all notices in `_responses`.
-    - `_sent`: the number of events of the first notice that were already taken as fragments.
+    - `full`: set when a limit is reached and cleared when the queue is empty. A full queue rejects
+      events but still accepts responses to requests.
+    - `progress_due`: a progress request is waiting for its response.
+    - `_bytes`: the total size of the notices in `_responses`.
+    - `_sent`: how many events of the first notice have been taken as fragments.
 
-    `on_ready()` is called when the queue was empty and gets a response. The call comes from inside
-    the write or the request that caused the response. So it must not call `take` itself, but only
-    note that it is needed.
+    `on_ready()` is called when the queue becomes non-empty. It runs inside the write or request
+    that produced the response, so it must only schedule `take`, not call it.
     """
 
     def __init__(self, limits: Limits, on_ready: Callable[[], None]) -> None:
@@ -175,9 +167,7 @@ class ResponseQueue:
         return False
 
     def large_notices(self) -> list[Notice]:
-        """Return the notices that `take` returns as a whole, although they have more than
-        `slice_bytes` of events.
-        """
+        """Return the notices of at least `slice_bytes` that `take` will return unfragmented."""
         limit = self._limits.slice_bytes
         if self._bytes < limit:
             return []
@@ -185,7 +175,7 @@ class ResponseQueue:
         return [notice for notice in whole if notice is not None and notice.size >= limit]
 
     def push(self, response: WatchMessage) -> None:
-        """Append a response. If its `fragment` is True, `take` returns its events in fragments."""
+        """Append a response. If `fragment` is set, `take` splits its events into fragments."""
         responses, notice, limits = self._responses, response.notice, self._limits
         responses.append(response)
         if notice is not None:
@@ -196,9 +186,9 @@ class ResponseQueue:
             self._on_ready()
 
     def take(self) -> list[WatchMessage]:
-        """Remove and return responses from the start of the queue, with about `slice_bytes` of
-        events, and at most `slice_watchers` responses. If a notice is sent in fragments, the rest
-        of it may stay in the queue for the next call.
+        """Dequeue up to `slice_watchers` responses with about `slice_bytes` of events.
+
+        The rest of a fragmented notice may stay queued for the next call.
         """
         taken, size, whole = self._responses, self._bytes, 0
         few = size < self._limits.slice_bytes and len(taken) <= self._limits.slice_watchers
@@ -219,41 +209,41 @@ class ResponseQueue:
         return taken
 
     def drop_events(self, watch_ids: Collection[int]) -> None:
-        """Remove the events of these watchers, also if a part of them was already sent as
-        fragments. Remove progress responses too, because they promise that all earlier events
-        were sent. The stream gets its progress response again later.
+        """Drop these watchers' events, even if some fragments have already been sent.
+
+        Progress responses are dropped too, because they promise that all earlier events were sent.
+        The stream's progress response is queued again later.
         """
         if self._responses and self._responses[0].watch_id in watch_ids:
             self._sent = 0
         kept = []
         for response in self._responses:
-            answers = response.created or response.canceled
-            if response.watch_id == -1 and response.notice is None and not answers:
+            is_control = response.created or response.canceled
+            if response.watch_id == -1 and response.notice is None and not is_control:
                 self.progress_due = True
-            elif answers or response.watch_id not in watch_ids:
+            elif is_control or response.watch_id not in watch_ids:
                 kept.append(response)
         self._keep(kept)
 
     def close(self) -> None:
         """Remove all responses. Do not push to the queue afterwards."""
         self._keep([])
-        # The callback refers to the owner of the stream, which refers to this queue. If this circle
-        # stayed, both would be freed only by the garbage collector. Without it they are freed at
-        # once.
+        # Break the reference cycle (queue -> callback -> stream owner -> queue), so that both are
+        # freed immediately and not by the garbage collector.
         self._on_ready = lambda: None
 
     def _next_fragment(self, response: WatchMessage) -> WatchMessage:
-        """Return the next events of a notice that is sent in fragments, at least one event."""
+        """Return the next fragment of a notice, with at least one event."""
         notice = response.notice
         assert notice is not None, response
         events: list[Event] = []
         size = 0
         for event in notice.events[self._sent : self._sent + self._limits.slice_rows]:
-            weight = event_bytes(event)
-            if events and size + weight > self._limits.fragment_bytes:
+            event_size = event_bytes(event)
+            if events and size + event_size > self._limits.fragment_bytes:
                 break
             events.append(event)
-            size += weight
+            size += event_size
         self._sent += len(events)
         more = self._sent < len(notice.events)
         if not more:
@@ -267,7 +257,6 @@ class ResponseQueue:
         self.full = self.full and len(responses) > 0
 
     def check_invariants(self) -> None:
-        """Assert the rules in the class docstring."""
         states = [watcher.state for watcher in self.watchers.values()]
         assert State.ENDED not in states, "an ended watcher is kept"
         assert all(each.state == State.SYNCED for each in self.ahead.values())

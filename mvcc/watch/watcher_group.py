@@ -1,8 +1,7 @@
-"""WatcherGroup: finds the watchers of a key without looking at the others.
+"""Finds a key's watchers without scanning the others.
 
-A watcher is one watch of a client. Each write must find the watchers of its keys, and there may be
-very many watchers. So watchers of exactly the same range share one WatchedRange, and these are
-sorted by their kind. This example has five watchers:
+Every write must find its watchers, and there can be very many. So watchers of the same range share
+one WatchedRange, and ranges are indexed by kind. An example with five watchers:
 
     w0 [b"a/1"]           keys       b"a/1"  > {w0, w4}
     w1 [b"a/", b"a0")     prefixes   2       > b"a/" > {w1}      one dict for each length
@@ -27,7 +26,7 @@ _OPEN = b"\x00"
 
 
 class WatchedRange:
-    """The watchers of exactly one range, by serial. There is at least one watcher."""
+    """The watchers of one range, by serial. Never empty."""
 
     __slots__ = ("key", "range_end", "watchers")
 
@@ -38,11 +37,10 @@ class WatchedRange:
 
 
 class WatcherGroup:
-    """A set of watchers. The order of its results depends only on the calls that were made, so a
-    test can repeat it.
+    """A set of watchers, with deterministic result order.
 
-    `_watched` has each watched range. `_keys`, `_prefixes` and `_ranges` have the same ranges,
-    divided into single keys, prefixes and all others.
+    `_watched` holds every watched range. `_keys`, `_prefixes` and `_ranges` partition them into
+    single keys, prefixes and everything else.
     """
 
     __slots__ = ("_keys", "_prefixes", "_ranges", "_watched", "_watchers")
@@ -61,7 +59,7 @@ class WatcherGroup:
         return iter(self._watchers.values())
 
     def add(self, watcher: Watcher) -> None:
-        assert watcher.serial not in self._watchers, f"watcher {watcher.serial} is here already"
+        assert watcher.serial not in self._watchers, f"watcher {watcher.serial} was added twice"
         self._watchers[watcher.serial] = watcher
         span = watcher.key, watcher.range_end
         watched = self._watched.get(span)
@@ -85,7 +83,7 @@ class WatcherGroup:
     def find(self, key: bytes) -> list[WatchedRange]:
         """Return the watched ranges that contain the key.
 
-        This needs one lookup for each length of prefix, and one search in the tree.
+        Costs one dict lookup per distinct prefix length, plus one tree search.
         """
         found = []
         single = self._keys.get(key)
@@ -121,7 +119,6 @@ class WatcherGroup:
             self._ranges.remove(key, Span(key, range_end).end)
 
     def check_invariants(self) -> None:
-        """Assert the rules in the docstrings of the classes."""
         prefixes = sum(len(found) for found in self._prefixes.values())
         ranges = self._ranges.check_invariants()
         assert len(self._keys) + prefixes + ranges == len(self._watched)
@@ -137,7 +134,7 @@ class WatcherGroup:
 
 
 def prefix_end(prefix: bytes) -> bytes:
-    """Return the `range_end` for the range of all keys with this prefix.
+    """Return the `range_end` that covers every key with this prefix.
 
     >>> prefix_end(b"a/"), prefix_end(b"a\\xff"), prefix_end(b"\\xff")
     (b'a0', b'b', b'\\x00')
@@ -147,7 +144,5 @@ def prefix_end(prefix: bytes) -> bytes:
 
 
 def is_prefix(key: bytes, range_end: bytes) -> bool:
-    """Return whether [key, range_end) contains exactly the keys with the prefix `key`. This is
-    never true for a range without an upper bound.
-    """
+    """Return whether [key, range_end) is bounded and covers exactly the prefix `key`."""
     return range_end != _OPEN and prefix_end(key) == range_end

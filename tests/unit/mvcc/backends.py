@@ -1,9 +1,9 @@
-"""Both backends with the same methods for tests, so that one test can check both.
+"""Test rigs that give both backends the same interface, so that one test covers both.
 
-- `turn` is a turn of the loop in which a part of the node asks for a commit.
-- `settle` waits until all commits and rebuilds are finished and reported.
+- `turn` is a loop iteration in which the node requests a commit.
+- `settle` waits until all commits and rebuilds have finished and been reported.
 - `flush` forces a commit and waits for it.
-- `kill` ends the process without a flush, and starts again with the data on the disk.
+- `kill` simulates a crash without a flush and restarts from what is on disk.
 """
 
 from __future__ import annotations
@@ -28,18 +28,18 @@ WAIT_SECONDS = 20
 
 @contextmanager
 def quick_folder() -> Iterator[Path]:
-    """A folder in memory, if the system has one. A sync takes no time there."""
+    """A directory on tmpfs, if available, where fsync is free."""
     memory = Path("/dev/shm")
     with tempfile.TemporaryDirectory(dir=memory if memory.is_dir() else None) as name:
         yield Path(name)
 
 
 class Killed(Exception):
-    """A failpoint raises this in the writer thread, which then does nothing more."""
+    """Raised by a failpoint to stop the writer thread."""
 
 
 class Gate:
-    """A failpoint where the writer stops: `reached` is set then, and `open` lets it go on."""
+    """A failpoint that sets `reached` and blocks the writer until `open`."""
 
     def __init__(self) -> None:
         self.reached = threading.Event()
@@ -62,7 +62,7 @@ class Rig(Protocol):
 
 
 class MemoryRig:
-    """This backend finishes everything at once."""
+    """This backend finishes everything synchronously."""
 
     def __init__(self) -> None:
         self.backend: Backend = MemoryBackend()
@@ -90,7 +90,7 @@ class MemoryRig:
 
 
 class LmdbRig:
-    """A queue replaces the event loop. The test decides when the reports of the writer run."""
+    """A queue stands in for the event loop, so the test decides when the writer's reports run."""
 
     def __init__(self, path: Path, **options: object) -> None:
         self.path = path / "backend"
@@ -161,16 +161,16 @@ class LmdbRig:
         self.run_until(lambda: told)
 
     def rebuild(self, start: Callable[[Callable[[Exception | None], None]], None]) -> object:
-        """Run a defragmentation or an install to its end, and return its outcome."""
+        """Run a defragmentation or install to completion and return its outcome."""
         outcome: list[Exception | None] = []
         start(outcome.append)
         self.run_until(lambda: outcome)
         return outcome[0]
 
     def kill(self, point: str) -> None:
-        """Die at the next `backend.before_commit` or `backend.after_commit`, then start again."""
+        """Crash at the next `backend.before_commit` or `backend.after_commit`, then restart."""
         self.dies_at = point
-        # The open batch is lost as well: an entry that has no end keeps it from being closed.
+        # An unfinished entry keeps the open batch from closing, so it is lost too.
         self.backend.begin_entries()
         with suppress(Killed):
             self.backend.close()

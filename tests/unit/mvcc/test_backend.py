@@ -1,4 +1,4 @@
-"""The promises of the Backend protocol, checked with both backends."""
+"""The Backend contract, checked against both backends."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def test_fresh_backend_is_empty(rig: Rig) -> None:
         assert rig.backend.get(table, b"key") is None
 
 
-def test_open_batch_is_read_at_once(rig: Rig) -> None:
+def test_open_batch_is_readable_immediately(rig: Rig) -> None:
     rig.backend.put(META, b"a", b"")
     rig.backend.put(META, b"b", b"2")
     rig.backend.delete(META, b"b")
@@ -59,7 +59,7 @@ def test_range_is_half_open_ascending_and_limited(rig: Rig) -> None:
     assert values(row(5), END, 0) == []
 
 
-def test_tables_do_not_see_each_other(rig: Rig) -> None:
+def test_tables_are_isolated(rig: Rig) -> None:
     for number, table in enumerate(TABLES):
         rig.backend.put(table, b"same key", b"%d" % number)
     rig.backend.end_entries(1, 1)
@@ -91,7 +91,7 @@ def test_half_an_entry_is_never_committed(rig: Rig) -> None:
     assert rig.backend.get(LEASE, b"a") == b"1"
 
 
-def test_snapshot_does_not_move(rig: Rig) -> None:
+def test_snapshot_is_immutable(rig: Rig) -> None:
     rig.backend.put(LEASE, b"a", b"1")
     rig.backend.end_entries(1, 1)
     rig.flush()
@@ -104,7 +104,7 @@ def test_snapshot_does_not_move(rig: Rig) -> None:
     view.close()
 
 
-def test_size_counts_what_is_there(rig: Rig) -> None:
+def test_size_reflects_the_stored_rows(rig: Rig) -> None:
     for number in range(1, 101):
         rig.backend.put(KEY, row(number), b"x" * 1000)
     rig.backend.end_entries(1, 1)

@@ -1,4 +1,4 @@
-"""Compaction: acceptance, steps, and a crash at every place in between."""
+"""Compaction: acceptance, steps, and a crash at every failpoint."""
 
 from __future__ import annotations
 
@@ -140,7 +140,7 @@ def test_acceptance():
     assert (store.compact_rev, store.finished_compact_rev, store.current_rev) == (2, 2, 2)
 
 
-def test_reads_below_are_refused_from_acceptance_on():
+def test_reads_below_are_rejected_once_accepted():
     store = Store(MemoryBackend())
     put(store, b"k")
     put(store, b"k")
@@ -155,7 +155,7 @@ def test_reads_below_are_refused_from_acceptance_on():
     assert decode_int(store.backend.get(META, FINISHED_COMPACTED_REV)) == 3
 
 
-def test_a_step_deletes_at_most_its_limit_and_the_last_one_something():
+def test_a_step_deletes_at_most_its_limit_and_the_last_step_is_not_empty():
     store = Store(MemoryBackend())
     for _ in range(10):
         put(store, b"a", b"b")
@@ -170,8 +170,8 @@ def test_a_step_deletes_at_most_its_limit_and_the_last_one_something():
 
 @pytest.mark.parametrize("limit", [1, 2, 3, 4, 6])
 @pytest.mark.parametrize("changes", [(1,) * 7, (1, 9), (9, 9, 1)])
-def test_the_last_dead_row_goes_together_with_the_finished_mark(changes, limit):
-    """One batch holds both, also when the last visits of the journal find nothing more to do."""
+def test_the_last_dead_row_is_deleted_with_the_finished_marker(changes, limit):
+    """Both share one batch, even if the journal's last visits find nothing to delete."""
     store = Store(MemoryBackend())
     for count in changes:
         put(store, *[b"k"] * count)
@@ -287,8 +287,8 @@ def crashing_store(name: str, hits: int) -> tuple[Store, MemoryBackend]:
 @pytest.mark.parametrize(
     ("name", "hits"), [(name, 1) for name in NAMES] + [("compaction.between_batches", 2)]
 )
-def test_a_crash_anywhere_changes_nothing_in_the_end(name, hits, back, committed):
-    """The revision must not fall, also when the newest one is a tombstone."""
+def test_a_crash_at_any_failpoint_gives_the_same_result(name, hits, back, committed):
+    """The revision must not go backwards, even if the newest row is a tombstone."""
     straight = Store(MemoryBackend())
     top = history_ending_in_a_tombstone(straight)
     drive(straight.compact(top - back))
@@ -327,8 +327,8 @@ def test_a_crash_anywhere_changes_nothing_in_the_end(name, hits, back, committed
     assert rows(again.backend) == [str(top + 1)]
 
 
-def test_the_revision_does_not_fall_below_the_compacted_one():
-    """An older rule has deleted the last row, a tombstone. The meta rows have its revision."""
+def test_the_revision_never_drops_below_the_compact_revision():
+    """An older version deleted the last row, a tombstone. The meta rows still have its revision."""
     backend = MemoryBackend()
     store = Store(backend)
     put(store, b"k")
@@ -341,7 +341,7 @@ def test_the_revision_does_not_fall_below_the_compacted_one():
     assert put(again, b"k") == 5
 
 
-def test_names_are_hit_in_order():
+def test_failpoints_are_hit_in_order():
     seen: list[str] = []
     store = Store(MemoryBackend(), seen.append)
     for _ in range(3):

@@ -52,7 +52,7 @@ def test_it_is_the_crc32c_of_row_keys_and_messages():
     assert hash_of(filled(), 2) == HashKV(google_crc32c.value(text), 2, -1, 5)
 
 
-def test_a_compaction_remembers_the_hash_from_before():
+def test_a_compaction_records_the_preceding_hash():
     store = filled()
     for revision in (3, 5):
         before = hash_of(store, revision)
@@ -69,7 +69,7 @@ def test_slices_do_not_matter(revision):
     assert len(results) == 1
 
 
-def test_every_revision_has_its_own():
+def test_every_revision_has_its_own_hash():
     store = filled()
     hashes = [hash_of(store, revision).hash for revision in range(1, 6)]
     assert len(set(hashes)) == 5
@@ -77,7 +77,7 @@ def test_every_revision_has_its_own():
     assert hash_of(store) == hash_of(store, 5)
 
 
-def test_the_way_to_a_compaction_does_not_matter():
+def test_earlier_compactions_do_not_affect_the_hash():
     straight, slow = filled(), filled()
     compact(straight, 4)
     for revision in (2, 3, 4):
@@ -88,7 +88,7 @@ def test_the_way_to_a_compaction_does_not_matter():
 
 
 @pytest.mark.parametrize("revision", range(2, 6))
-def test_how_far_a_compaction_is_does_not_matter(revision):
+def test_compaction_progress_does_not_affect_the_hash(revision):
     store, finished = filled(), filled()
     compact(finished, revision)
     expected = hash_of(finished)
@@ -112,7 +112,7 @@ class Rows:
 
 
 @pytest.mark.parametrize("offset", [0, 1, 9, 30])
-def test_a_damaged_row_makes_another_hash_also_while_a_compaction_is_under_way(offset):
+def test_a_damaged_row_changes_the_hash_even_during_a_compaction(offset):
     rows = filled().backend.range(KEY, b"\0", b"\xff", 10)
     *_, right = hash_rows(Rows(rows), 5, 3, compacting=True)
     (place,) = (i for i, (key, _) in enumerate(rows) if key == row_key(3, 1))
@@ -139,7 +139,7 @@ def test_a_tombstone_above_counts():
     assert hash_of(store) != before
 
 
-def test_revisions_refused_at_once():
+def test_invalid_revisions_are_rejected_immediately():
     store = filled()
     compact(store, 3)
     snapshot = store.backend.snapshot()

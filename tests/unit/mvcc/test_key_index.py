@@ -1,4 +1,4 @@
-"""The history of one key: the revisions that a compaction keeps, in tables."""
+"""One key's history, with tables of the revisions that a compaction keeps."""
 
 from __future__ import annotations
 
@@ -97,14 +97,14 @@ def test_version_and_create_revision_survive_compaction():
     assert (entry.created, entry.version) == (2, 4)
 
 
-def test_a_new_life_starts_at_version_one():
+def test_a_new_generation_starts_at_version_one():
     entry = entry_of("2 4 6t")
     assert (entry.created, entry.version) == (0, 0)
     entry.put(8, 3)
     assert (entry.created, entry.version, entry.sub) == (8, 1, 3)
 
 
-def test_of_one_transaction_the_last_change_counts():
+def test_the_last_change_in_a_transaction_wins():
     entry = KeyIndex(b"k", 2, 0, 2, 1)
     entry.put(2, 3)
     entry.put(5, 0)
@@ -142,7 +142,7 @@ def test_changes_out_of_order_and_double_deletes_fail_an_assertion():
     assert entry == entry_of("2 4 5t")
 
 
-def test_one_revision_is_held_without_a_past():
+def test_a_single_revision_needs_no_past():
     entry = entry_of("2 4")
     assert entry.past is not None
     entry.compact(4)

@@ -43,7 +43,7 @@ def test_a_crash_undoes_the_open_batch():
     assert (again.applied(), again.durable_index) == ((3, 1), 3)
 
 
-def test_a_commit_never_cuts_an_entry():
+def test_a_commit_never_splits_an_entry():
     backend, done = MemoryBackend(), []
     backend.begin_entries()
     backend.put(META, b"a", b"")
@@ -85,7 +85,7 @@ def test_a_snapshot_is_the_last_commit():
     view.close()
 
 
-def test_revision_rows_only_go_up():
+def test_revision_rows_must_ascend():
     backend = MemoryBackend()
     backend.put(KEY, row_key(3, 0), b"")
     for key in (row_key(2, 9), row_key(3, 0)):

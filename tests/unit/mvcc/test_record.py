@@ -1,4 +1,4 @@
-"""Rows of the table KEY: they can be read again, and a cut or foreign row is corruption."""
+"""KEY rows round-trip, and a truncated or unknown row is corruption."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ INT64 = st.integers(-(2**63), 2**63 - 1)
 
 
 @given(INT64, INT64, INT64, st.binary(max_size=40), st.binary(max_size=40))
-def test_a_put_comes_back(create, version, lease, key, value):
+def test_a_put_round_trips(create, version, lease, key, value):
     row = encode_put(create, version, lease, key, value)
     assert decode_put(9, row) == KeyValue(key, value, create, 9, version, lease)
     assert decode_head(row) == (create, version, lease, key)
@@ -36,7 +36,7 @@ def test_events():
 
 
 @pytest.mark.parametrize("cut", range(31))
-def test_a_row_cut_in_head_or_key_is_corruption(cut):
+def test_a_row_truncated_in_the_header_or_key_is_corruption(cut):
     row = encode_put(2, 1, 0, b"kk", b"")
     with pytest.raises(CorruptionError):
         decode_head(row[:cut])

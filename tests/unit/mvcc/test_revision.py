@@ -1,4 +1,4 @@
-"""Keys of rows: their byte order is revision order, and other bytes are refused."""
+"""Row keys sort in revision order, and invalid ones are rejected."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def test_decoding_returns_what_was_encoded(revision):
 
 
 @given(REVISIONS)
-def test_a_scan_bound_parts_the_rows_of_two_mains(revision):
+def test_a_scan_bound_separates_two_main_revisions(revision):
     bound = first_row_key(revision.main)
     assert bound < row_key(*revision)
     if revision.main:

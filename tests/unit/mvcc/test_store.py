@@ -70,7 +70,7 @@ def test_a_store_is_empty_until_the_last_step_of_its_restore():
     assert txn.end() == 4
 
 
-def test_version_and_create_revision_come_from_the_first_row_left():
+def test_version_and_create_revision_come_from_the_first_surviving_row():
     store = filled()
     job = store.compact(3)
     while not job.step(10):
@@ -100,7 +100,7 @@ def test_version_and_create_revision_come_from_the_first_row_left():
     ],
     ids=["key", "record", "twice", "double delete", "version after delete", "create revision"],
 )
-def test_rows_that_cannot_be_are_corruption(rows):
+def test_inconsistent_rows_are_corruption(rows):
     backend = MemoryBackend()
     for key, row in rows:
         backend.put(KEY, key, row)
@@ -122,7 +122,7 @@ def test_events_between_revisions():
     assert events_between(store, 4, 9) == []
 
 
-def test_nothing_per_key_is_seen_by_the_cyclic_collector():
+def test_no_per_key_object_is_tracked_by_the_garbage_collector():
     store = filled()
     assert not gc.is_tracked(store.index.entries)
     for entry in store.index.entries.values():
@@ -131,7 +131,7 @@ def test_nothing_per_key_is_seen_by_the_cyclic_collector():
 
 
 def lived_through(rig: Rig, seed: int) -> list[object]:
-    """The answers of a store after random changes, with restarts once all is durable."""
+    """A store's results after random changes, with restarts once everything is durable."""
     chance, told = random.Random(seed), []
     store, job = Store(rig.backend), None
     for index in range(1, 121):

@@ -1,4 +1,4 @@
-"""Keys in order, and the journal of the visits of a compaction."""
+"""The sorted key index and the compaction journal."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def names(entries: list[KeyIndex]) -> list[bytes]:
     return [entry.key for entry in entries]
 
 
-def test_live_and_gone_are_apart():
+def test_live_and_deleted_keys_are_separate():
     index = index_of("b", "a", "c", "-a", "-c", "c")
     assert (list(index.live), list(index.gone)) == ([b"b", b"c"], [b"a"])
     assert names(index.present(ALL, None)) == [b"b", b"c"]
@@ -49,7 +49,7 @@ def test_count(key, end, count):
     assert index.count(Span(key, end)) == count
 
 
-def test_the_past_is_walked_in_slices_over_live_and_gone():
+def test_a_historical_scan_covers_live_and_deleted_keys_in_slices():
     index = index_of("b", "a", "c", "-a", "c")
     states, rest = index.past(ALL, 4, 2)
     assert (states, rest.start) == ([Revision(3, 0), Revision(2, 0)], b"b\0")
@@ -58,7 +58,7 @@ def test_the_past_is_walked_in_slices_over_live_and_gone():
     assert index.past(Span(b"b", b"a"), 4, None) == ([], None)
 
 
-def test_compaction_forgets_a_deleted_key():
+def test_compaction_removes_a_deleted_key():
     index = index_of("a", "b", "-a", "b")
     assert index.compact(5, 10) == [row_key(2, 0), tombstone_key(4, 0), row_key(3, 0)]
     assert index.compact(5, 10) is None

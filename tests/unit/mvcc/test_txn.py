@@ -72,7 +72,7 @@ def keys(result) -> list[bytes]:
         (b"e", b"\0", []),
     ],
 )
-def test_spans_now_and_in_the_past(store, key, end, expected):
+def test_current_and_historical_ranges(store, key, end, expected):
     for name in (b"c", b"a", b"d\xff", b"b", b"b\0"):
         past = put(store, name)
     now = store.range(key, end)
@@ -90,7 +90,7 @@ def test_a_fresh_store_is_at_revision_one(store):
 
 @pytest.mark.parametrize("limit", [0, -1, 1, 2, 3, 4])
 @pytest.mark.parametrize("revision", [0, 4])
-def test_limit_cuts_and_says_more(store, limit, revision):
+def test_limit_truncates_and_sets_more(store, limit, revision):
     for name in (b"a", b"b", b"c"):
         put(store, name)
     if revision:
@@ -100,7 +100,7 @@ def test_limit_cuts_and_says_more(store, limit, revision):
     assert (keys(result), result.count, result.more) == (expected, 3, 0 < limit < 3)
 
 
-def test_a_limit_reads_one_row_more(store):
+def test_a_limit_reads_one_extra_row(store):
     for i in range(9):
         put(store, b"%d" % i)
     store.range(*ALL, RangeOptions(limit=2))
@@ -195,13 +195,13 @@ def test_keys_only(store, revision):
     assert [kv.value for kv in by_value.kvs] == [b""] * len(by_value.kvs)
 
 
-def test_keys_only_now_is_answered_by_the_index(store):
+def test_a_current_keys_only_read_is_served_from_the_index(store):
     put(store, b"a", b"x")
     store.range(*ALL, RangeOptions(keys_only=True))
     assert store.backend.reads == 0
 
 
-def test_revisions_refused(store):
+def test_invalid_revisions_are_rejected(store):
     for value in (b"1", b"2", b"3"):
         put(store, b"k", value)
     store.compact(3)
@@ -245,7 +245,7 @@ def test_a_long_range_pauses_after_each_slice(store, short_slices):
 
 
 @pytest.mark.parametrize("limit", [0, 4])
-def test_writes_between_steps_do_not_show(store, limit, short_slices):
+def test_writes_between_steps_are_invisible(store, limit, short_slices):
     names = fill(store, 7)
     before = store.range(*ALL, RangeOptions(limit=limit))
     steps = store.view().range_steps(*ALL, RangeOptions(limit=limit))
@@ -259,8 +259,8 @@ def test_writes_between_steps_do_not_show(store, limit, short_slices):
 
 
 @pytest.mark.parametrize("deleted", [0, 1, 2, 5])
-def test_a_write_of_several_steps_does_not_show_before_its_end(store, deleted, short_slices):
-    """Every kind of read, before, within and after a delete that takes several turns."""
+def test_a_multi_step_write_is_invisible_until_it_ends(store, deleted, short_slices):
+    """Every kind of read before, during and after a delete that spans several loop iterations."""
     fill(store, 5)
     store.write().end()
     questions = [
@@ -284,7 +284,7 @@ def test_a_write_of_several_steps_does_not_show_before_its_end(store, deleted, s
     assert store.range(*ALL).kvs == before[0].kvs[deleted:]
 
 
-def test_a_delete_returns_the_pairs_before_it(store, short_slices):
+def test_a_delete_returns_the_previous_pairs(store, short_slices):
     names = fill(store, 5)
     before = store.range(*ALL).kvs
     txn = store.write()
@@ -307,7 +307,7 @@ def test_a_delete_returns_the_pairs_before_it(store, short_slices):
     ids=["present", "past", "backwards", "past keys", "filtered"],
 )
 def test_large_values_make_short_steps(store, options):
-    """Only a few rows are read in one step, and it says how many bytes of them are kept."""
+    """Each step reads only a few rows and reports how many bytes it keeps."""
     for number in range(40):
         put(store, b"%02d" % number, bytes(SLICE_BYTES))
     put(store, b"x")
@@ -325,7 +325,7 @@ def test_large_values_make_short_steps(store, options):
     assert kept <= told <= kept + SLICE_BYTES + 41 * PAIR_BYTES, "one pair more tells `more`"
 
 
-def test_a_compaction_between_steps_refuses_the_rest(store, short_slices):
+def test_a_compaction_between_steps_fails_the_read(store, short_slices):
     fill(store, 5)
     steps = store.view().range_steps(*ALL)
     next(steps)
@@ -336,7 +336,7 @@ def test_a_compaction_between_steps_refuses_the_rest(store, short_slices):
         next(steps)
 
 
-def test_a_compaction_after_the_step_of_a_single_key_refuses_the_read(store):
+def test_a_compaction_after_the_only_step_fails_a_single_key_read(store):
     steps = store.view().range_steps(b"a")
     next(steps)
     put(store, b"a")
@@ -345,7 +345,7 @@ def test_a_compaction_after_the_step_of_a_single_key_refuses_the_read(store):
         next(steps)
 
 
-def test_a_row_the_index_names_but_the_backend_lost_is_corruption(store):
+def test_an_indexed_row_missing_from_the_backend_is_corruption(store):
     put(store, b"k", b"v")
     store.backend.delete("key", row_key(2, 0))
     for end in (b"", b"\0"):
@@ -372,7 +372,7 @@ def test_options_on_one_key(store):
 # Writing
 
 
-def test_fields_over_a_life(store):
+def test_fields_across_a_generation(store):
     put(store, b"k", b"1", lease=5)
     put(store, b"k", b"2")
     assert store.view().get(b"k") == KeyValue(b"k", b"2", 2, 3, 2, 0)
@@ -382,7 +382,7 @@ def test_fields_over_a_life(store):
     assert store.view().get(b"k") == KeyValue(b"k", b"3", 5, 5, 1, 0)
 
 
-def test_an_equal_value_is_a_revision_and_an_empty_txn_is_none(store):
+def test_an_unchanged_value_gets_a_revision_and_an_empty_txn_does_not(store):
     assert put(store, b"k", b"v") == 2
     assert put(store, b"k", b"v") == 3
     assert delete(store, b"missing") == 3
@@ -405,7 +405,7 @@ def test_a_txn_sees_its_own_changes_at_one_revision(store):
     assert txn.end() == 3
 
 
-def test_a_read_of_the_store_inside_a_txn_sees_the_state_before(store):
+def test_a_store_read_during_a_txn_sees_the_previous_state(store):
     put(store, b"a", b"old")
     txn = store.write()
     txn.put(b"a", b"new")
@@ -418,7 +418,7 @@ def test_a_read_of_the_store_inside_a_txn_sees_the_state_before(store):
     assert store.range(b"a").kvs == []
 
 
-def test_the_future_of_a_txn_begins_after_its_first_change(store):
+def test_a_txns_revision_is_in_the_future_until_its_first_change(store):
     txn = store.write()
     with pytest.raises(FutureRevision):
         txn.check_revision(2)
@@ -426,7 +426,7 @@ def test_the_future_of_a_txn_begins_after_its_first_change(store):
     assert txn.check_revision(2) == 2
 
 
-def test_changes_are_the_events_that_history_tells(store):
+def test_changes_match_the_events_in_history(store):
     put(store, b"a", b"1", lease=4)
     put(store, b"b", b"2")
     txn = store.write()
@@ -478,7 +478,7 @@ def test_lease_moves(store):
 @pytest.mark.parametrize("limit", [0, 1, 12, 39, 40])
 @pytest.mark.parametrize("order", SortOrder)
 @pytest.mark.parametrize("target", SortTarget)
-def test_a_long_range_is_sorted_in_steps_as_at_once(
+def test_sorting_in_steps_matches_a_plain_sort(
     monkeypatch: pytest.MonkeyPatch, target: SortTarget, order: SortOrder, limit: int
 ) -> None:
     monkeypatch.setattr("esker.mvcc.txn.SORT_KEYS", 7)

@@ -17,10 +17,9 @@ TIGHT = Limits(queue_responses=2)
 
 
 class Rig:
-    """A store, its watches, and one stream.
+    """A store, its watches and one stream.
 
-    `ready` has an item for each time that the stream had something to take; `behind` one for each
-    time that watchers fell behind.
+    `ready` records each `on_ready` call and `behind` each `on_behind` call.
     """
 
     def __init__(self, limits: Limits | None = None) -> None:

@@ -40,7 +40,7 @@ def rig(folder: Path) -> Iterator[LmdbRig]:
 
 
 def put_entries(backend: LmdbBackend, first: int, last: int, value: bytes = b"v") -> None:
-    """Entries first..last, each of one revision of the same number."""
+    """Apply entries first..last, each writing the revision with its own index."""
     for index in range(first, last + 1):
         backend.put(KEY, row(index), value)
         backend.end_entries(index, 1)
@@ -89,7 +89,7 @@ def test_batch_closes_when_it_is_full(folder: Path, limit: BatchLimits) -> None:
     rig.close()
 
 
-def test_forced_commit_of_nothing_is_answered(rig: LmdbRig) -> None:
+def test_an_empty_forced_commit_completes(rig: LmdbRig) -> None:
     told: list[int] = []
     rig.backend.force_commit(lambda: told.append(1))
     rig.backend.force_commit(lambda: told.append(2))
@@ -115,7 +115,7 @@ def test_close_writes_what_is_complete(rig: LmdbRig) -> None:
     assert rig.backend.get_many(KEY, [row(1), row(5), row(6)]) == [b"v", b"v", None]
 
 
-# ---- while an entry is open, perhaps over many turns of the loop
+# ---- while an entry is open, possibly across many loop iterations
 
 
 def begin_half(rig: LmdbRig) -> None:
@@ -176,7 +176,7 @@ def test_idle_sync_waits_for_the_end_of_the_entry(rig: LmdbRig) -> None:
 
 
 def test_commit_reported_inside_an_entry_closes_nothing(folder: Path) -> None:
-    """The report of one batch closes the next one, if that is due."""
+    """Reporting one batch closes the next, if it is due."""
     rig = LmdbRig(folder, limits=BatchLimits(ops=1))
     gate = rig.gate(BEFORE_COMMIT)
     put_entries(rig.backend, 1, 1)
@@ -225,7 +225,7 @@ def test_failed_install_leaves_the_entry_open(rig: LmdbRig) -> None:
 
 
 def test_open_entry_is_never_blocked(rig: LmdbRig, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Its batch closes only after its end. So if the entry waited, it would wait for ever."""
+    """Its batch closes only after it ends, so blocking it would deadlock."""
     monkeypatch.setattr(lmdb_backend, "OVERLAY_OPS_MAX", 1)
     begin_half(rig)
     rig.backend.put(LEASE, b"b", b"2")
@@ -234,7 +234,7 @@ def test_open_entry_is_never_blocked(rig: LmdbRig, monkeypatch: pytest.MonkeyPat
     assert rig.blocked()
 
 
-def test_entry_without_an_end_never_reaches_the_disk(rig: LmdbRig) -> None:
+def test_an_unfinished_entry_never_reaches_the_disk(rig: LmdbRig) -> None:
     """An error inside an entry leaves the backend in this state."""
     begin_half(rig)
     rig.now = 9.0
@@ -248,7 +248,7 @@ def test_entry_without_an_end_never_reaches_the_disk(rig: LmdbRig) -> None:
 
 
 def test_durable_index_trails_by_one_commit(rig: LmdbRig) -> None:
-    """Without metasync the meta page of a commit reaches the disk with the next one's sync."""
+    """Without metasync, a commit's meta page is synced only by the next commit."""
     for index in (1, 2, 3):
         put_entries(rig.backend, index, index)
         rig.now += 0.1
@@ -275,7 +275,7 @@ def test_idle_backend_syncs_its_last_commit(rig: LmdbRig) -> None:
     assert not rig.backend.info().waiting_batches, "there is nothing left to sync"
 
 
-def test_forced_commit_is_durable_when_told(rig: LmdbRig) -> None:
+def test_forced_commit_is_durable_when_reported(rig: LmdbRig) -> None:
     seen: list[int] = []
     put_entries(rig.backend, 1, 4)
     rig.backend.force_commit(lambda: seen.append(rig.backend.durable_index))
@@ -283,7 +283,7 @@ def test_forced_commit_is_durable_when_told(rig: LmdbRig) -> None:
     assert seen == [4]
 
 
-def test_commit_is_reported_with_its_numbers(folder: Path) -> None:
+def test_commit_is_reported_with_its_stats(folder: Path) -> None:
     reports: list = []
     rig = LmdbRig(folder, on_commit=reports.append)
     put_entries(rig.backend, 1, 3, b"x" * 5000)
@@ -295,7 +295,7 @@ def test_commit_is_reported_with_its_numbers(folder: Path) -> None:
     rig.close()
 
 
-# ---- reads while a batch is on its way
+# ---- reads while a batch is in flight
 
 
 def test_rows_are_seen_at_every_stage_of_a_batch(rig: LmdbRig) -> None:
@@ -349,7 +349,7 @@ def test_row_put_and_deleted_in_one_batch_leaves_nothing(rig: LmdbRig) -> None:
     assert rig.backend.range(KEY, b"", END, 0) == [(row(2), b"v")]
 
 
-def test_the_newest_of_several_waiting_batches_counts(folder: Path) -> None:
+def test_the_newest_of_several_waiting_batches_wins(folder: Path) -> None:
     rig = LmdbRig(folder, limits=BatchLimits(ops=1))
     gate = rig.gate(BEFORE_COMMIT)
     for index in (1, 2, 3):
@@ -384,7 +384,7 @@ def test_batches_that_waited_share_a_transaction(folder: Path) -> None:
 # ---- back-pressure
 
 
-def test_apply_waits_while_too_many_batches_do(folder: Path) -> None:
+def test_apply_pauses_while_too_many_batches_wait(folder: Path) -> None:
     rig = LmdbRig(folder, limits=BatchLimits(ops=1))
     gate = rig.gate(BEFORE_COMMIT)
     put_entries(rig.backend, 1, 2)
@@ -463,8 +463,8 @@ def test_full_map_is_fatal_and_names_the_file(folder: Path) -> None:
     rig.close()
 
 
-def test_close_says_what_it_could_not_write(folder: Path) -> None:
-    """A closing backend calls nothing back, so only an exception can tell the caller."""
+def test_close_raises_write_errors(folder: Path) -> None:
+    """A closing backend calls no callbacks, so the error must be raised."""
     rig = LmdbRig(folder, map_size=1 << 20)
     put_entries(rig.backend, 1, 1, b"x" * (2 << 20))
     with pytest.raises(BackendFailed, match="MAP_FULL"):
@@ -490,7 +490,7 @@ def test_revisions_out_of_order_are_fatal(rig: LmdbRig) -> None:
 # ---- views
 
 
-def test_view_is_frozen_and_may_be_read_elsewhere(rig: LmdbRig) -> None:
+def test_view_is_immutable_and_readable_from_other_threads(rig: LmdbRig) -> None:
     put_entries(rig.backend, 1, 2500)
     rig.flush()
     view = rig.backend.snapshot("test")
@@ -509,7 +509,7 @@ def test_view_is_frozen_and_may_be_read_elsewhere(rig: LmdbRig) -> None:
     assert rig.backend.info().readers == 0
 
 
-def test_view_beyond_its_budget_is_cancelled_with_an_error(rig: LmdbRig) -> None:
+def test_an_overdue_view_is_cancelled_with_an_error(rig: LmdbRig) -> None:
     put_entries(rig.backend, 1, 1)
     rig.flush()
     view = rig.backend.snapshot("hash")
@@ -537,7 +537,7 @@ def test_view_cancelled_while_it_is_read_ends_with_that_read(rig: LmdbRig) -> No
     assert rig.backend.info().readers == 0
 
 
-def test_commits_go_on_beside_a_long_read(rig: LmdbRig) -> None:
+def test_commits_continue_during_a_long_read(rig: LmdbRig) -> None:
     put_entries(rig.backend, 1, 1)
     rig.flush()
     view = rig.backend.snapshot()
@@ -559,7 +559,7 @@ with environment.begin():
 
 
 @pytest.mark.slow
-def test_a_killed_reader_of_another_process_keeps_no_pages(rig: LmdbRig) -> None:
+def test_a_killed_reader_process_pins_no_pages(rig: LmdbRig) -> None:
     put_entries(rig.backend, 1, 100, b"v" * 3000)
     rig.flush()
     directory = rig.path / (rig.path / "CURRENT").read_text().strip()

@@ -1,8 +1,8 @@
-"""A process dies at each failpoint. The next start finds an index and exactly the rows for it.
+"""Kills a process at each failpoint and checks that the stored index matches the rows.
 
-The child applies entries as a counter that is not idempotent: entry `i` adds `i` to the stored sum
-and writes revision `i`. If the effects of an entry were stored without its index, or the index
-without the effects, the replay would make the sum wrong.
+The child applies entries to a non-idempotent counter: entry `i` adds `i` to the stored sum and
+writes revision `i`. If an entry's effects were stored without its index, or vice versa, the replay
+would produce the wrong sum.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ def apply(rig: LmdbRig, index: int) -> None:
 
 
 def assert_consistent(rig: LmdbRig) -> int:
-    """Assert that the stored index fits the rows, and return it."""
+    """Assert that the stored index matches the rows, and return it."""
     index, _ = rig.backend.applied()
     assert int(rig.backend.get(META, SUM) or b"0") == index * (index + 1) // 2
     present = [int.from_bytes(key, "big") for key, _ in rig.backend.range(KEY, b"", END, 0)]
@@ -68,7 +68,7 @@ class Doomed(LmdbRig):
 
 
 def run_child(path: Path, point: str, count: int) -> None:
-    """Apply entries, defragment in the middle, install the own copy at the end; never returns."""
+    """Apply entries, defragment halfway, and finally install a copy of itself. Never returns."""
     rig = Doomed(path, point, count)
     first = rig.backend.applied()[0] + 1
     for index in range(first, ENTRIES + 1):
@@ -120,7 +120,7 @@ def test_restart_after_death_at(tmp_path: Path, point: str, count: int) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("point", "moved"), [("before_current", False), ("after_current", True)])
-def test_current_decides_which_generation_a_crash_leaves(
+def test_current_decides_which_generation_survives_a_crash(
     tmp_path: Path, point: str, moved: bool
 ) -> None:
     die(tmp_path, f"defrag.{point}", 1)

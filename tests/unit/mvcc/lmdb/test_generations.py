@@ -1,4 +1,4 @@
-"""The directory of generations, and starts after a crash or an operator has changed it."""
+"""The generations directory, and startup after a crash or a manual change."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def generations(path: Path) -> Generations:
 
 
 def start(path: Path) -> tuple[int, tuple[int, int]]:
-    """Open and close: the number of the generation in service, and its applied index and term."""
+    """Open and close the backend; return its generation number, applied index and term."""
     generation = generations(path).open()
     result = generation.number, generation.applied()
     generation.env.close()
@@ -62,7 +62,7 @@ def test_leftovers_of_every_kind_are_removed(tmp_path: Path) -> None:
     assert names(tmp_path) == {"CURRENT", "00000001", "notes.txt", "other"}
 
 
-def test_current_decides_also_against_a_newer_generation(tmp_path: Path) -> None:
+def test_current_wins_over_a_newer_generation(tmp_path: Path) -> None:
     make(tmp_path, 7)
     (tmp_path / "00000001").rename(tmp_path / "00000005")
     (tmp_path / "CURRENT").write_text("00000005\n")
@@ -78,7 +78,7 @@ def test_crash_before_the_first_current_starts_afresh(tmp_path: Path) -> None:
     assert names(tmp_path) == {"CURRENT", "00000001"}
 
 
-def test_missing_current_never_costs_a_database(tmp_path: Path) -> None:
+def test_a_missing_current_never_loses_a_database(tmp_path: Path) -> None:
     make(tmp_path, 7)
     (tmp_path / "CURRENT").unlink()
     with pytest.raises(CorruptionError, match="00000001 holds data up to index 7"):
@@ -87,7 +87,7 @@ def test_missing_current_never_costs_a_database(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("text", ["", "1", "0000000x\n", "00000001\nmore", "\udcff"])
-def test_damaged_current_is_refused(tmp_path: Path, text: str) -> None:
+def test_damaged_current_is_rejected(tmp_path: Path, text: str) -> None:
     make(tmp_path, 7)
     (tmp_path / "CURRENT").write_bytes(text.encode("utf-8", "surrogateescape"))
     with pytest.raises(CorruptionError, match="CURRENT"):
@@ -95,7 +95,7 @@ def test_damaged_current_is_refused(tmp_path: Path, text: str) -> None:
     assert "00000001" in names(tmp_path)
 
 
-def test_current_that_names_nothing_is_refused(tmp_path: Path) -> None:
+def test_current_naming_a_missing_generation_is_rejected(tmp_path: Path) -> None:
     make(tmp_path, 7)
     (tmp_path / "CURRENT").write_text("00000002\n")
     with pytest.raises(CorruptionError, match="has no data"):
@@ -103,7 +103,7 @@ def test_current_that_names_nothing_is_refused(tmp_path: Path) -> None:
     assert "00000001" in names(tmp_path)
 
 
-def test_file_the_engine_refuses_is_an_error_and_stays(tmp_path: Path) -> None:
+def test_a_file_that_lmdb_rejects_is_an_error_and_is_kept(tmp_path: Path) -> None:
     make(tmp_path, 7)
     (tmp_path / "00000001" / "data.mdb").write_bytes(b"not a database" * 1000)
     (tmp_path / "00000002").mkdir()
@@ -145,7 +145,7 @@ def test_check_finds_the_faults_of_a_file(tmp_path: Path) -> None:
     assert check(str(tmp_path / "empty"))
 
 
-def test_check_wants_an_applied_index(tmp_path: Path) -> None:
+def test_check_requires_an_applied_index(tmp_path: Path) -> None:
     start(tmp_path)
     (fault,) = check(str(tmp_path / "00000001" / "data.mdb"))
     assert "consistentIndex" in fault

@@ -95,7 +95,7 @@ def test_options_survive_a_defragmentation(rig: LmdbRig) -> None:
     assert options() == before
 
 
-def test_requests_go_on_while_the_copy_is_made(rig: LmdbRig) -> None:
+def test_requests_continue_during_the_copy(rig: LmdbRig) -> None:
     gate = rig.gate("defrag.after_copy")
     outcome: list = []
     rig.backend.defragment(outcome.append)
@@ -148,7 +148,7 @@ def test_batches_and_rebuilds_keep_their_order(rig: LmdbRig) -> None:
     assert outcome == [None]
 
 
-def test_memory_bounds_what_waits_for_a_defragmentation(
+def test_writes_buffered_during_a_defragmentation_are_bounded(
     folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(lmdb_backend, "OVERLAY_BYTES_MAX", 100_000)
@@ -231,18 +231,18 @@ def test_failure_to_write_current_leaves_the_old_generation(
     assert numbers(rig.backend) == list(range(2, 201))
 
 
-def test_too_little_disk_is_told_before_anything_is_copied(
+def test_insufficient_disk_space_is_reported_before_copying(
     rig: LmdbRig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(lmdb_rebuild, "free_bytes", lambda path: 1000)
     error = rig.rebuild(rig.backend.defragment)
     assert isinstance(error, BackendFailed)
-    assert str(rig.path) in str(error) and "there are 1000" in str(error)
+    assert str(rig.path) in str(error) and "1000 available" in str(error)
     assert "defrag.before_copy" not in rig.hits
     assert names(rig.path) == {"CURRENT", "00000001"}
 
 
-def test_second_defragmentation_is_refused_while_one_runs(rig: LmdbRig) -> None:
+def test_second_defragmentation_is_rejected_while_one_runs(rig: LmdbRig) -> None:
     gate = rig.gate("defrag.before_copy")
     first: list = []
     second: list = []
@@ -250,7 +250,7 @@ def test_second_defragmentation_is_refused_while_one_runs(rig: LmdbRig) -> None:
     rig.backend.defragment(second.append)
     assert second == [], "the answer comes through the loop"
     rig.run_until(lambda: second)
-    assert "defrag is under way" in str(second[0])
+    assert "defrag is in progress" in str(second[0])
     gate.open.set()
     rig.run_until(lambda: first)
     assert first == [None]
@@ -318,7 +318,7 @@ def test_failure_of_the_writer_ends_a_rebuild_with_an_error(
 
 @pytest.fixture
 def received(tmp_path: Path) -> Path:
-    """A snapshot of another member: index 900, term 4, two rows."""
+    """Another member's snapshot: index 900, term 4, two rows."""
     donor = LmdbRig(tmp_path / "donor")
     donor.backend.put(KEY, row(890), b"theirs")
     donor.backend.put(LEASE, b"their lease", b"1")
@@ -379,7 +379,7 @@ def test_index_after_install_and_crash_is_that_of_the_snapshot(
     assert rig.backend.range(LEASE, b"", END, 0) == [(b"their lease", b"1")]
 
 
-def test_service_goes_on_after_install(rig: LmdbRig, received: Path) -> None:
+def test_service_continues_after_install(rig: LmdbRig, received: Path) -> None:
     assert rig.rebuild(lambda done: rig.backend.install(received, done)) is None
     rig.backend.put(KEY, row(891), b"next")
     rig.backend.end_entries(901, 4)
@@ -421,7 +421,7 @@ def test_install_of_a_bad_file_changes_nothing(
     assert rig.backend.get(LEASE, b"our lease") == b"1"
 
 
-def test_force_asked_during_a_refused_install_is_answered(rig: LmdbRig, tmp_path: Path) -> None:
+def test_a_commit_forced_during_a_failed_install_completes(rig: LmdbRig, tmp_path: Path) -> None:
     told: list[int] = []
     outcome: list = []
     rig.backend.install(tmp_path / "missing", outcome.append)
@@ -451,7 +451,9 @@ def test_copy_has_its_own_index(rig: LmdbRig) -> None:
     assert names(rig.path) == {"CURRENT", "00000001"}
 
 
-def test_copy_of_a_full_disk_leaves_nothing(rig: LmdbRig, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_copy_onto_a_full_disk_leaves_nothing(
+    rig: LmdbRig, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def fail(handle: int) -> None:
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 

@@ -1,4 +1,4 @@
-"""An old generation is freed in steps, but only if no other reader can notice it."""
+"""An old generation is freed in steps, unless another reader could notice."""
 
 from __future__ import annotations
 
@@ -40,9 +40,7 @@ def test_a_reader_keeps_the_whole_file(generation: Generation) -> None:
         assert mapped[:] == content
 
 
-def test_a_file_with_a_second_name_keeps_its_content(
-    generation: Generation, tmp_path: Path
-) -> None:
+def test_a_hard_linked_file_keeps_its_content(generation: Generation, tmp_path: Path) -> None:
     backup = tmp_path / "backup"
     backup.hardlink_to(Path(generation.directory, DATA))
     content = backup.read_bytes()

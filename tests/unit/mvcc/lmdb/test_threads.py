@@ -1,7 +1,7 @@
-"""Everything at once, on a real loop: entries, views and copies in pool threads, defragmentation.
+"""A stress test on a real loop: entries, views and copies in pool threads, and defragmentation.
 
-A fault in this code crashes the interpreter and fails no assertion. So the test runs in this
-process, and for some time.
+A bug here crashes the interpreter instead of failing an assertion, so the test runs in-process and
+for a while.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ def take_copy(backend: LmdbBackend) -> int:
 
 
 @pytest.mark.slow
-async def test_everything_at_once(tmp_path: Path) -> None:
+async def test_everything_concurrently(tmp_path: Path) -> None:
     loop = asyncio.get_running_loop()
     fatal: list[Exception] = []
     choose = random.Random(7)

@@ -1,5 +1,6 @@
-"""Watchers that are behind: history, compactions, and snapshots that replace the store. A number in
-the name of a test is that of an issue of etcd.
+"""Lagging watchers: history replay, compactions, and snapshots that replace the store.
+
+Numbers in test names refer to etcd issues.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ def test_a_watcher_far_behind_does_not_delay_the_others() -> None:
     assert revisions([r for r in heard + rig.settle() if r.watch_id == far])[-1] == 1001
 
 
-def test_many_watchers_do_not_stop_one_that_is_far_behind() -> None:
+def test_many_watchers_do_not_starve_one_that_is_far_behind() -> None:
     rig = Rig(Limits(slice_rows=10))
     rig.puts(200)
     far = rig.watch(b"a", start_rev=1)
@@ -46,7 +47,7 @@ def test_many_watchers_do_not_stop_one_that_is_far_behind() -> None:
     assert revisions([r for r in heard if r.watch_id == far])[-1] >= 190
 
 
-def test_many_watchers_behind_are_served_in_batches() -> None:
+def test_many_lagging_watchers_are_served_in_batches() -> None:
     rig = Rig(Limits(batch_watchers=7))
     rig.puts(3)
     for _ in range(50):
@@ -179,7 +180,7 @@ def test_20286_a_watcher_with_a_future_start_gets_no_older_events() -> None:
     assert revisions(heard + rig.settle()) == list(range(52, 63))
 
 
-def test_15515_revisions_rise_when_a_snapshot_replaces_the_store() -> None:
+def test_15515_revisions_increase_when_a_snapshot_replaces_the_store() -> None:
     rig = Rig()
     log: list[bytes] = []
     rig.watch(b"a", b"c")

@@ -1,4 +1,4 @@
-"""Watches over a store. Where etcd once had a bug, the test names its number."""
+"""Watches on a store. Numbers in test names refer to etcd issues."""
 
 from __future__ import annotations
 
@@ -19,10 +19,10 @@ def rig() -> Rig:
     return Rig()
 
 
-# Beginning and ending
+# Creating and canceling
 
 
-def test_created_is_first_and_names_the_present(rig: Rig) -> None:
+def test_created_comes_first_with_the_current_revision(rig: Rig) -> None:
     rig.puts(2)
     assert rig.stream.watch(WatchOptions(b"a", start_rev=1)) == 0
     assert rig.stream.take() == [WatchMessage(0, 3, created=True)]
@@ -38,7 +38,7 @@ def test_without_a_start_a_watch_begins_at_the_next_write(rig: Rig) -> None:
     assert brief(rig.stream.take()) == [("PUT", b"a", 4)]
 
 
-def test_a_watcher_gets_history_and_then_the_present_once(rig: Rig) -> None:
+def test_a_watcher_gets_history_and_then_live_events_once(rig: Rig) -> None:
     rig.puts(5)
     rig.watch(b"a", start_rev=3)
     rig.puts(2)
@@ -61,7 +61,7 @@ def test_a_watcher_gets_history_and_then_the_present_once(rig: Rig) -> None:
         ),
     ],
 )
-def test_refusals_are_created_and_canceled(rig: Rig, options: WatchOptions, reason: str) -> None:
+def test_rejections_are_created_and_canceled(rig: Rig, options: WatchOptions, reason: str) -> None:
     rig.watch(b"x", watch_id=5)
     before = rig.watches.status()
     assert rig.stream.watch(options) == -1
@@ -157,7 +157,7 @@ def test_prev_kv_is_absent_when_it_was_compacted(rig: Rig) -> None:
     rig.put(b"a", value=b"1")
     rig.put(b"a", value=b"2")
     rig.put(b"a", value=b"3")
-    rig.store.compact(3)  # Its rows are still there: every member answers the same.
+    rig.store.compact(3)  # The rows are still stored, but every member must respond the same way.
     rig.watch(b"a", start_rev=3, prev_kv=True)
     at_compacted, above = events(rig.settle())
     assert at_compacted.prev_kv is None
@@ -212,7 +212,7 @@ def test_each_watcher_gets_its_previous_values_of_a_large_revision() -> None:
 
 
 def test_history_with_many_previous_values_comes_in_several_notices() -> None:
-    """Each transaction of this history is small. A notice ends with the one that fills a slice."""
+    """Every transaction here is small. A notice ends with the one that fills a slice."""
     rig = Rig(Limits(slice_bytes=2500))
     rig.put(b"a", value=b"v" * 1000)
     for _ in range(20):
@@ -225,7 +225,7 @@ def test_history_with_many_previous_values_comes_in_several_notices() -> None:
 
 
 def test_a_write_of_very_many_keys_is_read_from_history() -> None:
-    """The write does not wait for that. All events arrive, and progress is answered after them."""
+    """The write does not wait for delivery. All events arrive before the progress response."""
     rig = Rig(Limits(slice_rows=10))
     rig.watch(b"", b"\x00")
     rig.put(*(b"%03d" % number for number in range(95)))
@@ -277,7 +277,7 @@ def test_filters_drop_events_and_empty_batches(rig: Rig) -> None:
     assert brief(rig.settle()) == [("DELETE", b"a", 3)]
 
 
-def test_a_watcher_that_filters_all_events_out_is_synced_all_the_same() -> None:
+def test_a_watcher_that_filters_out_every_event_is_still_synced() -> None:
     rig = Rig(Limits(slice_rows=4))
     rig.puts(20)
     rig.watch(b"a", no_put=True, start_rev=1)
@@ -416,7 +416,7 @@ def test_a_stream_with_very_many_watchers_is_closed_in_slices() -> None:
     assert rig.watches.status()[:2] == (0, 0)
 
 
-def test_ready_is_called_once_per_filling(rig: Rig) -> None:
+def test_ready_is_called_once_when_the_queue_becomes_non_empty(rig: Rig) -> None:
     rig.watch(b"a")
     rig.ready.clear()
     rig.puts(3)
@@ -505,11 +505,11 @@ def test_progress_is_answered_when_the_last_slow_watcher_is_canceled(rig: Rig) -
 
 @pytest.mark.parametrize("limits", [Limits(), TIGHT])
 def test_progress_follows_the_end_of_a_revoked_watcher(limits: Limits) -> None:
-    """A progress response promises that all earlier events were sent. The events of a revoked
-    watcher are not sent, so the client must first learn that the watcher has ended.
+    """A progress response promises that all earlier events were sent. A revoked watcher's events
+    are dropped, so the client must first learn that it has ended.
 
-    The large queue has a progress response already when the watcher is revoked, the small one has
-    no room for it.
+    When the watcher is revoked, the large queue already holds a progress response and the small one
+    has no room for it.
     """
     rig = Rig(limits)
     rig.watch(b"a", progress_notify=True)
@@ -547,7 +547,7 @@ def test_15695_progress_never_overtakes_events() -> None:
     assert answers > 0
 
 
-def test_quiet_watchers_that_asked_are_notified_of_progress(rig: Rig) -> None:
+def test_idle_progress_notify_watchers_are_notified(rig: Rig) -> None:
     rig.watch(b"a", progress_notify=True)
     rig.watch(b"a")
     rig.watch(b"z", progress_notify=True)
@@ -559,7 +559,7 @@ def test_quiet_watchers_that_asked_are_notified_of_progress(rig: Rig) -> None:
     assert rig.stream.take() == [WatchMessage(0, 2), WatchMessage(2, 2)]
 
 
-def test_watchers_that_are_behind_are_not_notified_of_progress(rig: Rig) -> None:
+def test_lagging_watchers_are_not_notified_of_progress(rig: Rig) -> None:
     rig.puts(2)
     rig.watch(b"b", start_rev=1, progress_notify=True)
     rig.stream.notify_progress()
@@ -579,7 +579,7 @@ def test_a_full_queue_takes_no_progress() -> None:
     assert rig.stream.take() == [WatchMessage(-1, 1)]
 
 
-# Starts and ends of everything
+# Edge cases of start and cancellation
 
 
 @pytest.mark.parametrize(("start", "heard"), [(0, [4]), (1, [2, 3, 4]), (3, [3, 4]), (4, [4])])
@@ -590,7 +590,7 @@ def test_20707_starts_of_every_kind(rig: Rig, start: int, heard: list[int]) -> N
     assert revisions(rig.settle()) == heard
 
 
-def test_20707_the_greatest_start_never_comes(rig: Rig) -> None:
+def test_20707_the_maximum_start_revision_is_never_reached(rig: Rig) -> None:
     rig.watch(b"a", start_rev=INT64_MAX)
     rig.puts(3)
     rig.restart()

@@ -75,7 +75,7 @@ BYTES = st.binary(max_size=3).map(lambda raw: bytes(b"\x00ab\xff"[byte % 4] for 
 
 
 @given(st.lists(st.tuples(BYTES, BYTES), max_size=20), st.lists(BYTES, max_size=8), st.data())
-def test_group_finds_what_a_walk_over_all_finds(
+def test_group_matches_a_linear_scan(
     ranges: list[tuple[bytes, bytes]], keys: list[bytes], data: st.DataObject
 ) -> None:
     ranges = [(key, end) for key, end in ranges if key and (end in (b"", b"\x00") or end > key)]
@@ -116,7 +116,7 @@ def depth_of(node) -> int:
     return 0 if node is None else 1 + max(depth_of(node.left), depth_of(node.right))
 
 
-def test_ten_thousand_ranges_are_no_chain() -> None:
+def test_ten_thousand_ranges_stay_balanced() -> None:
     tree: RangeTree[int] = RangeTree()
     for i in range(10_000):
         tree.add(b"%05d" % i, b"%05d" % (i + 2), i)

@@ -66,7 +66,7 @@ def test_damaged_rows_are_rejected(tmp_path: Path) -> None:
     leaf = next(leaf for leaf in BboltFile(data).leaves(b"key") if len(leaf.rows) > 9)
     damaged = tmp_path / "damaged"
     for good, bad, reason in [
-        (leaf.rows[3][0], leaf.rows[3][0].replace(b"_", b"-"), "not the key of a revision"),
+        (leaf.rows[3][0], leaf.rows[3][0].replace(b"_", b"-"), "invalid row key"),
         (leaf.rows[4][1], b"\xff" * len(leaf.rows[4][1]), "unexpected EOF"),
     ]:
         start = leaf.page * 4096
