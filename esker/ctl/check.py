@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import os
 import re
 from collections.abc import Iterator
@@ -25,7 +24,7 @@ LOAD = click.option("--load", default="s", help="s(mall), m(edium), l(arge) or x
 KEY_BYTES, VALUE_BYTES = 256, 1024
 PERF_SECONDS = 60
 DRAIN_SECONDS = 10.0
-"""How long to wait for outstanding responses after the last request is sent."""
+"""How far the writers may fall behind schedule before the remaining puts are abandoned."""
 
 SLOWEST_SECONDS, DEVIATION_SECONDS, RATE_FRACTION = 0.5, 0.1, 0.9
 """Pass thresholds: maximum latency, standard deviation, and fraction of the target rate."""
@@ -68,12 +67,12 @@ def _require_empty_prefix(client: Client, prefix: bytes) -> None:
         fail(message, BAD_INPUT)
 
 
-def _puts(prefix: bytes) -> Iterator[bytes]:
+def _puts(prefix: bytes) -> Iterator[dict[str, str]]:
     """Yield an endless sequence of put request bodies, each with a new key."""
     value = b64(os.urandom(VALUE_BYTES))
     for _ in count():
         key = b64(prefix + os.urandom(KEY_BYTES))
-        yield json.dumps({"key": key, "value": value}).encode()
+        yield {"key": key, "value": value}
 
 
 # perf
@@ -110,6 +109,12 @@ def _run_load(client: Client, plan: Plan, total: int) -> Measured:
 def _report_results(measured: Measured, amount: int) -> bool:
     """Print PASS or FAIL for each threshold, and return whether all of them passed."""
     all_passed = not measured.errors
+    if measured.client_bound:
+        click.echo(
+            "Warning: eskerctl ran out of CPU, so these results understate the cluster. "
+            "Use a smaller --load, or etcdctl check perf.",
+            err=True,
+        )
     for error, occurrences in measured.errors.items():
         click.echo(f"FAIL: ERROR({error}) -> {occurrences}")
     checks = (

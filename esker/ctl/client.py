@@ -11,7 +11,7 @@ import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass, field, replace
-from typing import Any, NamedTuple
+from typing import Any
 from urllib.parse import urlsplit
 
 from esker.ctl.tls import Files, describe_error, make_context
@@ -100,15 +100,6 @@ def unb64(text: str) -> bytes:
     return base64.b64decode(text)
 
 
-class Address(NamedTuple):
-    """An endpoint's host and port, and the headers that requests to it need."""
-
-    host: str
-    port: int
-    tls: ssl.SSLContext | None
-    headers: dict[str, str]
-
-
 class Client:
     """Sends each request to the first reachable endpoint, and raises CallError on failure.
 
@@ -181,12 +172,6 @@ class Client:
                 return response.read()
         except (OSError, http.client.HTTPException) as error:
             raise Unreachable([_reason(endpoint, error)]) from error
-
-    def address(self, endpoint: str) -> Address:
-        """Return an endpoint's address and headers, for callers that send their own requests."""
-        host, port, secure = self._parse_endpoint(endpoint)
-        headers = self._headers("kv/put", endpoint)
-        return Address(host, port, self._tls() if secure else None, headers)
 
     def _parse_endpoint(self, endpoint: str) -> tuple[str, int, bool]:
         """Return the host, the port, and whether the endpoint uses TLS."""
@@ -288,6 +273,38 @@ class Client:
                 return ""
             raise AuthenticationFailed(error.message, error.status, error.code) from error
         return token
+
+
+class Session:
+    """Sends unary requests to one endpoint over a keep-alive connection, without retries.
+
+    The constructor authenticates. The connection is opened on first use, and reopened after it
+    breaks. A session is not thread-safe.
+    """
+
+    def __init__(self, client: Client, endpoint: str) -> None:
+        self._client = client
+        self._endpoint = endpoint
+        self._headers = client._headers("", endpoint)
+        self._connection: http.client.HTTPConnection | None = None
+
+    def call(self, path: str, body: Mapping[str, Any]) -> Any:
+        try:
+            if self._connection is None or self._connection.sock is None:
+                self._connection = self._client._connect(self._endpoint, None)
+                self._connection.sock.settimeout(self._client.settings.command_seconds)
+            self._connection.request("POST", f"/v3/{path}", json.dumps(body), self._headers)
+            return OpenCall(self._connection).read()
+        except (OSError, http.client.HTTPException) as error:
+            self.close()
+            raise Unreachable([_reason(self._endpoint, error)]) from error
+        except Unreachable:
+            self.close()
+            raise
+
+    def close(self) -> None:
+        if self._connection is not None:
+            self._connection.close()
 
 
 class OpenCall:

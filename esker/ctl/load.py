@@ -1,161 +1,116 @@
-"""Writes with many open connections at once. `check` uses this to measure the cluster.
-
-One thread cannot wait for hundreds of answers with `http.client`, so this module sends HTTP
-requests itself.
-"""
+"""The write load of `eskerctl check`: one thread and one keep-alive connection per client."""
 
 from __future__ import annotations
 
-import asyncio
-import json
-import re
+import threading
 import time
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from dataclasses import dataclass, field
+from itertools import cycle, islice
 from statistics import pstdev
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
-import uvloop
+from esker.ctl.client import CallError, Client, Session, Unreachable
 
-from esker.ctl.client import Address, Client
-
-_LENGTH = re.compile(rb"\r\ncontent-length: *(\d+)\r\n", re.IGNORECASE)
-_CHUNKED = re.compile(rb"\r\ntransfer-encoding: *chunked\r\n", re.IGNORECASE)
+RECONNECT_SECONDS = 0.05
 
 
 class Plan(NamedTuple):
-    """The writes to make. `moments` yields the time of each request, in seconds after the start.
-    `clients` is the number of connections.
+    """The puts to send. `send_times` are in seconds from the start, and no put starts later than
+    `limit_seconds`.
     """
 
-    bodies: Iterator[bytes]
-    moments: Iterator[float]
+    bodies: Iterator[Mapping[str, Any]]
+    send_times: Iterator[float]
     clients: int
     limit_seconds: float
-    """The time for all writes together. Requests without an answer are given up after this time."""
 
 
 @dataclass
 class Measured:
-    """The results. `seconds` holds the duration of each successful request, and `took` the
-    duration of the whole run.
+    """The latency of each successful put, the errors, and the run's duration in seconds.
+    `cpu_seconds` is the CPU time that this process used during the run.
     """
 
-    seconds: list[float] = field(default_factory=list)
+    latencies: list[float] = field(default_factory=list)
     errors: Counter[str] = field(default_factory=Counter)
-    took: float = 0.0
+    duration: float = 0.0
+    cpu_seconds: float = 0.0
+
+    @property
+    def client_bound(self) -> bool:
+        """Whether this process used up the one core that Python's threads share."""
+        return self.cpu_seconds > 0.9 * self.duration
 
     @property
     def rate(self) -> float:
-        return len(self.seconds) / self.took
+        return len(self.latencies) / self.duration
 
     @property
     def slowest(self) -> float:
-        return max(self.seconds, default=0.0)
+        return max(self.latencies, default=0.0)
 
     @property
     def deviation(self) -> float:
-        return pstdev(self.seconds) if self.seconds else 0.0
+        return pstdev(self.latencies) if self.latencies else 0.0
 
 
 def put_all(client: Client, plan: Plan, advance: Callable[[], None]) -> Measured:
-    """Send the planned puts, and return the results. The connections are spread over all
-    endpoints. `advance` is called after each put.
-    """
-    addresses = [client.address(endpoint) for endpoint in client.settings.endpoints]
-    return uvloop.run(_put_all(addresses, plan, advance))
-
-
-async def _put_all(addresses: list[Address], plan: Plan, advance: Callable[[], None]) -> Measured:
-    measured = Measured()
-    start = time.monotonic()
-    writers = [
-        asyncio.create_task(
-            _writer(addresses[number % len(addresses)], plan, start, measured, advance)
-        )
-        for number in range(plan.clients)
-    ]
-    _, late = await asyncio.wait(writers, timeout=plan.limit_seconds)
-    measured.took = time.monotonic() - start
-    for writer in late:
-        writer.cancel()
-        measured.errors["no answer in time"] += 1
-    for outcome in await asyncio.gather(*writers, return_exceptions=True):
-        if isinstance(outcome, Exception):
-            raise outcome
-    return measured
-
-
-async def _writer(
-    address: Address, plan: Plan, start: float, measured: Measured, advance: Callable[[], None]
-) -> None:
-    """Send one request after the other, each at its planned time."""
-    connection = _Connection(address)
-    try:
-        for moment, body in zip(plan.moments, plan.bodies, strict=False):
-            await asyncio.sleep(max(0.0, start + moment - time.monotonic()))
-            began = time.monotonic()
-            problem = await connection.put(body)
-            if problem:
-                measured.errors[problem] += 1
-            else:
-                measured.seconds.append(time.monotonic() - began)
-            advance()
-    finally:
-        connection.close()
-
-
-class _Connection:
-    """A connection that is opened when it is needed, and opened again after an error."""
-
-    def __init__(self, address: Address) -> None:
-        self._address = address
-        self._reader: asyncio.StreamReader | None = None
-        self._writer: asyncio.StreamWriter | None = None
-        headers = {**address.headers, "Host": f"{address.host}:{address.port}"}
-        lines = (f"{name}: {value}\r\n" for name, value in headers.items())
-        self._head = f"POST /v3/kv/put HTTP/1.1\r\n{''.join(lines)}Content-Length: ".encode()
-
-    async def put(self, body: bytes) -> str:
-        """Send a put. Return the text of the error, or an empty text after a success."""
+    """Send the planned puts, spread over all endpoints. `advance` is called after each put."""
+    endpoints = islice(cycle(client.settings.endpoints), plan.clients)
+    sessions = [Session(client, endpoint) for endpoint in endpoints]
+    run, cpu_before = _Run(plan, advance), time.process_time()
+    with ThreadPoolExecutor(plan.clients) as pool:
         try:
-            status, answer = await self._ask(body)
-        except (OSError, asyncio.IncompleteReadError, ValueError) as error:
-            self.close()
-            await asyncio.sleep(0.05)
-            return str(error) or type(error).__name__
-        if status == 200:
-            return ""
+            list(pool.map(run.write, sessions))
+        finally:
+            run.stopped.set()  # On Ctrl-C, the pool would otherwise wait for the whole plan.
+    run.measured.duration = time.monotonic() - run.start
+    run.measured.cpu_seconds = time.process_time() - cpu_before
+    return run.measured
+
+
+class _Run:
+    """The state that the writer threads share."""
+
+    def __init__(self, plan: Plan, advance: Callable[[], None]) -> None:
+        self.measured = Measured()
+        self.stopped = threading.Event()
+        self.start = time.monotonic()
+        self._limit_seconds = plan.limit_seconds
+        self._puts = zip(plan.send_times, plan.bodies, strict=False)
+        self._advance = advance
+        self._lock = threading.Lock()
+
+    def write(self, session: Session) -> None:
+        with closing(session):
+            while put := self._next_put():
+                send_time, body = put
+                if self.stopped.wait(self.start + send_time - time.monotonic()):
+                    return
+                self._send(session, body)
+
+    def _next_put(self) -> tuple[float, Mapping[str, Any]] | None:
+        with self._lock:
+            put = next(self._puts, None)
+            if put and time.monotonic() - self.start > self._limit_seconds:
+                self.measured.errors["time limit reached before all puts were sent"] = 1
+                return None
+            return put
+
+    def _send(self, session: Session, body: Mapping[str, Any]) -> None:
+        began = time.monotonic()
         try:
-            return str(json.loads(answer)["message"])
-        except (ValueError, LookupError):
-            return f"HTTP status {status}"
-
-    async def _ask(self, body: bytes) -> tuple[int, bytes]:
-        if self._reader is None or self._writer is None:
-            at = self._address
-            self._reader, self._writer = await asyncio.open_connection(
-                at.host, at.port, ssl=at.tls, limit=1 << 20
-            )
-        self._writer.write(b"%s%d\r\n\r\n%s" % (self._head, len(body), body))
-        head = await self._reader.readuntil(b"\r\n\r\n")
-        return int(head[9:12]), await _body(head, self._reader)
-
-    def close(self) -> None:
-        if self._writer is not None:
-            self._writer.close()
-        self._reader = self._writer = None
-
-
-async def _body(head: bytes, reader: asyncio.StreamReader) -> bytes:
-    """Read the body of an answer. `head` holds the headers of the answer."""
-    if not _CHUNKED.search(head):
-        length = _LENGTH.search(head)
-        return await reader.readexactly(int(length[1])) if length else b""
-    parts = []
-    while size := int(await reader.readline(), 16):
-        parts.append((await reader.readexactly(size + 2))[:-2])
-    while (await reader.readline()).strip():  # Skip headers after the last chunk.
-        continue
-    return b"".join(parts)
+            session.call("kv/put", body)
+        except CallError as error:
+            with self._lock:
+                self.measured.errors[error.message] += 1
+            if isinstance(error, Unreachable):
+                self.stopped.wait(RECONNECT_SECONDS)
+        else:
+            self.measured.latencies.append(time.monotonic() - began)
+        with self._lock:
+            self._advance()

@@ -20,7 +20,7 @@ import click
 from click.core import ParameterSource
 
 from esker.ctl.client import Client, Settings
-from esker.ctl.discovery import discovered, system_servers
+from esker.ctl.discovery import discover
 from esker.ctl.tls import Files
 from esker.node.config.values import exact_duration_ms
 
@@ -249,7 +249,7 @@ def _discovered() -> tuple[str, ...]:
     domain: str = setting("discovery_srv", "")
     if not domain:
         return ()
-    found = discovered(domain, setting("discovery_srv_name", ""), system_servers())
+    found = discover(domain, setting("discovery_srv_name", ""))
     if setting("insecure_discovery", True):
         return tuple(found)
     return tuple(url for url in found if url.startswith("https:"))

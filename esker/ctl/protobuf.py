@@ -8,13 +8,11 @@ from typing import Any
 from esker.ctl.client import unb64
 from esker.node.api import messages
 from esker.node.api.fields import Field, FieldKind, fields_of
+from esker.node.codec.descriptors import protobuf_class
 
 
 def encoded(name: str, response: Mapping[str, Any]) -> bytes:
     """Encode `response` as the message `name` of `node.api.messages`."""
-    # Imported here, so that the other output formats do not pay for loading protobuf.
-    from esker.node.codec.descriptors import protobuf_class
-
     message_type = getattr(messages, name)
     message = protobuf_class(message_type)(**_fields(message_type, response))
     data: bytes = message.SerializeToString()

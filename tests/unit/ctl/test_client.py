@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
+import socket
 import threading
 from collections.abc import Iterator
+from contextlib import closing
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from itertools import repeat
 from typing import Any
 
 import pytest
 
-from esker.ctl.client import AuthenticationFailed, CallError, Client, Settings
-from esker.ctl.load import Measured, Plan, _body, put_all
+from esker.ctl.client import AuthenticationFailed, CallError, Client, Session, Settings, Unreachable
+from esker.ctl.load import Measured, Plan, put_all
 
 TOKENS = ("first", "second")
 
@@ -123,14 +125,14 @@ def test_a_wrong_password_has_its_own_error(server: Served) -> None:
 
 
 def test_many_writers_share_a_plan(server: Served) -> None:
-    bodies = iter(b'{"key":"%d"}' % number for number in range(100))
-    moments = iter([0.0] * 20)
+    bodies = ({"key": str(number)} for number in range(100))
+    send_times = iter([0.0] * 20)
     seen: list[int] = []
     measured = put_all(
-        client_of(server), Plan(bodies, moments, 4, 5.0), lambda: seen.append(len(seen))
+        client_of(server), Plan(bodies, send_times, 4, 5.0), lambda: seen.append(len(seen))
     )
-    assert (len(measured.seconds), len(seen), measured.errors) == (20, 20, {})
-    assert measured.rate == 20 / measured.took
+    assert (len(measured.latencies), len(seen), measured.errors) == (20, 20, {})
+    assert measured.rate == 20 / measured.duration
     assert {token for path, token in server.asked if path == "/v3/kv/put"} == {"first"}
 
 
@@ -138,37 +140,33 @@ def test_errors_are_counted_by_their_text(server: Served) -> None:
     client = client_of(server)
     client.call("kv/range", {})
     server.token = "another"
-    plan = Plan(iter([b"{}"] * 3), iter([0.0] * 3), 2, 5.0)
+    plan = Plan(iter([{}] * 3), iter([0.0] * 3), 2, 5.0)
     measured = put_all(client, plan, lambda: None)
     assert measured.errors == {"etcdserver: invalid auth token": 3}
     assert measured.slowest == measured.deviation == 0.0
 
 
 def test_the_summary_of_a_measurement() -> None:
-    measured = Measured([0.1, 0.3], took=4.0)
+    measured = Measured([0.1, 0.3], duration=4.0)
     assert (measured.rate, measured.slowest) == (0.5, 0.3)
     assert measured.deviation == pytest.approx(0.1)
+    assert not measured.client_bound
+    assert Measured(duration=4.0, cpu_seconds=3.9).client_bound
 
 
-BODIES = [
-    (b"HTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\n", b"abcNEXT", b"abc"),
-    (b"HTTP/1.1 204 No\r\nServer: x\r\n\r\n", b"NEXT", b""),
-    (
-        b"HTTP/1.1 400 Bad\r\ntransfer-encoding: chunked\r\n\r\n",
-        b"3\r\nabc\r\n2\r\nde\r\n0\r\nTrailer: x\r\n\r\nNEXT",
-        b"abcde",
-    ),
-]
+def test_no_put_starts_after_the_time_limit(server: Served) -> None:
+    measured = put_all(client_of(server), Plan(repeat({}), repeat(0.0), 2, 0.0), lambda: None)
+    assert measured.errors == {"time limit reached before all puts were sent": 1}
 
 
-@pytest.mark.parametrize(("head", "sent", "body"), BODIES)
-def test_a_body_ends_where_its_header_says(head: bytes, sent: bytes, body: bytes) -> None:
-    async def read() -> tuple[bytes, bytes]:
-        reader = asyncio.StreamReader()
-        reader.feed_data(sent)
-        reader.feed_eof()
-        return await _body(head, reader), await reader.read()
-
-    found, rest = asyncio.run(read())
-    assert found == body
-    assert rest == (b"NEXT" if b"NEXT" in sent else b"")
+def test_a_session_keeps_its_connection_and_reopens_it(server: Served) -> None:
+    with closing(Session(client_of(server), client_of(server).settings.endpoints[0])) as session:
+        session.call("kv/put", {})
+        assert session._connection is not None
+        sock = session._connection.sock
+        session.call("kv/put", {})
+        assert session._connection.sock is sock
+        sock.shutdown(socket.SHUT_RDWR)
+        with pytest.raises(Unreachable):
+            session.call("kv/put", {})
+        assert session.call("kv/put", {})
