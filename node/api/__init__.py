@@ -1,1 +1,1 @@
-"""The API's vocabulary: every message, every error, and the gRPC status of each error."""
+"""The API's messages and errors, and the gRPC status of each error."""

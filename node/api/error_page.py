@@ -1,4 +1,4 @@
-"""The page about all errors, docs/errors.md. `python -m esker.node.api.error_page` prints it."""
+"""Generates docs/errors.md: `python -m esker.node.api.error_page`."""
 
 from __future__ import annotations
 
@@ -20,8 +20,8 @@ _PAGE = """\
 
 <!-- `python -m esker.node.api.error_page` prints this page. -->
 
-The texts and codes are those of etcd. Clients for gRPC get the code, and clients for HTTP/JSON get
-the status. The sections say whether the client may try again.
+Error messages and codes are the same as etcd's. gRPC clients get the code, and HTTP/JSON clients
+also get the HTTP status. The errors are grouped by whether it is safe to retry.
 
 <!-- cluster: 1 -->
 
@@ -34,117 +34,117 @@ $ curl -s http://127.0.0.1:2379/v3/kv/range -w '\\nstatus %{http_code}' \\
 status 400
 ```
 
-The number in `code` is that of gRPC: 11 is OutOfRange."""
+`code` is the gRPC status code; 11 is OutOfRange."""
 
-_OF_THE_TRANSPORT = (MalformedMessage, MessageTooLarge, NotFound, MethodNotAllowed)
+_TRANSPORT_ERRORS = (MalformedMessage, MessageTooLarge, NotFound, MethodNotAllowed)
 
 _SECTIONS = (
     (
-        "The request must change",
-        "Nothing has changed. The same request would get the same error.",
-        (apply.RequestError, mvcc.MvccError, *_OF_THE_TRANSPORT),
+        "Fix the request",
+        "Nothing changed, and retrying the same request will fail again.",
+        (apply.RequestError, mvcc.MvccError, *_TRANSPORT_ERRORS),
     ),
     (
-        "Not now",
-        "Nothing has changed. The client may send the same request again later.",
+        "Retry later",
+        "Nothing changed, so it is safe to retry.",
         (apply.Retryable,),
     ),
     (
         "The outcome is unknown",
-        "The member has not seen the result in time. The request may still be executed, so read"
-        " the key before you repeat a write that must not happen twice.",
+        "The member did not see the result in time, and the request may still be applied. Read the"
+        " key before you retry a write that is not idempotent.",
         (apply.OutcomeUnknown, TimeoutError),
     ),
 )
 
-_LOOK_UP = "Check the name or the id. `list` commands show the present ones."
-_ANOTHER = "Choose another name, or change the present one."
+_LOOK_UP = "Check the name or ID with the matching `list` command."
+_NAME_TAKEN = "Choose another name, or modify the existing entry."
 
 ADVICE: dict[type[BaseException], str] = {
     apply.NotEnoughStarted: "Start the other members first: `eskerctl endpoint health --cluster`.",
-    apply.TooManyRequests: "Send fewer requests at once. [limits.md](limits.md) has the numbers.",
+    apply.TooManyRequests: "Back off, and send fewer concurrent requests: [limits](limits.md).",
     apply.NoPasswordUser: "Log in with a certificate, or give the user a password.",
-    apply.VerifyOnly: "Log in at another member, or add `priv-key=` to `--auth-token`.",
-    apply.TransferTimedOut: "The old leader still leads. Check the new one, and try again.",
-    apply.CopyFailed: "Free space on the disk of the member.",
-    apply.AnalysisFailed: "The text names the reason. `eskerctl space` can read the data, too.",
-    MalformedMessage: "The text names the field. In JSON, keys and values are base64.",
-    apply.RequestError: "The text names the reason.",
-    apply.KeyNotProvided: "Give a key. To read all keys, use `eskerctl get '' --prefix`.",
-    apply.KeyNotFound: "`--ignore-value` and `--ignore-lease` need a key that exists.",
-    apply.ValueProvided: "Leave out the value, or `--ignore-value`.",
-    apply.LeaseProvided: "Leave out the lease, or `--ignore-lease`.",
+    apply.VerifyOnly: "Log in on another member, or add `priv-key=` to `--auth-token`.",
+    apply.TransferTimedOut: "The leader is unchanged. Check the target member, then retry.",
+    apply.CopyFailed: "Free up disk space on the member.",
+    apply.AnalysisFailed: "See the message. `eskerctl space` can also analyze a snapshot.",
+    MalformedMessage: "The message names the field. In JSON, keys and values are base64.",
+    apply.RequestError: "See the message.",
+    apply.KeyNotProvided: "Specify a key. To read all keys, use `eskerctl get '' --prefix`.",
+    apply.KeyNotFound: "`--ignore-value` and `--ignore-lease` require an existing key.",
+    apply.ValueProvided: "Pass either a value or `--ignore-value`, not both.",
+    apply.LeaseProvided: "Pass either a lease or `--ignore-lease`, not both.",
     apply.TooManyOps: "Split the transaction, or raise `--max-txn-ops`.",
-    apply.DuplicateKey: "Write each key once in a transaction.",
-    apply.InvalidSortOption: "Use an order and a target that the API has.",
+    apply.DuplicateKey: "Write each key at most once per transaction.",
+    apply.InvalidSortOption: "Use a valid sort order and sort target.",
     apply.RequestTooLarge: "Split the request, or raise `--max-request-bytes`.",
-    apply.MemberUrlsInvalid: "Give URLs such as `http://10.0.0.4:2380`.",
-    apply.UserEmpty: "Authentication is on: log in, with `eskerctl --user NAME:PASSWORD`.",
-    apply.RoleEmpty: "Give the role a name.",
-    apply.AuthFailed: "Check the name and the password. The error does not say which is wrong.",
-    apply.PermissionMissing: "Name the permission to grant.",
-    apply.InvalidAuthManagement: "The user root and the role root must stay while authentication"
-    " is on. A permission needs a range that is not empty.",
-    apply.AuthOldRevision: "Users or roles have just changed. Send the request again.",
+    apply.MemberUrlsInvalid: "Use URLs such as `http://10.0.0.4:2380`.",
+    apply.UserEmpty: "Authentication is on. Log in with `eskerctl --user NAME:PASSWORD`.",
+    apply.RoleEmpty: "Specify a role name.",
+    apply.AuthFailed: "Check both the user name and the password.",
+    apply.PermissionMissing: "Specify the permission to grant.",
+    apply.InvalidAuthManagement: "The root user and role cannot be removed while authentication"
+    " is on. A permission needs a non-empty key range.",
+    apply.AuthOldRevision: "Users or roles just changed. Retry; with a JWT, log in again first.",
     apply.DowngradeVersionFormat: "Write the version as `3.5.0`.",
-    apply.DowngradeVersionInvalid: "Name the minor release before the present one.",
-    TimeoutError: "Allow more time, and check the health of the cluster.",
-    NotFound: "There is no such path. The API begins with `/v3/`.",
-    apply.LeaseNotFound: "The lease has ended. Grant a new one, and write its keys again.",
+    apply.DowngradeVersionInvalid: "Specify the previous minor release.",
+    TimeoutError: "Raise the timeout, and check the cluster's health.",
+    NotFound: "Check the path. API paths start with `/v3/`.",
+    apply.LeaseNotFound: "The lease expired or was revoked. Grant a new one and rewrite its keys.",
     apply.MemberNotFound: _LOOK_UP,
-    apply.PermissionDenied: "Grant the permission to a role of the user: `eskerctl role"
+    apply.PermissionDenied: "Grant the permission to one of the user's roles: `eskerctl role"
     " grant-permission`.",
     MessageTooLarge: "Split the request, or raise `--max-request-bytes`.",
-    apply.NoSpace: "`eskerctl space recover` makes the cluster writable: [space.md](space.md).",
-    apply.LeaseExists: "Choose another id, or let the member choose one.",
+    apply.NoSpace: "`eskerctl space recover` makes the cluster writable: [space](space.md).",
+    apply.LeaseExists: "Choose another ID, or let the member choose one.",
     apply.MemberExists: "The member is already in the cluster.",
     apply.PeerUrlExists: "Another member has this URL: `eskerctl member list`.",
-    apply.NotLearner: "The member votes already.",
-    apply.LearnerNotReady: "Wait until the learner has received the data, and try again.",
-    apply.TooManyLearners: "Promote or remove the present learner, or raise `--max-learners`.",
-    apply.UserExists: _ANOTHER,
+    apply.NotLearner: "The member is already a voter.",
+    apply.LearnerNotReady: "Wait for the learner to catch up, then retry.",
+    apply.TooManyLearners: "Promote or remove the existing learner, or raise `--max-learners`.",
+    apply.UserExists: _NAME_TAKEN,
     apply.UserNotFound: _LOOK_UP,
-    apply.RoleExists: _ANOTHER,
+    apply.RoleExists: _NAME_TAKEN,
     apply.RoleNotFound: _LOOK_UP,
-    apply.RootUserMissing: "Add the user root first: [users.md](users.md).",
+    apply.RootUserMissing: "Add the root user first: [users](users.md).",
     apply.RootRoleMissing: "Run `eskerctl user grant-role root root`.",
     apply.RoleNotGranted: "The user does not have the role: `eskerctl user get NAME`.",
-    apply.PermissionNotGranted: "Name exactly the range that `eskerctl role get NAME` shows.",
+    apply.PermissionNotGranted: "Specify the exact range that `eskerctl role get NAME` shows.",
     apply.AuthNotEnabled: "Enable authentication first, or send no password.",
-    apply.DowngradeInProgress: "Cancel the present downgrade first.",
+    apply.DowngradeInProgress: "Cancel the running downgrade first.",
     apply.NoDowngrade: "There is nothing to cancel.",
-    apply.BadLeaderTransferee: "Name a voting member that is connected.",
+    apply.BadLeaderTransferee: "Choose a connected voting member.",
     apply.NotLeader: "Send the request to the leader: `eskerctl endpoint status --cluster`.",
-    apply.UnsupportedForLearner: "Use another member. A learner answers only serializable reads.",
-    mvcc.Compacted: "Read the present state, and watch from its revision.",
-    mvcc.FutureRevision: "The revision does not exist yet. Did the client talk to another"
-    " cluster before?",
-    apply.LeaseTtlTooLarge: "Choose at most 9,000,000,000 seconds.",
-    MethodNotAllowed: "Send the request with POST.",
-    apply.Retryable: "The text names the reason.",
-    apply.OutcomeUnknown: "The text names the reason.",
-    apply.Unhealthy: "Start the members that are away: `eskerctl endpoint health --cluster`.",
-    apply.NoLeader: "Wait for the election. If it takes long, a majority is away.",
-    apply.LeaderChanged: "Send the request again.",
+    apply.UnsupportedForLearner: "Use another member. A learner serves only serializable reads.",
+    mvcc.Compacted: "Read the current state, then watch from its revision.",
+    mvcc.FutureRevision: "The revision does not exist yet. Check whether it came from"
+    " another cluster.",
+    apply.LeaseTtlTooLarge: "Use a TTL of at most 9,000,000,000 seconds.",
+    MethodNotAllowed: "Use POST.",
+    apply.Retryable: "See the message.",
+    apply.OutcomeUnknown: "See the message.",
+    apply.Unhealthy: "Start the members that are down: `eskerctl endpoint health --cluster`.",
+    apply.NoLeader: "Wait for the election. If this persists, the cluster has lost quorum.",
+    apply.LeaderChanged: "Retry.",
     apply.Stopped: "Use another member.",
     apply.StoppedWaiting: "Use another member.",
-    apply.RequestTimedOut: "Check the health of the cluster and the speed of its disks.",
-    apply.LeaderFailed: "The leader has died. The next one is elected, so go on at once.",
-    apply.Corrupt: "`eskerctl alarm list` names the member. Rebuild it: [backups.md](backups.md).",
+    apply.RequestTimedOut: "Check the cluster's health and its disk latency.",
+    apply.LeaderFailed: "A new leader has been elected, so there is no need to wait.",
+    apply.Corrupt: "`eskerctl alarm list` names the member. Rebuild it: [backups](backups.md).",
     apply.InvalidAuthToken: "The token has expired. Log in again.",
 }
-"""The remedy for each error, for a client or an operator."""
+"""What a client or an operator can do about each error."""
 
 _VARYING: dict[type[BaseException], str] = {
-    MalformedMessage: "the name of the field that is wrong",
+    MalformedMessage: "a description of the malformed input",
     MessageTooLarge: "`grpc: received message larger than max (...)`",
-    apply.RequestError: "another text",
-    apply.CopyFailed: "the reason why a snapshot could not be made",
-    apply.AnalysisFailed: "the reason why the database could not be analysed",
-    apply.Retryable: "another text",
-    apply.OutcomeUnknown: "another text",
+    apply.RequestError: "any other message",
+    apply.CopyFailed: "a description of why the snapshot failed",
+    apply.AnalysisFailed: "a description of why the analysis failed",
+    apply.Retryable: "any other message",
+    apply.OutcomeUnknown: "any other message",
 }
-"""The errors whose text depends on the request."""
+"""Descriptions of the errors whose message depends on the request."""
 
 
 def page() -> str:
@@ -152,16 +152,16 @@ def page() -> str:
     lines = [_PAGE]
     for title, text, bases in _SECTIONS:
         lines += ["", f"## {title}", "", text, ""]
-        lines += ["| error | code | status | remedy |", "| --- | --- | --- | --- |"]
+        lines += ["| error | gRPC code | HTTP status | what to do |", "| --- | --- | --- | --- |"]
         lines += sorted(_rows(bases))
     return "\n".join(lines)
 
 
 def _rows(bases: tuple[type[BaseException], ...]) -> Iterator[str]:
-    for error, answer in STATUSES.items():
+    for error, status in STATUSES.items():
         if issubclass(error, bases):
-            text = f"`{answer.text}`" if answer.text else _VARYING[error]
-            yield f"| {text} | {CODE_NAMES[answer.code]} | {answer.status} | {ADVICE[error]} |"
+            text = f"`{status.text}`" if status.text else _VARYING[error]
+            yield f"| {text} | {CODE_NAMES[status.code]} | {status.status} | {ADVICE[error]} |"
 
 
 if __name__ == "__main__":

@@ -1,24 +1,21 @@
-"""The errors that a client can get for its request. The base class says whether the client may try
-again:
+"""The errors that a request can fail with. The base class tells the client whether to retry:
 
-RequestError      the client must change its request; nothing has changed
-Retryable            the client may try again later; nothing has changed
+RequestError      nothing changed; the request itself must be fixed
+Retryable         nothing changed; retry later
 OutcomeUnknown    the request may still be applied
 
-`node/api/status.py` has the code and the text of each error.
+`node/api/status.py` maps each error to its gRPC code and message.
 """
 
 from __future__ import annotations
 
 
 class ApplyError(Exception):
-    """The base class of all these errors."""
+    """The base class of all request errors."""
 
 
 class RequestError(ApplyError):
-    """The base class of errors after which the client must change its request. Nothing has
-    changed.
-    """
+    """Nothing changed, and retrying the same request would fail again."""
 
 
 class KeyNotProvided(RequestError):
@@ -50,7 +47,7 @@ class InvalidSortOption(RequestError):
 
 
 class InvalidArgument(RequestError):
-    """Raised when a field has a value that is not allowed. The text names the field."""
+    """A field has an invalid value. The message names the field."""
 
 
 class RequestTooLarge(RequestError):
@@ -86,13 +83,11 @@ class MemberUrlsInvalid(RequestError):
 
 
 class NotLearner(RequestError):
-    """Raised when the member to promote is not a learner."""
+    """The member to promote is not a learner."""
 
 
 class LearnerNotReady(RequestError):
-    """Raised when the learner to promote has not started, or does not have enough of the
-    leader's log yet.
-    """
+    """The learner to promote has not started, or has not caught up with the leader."""
 
 
 class TooManyLearners(RequestError):
@@ -100,13 +95,11 @@ class TooManyLearners(RequestError):
 
 
 class NotEnoughStarted(RequestError):
-    """Raised when too few members would be started for a majority after the change."""
+    """After the change, too few members would be started to form a quorum."""
 
 
 class UserEmpty(RequestError):
-    """Raised for a user without a name. Also raised for a request without a token while
-    authentication is on.
-    """
+    """The user name is empty, or authentication is on and the request has no token."""
 
 
 class UserExists(RequestError):
@@ -130,27 +123,23 @@ class RoleNotFound(RequestError):
 
 
 class RootUserMissing(RequestError):
-    """Raised when authentication cannot be enabled, because there is no user root."""
+    """Authentication cannot be enabled without a root user."""
 
 
 class RootRoleMissing(RequestError):
-    """Raised when authentication cannot be enabled, because the user root does not have the role
-    root.
-    """
+    """Authentication cannot be enabled unless the root user has the root role."""
 
 
 class AuthFailed(RequestError):
-    """Raised when the password is wrong or the user does not exist. The error does not say which
-    of the two.
-    """
+    """The password is wrong or the user does not exist. The error does not reveal which."""
 
 
 class NoPasswordUser(RequestError):
-    """Raised when a user without a password tries to log in with a password."""
+    """A passwordless user tried to log in with a password."""
 
 
 class PermissionMissing(RequestError):
-    """Raised when a request to grant a permission contains no permission."""
+    """A grant request contains no permission."""
 
 
 class PermissionDenied(RequestError):
@@ -158,13 +147,11 @@ class PermissionDenied(RequestError):
 
 
 class RoleNotGranted(RequestError):
-    """Raised when a role cannot be revoked, because the user does not have it."""
+    """The user does not have the role to be revoked."""
 
 
 class PermissionNotGranted(RequestError):
-    """Raised when a permission cannot be revoked, because the role has none for exactly this
-    range.
-    """
+    """The role has no permission for exactly the range to be revoked."""
 
 
 class AuthNotEnabled(RequestError):
@@ -172,34 +159,31 @@ class AuthNotEnabled(RequestError):
 
 
 class InvalidAuthToken(RequestError):
-    """Raised when the token is unknown or has expired."""
+    """The token is unknown or has expired."""
 
 
 class InvalidAuthManagement(RequestError):
-    """Raised when no user could administer the cluster after the change. Also raised for a
-    permission with an empty range of keys.
+    """The change would leave the cluster without an administrator, or a permission has an empty key
+    range.
     """
 
 
 class AuthOldRevision(RequestError):
-    """Raised when users or roles have changed since the user was identified. The client may send
-    the same request again, although this is a RequestError. If its token is a signed token, it must
-    log in first.
+    """Users or roles changed after the caller was authenticated. Unlike other RequestErrors, this
+    one can be retried. A client with a JWT must log in again first.
     """
 
 
 class ClaimFailed(RequestError):
-    """Raised when a call of the lock or election service has failed. The text gives the reason."""
+    """A lock or election RPC failed. The message gives the reason."""
 
 
 class DowngradeVersionFormat(RequestError):
-    """Raised when the target of a downgrade is not the number of a release."""
+    """The downgrade target is not a version number."""
 
 
 class DowngradeVersionInvalid(RequestError):
-    """Raised when the target of a downgrade is not one minor release below the cluster's
-    version.
-    """
+    """The downgrade target is not one minor release below the cluster version."""
 
 
 class DowngradeInProgress(RequestError):
@@ -207,7 +191,7 @@ class DowngradeInProgress(RequestError):
 
 
 class NoDowngrade(RequestError):
-    """Raised when there is no downgrade to cancel."""
+    """There is no downgrade to cancel."""
 
 
 class BadLeaderTransferee(RequestError):
@@ -219,23 +203,19 @@ class NotLeader(RequestError):
 
 
 class UnsupportedForLearner(RequestError):
-    """Raised when a learner gets a request other than a serializable read or a request for its
-    status.
-    """
+    """A learner serves only serializable reads and status requests."""
 
 
 class Retryable(ApplyError):
-    """The base class of errors after which the client may try again later. Nothing has changed."""
+    """Nothing changed, and the client may retry later."""
 
 
 class NoSpace(Retryable):
-    """Raised while a NOSPACE alarm is raised, or when the request could make the file larger
-    than the quota.
-    """
+    """A NOSPACE alarm is active, or the request could grow the database beyond its quota."""
 
 
 class Corrupt(Retryable):
-    """Raised while a CORRUPT alarm is raised."""
+    """A CORRUPT alarm is active."""
 
 
 class NoLeader(Retryable):
@@ -259,33 +239,27 @@ class TransferTimedOut(Retryable):
 
 
 class CopyFailed(Retryable):
-    """Raised when a copy of the database could not be made, usually because the disk is full.
-    The text gives the reason.
-    """
+    """The database could not be copied, usually because the disk is full."""
 
 
 class MemberUnreachable(Retryable):
-    """Raised when another member was asked on behalf of a client and has not answered. The text
-    gives the reason.
-    """
+    """A request was forwarded to another member, which did not respond."""
 
 
 class AnalysisFailed(Retryable):
-    """Raised when the database could not be analysed. The text gives the reason."""
+    """The database could not be analyzed. The message gives the reason."""
 
 
 class VerifyOnly(Retryable):
-    """Raised when this member has no key for signing tokens. Another member may have one."""
+    """This member has no key for signing tokens. Another member may have one."""
 
 
 class Unhealthy(Retryable):
-    """Raised when the change needs members that are not connected."""
+    """The change needs members that are not connected."""
 
 
 class OutcomeUnknown(ApplyError):
-    """The base class of errors after which the request may still be applied. The member did not
-    see its result in time.
-    """
+    """The member did not see the result in time, so the request may still be applied."""
 
 
 class RequestTimedOut(OutcomeUnknown):
@@ -293,10 +267,8 @@ class RequestTimedOut(OutcomeUnknown):
 
 
 class StoppedWaiting(OutcomeUnknown):
-    """Raised when the member stops before it has applied the request."""
+    """The member shut down before it applied the request."""
 
 
 class LeaderFailed(RequestTimedOut):
-    """Raised when the request was forwarded to a leader that then failed, and the next leader
-    does not have it in its log.
-    """
+    """The request went to a leader that then failed, and is not in the new leader's log."""

@@ -1,17 +1,13 @@
-"""The fields of a message, read from the annotations of its class.
+"""Derives a table of fields from a message's annotations. Every codec is built from that table.
 
-A class in `node.api.messages` is the only definition of its message. `fields_of` turns its
-annotations into a table of fields, and every codec is derived from that table:
-
-    class Compare(Message):
-        target: Annotated[int, CompareTarget] = 0      an enum; unknown numbers pass, as in protobuf
+    class Compare(ApiMessage):
+        target: Annotated[int, CompareTarget] = 0      an enum; unknown values are preserved
         key: bytes = b""
-        version: OneOf[int] = 0                        a member of the message's oneof
-        range_end: Annotated[bytes, 64] = b""          a field with the number 64
+        version: OneOf[int] = 0                        part of the message's oneof
+        range_end: Annotated[bytes, 64] = b""          field number 64
 
-A oneof is a group of fields of which at most one may be present. A message has one oneof or none. A
-plain `int` is an int64. The number of a field in protobuf is one more than the number of the field
-before it, unless the annotation gives another number.
+A message has at most one oneof. A plain `int` is an int64. Field numbers count up from the previous
+field unless the annotation sets one.
 """
 
 from __future__ import annotations
@@ -31,16 +27,12 @@ class FieldKind(Enum):
     UINT32 = auto()
     ENUM = auto()
     JSON = auto()
-    """Bytes that are JSON already. A response in JSON has them as they are, not as a string."""
+    """Bytes that are already JSON, and are embedded as is in a JSON response."""
     MESSAGE = auto()
     CHOICE = auto()
-    """A message of one of several types. In protobuf and JSON, it is a member of the oneof in
-    the message `of`. The type of the value decides which member it is.
-    """
+    """One of several message types. It is sent in the matching oneof field of the message `of`."""
     HEADER = auto()
-    """The revision of the store. In the sent message it becomes a ResponseHeader, which the
-    codec completes.
-    """
+    """The store revision, which the codec expands to a ResponseHeader."""
 
 
 BOUNDS = {
@@ -49,7 +41,7 @@ BOUNDS = {
     FieldKind.UINT32: (0, 2**32 - 1),
     FieldKind.ENUM: (-(2**31), 2**31 - 1),
 }
-"""The smallest and the largest value for each kind of number."""
+"""The minimum and maximum value of each integer kind."""
 
 
 class _OneOf(Enum):
@@ -63,15 +55,13 @@ Uint32 = Annotated[int, FieldKind.UINT32]
 Header = Annotated[int, FieldKind.HEADER]
 Json = Annotated[bytes, FieldKind.JSON]
 OneOf = Annotated[Type, _OneOf.MEMBER]
-"""At most one field with this mark may be present in a message."""
+"""Marks the fields of a oneof, of which at most one may be set."""
 
 _KINDS = {bytes: FieldKind.BYTES, str: FieldKind.STRING, bool: FieldKind.BOOL, int: FieldKind.INT64}
 
 
 class Field(NamedTuple):
-    """A field of a message. `of` is the class of an ENUM, MESSAGE or CHOICE. If `repeated` is
-    True, the value is a list.
-    """
+    """A field of a message. `of` is the class of an ENUM, MESSAGE or CHOICE."""
 
     name: str
     number: int
@@ -83,7 +73,7 @@ class Field(NamedTuple):
 
 @cache
 def fields_of(message: Any) -> tuple[Field, ...]:
-    """Return the fields of a message's class, in the order of its constructor."""
+    """Return the fields of a message class, in constructor order."""
     hints = get_type_hints(message, include_extras=True)
     names = message._fields if issubclass(message, tuple) else message.__struct_fields__
     fields: list[Field] = []
@@ -123,13 +113,13 @@ def _field(name: str, number: int, hint: Any) -> Field:
 
 
 def camel_case(name: str) -> str:
-    """Return the second spelling of a field that JSON may use: `rangeEnd` for `range_end`."""
+    """Return a field's alternative JSON name: `rangeEnd` for `range_end`."""
     first, *rest = name.split("_")
     return first + "".join(word[:1].upper() + word[1:] for word in rest)
 
 
 def wire_size(message: Any) -> int:
-    """Return the size of `message` in protobuf. etcd's limits on a request refer to this size."""
+    """Return the size of `message` as protobuf, which is what etcd's request limits measure."""
     total = 0
     for field in fields_of(message.__class__):
         value = getattr(message, field.name)

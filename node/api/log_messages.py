@@ -1,7 +1,4 @@
-"""The messages that only members write to the log. Clients cannot send them.
-
-They are defined in the same way as the messages of the API in `node.api.messages`.
-"""
+"""Messages that members write to the Raft log but that clients cannot send."""
 
 from __future__ import annotations
 
@@ -10,8 +7,8 @@ from esker.node.api.messages import ApiMessage
 
 
 class MemberAttributesRequest(ApiMessage):
-    """Publishes the name and the client URLs of a member that has started. `origin` is a random
-    number that the member draws at this start. The cluster keeps the first such number.
+    """Publishes a member's name and client URLs at startup. `origin` is a random number chosen at
+    that start; the cluster keeps the first one it sees.
     """
 
     ID: Uint64 = 0
@@ -21,8 +18,8 @@ class MemberAttributesRequest(ApiMessage):
 
 
 class LeaseCheckpoint(ApiMessage, gc=False):
-    """The remaining time of a lease in seconds, as the leader has measured it. 0 means that the
-    lease was renewed and has its whole time again.
+    """A lease's remaining TTL in seconds, as measured by the leader. 0 means that the lease was
+    renewed and has its full TTL again.
     """
 
     ID: int = 0
@@ -30,17 +27,15 @@ class LeaseCheckpoint(ApiMessage, gc=False):
 
 
 class LeaseCheckpointRequest(ApiMessage):
-    """Records the remaining times that the leader of `term` has measured. In a later term this
-    request is ignored.
-    """
+    """Records the remaining TTLs measured by the leader of `term`. Ignored in a later term."""
 
     checkpoints: list[LeaseCheckpoint] = []
     term: Uint64 = 0
 
 
 class LeaseExpireRequest(ApiMessage, gc=False):
-    """Revokes a lease whose time is over. The leader of `term` writes this request. In a later
-    term it is ignored, because the next leader may have renewed the lease.
+    """Revokes a lease that the leader of `term` found expired. Ignored in a later term, because the
+    next leader may have renewed the lease.
     """
 
     ID: int = 0
@@ -48,9 +43,8 @@ class LeaseExpireRequest(ApiMessage, gc=False):
 
 
 class AuthTokenRequest(ApiMessage, gc=False):
-    """Records that a user has logged in at the auth revision `revision`, which grows with each
-    change of users, roles or permissions. `digest` is the SHA-256 of the token, so a reader of
-    the log cannot use it to log in.
+    """Records a login at auth revision `revision`. `digest` is the token's SHA-256, so that the log
+    does not leak usable tokens.
     """
 
     name: str = ""

@@ -1,17 +1,14 @@
-"""Every message of etcd's v3 API.
+"""Every message of etcd's v3 API, with etcd's class and field names.
 
-This is the only place that defines the fields of a message, their types and their numbers in
-protobuf. To add a field, add one line here and use it; `node.api.fields` explains the annotations.
-Classes and fields have etcd's names. A request that changes something is written to the log as the
-same object (`node.apply.requests`). The messages that only the log has are in
-`node.api.log_messages`.
+This is the only definition of each message's fields, types and protobuf numbers. Adding a field
+takes one line; `node.api.fields` explains the annotations. Write requests go into the Raft log as
+these same objects (`node.apply.requests`). Log-only messages are in `node.api.log_messages`.
 
-Several messages of etcd have the same fields, and then one class stands for all of them:
-`EmptyMessage` has no fields, `RevisionResponse` has only a header, and `MemberListResponse` answers
-each change of the members except the addition.
+Where several etcd messages have identical fields, one class covers them all: `EmptyMessage`,
+`RevisionResponse`, and `MemberListResponse` for every membership change except an addition.
 
-A response begins with `revision`, the revision of the store. The codec makes the header of the
-response from it, and adds the ids of the answering member and its term.
+A response starts with the store's `revision`. The codec turns it into the response header by adding
+the cluster ID, the member ID and the term.
 """
 
 from __future__ import annotations
@@ -26,7 +23,7 @@ from esker.node.api.fields import Header, Json, OneOf, Uint32, Uint64
 
 
 class ApiMessage(msgspec.Struct, omit_defaults=True):
-    """A message. In the log, a field that has its default value is left out."""
+    """The base class of messages. Fields with default values are omitted from the log."""
 
 
 class EmptyMessage(ApiMessage):
@@ -114,8 +111,8 @@ class CompareTarget(IntEnum):
 
 
 class Compare(ApiMessage, gc=False):
-    """A comparison such as "the stored version is GREATER than the operand". The operand is the
-    field that `target` names. If this field is absent, the operand is 0 or empty.
+    """A condition such as "the stored version is GREATER than the operand". `target` selects the
+    operand field, which defaults to 0 or empty.
     """
 
     result: Annotated[int, CompareResult] = 0
@@ -130,7 +127,7 @@ class Compare(ApiMessage, gc=False):
 
 
 class RequestOp(ApiMessage):
-    """An operation of a transaction. The checks of a transaction refuse an empty operation."""
+    """One operation of a transaction. Validation rejects an empty one."""
 
     request_range: OneOf[RangeRequest | None] = None
     request_put: OneOf[PutRequest | None] = None
@@ -145,8 +142,8 @@ class TxnRequest(ApiMessage):
 
 
 class ResponseOp(ApiMessage):
-    """The response to one operation. `TxnResponse` holds the responses themselves, and the codec
-    puts each of them into a message of this type.
+    """The wire wrapper of one operation's response. Only the codecs use it: `TxnResponse` holds the
+    responses directly.
     """
 
     response_range: OneOf[RangeResponse | None] = None
@@ -156,9 +153,7 @@ class ResponseOp(ApiMessage):
 
 
 class TxnResponse(ApiMessage):
-    """`responses` has one response for each operation that was executed, with the revision that
-    this operation saw.
-    """
+    """`responses` has one entry per executed operation, with the revision that it saw."""
 
     revision: Header
     succeeded: bool = False
@@ -168,7 +163,7 @@ class TxnResponse(ApiMessage):
 
 
 class CompactionRequest(ApiMessage, gc=False):
-    """With `physical`, the member that was asked answers only when it has deleted the rows."""
+    """With `physical`, the member responds only after it has deleted the old revisions."""
 
     revision: int = 0
     physical: bool = False
@@ -202,9 +197,7 @@ class WatchCancelRequest(ApiMessage):
 
 
 class WatchRequest(ApiMessage):
-    """A request about the watchers of a stream. An empty request comes from a client that is
-    newer than this release, and is ignored.
-    """
+    """A request on a watch stream. An empty one comes from a newer client and is ignored."""
 
     create_request: OneOf[WatchCreateRequest | None] = None
     cancel_request: OneOf[WatchCancelRequest | None] = None
@@ -226,8 +219,8 @@ class WatchResponse(ApiMessage):
 
 
 class LeaseGrantRequest(ApiMessage, gc=False):
-    """Asks for a lease. Before a member proposes this request, it fills in an ID and raises the
-    TTL to the minimum, because all members must apply the same values.
+    """Before proposing a grant, the member fills in the ID and raises the TTL to the minimum, so
+    that all members apply the same values.
     """
 
     TTL: int = 0
@@ -253,7 +246,7 @@ class LeaseKeepAliveRequest(ApiMessage):
 
 
 class LeaseKeepAliveResponse(ApiMessage):
-    """`TTL` is 0 when the lease does not exist or has ended."""
+    """`TTL` is 0 if the lease does not exist or has expired."""
 
     revision: Header
     ID: int
@@ -280,13 +273,13 @@ class LeaseStatus(ApiMessage, gc=False):
 
 
 class LeaseLeasesResponse(ApiMessage):
-    """The ids of all leases. The lease that ends next comes first."""
+    """All lease IDs, in order of expiry."""
 
     revision: Header
     leases: list[LeaseStatus] = []
 
 
-# -- members of the cluster
+# -- membership
 
 
 class Member(ApiMessage):
@@ -304,7 +297,7 @@ class MemberListRequest(ApiMessage):
 
 
 class MemberListResponse(ApiMessage):
-    """All members, ordered by ID. Headers of the cluster service have no revision."""
+    """All members, ordered by ID. Headers of the Cluster service have no revision."""
 
     revision: Header = 0
     members: list[Member] = []
@@ -316,7 +309,7 @@ class MemberAddRequest(ApiMessage):
 
 
 class MemberAddResponse(ApiMessage):
-    """`member` is the new member. `members` are all members."""
+    """`member` is the new member, and `members` is the full list."""
 
     revision: Header = 0
     member: Member | None = None
@@ -332,8 +325,8 @@ class MemberPromoteRequest(ApiMessage):
 
 
 class MemberUpdateRequest(ApiMessage):
-    """Gives a member new peer URLs. Raft needs no configuration change for this, because it
-    knows members only by their ids.
+    """Changes a member's peer URLs. This is not a Raft configuration change, because Raft knows
+    members only by ID.
     """
 
     ID: Uint64 = 0
@@ -362,7 +355,7 @@ class AlarmRequest(ApiMessage, gc=False):
 
 
 class AlarmMember(msgspec.Struct, omit_defaults=True, frozen=True, order=True):
-    """An alarm that a member has raised."""
+    """An active alarm and the member that raised it."""
 
     memberID: Uint64
     alarm: Annotated[int, AlarmType]
@@ -379,7 +372,7 @@ class DowngradeInfo(msgspec.Struct, omit_defaults=True, frozen=True):
 
 
 class StatusResponse(ApiMessage):
-    """Sizes are in bytes. `leader` is 0 when the member knows no leader."""
+    """Sizes are in bytes. `leader` is 0 if the member has no leader."""
 
     revision: Header
     version: str
@@ -397,7 +390,7 @@ class StatusResponse(ApiMessage):
 
 
 class MemberRequest(ApiMessage):
-    """Names the member that a request is about. etcd has no such request."""
+    """Selects the member that a request applies to. This is an esker extension."""
 
     ID: Uint64 = 0
 
@@ -429,23 +422,21 @@ class DowngradeAction(IntEnum):
 
 
 class DowngradeRequest(ApiMessage, gc=False):
-    """In the log, the version of ENABLE has three numbers, and CANCEL has no version."""
+    """In the log, ENABLE has a major.minor.patch version, and CANCEL has none."""
 
     action: Annotated[int, DowngradeAction] = 0
     version: str = ""
 
 
 class DowngradeResponse(ApiMessage):
-    """`version` is the version of the cluster. The answering member fills it in."""
+    """`version` is the cluster version, filled in by the responding member."""
 
     revision: Header
     version: str = ""
 
 
 class SnapshotResponse(ApiMessage):
-    """One message of the stream, without a header. The `blob` of the last message is the SHA-256 of
-    all the blobs before.
-    """
+    """One chunk of a snapshot stream. The last `blob` is the SHA-256 of all earlier ones."""
 
     remaining_bytes: Annotated[Uint64, 2]
     blob: bytes
@@ -459,8 +450,8 @@ class QuotaAction(IntEnum):
 
 
 class QuotaRequest(ApiMessage, gc=False):
-    """Reads or changes the quota of all members, in bytes. Only esker has this request. After
-    RESET, each member uses its flag `--quota-backend-bytes` again.
+    """Gets or sets the cluster-wide quota, in bytes. After RESET, each member falls back to its
+    `--quota-backend-bytes`. This is an esker extension.
     """
 
     action: Annotated[int, QuotaAction] = 0
@@ -468,7 +459,7 @@ class QuotaRequest(ApiMessage, gc=False):
 
 
 class QuotaResponse(ApiMessage):
-    """The quota of the answering member, in bytes. `replicated`: it was set for all members."""
+    """The responding member's quota, in bytes. `replicated` means that it was set cluster-wide."""
 
     revision: Header
     quota: int = 0
@@ -476,10 +467,11 @@ class QuotaResponse(ApiMessage):
 
 
 class SpaceRequest(ApiMessage, gc=False):
-    """Ask what fills the database of a member. Only esker has this request.
+    """Asks what is using the space in a member's database. This is an esker extension.
 
-    - `prefix`: the tree of prefixes and the top keys are those below this prefix.
-    - `progress`: also answer while the analysis runs. `fresh`: do not use an earlier analysis.
+    - `prefix`: restricts the prefix tree and the top keys to this prefix.
+    - `progress`: also send responses while the analysis runs.
+    - `fresh`: do not reuse a cached analysis.
     """
 
     prefix: bytes = b""
@@ -488,8 +480,8 @@ class SpaceRequest(ApiMessage, gc=False):
 
 
 class SpaceResponse(ApiMessage):
-    """`report` is the JSON that `eskerctl space -w json` prints. It is empty while the analysis
-    runs, and then `percent` says how much of the database has been read.
+    """`report` is the JSON that `eskerctl space -w json` prints. While the analysis runs it is
+    empty, and `percent` shows the progress.
     """
 
     revision: Header
@@ -501,7 +493,7 @@ class SpaceResponse(ApiMessage):
 
 
 class _WithPassword(ApiMessage):
-    """A name and its password. The password never appears in a printed message."""
+    """A user name and password. `repr` omits the password."""
 
     name: str = ""
     password: str = ""
@@ -581,8 +573,8 @@ class PermissionType(IntEnum):
 
 
 class Permission(msgspec.Struct, omit_defaults=True, frozen=True):
-    """The right of a role to read or write the keys of [key, range_end). With an empty `range_end`
-    it is the right to one key, and with a `range_end` of one zero byte the range has no end.
+    """Read or write access to the keys in [key, range_end). An empty `range_end` means just `key`,
+    and a single zero byte means no upper bound.
     """
 
     permType: Annotated[int, PermissionType] = 0
@@ -641,9 +633,7 @@ class UnlockRequest(ApiMessage):
 
 
 class LeaderKey(ApiMessage):
-    """The claim of a candidate in an election: its key, the revision that created the key, and
-    the lease that keeps the key.
-    """
+    """A candidate's claim in an election: its key, that key's create revision, and its lease."""
 
     name: bytes = b""
     key: bytes = b""
@@ -672,7 +662,7 @@ class ResignRequest(ApiMessage):
 
 
 class LeaderRequest(ApiMessage):
-    """The request of two methods. Leader answers once, and Observe answers after each change."""
+    """Shared by Leader, which responds once, and Observe, which responds on every change."""
 
     name: bytes = b""
 
@@ -682,7 +672,7 @@ class LeaderResponse(ApiMessage):
     kv: KeyValue
 
 
-# -- health of the server, for probes
+# -- gRPC health checks
 
 
 class ServingStatus(IntEnum):

@@ -1,9 +1,7 @@
-"""The table of errors. For each error of a request, it holds the gRPC code and the text that the
-client gets. The HTTP status follows from the code.
+"""Maps each error to its gRPC code and message. The HTTP status follows from the code.
 
-Clients compare the text, the code or the status, so all three are exactly those of etcd. If
-releases of etcd differ, this table has the values of the newer releases. The JSON body of an error
-has the fields of the old and of the new releases, for clients of both.
+Clients match on all three, so they are exactly etcd's. Where etcd releases differ, the table
+follows the newer ones. JSON error bodies have the fields of both old and new releases.
 """
 
 from __future__ import annotations
@@ -64,30 +62,26 @@ REASONS = {
 
 
 class MalformedMessage(ValueError):
-    """Raised when a body is not a valid message of the type that the method takes. The text
-    names the reason.
-    """
+    """The body is not a valid request for this method. The message says why."""
 
 
 class LeaderNeeded(apply.NoLeader):
-    """Raised when this member knows no leader, and the client has asked for an error in this
-    case.
-    """
+    """The client requires a leader (`hasleader`), and this member has none."""
 
 
 class MessageTooLarge(Exception):
-    """Raised when a request is larger than one message of the API may be."""
+    """The request exceeds the maximum message size."""
 
     def __init__(self, size: int, limit: int) -> None:
         super().__init__(f"grpc: received message larger than max ({size} vs. {limit})")
 
 
 class NotFound(Exception):
-    """Raised when no method has the path of the request."""
+    """No method has the requested path."""
 
 
 class MethodNotAllowed(Exception):
-    """Raised when a method of the API is not called with POST."""
+    """An API method was called with an HTTP method other than POST."""
 
 
 ERROR_INFO = "type.googleapis.com/google.rpc.ErrorInfo"
@@ -95,8 +89,7 @@ DOMAIN = "esker"
 
 
 class ErrorInfo(NamedTuple):
-    """Facts about an error, for programs and people that need more than its text. They are sent as
-    the standard message google.rpc.ErrorInfo. Clients of etcd ignore it.
+    """Structured details of an error, sent as a google.rpc.ErrorInfo. etcd clients ignore it.
 
     >>> ErrorInfo("DATABASE_SPACE_EXCEEDED", {"quota": "100"}).fields()["domain"]
     'esker'
@@ -106,7 +99,7 @@ class ErrorInfo(NamedTuple):
     metadata: Mapping[str, str]
 
     def fields(self) -> dict[str, object]:
-        """Return the message as it is written in JSON."""
+        """Return the JSON representation."""
         return {
             "@type": ERROR_INFO,
             "reason": self.reason,
@@ -116,9 +109,7 @@ class ErrorInfo(NamedTuple):
 
 
 class ErrorStatus(NamedTuple):
-    """The answer to a request that has failed: a gRPC code and a text, and for some errors more
-    facts.
-    """
+    """The status of a failed request: a gRPC code, a message, and optional details."""
 
     code: int
     text: str
@@ -147,7 +138,7 @@ class ErrorStatus(NamedTuple):
 
 
 class RequestFailed(Exception):
-    """The transport refuses a request with a code and a text of its own."""
+    """The transport rejects a request with its own code and message."""
 
     def __init__(self, code: int, text: str) -> None:
         super().__init__(text)
@@ -155,12 +146,12 @@ class RequestFailed(Exception):
 
 
 _OWN_TEXT = ""
-"""Stands for the text of the exception, `str(error)`. The client gets that text."""
+"""Means that the client gets `str(error)` as the message."""
 
 _TEXTS: dict[int, dict[type[BaseException], str]] = {
     UNKNOWN: {
-        # The source of etcd names other codes for the first two errors. But a running etcd sends
-        # UNKNOWN, and clients know what they receive.
+        # etcd's source lists other codes for the first two errors, but a running etcd sends
+        # UNKNOWN, so that is what clients expect.
         apply.NotEnoughStarted: (
             "etcdserver: re-configuration failed due to not enough started members"
         ),
@@ -256,14 +247,14 @@ STATUSES = {
     for code, texts in _TEXTS.items()
     for error, text in texts.items()
 }
-"""The answer to each error. If its text is empty, the client gets the text of the error."""
+"""The status of each error. An empty message is replaced by the exception's own."""
 
 
 def refusal(error: BaseException) -> ErrorStatus:
-    """Return the answer to a request that has ended with `error`.
+    """Return the status of a request that failed with `error`.
 
-    If neither the error nor a base class of it is in the table, this program has a bug. The error
-    is then logged, and the client gets the code Internal.
+    An error that is not in the table, even through a base class, is a bug. It is logged, and the
+    client gets Internal.
     """
     if isinstance(error, RequestFailed):
         return error.refusal
@@ -271,21 +262,20 @@ def refusal(error: BaseException) -> ErrorStatus:
         found = STATUSES.get(cls)
         if found is not None:
             return found if found.text else ErrorStatus(found.code, _text(error))
-    log.error("a request met an unexpected error", exc_info=error)
+    log.error("request failed with an unexpected error", exc_info=error)
     return ErrorStatus(INTERNAL, "etcdserver: internal error")
 
 
 def opaque_status(error: BaseException) -> ErrorStatus:
-    """Return the answer to a request about locks or elections that has ended with `error`.
+    """Return the status of a lock or election request that failed with `error`.
 
-    etcd serves these requests through a client of its own. This client keeps the text of each error
-    but turns its code into Unknown. So this function does the same.
+    etcd serves these through an internal client, which keeps the message but turns the code into
+    Unknown.
     """
     if isinstance(error, apply.ClaimFailed):
         return ErrorStatus(UNKNOWN, str(error))
     found = refusal(error)
-    # In etcd, the JSON gateway finds these errors itself, before it forwards the request over gRPC.
-    # So they keep their code.
+    # These keep their code, because etcd detects them before it calls the internal client.
     if isinstance(error, MalformedMessage | MessageTooLarge | LeaderNeeded | RequestFailed):
         return found
     return found._replace(code=UNKNOWN)

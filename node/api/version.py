@@ -1,12 +1,10 @@
-"""The versions that a member reports. Some clients use them to decide which requests they may
-send.
-"""
+"""The versions that a member reports. Some clients use them for feature detection."""
 
 VERSION = "0.1.0"
-"""The version of this program."""
+"""esker's own version."""
 
 API_VERSION = "3.6.6"
-"""The release of etcd whose API this program offers. Clients expect three numbers."""
+"""The etcd release whose API esker implements. Clients expect major.minor.patch."""
 
 CLUSTER_VERSION = "3.6.0"
 

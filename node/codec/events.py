@@ -1,8 +1,7 @@
-"""Encodes the events of a notice: once for all streams, and in slices if there are many events.
+"""Encodes watch events once for all streams, and in slices if there are many.
 
-A notice has the events that several watchers get (`mvcc.kv`). All events of one transaction are in
-the same notice, and a single delete can concern a million keys. To encode them all at once would
-stop the event loop for too long.
+All events of a transaction share one notice (`mvcc.kv`), and a single delete can cover a million
+keys. Encoding them in one go would block the event loop.
 """
 
 from __future__ import annotations
@@ -12,18 +11,17 @@ from collections.abc import Callable, Sequence
 from esker.mvcc.kv import Event, Notice, WatchMessage
 
 SLICE_EVENTS = 1000
-"""The number of events that are encoded in one step, which takes about 2 ms."""
+"""The number of events per slice. Encoding them takes a few milliseconds."""
 _SLICE_BYTES = 1 << 20
-"""A step encodes fewer events if they are large: about this many bytes."""
+"""The approximate maximum size of a slice, for large events."""
 
 
 def shared_framer(
     name: str, frame: Callable[[WatchMessage], bytes]
 ) -> Callable[[WatchMessage], bytes]:
-    """Return a function like `frame` that does the work once for all streams.
+    """Wrap `frame` so that streams share its result, cached in `Notice.encoded` under `name`.
 
-    Most streams have one watcher, whose id is 0. So they all get the same message of a notice, and
-    the first stream keeps it in `Notice.encoded` under `name`.
+    Most streams have a single watcher with ID 0, so they all send the same bytes for a notice.
     """
 
     def framed(response: WatchMessage) -> bytes:
@@ -39,10 +37,9 @@ def shared_framer(
 
 
 class EventEncoder:
-    """Encodes events in one format. The result is kept in `Notice.encoded` under `name`.
+    """Encodes a notice's events in one format, cached in `Notice.encoded` under `name`.
 
-    - `encode(events)`: returns the text of some events.
-    - `separator`: the bytes between the texts of two groups of events.
+    `encode` encodes one slice of events, and `separator` joins the slices.
     """
 
     def __init__(
@@ -54,10 +51,7 @@ class EventEncoder:
         self._separator = separator
 
     def encode_slice(self, notice: Notice) -> bool:
-        """Encode the next slice of events. Return True when all events are encoded.
-
-        All streams that get this notice continue the same work.
-        """
+        """Encode the next slice, and return True once all are done. Streams share the progress."""
         encoded, events = notice.encoded, notice.events
         if self._name in encoded:
             return True
@@ -72,14 +66,14 @@ class EventEncoder:
         return True
 
     def encoded(self, notice: Notice) -> bytes:
-        """Return the text of all events."""
+        """Return the encoded events, finishing any remaining slices first."""
         if self._name not in notice.encoded:
             if len(notice.events) <= SLICE_EVENTS:
                 notice.encoded[self._name] = self._encode(notice.events)
             while not self.encode_slice(notice):
                 pass
-        text: bytes = notice.encoded[self._name]
-        return text
+        data: bytes = notice.encoded[self._name]
+        return data
 
 
 def _events_per_slice(notice: Notice) -> int:

@@ -1,18 +1,15 @@
-"""Reads the JSON of a request in every form that etcd's gateway accepts.
+"""The lenient JSON decoder, for everything that etcd's gateway accepts.
 
-The usual forms have a faster reader in `node.codec.json_strict`. This reader is for all other
-forms. If it refuses a request, its error tells the client what is wrong.
+Canonical requests take the faster path in `node.codec.json_strict`. This decoder handles the rest,
+and produces the error message if a request is invalid.
 
-It accepts what etcd accepts: camelCase names beside those of the table, 64-bit numbers as numbers
-or texts, integers written as 1.0 or 1e3, enums by name or number, `null` for an absent field, both
-alphabets of base64 with or without padding, unknown fields, any bytes after the message, and an
-empty body.
+Like etcd, it accepts camelCase names, 64-bit integers as numbers or strings, integers written as
+1.0 or 1e3, enums by name or number, `null` for an absent field, both base64 alphabets with or
+without padding, unknown fields, trailing bytes, and an empty body.
 
-It refuses what etcd's later releases refuse: two members of a oneof, both spellings of one field,
-and `null` inside an array. A oneof is a group of fields of which at most one may be present.
-
-It also refuses unknown names in an enum, as etcd 3.5 does. etcd 3.6 ignores them, so a misspelt
-`sort_order` has no effect there.
+Like recent etcd releases, it rejects two fields of one oneof, both spellings of one field, and
+`null` inside an array. It also rejects unknown enum names, as etcd 3.5 does. etcd 3.6 ignores them,
+so a misspelled `sort_order` silently has no effect there.
 """
 
 from __future__ import annotations
@@ -31,29 +28,29 @@ Message = TypeVar("Message")
 
 _NUMBER = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][+-]?[0-9]+)?")
 _NUMBER_LENGTH_MAX = 64
-_BLANKS = " \t\n\r"
+_WHITESPACE = " \t\n\r"
 _URL_TO_STANDARD = str.maketrans("-_", "+/")
 
 
-def _refuse_constant(name: str) -> NoReturn:
+def _reject_constant(name: str) -> NoReturn:
     raise MalformedMessage(f"invalid value {name}")
 
 
 def _parse_int(digits: str) -> int | Decimal:
-    # int() of a long text takes quadratic time, and Decimal does not. The number is later compared
-    # with the bounds of its field, and refused because it is too large.
+    # int() takes quadratic time on long strings, and Decimal does not. Such a number fails the
+    # range check later.
     return int(digits) if len(digits) <= _NUMBER_LENGTH_MAX else Decimal(digits)
 
 
 _SCANNER = json.JSONDecoder(
-    parse_float=Decimal, parse_int=_parse_int, parse_constant=_refuse_constant
+    parse_float=Decimal, parse_int=_parse_int, parse_constant=_reject_constant
 )
 
 
 def read(body: bytes, message: type[Message]) -> Message:
-    """Return the message in `body`. Raise MalformedMessage if it is invalid."""
+    """Decode `body`, or raise MalformedMessage."""
     try:
-        text = body.decode().lstrip(_BLANKS)
+        text = body.decode().lstrip(_WHITESPACE)
         if not text:
             return message()
         value, _ = _SCANNER.raw_decode(text)
@@ -76,20 +73,20 @@ def _read_message(value: Any, message: type[Message]) -> Message:
     if not isinstance(value, dict):
         raise MalformedMessage(f"expected an object of {message.__name__}")
     fields = _spellings(message)  # type: ignore[arg-type]  # mypy: "a Struct has no hash".
-    given: dict[str, Any] = {}
-    chosen = False
+    values: dict[str, Any] = {}
+    oneof_set = False
     for name, item in value.items():
         field = fields.get(name)
         if field is None or item is None:
             continue
-        if field.name in given:
+        if field.name in values:
             raise MalformedMessage(f"duplicate field {field.name}")
         if field.oneof:
-            if chosen:
+            if oneof_set:
                 raise MalformedMessage(f"more than one member of a oneof in {message.__name__}")
-            chosen = True
-        given[field.name] = _read_repeated(item, field) if field.repeated else _read(item, field)
-    return message(**given)
+            oneof_set = True
+        values[field.name] = _read_repeated(item, field) if field.repeated else _read(item, field)
+    return message(**values)
 
 
 def _read_repeated(value: Any, field: Field) -> list[Any]:
@@ -107,7 +104,7 @@ def _read(value: Any, field: Field) -> Any:
     if kind is FieldKind.BOOL and isinstance(value, bool):
         return value
     if kind is FieldKind.STRING and isinstance(value, str):
-        # Raise UnicodeEncodeError for half a character, such as the escape \ud800 alone.
+        # Raises UnicodeEncodeError for a lone surrogate such as \ud800.
         value.encode()
         return value
     if kind is FieldKind.ENUM and isinstance(value, str):
@@ -126,7 +123,7 @@ def _read_number(value: Any, field: Field) -> int:
     if isinstance(value, bool) or not isinstance(value, int | Decimal):
         raise MalformedMessage(f"invalid value for number field {field.name}")
     low, high = BOUNDS[field.kind]
-    # Check the bounds first, because int() of the short text 1e999999 has a million digits.
+    # Check the range first, because int() would expand 1e999999 to a million digits.
     if not low <= value <= high or value != int(value):
         raise MalformedMessage(f"value of {field.name} is out of range")
     return int(value)

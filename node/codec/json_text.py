@@ -1,13 +1,11 @@
-"""Refuses JSON text that would take too long to decode, and finds the end of a message in a text.
+"""Rejects JSON that would be too slow to decode, and splits a stream of JSON messages.
 
-Decoding costs time for each value in the text, not for each byte. A text of 2 MB is decoded in 3 ms
-if it is one long value, and in half a second if it consists of 400,000 small values. All clients
-wait meanwhile. So the number of values is limited as well as the number of bytes.
+Decoding time depends on the number of values, not on the size: 2 MB take 3 ms as one long string,
+but half a second as 400,000 small values, and the event loop is blocked meanwhile.
 
-Every value in a text is the first value of an object or an array, or it follows a comma. So a text
-has at most as many values as it has commas and opening brackets, and these are counted in
-microseconds. Commas inside strings are counted, too. This does no harm: keys and values are base64,
-which has no commas, and names and addresses are few.
+Every value follows a comma or an opening bracket, so counting those gives an upper bound in
+microseconds. Commas inside strings count too, which is harmless: keys and values are base64, and
+other strings are few.
 """
 
 from __future__ import annotations
@@ -18,22 +16,21 @@ from collections.abc import Iterator
 from esker.node.api.status import MalformedMessage
 
 VALUES_MAX = 16_000
-"""The largest number of values in a text.
+"""The maximum number of values in a request, which takes about 32 ms to decode in the worst case.
 
-A transaction with 128 comparisons and twice 128 puts, all with all their fields, has 2,800 values.
-A transaction that contains 64 transactions of 64 puts each has 12,500. The slowest text takes 2 us
-for each value, so 32 ms in all. The limit for anything that holds the event loop is 50 ms.
+A transaction with 128 compares and 2 x 128 puts, with every field set, has 2,800 values. One with
+64 nested transactions of 64 puts each has 12,500.
 """
 
 _FEW_BYTES = VALUES_MAX
-"""A text that is not longer than this cannot have more values than VALUES_MAX."""
+"""A body of at most this size cannot exceed VALUES_MAX."""
 
 _TOKEN = re.compile(rb'[^"{}\[\]]*+("[^"\\]*+(?:\\.[^"\\]*+){0,9999}+"|[{}\[\]])', re.DOTALL)
-"""Matches the next string or bracket, with everything before it. A string with 10,000 escapes or
-more does not match, because each escape takes as long as several plain characters.
+"""Matches up to the next string or bracket. Escapes are slow to scan, so a string with 10,000 or
+more of them does not match.
 """
 
-_BLANKS = re.compile(rb"[ \t\n\r]*+")
+_WHITESPACE = re.compile(rb"[ \t\n\r]*+")
 
 
 def check_values(text: bytes) -> None:
@@ -45,26 +42,25 @@ def check_values(text: bytes) -> None:
 
 
 def split_messages(text: bytes) -> Iterator[bytes]:
-    """Yield each message of a text that holds several messages, as streams send them. The next
-    message is searched only when the caller asks for it.
+    """Lazily yield the messages of a streaming request body.
 
-    Raise MalformedMessage for a message that has no end or too many values. This function looks
-    only at brackets and strings, so a yielded message may still be invalid JSON.
+    Raises MalformedMessage if a message is unterminated or has too many values. Only brackets and
+    strings are inspected, so a yielded message may still be invalid JSON.
     """
-    start = _after_blanks(text, 0)
+    start = _skip_whitespace(text, 0)
     while start < len(text):
         end = _end(text, start)
         yield text[start:end]
-        start = _after_blanks(text, end)
+        start = _skip_whitespace(text, end)
 
 
-def _after_blanks(text: bytes, start: int) -> int:
-    return _BLANKS.match(text, start).end()  # type: ignore[union-attr]
+def _skip_whitespace(text: bytes, start: int) -> int:
+    return _WHITESPACE.match(text, start).end()  # type: ignore[union-attr]
 
 
 def _end(text: bytes, start: int) -> int:
-    """Return the end of the value that begins at `start`. A value without brackets cannot be a
-    message, so the whole text is taken as this value.
+    """Return the end of the value at `start`. Anything but an object or array is invalid anyway, so
+    it extends to the end of the input.
     """
     if text[start] not in b"{[":
         return len(text)

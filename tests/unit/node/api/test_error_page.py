@@ -1,4 +1,4 @@
-"""The page about errors has each error of the table, with a remedy, and is up to date."""
+"""docs/errors.md lists every error with advice, and is up to date."""
 
 from __future__ import annotations
 
@@ -10,13 +10,11 @@ from esker.node.api.status import STATUSES
 DOCS = Path(__file__).parents[4] / "docs"
 
 
-def test_each_error_has_a_remedy() -> None:
+def test_each_error_has_advice() -> None:
     assert ADVICE.keys() == STATUSES.keys()
-    assert sum(row.startswith(("| `", "| the", "| another")) for row in page().splitlines()) == len(
-        STATUSES
-    )
+    assert sum(row.startswith(("| `", "| a")) for row in page().splitlines()) == len(STATUSES)
 
 
 def test_the_page_is_up_to_date() -> None:
-    """If this fails, print the page: `python -m esker.node.api.error_page > docs/errors.md`."""
+    """To regenerate it: `python -m esker.node.api.error_page > docs/errors.md`."""
     assert (DOCS / "errors.md").read_text() == page() + "\n"

@@ -1,4 +1,4 @@
-"""The definitions of all messages, compared with those that clients of etcd are built from."""
+"""The definitions of all messages, compared with the schema that etcd clients are built from."""
 
 from __future__ import annotations
 
@@ -157,7 +157,7 @@ MemberListResponse: MemberRemoveResponse, MemberUpdateResponse, MemberPromoteRes
 # Methods whose messages have another name than the method.
 RENAMED = {"Compact": "Compaction", "Observe": "Leader", "AuthAuthenticate": "Authenticate"}
 
-# These have a header in etcd's definitions, but etcd answers with an empty message.
+# These have a header in etcd's definitions, but etcd responds with an empty message.
 EMPTY = ("DefragmentResponse", "MoveLeaderResponse")
 
 ENUMS = """
@@ -189,7 +189,7 @@ def described(field: Field) -> str:
     return f"{field.name} {field.number} {kind}{'[]' * field.repeated}{'?' * field.oneof}"
 
 
-def test_names_numbers_and_types_are_those_of_etcd() -> None:
+def test_names_numbers_and_types_match_etcd() -> None:
     defined = {
         name: cls
         for name, cls in vars(messages).items()
@@ -202,7 +202,7 @@ def test_names_numbers_and_types_are_those_of_etcd() -> None:
     )
 
 
-def test_each_method_has_the_messages_of_etcd() -> None:
+def test_each_method_has_the_same_messages_as_in_etcd() -> None:
     shared = {name: shape for shape, names in rows(SAME).items() for name in names}
     definitions = rows(DEFINITIONS)
     for method in methods_of(FakeServer()).values():
@@ -213,12 +213,12 @@ def test_each_method_has_the_messages_of_etcd() -> None:
         for message, kind in ((method.request, "Request"), (method.response, "Response")):
             known = name + kind
             expected = definitions[shared.get(known, known)] if known not in EMPTY else set()
-            # The service of the watches has a response of its own, which the codecs translate.
+            # The Watch service has its own response type, which the codecs translate.
             defined = messages.WatchResponse if message is WatchMessage else message
             assert set(map(described, fields_of(defined))) == expected, method.name
 
 
-def test_enums_are_those_of_etcd() -> None:
+def test_enums_match_etcd() -> None:
     used = {
         field.of
         for cls in vars(messages).values()
@@ -260,5 +260,5 @@ def test_wire_size_is_the_protobuf_size() -> None:
     assert wire_size(TxnRequest(success=[op, RequestOp()])) == 2 + 7 + 2
     # The tag of field 64 takes two bytes.
     assert wire_size(messages.Compare(range_end=b"abc")) == 2 + 1 + 3
-    # A text is UTF-8.
+    # A string is UTF-8.
     assert wire_size(messages.AuthRoleAddRequest("é")) == 1 + 1 + 2

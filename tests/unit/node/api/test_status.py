@@ -1,4 +1,4 @@
-"""The errors that clients get, with the code, the status and the text that etcd has for them."""
+"""The errors that clients get, with etcd's code, HTTP status and message."""
 
 from __future__ import annotations
 
@@ -144,7 +144,7 @@ ETCD = [
 @pytest.mark.parametrize(
     ("error", "code", "status", "text"), ETCD, ids=[type(row[0]).__name__ for row in ETCD]
 )
-def test_error_of_etcd(error: Exception, code: int, status: int, text: str) -> None:
+def test_status_matches_etcd(error: Exception, code: int, status: int, text: str) -> None:
     told = refusal(error)
     assert (told.code, told.status, told.text) == (code, status, text)
     assert json.loads(told.body()) == {"error": text, "message": text, "code": code}
@@ -169,7 +169,7 @@ def test_every_error_is_in_the_table_above() -> None:
     assert missing == bases | with_own_text | end_the_member
 
 
-def test_every_error_of_a_request_has_an_answer(caplog: pytest.LogCaptureFixture) -> None:
+def test_every_request_error_has_a_status(caplog: pytest.LogCaptureFixture) -> None:
     kinds = (apply_errors.RequestError, apply_errors.Retryable, apply_errors.OutcomeUnknown)
     for cls in vars(apply_errors).values():
         if inspect.isclass(cls) and issubclass(cls, kinds):
@@ -179,14 +179,14 @@ def test_every_error_of_a_request_has_an_answer(caplog: pytest.LogCaptureFixture
     assert not caplog.records
 
 
-def test_an_error_with_a_text_of_its_own() -> None:
+def test_an_error_with_its_own_message() -> None:
     assert refusal(apply_errors.InvalidArgument("unknown alarm action 9")) == ErrorStatus(
         3,
         "etcdserver: unknown alarm action 9",
     )
 
 
-def test_an_error_without_a_text_in_the_table_has_the_code_of_its_base_class() -> None:
+def test_an_error_missing_from_the_table_has_the_code_of_its_base_class() -> None:
     class Sleepy(apply_errors.Retryable):
         pass
 
@@ -210,7 +210,7 @@ def test_the_last_message_of_a_stream_has_the_fields_of_old_and_new_releases() -
     assert error["message"] == "etcdserver: mvcc: required revision has been compacted"
 
 
-def test_locks_and_elections_keep_the_text_and_lose_the_code() -> None:
+def test_locks_and_elections_keep_the_message_and_lose_the_code() -> None:
     text = "etcdserver: requested lease not found"
     assert opaque_status(apply_errors.LeaseNotFound()) == ErrorStatus(2, text)
     assert opaque_status(apply_errors.ClaimFailed("session is expired")) == ErrorStatus(

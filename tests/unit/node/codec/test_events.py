@@ -1,4 +1,4 @@
-"""The messages of a notice that streams share."""
+"""Encoded watch messages that streams share."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ def notice() -> Notice:
 
 
 def test_no_stream_gets_the_message_of_another_format_or_watcher() -> None:
-    """The first stream keeps its message in the notice. The order of the streams has no effect."""
+    """The first stream caches its message in the notice, so try every order."""
     kinds = [(frame, watch_id) for frame in FRAMERS for watch_id in (0, 5)]
     expected = {kind: kind[0](WatchMessage(kind[1], 9, notice())) for kind in kinds}
     assert len(set(expected.values())) == 4

@@ -1,6 +1,4 @@
-"""The JSON of messages: the forms of a request that are accepted, those that are refused, and the
-text of responses.
-"""
+"""The JSON codec: accepted requests, rejected requests, and the exact bytes of responses."""
 
 from __future__ import annotations
 
@@ -160,19 +158,19 @@ REFUSED += [(AlarmRequest, '{"memberID":-1}'), (AlarmRequest, '{"memberID":18446
 @pytest.mark.parametrize(
     ("message", "text"), REFUSED, ids=[f"{m.__name__} {text[:40]}" for m, text in REFUSED]
 )
-def test_refused(message: type, text: str) -> None:
+def test_rejected(message: type, text: str) -> None:
     with pytest.raises(MalformedMessage):
         decoder(message)(text.encode())
 
 
 @pytest.mark.parametrize("text", ['{"success":', '{"success":[{"request_txn":', '{"nope":['])
 @pytest.mark.parametrize("depth", [3_000, 100_000])
-def test_very_deep_nesting_is_refused(text: str, depth: int) -> None:
+def test_very_deep_nesting_is_rejected(text: str, depth: int) -> None:
     with pytest.raises(MalformedMessage):
         decoder(TxnRequest)(text.encode() * depth)
 
 
-def test_invalid_utf_8_is_refused() -> None:
+def test_invalid_utf_8_is_rejected() -> None:
     with pytest.raises(MalformedMessage):
         decoder(RangeRequest)(b'{"nope":"\xff"}')
 
@@ -180,7 +178,7 @@ def test_invalid_utf_8_is_refused() -> None:
 CODEC = JsonCodec(1, 2, lambda: 3)
 HEADER = '"header":{"cluster_id":"1","member_id":"2","revision":"9","raft_term":"3"}'
 RESPONSES: list[tuple[Any, str]] = [
-    # A field that is zero or empty is left out, and a 64-bit number is a text.
+    # A field that is zero or empty is omitted, and a 64-bit number is a string.
     (
         MemberListResponse(members=[Member(7)]),
         '{"header":{"cluster_id":"1","member_id":"2","raft_term":"3"},"members":[{"ID":"7"}]}',
@@ -274,7 +272,7 @@ def test_a_long_response_is_written_in_slices(response: Any, count: int) -> None
     [
         RangeResponse(9),
         RangeResponse(9, SMALL[:9]),
-        # A single pair cannot be cut.
+        # A single key-value cannot be sliced.
         RangeResponse(9, [KeyValue(b"a", b"x" * 2_000_000)]),
         TxnResponse(9, True, [PutResponse(9), RangeResponse(9, SMALL[:9])]),
         m.LeaseLeasesResponse(9, [m.LeaseStatus(1)] * ITEMS_IN_SLICE),

@@ -1,4 +1,4 @@
-"""JSON that is refused before it is decoded, and messages that follow each other in one text."""
+"""The limit on JSON values, and splitting a stream into messages."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ COSTLY = {
     [decoder(PutRequest), decoder(TxnRequest), lambda text: list(split_messages(text))],
     ids=["put", "txn", "stream"],
 )
-def test_a_text_with_too_many_values_is_refused(read: Callable[[bytes], Any], text: bytes) -> None:
+def test_a_body_with_too_many_values_is_rejected(read: Callable[[bytes], Any], text: bytes) -> None:
     with pytest.raises(MalformedMessage, match="more than 16000 values"):
         read(text)
 
@@ -73,7 +73,7 @@ def test_transactions_of_64_by_64_operations_are_accepted() -> None:
         (b"{}", [b"{}"]),
         (b'{"a":[{}]}\n{"b":"}"} {"c":"\\"}"}', [b'{"a":[{}]}', b'{"b":"}"}', b'{"c":"\\"}"}']),
         (b"{}{\xff}{}", [b"{}", b"{\xff}", b"{}"]),
-        # The decoder refuses a value that is no object, so its end does not matter.
+        # The decoder rejects anything but an object, so its end does not matter.
         (b'5 {"a":1}', [b'5 {"a":1}']),
     ],
 )
@@ -82,7 +82,7 @@ def test_split_messages(text: bytes, messages: list[bytes]) -> None:
 
 
 @pytest.mark.parametrize("text", [b"{", b'{"a', b'{"a\\"}', b"[[]"])
-def test_messages_before_one_without_end_are_given(text: bytes) -> None:
+def test_messages_before_an_unterminated_one_are_yielded(text: bytes) -> None:
     messages = split_messages(b'{"a":1}' + text)
     assert next(messages) == b'{"a":1}'
     with pytest.raises(MalformedMessage, match="unexpected end"):

@@ -1,7 +1,4 @@
-"""Responses in protobuf. Long responses are encoded in steps, and must be the same messages.
-
-The requests are in tests/property.
-"""
+"""Protobuf responses, sliced and unsliced. Requests are tested in tests/property."""
 
 from __future__ import annotations
 
