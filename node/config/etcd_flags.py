@@ -98,6 +98,7 @@ UNUSED: Mapping[str, Unused] = {
 """The ignored flags, by name without the `experimental-` prefix."""
 
 OTHER_DEFAULTS: Mapping[str, str] = {
+    "cors": "`*`: any web page can call the member",
     "data-dir": "`<name>.etcd`; the data format differs",
     "snapshot-count": "same since 3.6; `100000` before, which uses more memory and disk",
     "auto-compaction-mode": "`periodic`; esker uses it too if only the retention is set",

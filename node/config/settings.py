@@ -261,7 +261,7 @@ class NodeConfig:
     )
     bcrypt_cost: int = _access(values.integer(4, 31), 10, "bcrypt cost for password hashes")
     cors: tuple[str, ...] = _access(
-        _words_or_all, ("*",), "origins of web pages that may call this member; *: all"
+        values.words, (), "origins of other web pages that may call this member; *: all"
     )
     host_whitelist: tuple[str, ...] = _access(
         _words_or_all, ("*",), "host names accepted in requests without TLS; *: all"

@@ -21,12 +21,10 @@ from esker.node.server.connections import Connections
 from esker.node.server.counters import ApiCounters
 from esker.node.server.grpc.request import GrpcRules
 from esker.node.server.health import Health
-from esker.node.server.http.console import Console
-from esker.node.server.http.pages import Pages
-from esker.node.server.http.request import RequestRules
+from esker.node.server.http.origins import OriginPolicy
 from esker.node.server.routes import Route, routes_of
 from esker.node.server.server import HttpServer, connections_max
-from esker.node.server.site import Site
+from esker.node.server.site import Monitoring, Site
 from esker.node.services import table
 from esker.node.services.auth import AuthService
 from esker.node.services.claims import Claims
@@ -106,21 +104,17 @@ class ClientPort:
             message_bytes_max=config.max_request_bytes + GRPC_OVERHEAD_BYTES,
         )
         health = Health(consensus, parts.reader, parts.replica.applier.alarms, self.counters)
-        now = loop.time()
+        monitoring, now = Monitoring(health, self._metrics, self._values), loop.time()
         self.http = HttpServer(
             Site(
                 Connections(connections_max(), now),
                 calls,
-                RequestRules(self.routes, config.host_whitelist, config.cors),
-                Pages(health, self._metrics, self._values, Console().get),
-                self._grpc_rules(),
+                monitoring,
+                routes=self.routes,
+                origins=OriginPolicy(config.cors, config.host_whitelist),
+                grpc=self._grpc_rules(),
             ),
-            Site(
-                Connections(sys.maxsize, now),
-                calls,
-                RequestRules({}, ("*",), ()),
-                Pages(health, self._metrics),
-            ),
+            Site(Connections(sys.maxsize, now), calls, monitoring),
         )
 
     def _grpc_rules(self) -> GrpcRules:

@@ -1,4 +1,4 @@
-"""Listeners for clients: ports and Unix sockets, each with or without TLS."""
+"""Client listeners: TCP ports and Unix sockets, with TLS, without it, or both."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import asyncio
 import os
 import socket
 import stat
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from urllib.parse import urlsplit
 
 from esker.node.config import values
@@ -15,29 +15,45 @@ from esker.node.net.tls_listener import BACKLOG, TlsListener, listen_tls
 from esker.raft.net.sockets import dual_stack_socket
 
 
+def merge_schemes(urls: Iterable[str]) -> list[tuple[str, bool]]:
+    """Return one URL per listener, and whether that listener accepts plaintext.
+
+    As in etcd, an address that is listed both with and without TLS gets one listener for both.
+    """
+    by_address: dict[object, list[str]] = {}
+    for position, url in enumerate(urls):
+        address: object = values.unix_path(url)
+        if not address:
+            parts = urlsplit(url)
+            address = (parts.hostname, parts.port) if parts.port else position  # 0: any free port
+        by_address.setdefault(address, []).append(url)
+    return [
+        (max(group, key=values.uses_tls), not all(map(values.uses_tls, group)))
+        for group in by_address.values()
+    ]
+
+
 async def listen(
     url: str,
     new_protocol: Callable[[], asyncio.Protocol],
     tls: Tls | None,
     *,
     full: Callable[[], bool],
+    plaintext: bool = False,
 ) -> asyncio.Server | TlsListener:
-    """Accept connections at `url`. Raises OSError if this fails.
-
-    `full()` returns whether the program has reached its limit of connections (`listen_tls`).
-    """
+    """Accept connections at `url`. Raises OSError. See `TlsListener` for `full` and `plaintext`."""
     loop = asyncio.get_running_loop()
     if not values.uses_tls(url):
         tls = None
     if path := values.unix_path(url):
         listening = _unix_socket(path)
         if tls is not None:
-            return TlsListener(tls, new_protocol, [listening], full)
+            return TlsListener(tls, new_protocol, [listening], full, plaintext=plaintext)
         return await loop.create_unix_server(new_protocol, sock=listening, backlog=BACKLOG)
     parts = urlsplit(url)
     host, port = parts.hostname or "", parts.port or 0
     if tls is not None:
-        return await listen_tls(tls, new_protocol, host, port, full=full)
+        return await listen_tls(tls, new_protocol, host, port, full=full, plaintext=plaintext)
     both = dual_stack_socket(host, port, BACKLOG)
     if both is not None:
         return await loop.create_server(new_protocol, sock=both, backlog=BACKLOG)

@@ -61,6 +61,7 @@ async def listen_tls(
     port: int,
     *,
     full: Callable[[], bool] = lambda: False,
+    plaintext: bool = False,
 ) -> TlsListener:
     """Listen on every address of `host`. Raises OSError.
 
@@ -69,7 +70,7 @@ async def listen_tls(
     """
     both = dual_stack_socket(host or "", port, BACKLOG)
     if both is not None:
-        return TlsListener(tls, new_protocol, [both], full)
+        return TlsListener(tls, new_protocol, [both], full, plaintext=plaintext)
     found = await asyncio.get_running_loop().getaddrinfo(
         host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
     )
@@ -83,7 +84,7 @@ async def listen_tls(
         for listening in sockets:
             listening.close()
         raise
-    return TlsListener(tls, new_protocol, sockets, full)
+    return TlsListener(tls, new_protocol, sockets, full, plaintext=plaintext)
 
 
 class TlsListener:
@@ -98,7 +99,10 @@ class TlsListener:
         new_protocol: Callable[[], asyncio.Protocol],
         sockets: list[socket.socket],
         full: Callable[[], bool],
+        *,
+        plaintext: bool = False,
     ) -> None:
+        self._plaintext = plaintext
         self.sockets = sockets
         self._tls = tls
         self._new_protocol = new_protocol
@@ -174,10 +178,21 @@ class TlsListener:
             return
         if first == TLS_HANDSHAKE:
             await self._shake_hands(connection, host)
+        elif first and self._plaintext:
+            await self._accept_plaintext(connection)
         elif first:
             self._warn("plain", "%s does not use TLS, but this port wants it", host)
             await self._send_last(connection, WANTS_TLS)
         else:
+            connection.close()
+
+    async def _accept_plaintext(self, connection: socket.socket) -> None:
+        task = asyncio.current_task()
+        assert task is not None
+        self._pending.pop(task, None)  # From here on, the protocol counts the connection.
+        try:
+            await self._loop.connect_accepted_socket(self._new_protocol, connection)
+        except OSError:  # The client has already reset the connection.
             connection.close()
 
     async def _shake_hands(self, connection: socket.socket, host: str) -> None:

@@ -10,18 +10,18 @@ import logging
 import os
 import resource
 import socket
-import time
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING
 
 from esker.node.config.values import unix_path
-from esker.node.net.listeners import listen
+from esker.node.net.listeners import listen, merge_schemes
 from esker.node.net.tls_listener import TlsListener
 from esker.node.runtime.process import soft_limit
-from esker.node.server.http.connection import HttpConnection
+from esker.node.server.http.origins import is_loopback
 from esker.node.server.site import Site
+from esker.node.server.sniffer import Sniffer
 from esker.raft.net.sockets import enable_keepalive
 
 if TYPE_CHECKING:
@@ -71,9 +71,9 @@ class HttpServer:
         """
         site = self.metrics if metrics_only else self.clients
         bound = []
-        for url in urls:
+        for url, plaintext in merge_schemes(urls):
             try:
-                listener = await self._listen(url, tls, site)
+                listener = await self._listen(url, tls, site, plaintext=plaintext)
             except OSError as error:
                 # The text of the loop's own error would name the address a second time.
                 number = error.errno or 0
@@ -92,27 +92,27 @@ class HttpServer:
             places = " ".join(f"{host}:{port}" for host, port in addresses)
             log.info("listening for clients", extra={"url": url, "addresses": places})
             bound += addresses
+            if site.origins is not None and not all(is_loopback(host) for host, _ in addresses):
+                site.origins.loopback_only = False
+            site.load_app()
         if self._sweeper is None:
             self._sweep()
         return bound
 
-    async def _listen(self, url: str, tls: Tls | None, site: Site) -> asyncio.Server | TlsListener:
-        factory = partial(HttpConnection, site)
-        if tls is not None:
-            factory = partial(HttpConnection, site, tls.user_of)
-        listener = await listen(url, factory, tls, full=site.connections.full)
+    async def _listen(
+        self, url: str, tls: Tls | None, site: Site, *, plaintext: bool
+    ) -> asyncio.Server | TlsListener:
+        factory = partial(Sniffer, site) if tls is None else partial(Sniffer, site, tls.user_of)
+        listener = await listen(url, factory, tls, full=site.connections.full, plaintext=plaintext)
         if isinstance(listener, TlsListener):
             site.connections.listeners.append(listener)
         return listener
 
     def _sweep(self) -> None:
-        """End the connections that have timed out, and update the header `Date` of later answers.
-        This runs once a second.
-        """
+        """Close the connections that have timed out. Runs once a second."""
         self._sweeper = self._loop.call_later(SWEEP_SECONDS, self._sweep)
         now, memory_pressure = self._loop.time(), self.clients.calls.memory.memory_pressure
         for site in (self.clients, self.metrics):
-            site.answers.set_date(time.time())
             site.connections.sweep(now, memory_pressure=memory_pressure)
 
     async def stop(self, grace: float = 5.0) -> None:
@@ -124,6 +124,4 @@ class HttpServer:
                 os.unlink(self._socket_files.pop())
         if self._sweeper is not None:
             self._sweeper.cancel()
-        await asyncio.gather(
-            *(each.connections.stop(grace) for each in (self.clients, self.metrics))
-        )
+        await asyncio.gather(self.clients.stop(grace), self.metrics.stop(grace))

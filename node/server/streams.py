@@ -25,7 +25,6 @@ from esker.node.api.status import CANCELED, OK, ErrorStatus, MalformedMessage
 from esker.node.codec.json_text import split_messages
 from esker.node.server.calls import Calls
 from esker.node.server.connections import WRITE_TIMEOUT_SECONDS, Exchange
-from esker.node.server.http.answers import PartialAnswer
 from esker.node.server.routes import Route
 from esker.node.services.methods import Credentials, Duplex, ServerStream, Session
 
@@ -280,36 +279,6 @@ class Stream(Exchange, ABC):
     @abstractmethod
     def _over(self) -> None:
         """Let the connection go on without this stream, which has ended."""
-
-
-class HttpStream(Stream):
-    """A stream in an HTTP request and its answer. The request holds all messages of the client,
-    because HTTP/1.1 cannot send more of them while the answer is being written.
-    """
-
-    __slots__ = ("_answer", "_when_over")
-
-    def __init__(
-        self, calls: Calls, route: Route, answer: PartialAnswer, over: Callable[[], None]
-    ) -> None:
-        self._answer = answer
-        self._when_over = over
-        super().__init__(calls, route, answer)
-
-    def _write(self, lines: list[bytes]) -> None:
-        self._answer.write(lines)
-
-    def _write_end(self) -> None:
-        self._answer.end()
-
-    def _write_error(self, refusal: ErrorStatus, message: bytes) -> None:
-        self._answer.fail(refusal, message)
-
-    def _read_all(self) -> None:
-        """Do nothing, because the request held all messages."""
-
-    def _over(self) -> None:
-        self._when_over()
 
 
 class _Responses:

@@ -180,8 +180,8 @@ def test_https_to_a_port_without_tls(tmp_path: Path) -> None:
         url = cluster[0].client_url.replace("http:", "https:")
         for _ in range(3):
             assert_refused(url, context_of(authority))
-        wait_until("says so", lambda: "speaks TLS to a port without it" in cluster[0].log())
-        assert cluster[0].log().count("speaks TLS") == 1
+        wait_until("says so", lambda: "TLS handshake on a plaintext port" in cluster[0].log())
+        assert cluster[0].log().count("on a plaintext port") == 1
         status, answer = cluster[0].client.send("POST", "/v3/kv/range", b'{"key":"bmV2ZXI="}')
         assert status == 200 and "kvs" not in json.loads(answer)
 

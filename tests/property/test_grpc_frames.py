@@ -25,7 +25,7 @@ from esker.node.server.grpc.http2.frames import (
     number,
     settings,
 )
-from esker.node.server.http.connection import HttpConnection
+from esker.node.server.sniffer import Sniffer
 from tests.grpc_client import End, GrpcClient, request_head
 from tests.simulation.sim_loop import SimLoop
 from tests.unit.node.lone_member import LoneMember
@@ -135,7 +135,7 @@ class Unread(FakeTransport):
 async def exchange(member: LoneMember, text: bytes, piece_bytes: int) -> None:
     """Send the text in pieces as long as the member reads, and then end the connection."""
     site, transport = member.client_port.http.clients, Unread()
-    transport.protocol = HttpConnection(site)
+    transport.protocol = Sniffer(site)
     transport.protocol.connection_made(transport)
     for at in range(0, len(text), piece_bytes):
         for _ in range(TURNS_MAX):
@@ -158,7 +158,7 @@ async def exchange(member: LoneMember, text: bytes, piece_bytes: int) -> None:
 async def put(member: LoneMember) -> int:
     """Put a key over a new connection. Return the code of the answer."""
     transport, client = FakeTransport(), GrpcClient()
-    transport.protocol = HttpConnection(member.client_port.http.clients)
+    transport.protocol = Sniffer(member.client_port.http.clients)
     transport.protocol.connection_made(transport)
     path = "etcdserverpb.KV/Put"
     client.send(client.begin(path), writer(m.PutRequest)(REQUESTS[path]), last=True)

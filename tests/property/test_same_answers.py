@@ -22,7 +22,6 @@ import pytest
 from google.protobuf.json_format import MessageToDict
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
-from wsproto import ConnectionType, WSConnection, events
 
 from esker.node.api.fields import Field, FieldKind, fields_of
 from esker.node.api.messages import (
@@ -45,7 +44,7 @@ from esker.node.api.messages import (
 from esker.node.api.status import HTTP_STATUS
 from esker.node.codec.protobuf import writer
 from esker.node.server.grpc.request import grpc_path
-from esker.node.server.http.connection import HttpConnection
+from esker.node.server.sniffer import Sniffer
 from esker.node.services.methods import Duplex, Method, Unary
 from tests.examples import examples
 from tests.grpc_client import End, GrpcClient, Message
@@ -55,7 +54,7 @@ from tests.protobuf_messages import google
 from tests.simulation.sim_loop import SimLoop
 from tests.unit.node.lone_member import LoneMember
 from tests.unit.node.server.connection_fixture import FakeTransport
-from tests.unit.node.server.test_websocket import until
+from tests.unit.node.server.test_streams import until
 
 WAITING_SECONDS = 0.3
 """The simulated time after which a call for a lock or an election counts as waiting."""
@@ -168,7 +167,7 @@ class Connection:
 
     def __init__(self, member: LoneMember) -> None:
         self._transport: Any = FakeTransport()
-        self._transport.protocol = HttpConnection(member.client_port.http.clients)
+        self._transport.protocol = Sniffer(member.client_port.http.clients)
         self._transport.protocol.connection_made(self._transport)
 
     def send(self, data: bytes) -> None:
@@ -238,24 +237,31 @@ class JsonStream(Connection):
     def __init__(self, member: LoneMember, path: str, token: str) -> None:
         super().__init__(member)
         self._response = RESPONSES[path]
-        self._client = WSConnection(ConnectionType.CLIENT)
-        headers = [(b"Authorization", token.encode())] if token else []
-        self.send(self._client.send(events.Request("x", path, extra_headers=headers)))
-        self._client.receive_data(self.received())
-        assert isinstance(next(self._client.events()), events.AcceptConnection)
+        head = f"GET {path} HTTP/1.1\r\nHost: x\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
+        head += "Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n"
+        if token:
+            head += f"Authorization: {token}\r\n"
+        self.send(head.encode() + b"\r\n")
 
     def ask(self, request: Any) -> None:
-        self.send(self._client.send(events.TextMessage(json.dumps(as_json(request)))))
+        """Send one text frame, masked with zeros."""
+        text = json.dumps(as_json(request)).encode()
+        self.send(b"\x81\xfe" + len(text).to_bytes(2) + bytes(4) + text)
 
     def answers(self) -> Iterator[Answer]:
-        self._client.receive_data(self.received())
-        for event in self._client.events():
-            if isinstance(event, events.TextMessage):
-                answer = json.loads(event.data)
+        data = self.received()
+        if data.startswith(b"HTTP/1.1 101"):
+            data = data.partition(b"\r\n\r\n")[2]
+        while data:
+            start = {126: 4, 127: 10}.get(data[1], 2)
+            end = start + (int.from_bytes(data[2:start]) or data[1])
+            if data[0] == 0x81:
+                answer = json.loads(data[start:end])
                 if error := answer.get("error"):
                     yield Answer(error["http_code"], error["grpc_code"], error["message"])
                 else:
                     yield Answer(200, fields=plain(self._response, answer["result"]))
+            data = data[end:]
 
 
 class GrpcStream(Connection):
@@ -340,6 +346,7 @@ async def log_in(member: LoneMember) -> dict[str, str]:
 async def answers(calls: list[Call], *, auth: bool) -> list[tuple[Any, Any]]:
     """Send all calls to two equal members. Return the answers to each call."""
     members = LoneMember(), LoneMember()
+    await members[0].client_port.http.clients.load_app()
     tokens = [await log_in(member) if auth else {} for member in members]
     found = []
     for call in calls:
@@ -372,6 +379,7 @@ async def stream_answers(
     stream, or a call of another client. If `user` is None, authentication is off.
     """
     member = LoneMember()
+    await member.client_port.http.clients.load_app()
     await member.change(LeaseGrantRequest(60, 7))
     tokens = {} if user is None else await log_in(member)
     stream = kind(member, path, tokens.get(user or "", ""))
@@ -429,6 +437,7 @@ def test_streams_get_the_same_answers(path: str, data: st.DataObject, user: str 
 @pytest.mark.parametrize(("kind", "size"), [(JsonStream, len('{"ID": 7}')), (GrpcStream, 2)])
 async def test_the_requests_of_a_stream_count_as_received_bytes(kind: Any, size: int) -> None:
     member = LoneMember()
+    await member.client_port.http.clients.load_app()
     await member.change(LeaseGrantRequest(60, 7))
     stream = kind(member, "/v3/lease/keepalive", "")
     stream.ask(LeaseKeepAliveRequest(7))

@@ -1,5 +1,5 @@
 """The clients of the simulation that speak gRPC. Their bytes go through the real connection classes
-of a member, from `HttpConnection` on.
+of a member, from `Sniffer` on.
 
 A Channel belongs to one client, and has a connection to each member that the client has called.
 """

@@ -21,7 +21,7 @@ from esker.node.member.parts import Parts
 from esker.node.member.run import RunningMember
 from esker.node.member.seams import Seams
 from esker.node.member.shutdown import Shutdown
-from esker.node.server.http.connection import HttpConnection
+from esker.node.server.sniffer import Sniffer
 from esker.node.storage.bootstrap import BootstrapError, MemberIdentity
 from esker.raft.wal.wal import Wal
 from tests.simulation.journal import Journal
@@ -262,7 +262,7 @@ class SimMember:
             self.server = ClientPort(self.parts)
             # Without a URL this opens no socket. It only begins to look for silent clients.
             self.cluster.loop.create_task(self.server.start([]))
-        connection = HttpConnection(self.server.http.clients)
+        connection = Sniffer(self.server.http.clients)
         transport.set_protocol(connection)
         connection.connection_made(transport)
 

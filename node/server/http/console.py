@@ -1,31 +1,31 @@
-"""The files of the web console, which every member serves at /ui/.
+"""Serves the web console at /ui/.
 
-The files are in the folder `node/server/http/static`. A browser loads them and then calls the API
-like any other client, so they contain no secrets and need no login.
+The console is a set of static files that call the JSON API like any other client, so loading them
+requires no authentication.
 """
 
 from __future__ import annotations
 
 import gzip
 import hashlib
-from collections.abc import Mapping
 from functools import cache, cached_property
 from pathlib import Path
 from typing import NamedTuple
 
-from esker.node.server.http.http1 import words
-from esker.node.server.http.pages import NOT_ALLOWED, NOT_FOUND, Page
+from aiohttp import web
+
+from esker.node.server.http.pages import not_found, require_get
 
 FOLDER = Path(__file__).resolve().with_name("static")
 
-KINDS = {
+CONTENT_TYPES = {
     ".html": "text/html; charset=utf-8",
     ".css": "text/css; charset=utf-8",
     ".js": "text/javascript; charset=utf-8",
     ".svg": "image/svg+xml",
     ".woff2": "font/woff2",
 }
-"""The types of the files that browsers may load. Other files in the folder are not served."""
+"""Files with other suffixes are not served."""
 
 POLICY = "; ".join(
     (
@@ -42,67 +42,63 @@ POLICY = "; ".join(
         "trusted-types 'none'",
     )
 )
-"""The Content-Security-Policy. The browser then runs no script and loads no file that does not come
-from this member. The last two rules forbid scripts to parse text as HTML, so a value in the store
-can never become a part of the page.
+"""The Content-Security-Policy: the page loads nothing from other origins. The last two directives
+stop scripts from parsing strings as HTML, so a stored value can never become markup.
 """
 
-HEADERS = (
-    f"Content-Security-Policy: {POLICY}\r\n"
-    "X-Content-Type-Options: nosniff\r\n"
-    "Referrer-Policy: no-referrer\r\n"
-    "Cache-Control: no-cache\r\n"
-    "Vary: Accept-Encoding\r\n"
-)
-
-_COMPRESSED_ALREADY = (".woff2",)
-
-
-class File(NamedTuple):
-    """A file as it is sent. `packed` is its content in gzip, or None if that saves nothing."""
-
-    kind: str
-    content: bytes
-    packed: bytes | None
-    etag: str
+HEADERS = {
+    "Content-Security-Policy": POLICY,
+    "X-Content-Type-Options": "nosniff",
+    # With no-referrer, some browsers send `Origin: null`, which the member rejects.
+    "Referrer-Policy": "same-origin",
+    "Cache-Control": "no-cache",
+}
 
 
 class Console:
-    """The files below FOLDER. A file is read when it is first needed, and again when it has
-    changed.
-    """
+    """The handlers for the files under FOLDER."""
 
     @cached_property
     def _paths(self) -> dict[str, Path]:
-        """Each file by its path below /ui/."""
+        """Every file that may be served. A lookup here rules out path traversal."""
         return {
             path.relative_to(FOLDER).as_posix(): path
             for path in FOLDER.rglob("*")
-            if path.suffix in KINDS
+            if path.suffix in CONTENT_TYPES
         }
 
-    def get(self, method: str, path: str, headers: Mapping[str, str]) -> Page:
-        """Return the answer for a path that begins with /ui."""
-        if method not in ("GET", "HEAD"):
-            return NOT_ALLOWED
-        if path == "/ui":
-            return Page(301, b"", headers="Location: /ui/\r\n")
-        found = self._paths.get(path.removeprefix("/ui/") or "index.html")
-        if found is None:
-            return NOT_FOUND
-        file = _read(found, found.stat().st_mtime_ns)
-        lines = f"{HEADERS}ETag: {file.etag}\r\n"
-        if file.etag.lower() in words(headers.get("if-none-match", "")):
-            return Page(304, file.content, file.kind, lines)
-        if file.packed is not None and "gzip" in words(headers.get("accept-encoding", "")):
-            return Page(200, file.packed, file.kind, f"{lines}Content-Encoding: gzip\r\n")
-        return Page(200, file.content, file.kind, lines)
+    async def root(self, request: web.Request) -> web.Response:
+        """Redirect browsers to the console. Other clients get 404, as they do from etcd."""
+        if request.method == "GET" and "text/html" in request.headers.get("Accept", ""):
+            return web.Response(status=302, headers={"Location": "/ui/", "Vary": "Accept"})
+        return await not_found(request)
+
+    async def file(self, request: web.Request) -> web.Response:
+        require_get(request, or_head=True)
+        path = self._paths.get(request.match_info["file"] or "index.html")
+        if path is None:
+            return await not_found(request)
+        # FileResponse would open a second descriptor per connection, which the connection limit
+        # does not allow for, and would queue behind the member's own work in the thread pool.
+        file = _read(path, path.stat().st_mtime_ns)
+        headers = HEADERS | {"ETag": file.etag, "Vary": "Accept-Encoding"}
+        if file.etag in request.headers.get("If-None-Match", ""):
+            return web.Response(status=304, headers=headers)
+        headers["Content-Type"] = CONTENT_TYPES[path.suffix]
+        if file.gzipped is not None and "gzip" in request.headers.get("Accept-Encoding", ""):
+            return web.Response(body=file.gzipped, headers=headers | {"Content-Encoding": "gzip"})
+        return web.Response(body=file.content, headers=headers)
+
+
+class _File(NamedTuple):
+    content: bytes
+    gzipped: bytes | None
+    etag: str
 
 
 @cache
-def _read(path: Path, _changed: int) -> File:
+def _read(path: Path, _mtime: int) -> _File:
     content = path.read_bytes()
-    packed = None if path.suffix in _COMPRESSED_ALREADY else gzip.compress(content, mtime=0)
-    # The tag is weak, because it stands for the file and for its compressed form.
-    etag = f'W/"{hashlib.sha256(content).hexdigest()[:20]}"'
-    return File(KINDS[path.suffix], content, packed, etag)
+    gzipped = None if path.suffix == ".woff2" else gzip.compress(content, mtime=0)
+    # The tag is weak because it covers both encodings.
+    return _File(content, gzipped, f'W/"{hashlib.sha256(content).hexdigest()[:20]}"')

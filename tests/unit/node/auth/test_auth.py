@@ -33,7 +33,7 @@ from esker.node.api.messages import (
     TxnRequest,
 )
 from esker.node.apply.requests import CLUSTER, Identity
-from esker.node.server.http.connection import HttpConnection
+from esker.node.server.sniffer import Sniffer
 from tests.unit.node.auth_fixture import HASH
 from tests.unit.node.lone_member import LoneMember
 
@@ -245,13 +245,18 @@ async def test_certificate_identifies_its_user(member: LoneMember) -> None:
 
 @pytest.mark.parametrize(
     ("origin", "status"),
-    [({}, 200), ({"Origin": "http://console"}, 200), ({"Origin": "http://evil"}, 400)],
+    [
+        ({}, 200),
+        ({"Origin": "http://x"}, 200),  # The member's own origin.
+        ({"Origin": "http://console"}, 200),
+        ({"Origin": "http://evil"}, 400),
+    ],
 )
 async def test_web_page_cannot_use_the_browsers_certificate(
     origin: dict[str, str], status: int
 ) -> None:
     member = LoneMember(cors=("*", "http://console"))
-    connect = partial(HttpConnection, member.client_port.http.clients, lambda _: "root")
+    connect = partial(Sniffer, member.client_port.http.clients, lambda _: "root")
     listener = await asyncio.get_running_loop().create_server(connect, "127.0.0.1", 0)
     member.address = listener.sockets[0].getsockname()
     await member.change(

@@ -57,7 +57,7 @@ def test_every_kind_of_value(tmp_path: Path) -> None:
     assert (config.name, config.data_dir, config.wal_dir) == ("n1", "n1.esker", "")
     assert config.client_urls == ("http://127.0.0.1:1", "unix://n1.sock")
     assert config.initial_cluster == {"n1": ("http://127.0.0.1:2",)}
-    assert (config.max_txn_ops, config.snapshot_count, config.cors) == (7, 500, ("*",))
+    assert (config.max_txn_ops, config.snapshot_count, config.cors) == (7, 500, ())
     assert (config.backend_batch_interval, config.grpc_keepalive_timeout) == (50, 3_000)
     assert config.compaction == ("periodic", 600_000)
     assert not config.initial_election_tick_advance

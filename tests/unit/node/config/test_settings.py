@@ -42,7 +42,6 @@ DEFAULTS = {
     "auth_token_ttl": 300,
     "bcrypt_cost": 10,
     "host_whitelist": ("*",),
-    "cors": ("*",),
     "listen_metrics_urls": (),
     "metrics": "basic",
     "log_level": "info",

@@ -13,7 +13,7 @@ from google.protobuf.json_format import MessageToDict
 from esker.node.api import messages as m
 from esker.node.codec import protobuf
 from esker.node.server.grpc.http2.frames import PREFACE, ErrorCode, Kind, Setting, frame
-from esker.node.server.http.connection import HttpConnection
+from esker.node.server.sniffer import Sniffer
 from tests.protobuf_messages import google
 from tests.unit.node.lone_member import LoneMember
 from tests.unit.node.server.connection_fixture import FakeTransport
@@ -114,7 +114,7 @@ class Wire:
         self.site = member.client_port.http.clients
         self.transport = FakeTransport()
         self._decoder = hpack.Decoder()
-        self._connection = HttpConnection(self.site)
+        self._connection = Sniffer(self.site)
         self._connection.connection_made(self.transport)  # type: ignore[arg-type]
         self._read = 0
         self._unread: dict[int, bytes] = {}

@@ -1,116 +1,137 @@
-"""The bytes with which an HTTP connection answers, and the time at which it ends."""
+"""An HTTP connection over a real socket: errors, timeouts, backpressure and shutdown."""
 
 from __future__ import annotations
 
-import errno
-from base64 import b64encode
+import asyncio
+import logging
+import subprocess
+import sys
+import threading
+from collections.abc import AsyncIterator
+from importlib import import_module
 from typing import Any
 
 import pytest
-from hypothesis import given, settings
-from hypothesis import strategies as st
 
 from esker.mvcc.kv import KeyValue
 from esker.node.api.errors import NoLeader
-from esker.node.api.messages import PutRequest, RangeRequest
 from esker.node.api.status import CANCELED, OK
-from esker.node.server.connections import (
-    LINGER_SECONDS,
-    PRESSURE_TIMEOUT_SECONDS,
-    WRITE_TIMEOUT_SECONDS,
-)
-from esker.node.server.http.connection import READ_AHEAD_BYTES_MAX, REQUESTS_PER_TURN
-from tests.examples import examples
+from esker.node.server.connections import PRESSURE_TIMEOUT_SECONDS, WRITE_TIMEOUT_SECONDS
+from tests.unit.node.fake_server import FakeServer
+from tests.unit.node.lone_member import LoneMember
 from tests.unit.node.raw_http import HEADER, b64, get, post, put
-from tests.unit.node.server.connection_fixture import Bench
+from tests.unit.node.server.grpc_wire import PUT, PUT_PATH, Wire, call
+from tests.unit.node.server.test_server import Answer, Client, read_response, started
+from tests.unit.node.server.test_streams import UPGRADE, soon, until
 
-CLOSE = "Connection: close"
-
-
-def test_each_answer_is_written_at_once() -> None:
-    bench = Bench()
-    bench.send(put(b"a", b"1"))
-    assert bench.answers() == [(200, {"header": HEADER | {"revision": "2"}})]
-    assert bench.transport.writes == 1
-    assert bench.server.asked == [PutRequest(b"a", b"1")]
-    assert bench.loop.soon == []
+CHUNKED = b"POST /v3/kv/put HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n"
+LARGE_RANGE = post("/v3/kv/range", {"key": b64(b"k"), "range_end": b64(b"l")})
 
 
-@pytest.mark.parametrize("error", [None, NoLeader()])
-def test_an_answer_to_a_connection_that_just_ended_is_dropped(error: Exception | None) -> None:
-    """The answer comes from inside apply, where an error would end the member."""
-    bench = Bench(hold=True, failure=error)
-    bench.send(put(b"a", b"1"))
-    bench.transport.abort()
-    bench.server.release()
-    assert bench.transport.written == b""
+class Link:
+    """Both ends of one connection to a member with a fake store."""
+
+    def __init__(
+        self, client: Client, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+    ) -> None:
+        self.port, self.server = client.port, client.server
+        self.reader, self.writer = reader, writer
+        self.connections = client.port.http.clients.connections
+        self._start = self.connections.now
+
+    @property
+    def connection(self) -> Any:
+        (connection,) = self.connections.open
+        return connection
+
+    async def ask(self, raw: bytes, count: int = 1) -> list[Answer]:
+        self.writer.write(raw)
+        return [await soon(read_response(self.reader)) for _ in range(count)]
+
+    async def send_partial(self, raw: bytes) -> None:
+        """Send part of a request, and wait until the member has received it."""
+        expected = self.connection.received_bytes + len(raw)
+        self.writer.write(raw)
+        await until(lambda: self.connection.received_bytes == expected)
+
+    def survives(self, seconds: float, *, memory_pressure: bool = False) -> bool:
+        """Run the timeouts as if `seconds` had passed since the start of the test."""
+        self.connections.sweep(self._start + seconds, memory_pressure=memory_pressure)
+        self.connections.check_invariants()
+        return not self.connection.transport.is_closing()
+
+    def add_keys(self, count: int, value: bytes) -> None:
+        for number in range(count):
+            key = b"k%05d" % number
+            self.server.store.keys[key] = KeyValue(key, value, 2, 2, 1)
+
+    def handled(self, path: str) -> dict[int, int]:
+        return self.port.routes[path].method.handled
 
 
-def test_the_head_of_an_answer() -> None:
-    bench = Bench()
-    bench.site.answers.set_date(1795179600)
-    bench.send(put(b"a"))
-    head = bench.transport.written.partition(b"\r\n\r\n")[0].decode().split("\r\n")
-    assert head[0] == "HTTP/1.1 200 OK"
-    assert set(head[1:]) == {
-        "Content-Type: application/json",
-        "Grpc-Metadata-Content-Type: application/grpc",
-        "Access-Control-Allow-Headers: accept, content-type, authorization",
-        "Access-Control-Allow-Methods: POST, GET, OPTIONS, PUT, DELETE",
-        "Access-Control-Allow-Origin: *",
-        "Date: Fri, 20 Nov 2026 13:00:00 GMT",
-        "Content-Length: " + str(len(bench.transport.written.partition(b"\r\n\r\n")[2])),
+@pytest.fixture
+async def link(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Link]:
+    monkeypatch.setattr("esker.node.server.server.SWEEP_SECONDS", 3600.0)
+    client = await started(FakeServer())
+    link = Link(client, *await asyncio.open_connection(*client.address))
+    await link.ask(b"GET /version HTTP/1.1\r\nHost: x\r\n\r\n")
+    yield link
+    link.writer.close()
+    await client.port.stop(0.1)
+
+
+# -- start-up
+
+
+def test_importing_the_member_does_not_import_aiohttp() -> None:
+    code = "import sys, esker.node.member.build; sys.exit('aiohttp' in sys.modules)"
+    subprocess.run([sys.executable, "-c", code], check=True)
+
+
+async def test_grpc_is_served_while_http_waits_for_the_import(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    gate = threading.Event()
+    monkeypatch.setattr(
+        "esker.node.server.site.import_module", lambda name: gate.wait(10) and import_module(name)
+    )
+    member = LoneMember()
+    await member.start()
+    over_http = asyncio.create_task(member.ask("/kv/range", {"key": "YQ=="}))
+    await until(lambda: member.client_port.http.clients.connections.open)
+    wire = Wire(member)
+    wire.send(call(1, PUT_PATH, PUT))
+    assert (await wire.headers())[-1]["grpc-status"] == "0"
+    assert not over_http.done()
+    gate.set()
+    assert (await over_http)[0] == 200
+    await member.stop()
+
+
+# -- requests and responses
+
+
+async def test_the_headers_of_a_response(link: Link) -> None:
+    (response,) = await link.ask(put(b"a", b"1"))
+    assert response.json() == {"header": HEADER | {"revision": "2"}}
+    assert response.headers.pop("Date").endswith(" GMT")
+    assert response.headers == {
+        "Content-Type": "application/json",
+        "Grpc-Metadata-Content-Type": "application/grpc",
+        "Access-Control-Allow-Headers": "accept, content-type, authorization",
+        "Access-Control-Allow-Methods": "POST, GET, OPTIONS, PUT, DELETE",
+        "Access-Control-Allow-Origin": "*",
+        "Content-Length": str(len(response.body)),
     }
 
 
-def test_however_the_stream_is_cut_the_answers_are_the_same() -> None:
-    stream = put(b"a") + get(b"a") + post("/v3beta/kv/deleterange", {"key": b64(b"a")})
-    whole = Bench()
-    whole.send(stream)
-    assert [status for status, _ in whole.answers()] == [200, 200, 200]
-    for cut in range(1, len(stream)):
-        bench = Bench()
-        bench.send(stream[:cut], stream[cut:])
-        assert bench.transport.written == whole.transport.written, cut
-    bench = Bench()
-    bench.send(*(stream[i : i + 1] for i in range(len(stream))))
-    assert bench.transport.written == whole.transport.written
-
-
-def test_pipelined_requests_are_served_one_after_the_other() -> None:
-    bench = Bench(hold=True)
-    bench.send(put(b"a") + put(b"b"), get(b"a")[:10])
-    assert [r.key for r in bench.server.asked] == [b"a"]
-    bench.server.release()
-    # Not from inside the answer, which is given from the middle of an applied batch.
-    assert [r.key for r in bench.server.asked] == [b"a"]
-    bench.loop.run()
-    assert [r.key for r in bench.server.asked] == [b"a", b"b"]
-    bench.server.release()
-    bench.loop.run()
-    bench.send(get(b"a")[10:])
-    assert [type(r) for r in bench.server.asked] == [PutRequest, PutRequest, RangeRequest]
-    bench.server.release()
-    assert [body["header"]["revision"] for _, body in bench.answers()] == ["2", "3", "3"]
-
-
-def test_a_long_pipeline_gives_others_a_turn() -> None:
-    bench = Bench()
-    bench.connection.data_received(get(b"a") * (2 * REQUESTS_PER_TURN + 1))
-    assert len(bench.answers()) == REQUESTS_PER_TURN
-    assert bench.loop.run() == 2
-    assert len(bench.answers()) == 2 * REQUESTS_PER_TURN + 1
-
-
-def test_an_empty_body_needs_no_length() -> None:
-    bench = Bench()
-    bench.send(b"POST /v3/cluster/member/list HTTP/1.1\r\nHost: x\r\n\r\n")
-    ((status, body),) = bench.answers()
-    assert (status, len(body["members"])) == (200, 2)
+async def test_an_empty_body_needs_no_length(link: Link) -> None:
+    (response,) = await link.ask(b"POST /v3/cluster/member/list HTTP/1.1\r\nHost: x\r\n\r\n")
+    assert len(response.json()["members"]) == 2
 
 
 @pytest.mark.parametrize(
-    ("request_bytes", "status", "code"),
+    ("raw", "status", "code"),
     [
         (get(b""), 400, 3),
         (post("/v3/kv/range", b"{"), 400, 3),
@@ -120,392 +141,235 @@ def test_an_empty_body_needs_no_length() -> None:
         (b"DELETE /v3/kv/range HTTP/1.1\r\nHost: x\r\n\r\n", 501, 12),
     ],
 )
-def test_a_refused_request_leaves_the_connection_working(
-    request_bytes: bytes, status: int, code: int
+async def test_the_connection_survives_an_error(
+    link: Link, raw: bytes, status: int, code: int
 ) -> None:
-    bench = Bench()
-    bench.send(request_bytes + get(b"a"))
-    (first, second) = bench.answers()
-    assert (first[0], first[1]["code"], second[0]) == (status, code, 200)
-    assert first[1]["error"] == first[1]["message"]
+    first, second = await link.ask(raw + get(b"a"), 2)
+    assert (first.status, first.json()["code"], second.status) == (status, code, 200)
 
 
-def test_errors_are_counted_by_code() -> None:
-    bench = Bench(failure=NoLeader())
-    bench.send(put(b"a") + get(b"") + get(b"a"))
-    assert bench.routes["/v3/kv/put"].method.handled == {0: 0, 14: 1}
-    assert bench.routes["/v3/kv/range"].method.handled == {0: 0, 3: 1, 14: 1}
-    assert bench.routes["/v3/kv/range"].method.started == 2
+async def test_errors_are_counted_by_code(link: Link) -> None:
+    link.server.failure = NoLeader()
+    await link.ask(put(b"a") + get(b"") + get(b"a"), 3)
+    assert link.handled("/v3/kv/put") == {0: 0, 14: 1}
+    assert link.handled("/v3/kv/range") == {0: 0, 3: 1, 14: 1}
+    assert link.port.routes["/v3/kv/range"].method.started == 2
 
 
-@pytest.mark.parametrize("answer_first", [False, True])
-def test_a_call_whose_client_has_left_is_counted_as_canceled(answer_first: bool) -> None:
-    bench = Bench(hold=True)
-    bench.send(put(b"a"))
-    bench.transport.abort()
-    steps = [bench.server.release, lambda: bench.connection.connection_lost(None)]
-    for step in steps if answer_first else reversed(steps):
-        step()
-    assert bench.routes["/v3/kv/put"].method.handled == {OK: 0, CANCELED: 1}
+async def test_a_disconnect_cancels_the_call_and_the_pipeline(link: Link) -> None:
+    link.server.hold = True
+    link.writer.write(put(b"a") + put(b"b"))
+    await link.server.asked_times(1)
+    link.writer.close()
+    await until(lambda: link.handled("/v3/kv/put") == {OK: 0, CANCELED: 1})
+    link.server.release()  # This runs inside apply, so it must not raise.
+    assert [request.key for request in link.server.asked] == [b"a"]
+    assert link.connections.open == set()
 
 
-def test_a_fault_in_a_handler_is_answered_and_the_connection_goes_on(
-    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+async def test_a_bug_in_a_handler_is_logged_and_returns_500(
+    link: Link, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    bench = Bench()
-
-    def broken(request: Any, done: Any) -> None:
-        raise ZeroDivisionError
-
-    monkeypatch.setattr(bench.server, "propose", broken)
-    bench.send(put(b"a") + get(b"a"))
-    assert [(status, body.get("code", 0)) for status, body in bench.answers()] == [
-        (500, 13),
-        (200, 0),
-    ]
+    monkeypatch.setattr(link.server, "propose", lambda *_: 1 // 0)
+    first, second = await link.ask(put(b"a") + get(b"a"), 2)
+    assert (first.status, first.json()["code"], second.status) == (500, 13, 200)
     assert caplog.records[0].levelname == "ERROR"
 
 
-def test_an_answer_that_cannot_be_encoded_is_an_internal_error(
-    caplog: pytest.LogCaptureFixture,
-) -> None:
-    bench = Bench(hold=True)
-    bench.send(put(b"a"))
-    bench.server.held.pop()[2](object())
-    assert bench.answers()[0][0] == 500
-    assert caplog.records
+async def test_a_response_that_cannot_be_encoded_returns_500(link: Link) -> None:
+    link.server.hold = True
+    link.writer.write(put(b"a"))
+    await link.server.asked_times(1)
+    link.server.held.pop()[2](object())
+    assert (await link.ask(b""))[0].status == 500
 
 
-def test_a_late_answer_to_a_lost_connection_is_dropped() -> None:
-    bench = Bench(hold=True)
-    bench.send(put(b"a"), put(b"b"))
-    bench.connection.connection_lost(None)
-    bench.server.release()
-    bench.loop.run()
-    assert bench.transport.written == b""
-    assert len(bench.server.asked) == 1
-    assert bench.site.connections.open == set()
+async def test_the_limit_applies_to_the_message_and_not_to_its_json(link: Link) -> None:
+    padded = post("/v3/kv/range", b'{"key":"YQ=="}' + b" " * (3 << 20))
+    large, small = await link.ask(put(b"a", b"x" * (2 << 20)) + padded, 2)
+    assert (large.status, large.json()["code"], small.status) == (429, 8, 200)
+    sizes = f"{3 + 5 + (2 << 20)} vs. {2 << 20}"
+    assert large.json()["message"] == f"grpc: received message larger than max ({sizes})"
 
 
-def test_a_second_answer_is_a_programming_error() -> None:
-    bench = Bench(hold=True)
-    bench.send(put(b"a"))
-    done = bench.server.held[0][2]
-    bench.server.release()
-    with pytest.raises(AssertionError, match="twice"):
-        done(NoLeader())
-
-
-# -- how connections end
+async def test_an_oversized_body_is_not_invited(link: Link) -> None:
+    raw = post("/v3/kv/put", b"", "Expect: 100-continue").replace(b": 0", b": 99999999")
+    assert (await link.ask(raw))[0].status == 429
 
 
 @pytest.mark.parametrize(
     "raw",
     [
-        post("/v3/kv/range", {"key": "YQ=="}, CLOSE),
+        post("/v3/kv/range", {"key": "YQ=="}, "Connection: close"),
         get(b"a").replace(b"HTTP/1.1", b"HTTP/1.0"),
-        post("/v3/nothing", {}, CLOSE),
+        post("/v3/nothing", {}, "Connection: close"),
         b"GET /version HTTP/1.0\r\n\r\n",
     ],
 )
-def test_the_last_request_of_a_connection(raw: bytes) -> None:
-    """Later requests are not served. The server waits for the client's end, but not for ever."""
-    bench = Bench()
-    bench.send(raw + put(b"b"), put(b"c"))
-    assert len(bench.answers()) == 1
-    assert b"Connection: close\r\n" in bench.transport.written
-    assert [r for r in bench.server.asked if isinstance(r, PutRequest)] == []
-    assert (bench.transport.ended, bench.transport.closed) == (True, "")
-    bench.sweep(LINGER_SECONDS + 1)
-    assert bench.transport.closed == "close"
+async def test_the_last_request_of_a_connection(link: Link, raw: bytes) -> None:
+    await link.ask(raw)
+    assert await soon(link.reader.read()) == b""
 
 
-def test_a_client_that_resets_the_connection_during_its_last_request(
-    monkeypatch: pytest.MonkeyPatch,
+# -- bad clients
+
+
+BAD_REQUESTS = [
+    b"nonsense\r\n\r\n",
+    CHUNKED + b"zz\r\n",
+    CHUNKED + b"1\r\nxyz",
+    b"GET http://[ HTTP/1.1\r\nHost: x\r\n\r\n",
+    b"GET http://x:y/ HTTP/1.1\r\nHost: x\r\n\r\n",
+    b"GET http://x:99999/ HTTP/1.1\r\nHost: x\r\n\r\n",
+    b"GET http://xn--/ HTTP/1.1\r\nHost: x\r\n\r\n",
+    b"GET //[ HTTP/1.1\r\nHost: x\r\n\r\n",
+    b"GET /%ff%00%0a?%ff=%00 HTTP/1.1\r\nHost: \xff\r\nOrigin: \xff\r\nExpect: \xff\r\n\r\n",
+    b"GET * HTTP/1.1\r\nHost: x\r\nExpect: \xff\r\n\r\n",
+    b"CONNECT x:y HTTP/1.1\r\nHost: x\r\n\r\n",
+    b"CONNECT x:1 HTTP/1.1\r\nHost: x\r\n\r\n",
+    b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n",
+    UPGRADE.replace(b"echo", b"watch").replace(b"dGhl", b"\xff\xff"),
+]
+
+
+@pytest.mark.parametrize("raw", BAD_REQUESTS)
+async def test_a_bad_request_is_rejected_without_logging(
+    link: Link, raw: bytes, caplog: pytest.LogCaptureFixture
 ) -> None:
-    def write_eof() -> None:
-        raise OSError(errno.ENOTCONN, "Transport endpoint is not connected")
-
-    bench = Bench()
-    monkeypatch.setattr(bench.transport, "write_eof", write_eof)
-    bench.send(post("/v3/kv/range", {"key": "YQ=="}, CLOSE))
-    assert bench.transport.closed == "abort"
+    link.writer.write(raw)
+    assert (await soon(link.reader.readline())).split()[1] in (b"400", b"404", b"417")
+    await link.port.stop(0.1)
+    assert [each for each in caplog.records if each.levelno > logging.INFO] == []
 
 
-def test_bytes_that_are_no_request_end_the_connection() -> None:
-    bench = Bench()
-    bench.send(put(b"a") + b"nonsense\r\n\r\n" + put(b"b"))
-    assert [status for status, _ in bench.answers()] == [200, 400]
-    assert [r.key for r in bench.server.asked] == [b"a"]
-    assert bench.transport.ended
-
-
-def test_tls_on_a_port_without_it_is_logged_seldom(caplog: pytest.LogCaptureFixture) -> None:
-    bench = Bench()
-    bench.send(b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03")
-    assert bench.transport.closed == "close"
-    assert bench.transport.written == b""
+async def test_tls_on_a_plaintext_port_is_logged_once(caplog: pytest.LogCaptureFixture) -> None:
+    client = await started(FakeServer())
     for _ in range(3):
-        bench.site.log_tls(bench.transport)  # type: ignore[arg-type]
-    assert caplog.text.count("speaks TLS to a port without it") == 1
+        assert await client.until_closed(b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03") == b""
+    assert caplog.text.count("TLS handshake on a plaintext port") == 1
+    await client.port.stop(0.1)
 
 
-def test_half_a_request_has_a_deadline() -> None:
-    bench = Bench()
-    bench.sweep(100.0)
+# -- timeouts
+
+
+@pytest.mark.parametrize("cut", [40, -10], ids=["headers", "body"])
+async def test_a_half_sent_request_times_out(link: Link, cut: int) -> None:
     raw = put(b"a", b"x" * 100)
-    bench.send(raw[:20])
-    bench.sweep(105.0)
-    bench.send(raw[20:40])
-    bench.sweep(109.0)
-    assert bench.transport.closed == ""
-    bench.sweep(111.0)
-    assert bench.transport.closed == "close"
+    assert link.survives(100)
+    await link.send_partial(raw[:20])
+    assert link.survives(105)
+    await link.send_partial(raw[20:cut])
+    assert link.survives(109)
+    assert not link.survives(111)
 
 
-def test_a_large_body_has_a_later_deadline() -> None:
-    bench = Bench()
-    bench.send(put(b"a", b"x" * 1_500_000)[:1000])
-    bench.sweep(30.0)
-    assert bench.transport.closed == ""
-    bench.sweep(42.0)
-    assert bench.transport.closed == "close"
+async def test_a_large_body_gets_more_time(link: Link) -> None:
+    await link.send_partial(put(b"a", b"x" * 1_500_000)[:1000])
+    await until(lambda: link.connection.announced_bytes)
+    assert link.survives(30)
+    assert not link.survives(42)
 
 
-def test_chunks_do_not_extend_the_deadline() -> None:
-    bench = Bench()
-    bench.send(b"POST /v3/kv/put HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n")
-    for second in range(12):
-        bench.send(b"1\r\n \r\n")
-        bench.sweep(float(second))
-    assert bench.transport.closed == "close"
+async def test_chunks_do_not_extend_the_deadline(link: Link) -> None:
+    await link.send_partial(CHUNKED)
+    for second in range(10):
+        assert link.survives(second)
+        await link.send_partial(b"1\r\n \r\n")
+    assert not link.survives(11)
 
 
-def test_a_served_request_has_no_deadline_here() -> None:
-    bench = Bench(hold=True)
-    bench.send(put(b"a"))
-    bench.sweep(1e6)
-    assert bench.transport.closed == ""
+async def test_a_body_that_turns_into_garbage_times_out(link: Link) -> None:
+    await link.send_partial(CHUNKED)
+    await until(lambda: link.connection.announced_bytes)
+    await link.send_partial(b"zz\r\n" + put(b"a"))
+    assert not link.survives(11)
+    assert link.server.asked == []
 
 
-def test_idle_and_stalled_connections_are_closed() -> None:
-    bench = Bench()
-    bench.send(get(b"a"))
-    bench.sweep(3600.0)
-    assert bench.transport.closed == ""
-    bench.sweep(3700.0)
-    assert bench.transport.closed == "close"
-    bench = Bench()
-    bench.connection.pause_writing()
-    bench.sweep(WRITE_TIMEOUT_SECONDS - 1)
-    bench.send(b"a byte does not help")
-    bench.sweep(WRITE_TIMEOUT_SECONDS + 1)
-    assert bench.transport.closed == "abort"
+async def test_a_call_in_progress_has_no_deadline(link: Link) -> None:
+    link.server.hold = True
+    link.writer.write(put(b"a"))
+    await link.server.asked_times(1)
+    assert link.survives(1e6)
 
 
-# -- clients that send more than they read
+@pytest.mark.parametrize("raw", [get(b"a"), post("/v3/nothing", {})])
+async def test_an_idle_connection_is_closed_after_an_hour(link: Link, raw: bytes) -> None:
+    await link.ask(raw)
+    assert link.survives(3600)
+    assert not link.survives(3700)
 
 
-def test_a_client_that_does_not_read_is_not_served() -> None:
-    bench = Bench()
-    bench.connection.pause_writing()
-    bench.send(put(b"a") + put(b"b"))
-    assert bench.server.asked == []
-    bench.connection.resume_writing()
-    bench.loop.run()
-    assert len(bench.answers()) == 2
+# -- backpressure
 
 
-def test_writing_may_stop_in_the_middle_of_a_pipeline() -> None:
-    bench = Bench()
-    write = bench.transport.write
-
-    def full(data: bytes) -> None:
-        write(data)
-        bench.connection.pause_writing()
-
-    bench.transport.write = full  # type: ignore[method-assign]
-    bench.send(put(b"a") + put(b"b") + put(b"c"))
-    for count in (1, 2, 3):
-        assert len(bench.answers()) == count
-        bench.connection.resume_writing()
-        bench.loop.run()
-    assert [r.key for r in bench.server.asked] == [b"a", b"b", b"c"]
+async def test_a_pipeline_stalls_while_its_client_does_not_read(link: Link) -> None:
+    link.add_keys(1, b"x" * 500_000)
+    link.writer.write(get(b"k00000") * 60)
+    await until(lambda: link.connection.full)
+    assert len(link.server.asked) < 60
+    assert {response.status for response in await link.ask(b"", 60)} == {200}
 
 
-@pytest.mark.parametrize("full", [False, True])
-def test_too_much_waiting_behind_a_request_stops_reading(full: bool) -> None:
-    bench = Bench(hold=not full)
-    if full:
-        bench.connection.pause_writing()
-    count = READ_AHEAD_BYTES_MAX // 60_000 + 1
-    bench.send(put(b"a"), *[put(b"b", b"x" * 60_000)] * count)
-    assert not bench.transport.reading
-    if full:
-        bench.connection.resume_writing()
-        bench.loop.run()
-    else:
-        for _ in range(count + 1):
-            bench.server.release()
-            bench.loop.run()
-    assert bench.transport.reading
-    assert len(bench.answers()) == count + 1
+async def test_a_long_pipeline_is_not_read_ahead(link: Link) -> None:
+    link.server.hold = True
+    link.writer.write(put(b"a") * 100)
+    await until(lambda: link.server.asked and not link.connection.transport.is_reading())
+    link.server.hold = False
+    link.server.release()
+    assert (await link.ask(b"", 100))[-1].json()["header"]["revision"] == "101"
 
 
-def test_a_large_body_arrives_in_pieces() -> None:
-    bench = Bench()
-    raw = put(b"a", b"x" * 1_000_000)
-    bench.send(*(raw[i : i + 65_536] for i in range(0, len(raw), 65_536)))
-    assert len(bench.server.asked[0].value) == 1_000_000
-    assert bench.transport.reading
-
-
-def test_a_message_beyond_the_transports_limit() -> None:
-    bench = Bench()
-    bench.send(put(b"a", b"x" * (2 << 20)) + get(b"a"))
-    first, second = bench.answers()
-    size = 3 + 5 + (2 << 20)
-    assert (first[0], first[1]["code"], second[0]) == (429, 8, 200)
-    assert first[1]["message"] == (f"grpc: received message larger than max ({size} vs. {2 << 20})")
-
-
-def test_a_long_body_of_a_small_message_is_fine() -> None:
-    bench = Bench()
-    bench.send(post("/v3/kv/range", b'{"key":"YQ=="}' + b" " * (3 << 20)))
-    assert bench.answers()[0][0] == 200
-
-
-# -- large answers
-
-
-def many_keys() -> Bench:
-    bench = Bench()
-    for number in range(3500):
-        key = b"k%05d" % number
-        bench.server.store.keys[key] = KeyValue(key, b"v", 2, 2, 1)
-    return bench
-
-
-MANY = post("/v3/kv/range", {"key": b64(b"k"), "range_end": b64(b"l")})
-
-
-def test_a_large_range_is_written_in_steps() -> None:
-    bench = many_keys()
-    bench.connection.data_received(MANY + get(b"k00000"))
-    assert len(bench.transport.written) < 1000
-    assert bench.loop.run() >= 4
-    first, second = bench.answers()
-    assert [kv["key"] for kv in first[1]["kvs"]] == [b64(b"k%05d" % n) for n in range(3500)]
-    assert (first[1]["count"], second[1]["count"]) == ("3500", "1")
-
-
-def test_old_http_gets_a_large_range_without_chunks() -> None:
-    bench = many_keys()
-    bench.send(MANY.replace(b"HTTP/1.1", b"HTTP/1.0"))
-    head, _, body = bench.transport.written.partition(b"\r\n\r\n")
+async def test_a_large_range_over_http_1_0_has_no_chunks(link: Link) -> None:
+    link.add_keys(3500, b"v")
+    link.writer.write(LARGE_RANGE.replace(b"HTTP/1.1", b"HTTP/1.0\r\nConnection: keep-alive"))
+    head, _, body = (await soon(link.reader.read())).partition(b"\r\n\r\n")
     assert b"chunked" not in head and b"Content-Length" not in head
     assert body.count(b'"key"') == 3500 and body.endswith(b"}")
-    assert bench.transport.ended
 
 
-def test_a_connection_lost_while_a_large_range_is_written() -> None:
-    bench = many_keys()
-    bench.connection.data_received(MANY)
-    written = bench.transport.written
-    bench.connection.connection_lost(ConnectionResetError())
-    bench.loop.run()
-    assert bench.transport.written == written
+async def test_a_large_response_is_counted_until_it_is_sent(link: Link) -> None:
+    link.add_keys(20, b"x" * 1_000_000)
+    link.writer.write(LARGE_RANGE)
+    await until(lambda: link.connection.full)
+    assert link.server.answers.size > 0
+    assert len((await link.ask(b""))[0].json()["kvs"]) == 20
+    assert link.server.answers.size == 0
 
 
-def test_a_large_answer_goes_as_its_client_takes_it() -> None:
-    bench = many_keys()
-    bench.connection.data_received(MANY)
-    sizes = []
-    while bench.connection.exchange is not None:
-        bench.connection.pause_writing()
-        bench.loop.run()
-        sizes.append(len(bench.transport.written))
-        bench.connection.resume_writing()
-        bench.loop.soon.pop(0)[0]()
-    assert len(sizes) >= 4 and sizes == sorted(set(sizes))
-    assert bench.answers()[0][1]["count"] == "3500"
-
-
-def test_a_large_answer_that_is_no_range_is_counted_until_it_is_sent() -> None:
-    bench = Bench()
-    bench.send(put(b"a", b"x" * 1_500_000))
-    delete = post("/v3/kv/deleterange", {"key": b64(b"a"), "prev_kv": True})
-    bench.connection.data_received(delete)
-    assert bench.server.answers.size > 2_000_000
-    bench.loop.run()
-    value = b64encode(b"x" * 1_500_000).decode()
-    assert bench.answers()[1][1]["prev_kvs"][0]["value"] == value
-    assert bench.server.answers.size == 0
-
-
+@pytest.mark.usefixtures("no_collector")
 @pytest.mark.parametrize("memory_pressure", [False, True])
-def test_a_client_that_does_not_take_a_large_answer_gives_way(memory_pressure: bool) -> None:
-    bench = many_keys()
-    bench.connection.data_received(MANY)
-    bench.connection.pause_writing()
-    write_timeout = PRESSURE_TIMEOUT_SECONDS if memory_pressure else WRITE_TIMEOUT_SECONDS
-    bench.sweep(write_timeout, memory_pressure=memory_pressure)
-    assert not bench.transport.closed
-    bench.sweep(write_timeout + 1, memory_pressure=memory_pressure)
-    assert bench.transport.closed == "abort"
+async def test_a_client_that_stops_reading_times_out(link: Link, memory_pressure: bool) -> None:
+    link.add_keys(20, b"x" * 1_000_000)
+    link.writer.write(LARGE_RANGE)
+    await until(lambda: link.connection.full)
+    timeout = PRESSURE_TIMEOUT_SECONDS if memory_pressure else WRITE_TIMEOUT_SECONDS
+    assert link.survives(timeout - 1, memory_pressure=memory_pressure)
+    assert not link.survives(timeout + 1, memory_pressure=memory_pressure)
+    await until(lambda: link.handled("/v3/kv/range") == {OK: 0, CANCELED: 1})
+    assert link.server.answers.size == 0
 
 
-# -- when the member stops
+# -- shutdown
 
 
-@pytest.mark.parametrize(
-    "raw",
-    [
-        b"",
-        get(b"a"),
-        put(b"a")[:50],
-        b"GET /version HTTP/1.1\r\nHost: x\r\n\r\n",
-        b"OPTIONS * HTTP/1.1\r\nHost: x\r\n\r\n",
-        b"GET /version HTTP/1.0\r\n\r\n",
-    ],
-    ids=[
-        "new",
-        "after a call",
-        "half a request",
-        "after a page",
-        "after OPTIONS",
-        "after the last request",
-    ],
-)
-def test_a_connection_without_a_running_request_closes_at_once(raw: bytes) -> None:
-    bench = Bench()
-    bench.send(raw)
-    (connection,) = bench.site.connections.open
-    connection.stop()
-    assert bench.transport.closed == "close"
-    assert not connection.serving
+@pytest.mark.parametrize("partial", [b"", put(b"a")[:50], put(b"a")[:-5]])
+async def test_stop_closes_a_connection_without_a_call(link: Link, partial: bytes) -> None:
+    await link.send_partial(partial)
+    await soon(link.port.stop(3600))
+    assert await soon(link.reader.read()) == b""
 
 
-def test_stopping_lets_the_running_request_finish() -> None:
-    bench = Bench(hold=True)
-    bench.send(put(b"a") + put(b"b") + put(b"c")[:20])
-    bench.site.connections.stopping = True
-    bench.connection.stop()
-    for _ in range(2):
-        assert bench.transport.closed == ""
-        assert bench.connection.serving
-        bench.server.release()
-        bench.loop.run()
-    assert len(bench.answers()) == 2
-    assert bench.transport.closed == "close"
-
-
-@settings(max_examples=examples(60))
-@given(st.lists(st.binary(max_size=40) | st.sampled_from([put(b"a"), get(b"a")]), max_size=8))
-def test_garbage_harms_only_its_connection(pieces: list[bytes]) -> None:
-    bench = Bench()
-    for piece in pieces:
-        bench.send(piece)
-    answers = [status for status, _ in bench.answers()]
-    assert answers.count(200) == len(bench.server.asked)
-    assert answers.count(400) <= 1
+async def test_stop_finishes_the_call_in_progress_and_closes(link: Link) -> None:
+    link.server.hold = True
+    link.writer.write(put(b"a") + put(b"b"))
+    await link.server.asked_times(1)
+    stopping = asyncio.create_task(link.port.stop(3600))
+    await until(lambda: link.connections.stopping)
+    link.server.release()
+    (response,) = await link.ask(b"")
+    assert (response.status, response.headers["Connection"]) == (200, "close")
+    assert await soon(link.reader.read()) == b""
+    await soon(stopping)
+    assert len(link.server.asked) == 1

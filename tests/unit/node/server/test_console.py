@@ -2,75 +2,83 @@
 
 from __future__ import annotations
 
-import gzip
 import re
+from collections.abc import AsyncIterator
 
+import aiohttp
 import pytest
+from yarl import URL
 
-from esker.node.server.health import Health
-from esker.node.server.http.console import FOLDER, KINDS, Console
-from esker.node.server.http.pages import NOT_ALLOWED, NOT_FOUND, Page, Pages
+from esker.node.server.http.console import CONTENT_TYPES, FOLDER, POLICY
 from tests.unit.node.fake_server import FakeServer
+from tests.unit.node.server.test_server import started
 
-CONSOLE = Console()
-
-
-def get(path: str, **headers: str) -> Page:
-    return CONSOLE.get(
-        "GET", path, {name.replace("_", "-"): text for name, text in headers.items()}
-    )
+BROWSER = {"Accept": "text/html,application/xhtml+xml,*/*;q=0.8"}
 
 
-def header(page: Page, name: str) -> str:
-    found = re.search(rf"^{name}: (.*)\r$", page.headers, re.MULTILINE)
-    assert found, page.headers
-    return found[1]
+@pytest.fixture
+async def http() -> AsyncIterator[aiohttp.ClientSession]:
+    client = await started(FakeServer())
+    async with aiohttp.ClientSession("http://{}:{}".format(*client.address)) as session:
+        yield session
+    await client.port.stop(0.1)
 
 
-def test_the_page_and_its_parts() -> None:
-    page = get("/ui/")
-    assert (page.status, page.kind) == (200, "text/html; charset=utf-8")
-    loaded = re.findall(rb'(?:href|src)="([^"]+)"', page.body)
-    assert len(loaded) > 4
-    for name in loaded:
-        assert get(f"/ui/{name.decode()}").status == 200
+async def fetch(
+    http: aiohttp.ClientSession,
+    path: str,
+    headers: dict[str, str] | None = None,
+    method: str = "GET",
+) -> aiohttp.ClientResponse:
+    url = URL(path, encoded=True)
+    response = await http.request(method, url, headers=headers, allow_redirects=False)
+    await response.read()
+    return response
 
 
-def test_a_copy_of_the_browser_is_used_again() -> None:
-    page = get("/ui/main.js")
-    again = get("/ui/main.js", if_none_match=header(page, "ETag"))
-    assert (again.status, header(again, "ETag")) == (304, header(page, "ETag"))
-    assert get("/ui/main.js", if_none_match='W/"other"').status == 200
+async def test_the_page_and_its_assets(http: aiohttp.ClientSession) -> None:
+    page = await fetch(http, "/ui/")
+    assert (page.status, page.headers["Content-Type"]) == (200, "text/html; charset=utf-8")
+    assert page.headers["Content-Security-Policy"] == POLICY
+    assets = re.findall(r'(?:href|src)="([^"]+)"', await page.text())
+    assert len(assets) > 4
+    for name in assets:
+        assert (await fetch(http, f"/ui/{name}")).status == 200
 
 
-def test_compression() -> None:
-    packed = get("/ui/main.js", accept_encoding="gzip, deflate, br")
-    assert header(packed, "Content-Encoding") == "gzip"
-    assert gzip.decompress(packed.body) == get("/ui/main.js").body
-    assert "Content-Encoding" not in get("/ui/main.js").headers
+async def test_a_cached_file_is_not_sent_again(http: aiohttp.ClientSession) -> None:
+    etag = (await fetch(http, "/ui/main.js")).headers["ETag"]
+    again = await fetch(http, "/ui/main.js", {"If-None-Match": etag})
+    assert (again.status, again.headers["ETag"]) == (304, etag)
+    assert (await fetch(http, "/ui/main.js", {"If-None-Match": 'W/"other"'})).status == 200
+
+
+async def test_compression(http: aiohttp.ClientSession) -> None:
+    gzipped = await fetch(http, "/ui/main.js", {"Accept-Encoding": "gzip, deflate, br"})
+    plain = await fetch(http, "/ui/main.js", {"Accept-Encoding": "identity"})
+    assert gzipped.headers["Content-Encoding"] == "gzip"
+    assert "Content-Encoding" not in plain.headers
+    assert await gzipped.read() == await plain.read() == (FOLDER / "main.js").read_bytes()
 
 
 @pytest.mark.parametrize(
-    "path",
-    ["/ui/../serve/console.py", "/ui/console.py", "/ui//main.js", "/ui/fonts", "/ui/LICENSE"],
+    "name", ["../console.py", "%2e%2e/console.py", "/main.js", "fonts", "fonts/LICENSE.txt"]
 )
-def test_other_files_are_not_served(path: str) -> None:
-    assert get(path) is NOT_FOUND
+async def test_other_files_are_not_served(http: aiohttp.ClientSession, name: str) -> None:
+    assert (await fetch(http, f"/ui/{name}")).status == 404
 
 
-def test_other_methods() -> None:
-    assert CONSOLE.get("POST", "/ui/", {}) is NOT_ALLOWED
-    assert CONSOLE.get("HEAD", "/ui/", {}).status == 200
-    assert header(get("/ui"), "Location") == "/ui/"
+async def test_other_methods(http: aiohttp.ClientSession) -> None:
+    assert (await fetch(http, "/ui/", method="POST")).status == 405
+    assert (await fetch(http, "/ui/", method="HEAD")).status == 200
+    assert (await fetch(http, "/ui")).headers["Location"] == "/ui/"
 
 
-def test_no_script_and_no_style_inside_of_the_page() -> None:
-    """The policy forbids them, and every file comes from the member itself."""
-    policy = header(get("/ui/"), "Content-Security-Policy")
-    assert "default-src 'none'" in policy
-    assert "unsafe" not in policy
+def test_no_inline_scripts_and_no_foreign_urls() -> None:
+    assert "default-src 'none'" in POLICY
+    assert "unsafe" not in POLICY
     for path in FOLDER.rglob("*"):
-        if path.suffix in KINDS and path.suffix != ".woff2":
+        if path.suffix in CONTENT_TYPES and path.suffix != ".woff2":
             text = path.read_text()
             assert not re.search(
                 r"innerHTML|outerHTML|insertAdjacentHTML|\beval\(|new Function", text
@@ -79,13 +87,7 @@ def test_no_script_and_no_style_inside_of_the_page() -> None:
             assert set(addresses) <= {"http://www.w3.org"}, path
 
 
-async def test_a_browser_is_sent_to_the_console() -> None:
-    server = FakeServer()
-    health = Health(server, server, server.alarms, None)  # type: ignore[arg-type]
-    pages = Pages(health, lambda: b"", dict, CONSOLE.get)
-    browser = {"accept": "text/html,application/xhtml+xml,*/*;q=0.8"}
-    sent = await pages.get("GET", "/", {}, browser)
-    assert (sent.status, header(sent, "Location")) == (302, "/ui/")
-    assert await pages.get("GET", "/", {}, {"accept": "*/*"}) == NOT_FOUND
-    assert (await pages.get("GET", "/ui/", {}, browser)).status == 200
-    assert await Pages(health, lambda: b"").get("GET", "/ui/", {}, browser) == NOT_FOUND
+async def test_a_browser_is_redirected_to_the_console(http: aiohttp.ClientSession) -> None:
+    response = await fetch(http, "/", BROWSER)
+    assert (response.status, response.headers["Location"]) == (302, "/ui/")
+    assert (await fetch(http, "/")).status == 404

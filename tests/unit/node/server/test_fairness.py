@@ -10,7 +10,7 @@ import pytest
 
 from esker.node.api import messages as m
 from esker.node.server.grpc.http2.frames import Kind, frame
-from esker.node.server.http.connection import HttpConnection
+from esker.node.server.sniffer import Sniffer
 from tests.unit.node.lone_member import LoneMember
 from tests.unit.node.raw_http import post
 from tests.unit.node.server.connection_fixture import FakeTransport
@@ -91,14 +91,19 @@ async def test_a_connection_is_not_read_while_its_earlier_calls_wait() -> None:
 @pytest.mark.usefixtures("no_time")
 async def test_requests_of_many_json_connections_take_many_turns() -> None:
     site = LoneMember().client_port.http.clients
+    await site.load_app()
     transports = [FakeTransport() for _ in range(10)]
     for transport in transports:
-        connection = HttpConnection(site)
+        connection = Sniffer(site)
         connection.connection_made(transport)
         connection.data_received(post("/v3/kv/range", {"key": "YQ==", "serializable": True}))
-    for answered in range(1, 11):
-        assert sum(each.writes for each in transports) == answered
+    served = [0]
+    while served[-1] < 10:
         await asyncio.sleep(0)
+        served.append(sum(each.writes for each in transports))
+    assert set(served) == set(range(11))
+    for transport in transports:
+        transport.protocol.connection_lost(None)
 
 
 @pytest.mark.usefixtures("no_time")

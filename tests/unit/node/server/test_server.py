@@ -212,7 +212,7 @@ SMUGGLED = [
 async def test_ambiguous_requests_are_refused(
     client: Client, raw: bytes, caplog: pytest.LogCaptureFixture
 ) -> None:
-    assert (await client.until_closed(raw + put(b"b"))).startswith(b"HTTP/1.1 400")
+    assert (await client.until_closed(raw + put(b"b"))).split()[1] == b"400"
     assert client.server.asked == []
     assert not caplog.records, "a client can fill the log"
 
@@ -316,16 +316,6 @@ async def test_host_whitelist() -> None:
     for broken in (b"[", b"good.example]", b"[::1", "\u2100".encode()):
         (answer,) = await client.ask(get(b"a").replace(b"here", broken))
         assert answer.status == 421, broken
-    await client.port.stop(0.1)
-
-
-async def test_cors_of_named_origins() -> None:
-    client = await started(FakeServer(FakeConfig(cors=("http://browser",))))
-    (allowed,) = await client.ask(post("/v3/kv/range", {"key": "YQ=="}, "Origin: http://browser"))
-    assert allowed.headers["Access-Control-Allow-Origin"] == "http://browser"
-    for extra in (["Origin: http://other"], []):
-        (answer,) = await client.ask(post("/v3/kv/range", {"key": "YQ=="}, *extra))
-        assert "Access-Control-Allow-Origin" not in answer.headers
     await client.port.stop(0.1)
 
 
@@ -485,6 +475,7 @@ async def test_metrics_only_listener() -> None:
     assert (await client.get("/health")).json() == {"health": "true", "reason": ""}
     assert b"etcd_server_has_leader 1\n" in (await client.get("/metrics")).body
     assert (await client.get("/version")).status == 404
+    assert (await client.get("/ui/")).status == 404
     (answer,) = await client.ask(get(b"a"))
     assert answer.status == 404
     await client.port.stop(0.1)
@@ -542,12 +533,35 @@ def test_every_kind_of_transport(loop: Any, secure: bool, tls: tuple[Tls, ssl.SS
         writer.write(b"GET /version HTTP/1.1\r\nHost: x\r\n\r\n")
         assert (await asyncio.wait_for(read_response(reader), 5)).status == 200
         refused, refused_writer = await asyncio.open_connection(*address, **how)
-        refused_writer.write(b"GET / HTTP/9.9\r\n\r\n")
+        refused_writer.write(b"GET / HTTP/x\r\n\r\n")
         assert b"400 Bad Request" in await asyncio.wait_for(refused.read(), 5)
         await asyncio.wait_for(port.stop(3600.0), 5)
         assert await asyncio.wait_for(reader.read(), 5) == b""
         writer.close()
         refused_writer.close()
+
+    with asyncio.Runner(loop_factory=loop) as runner:
+        runner.run(run())
+
+
+@pytest.mark.parametrize("schemes", [("http", "https"), ("https", "http")])
+@LOOPS
+def test_plaintext_and_tls_share_a_port(
+    loop: Any, schemes: tuple[str, str], tls: tuple[Tls, ssl.SSLContext]
+) -> None:
+    async def run() -> None:
+        port = ClientPort(FakeServer())  # type: ignore[arg-type]
+        with socket.create_server(("127.0.0.1", 0)) as probe:
+            number = probe.getsockname()[1]
+        (address,) = await port.start([f"{each}://127.0.0.1:{number}" for each in schemes], tls[0])
+        try:
+            for how in ({}, {"ssl": tls[1], "server_hostname": "here"}):
+                reader, writer = await asyncio.open_connection(*address, **how)
+                writer.write(get(b"a"))
+                assert (await read_response(reader)).status == 200
+                writer.close()
+        finally:
+            await port.stop(0.1)
 
     with asyncio.Runner(loop_factory=loop) as runner:
         runner.run(run())
@@ -615,6 +629,7 @@ def test_an_idle_grpc_connection_with_a_watch_needs_little_memory(
     async def run() -> int:
         member = LoneMember()
         (address,) = await member.client_port.start([f"{scheme}://127.0.0.1:0"], tls[0])
+        await member.client_port.http.clients.load_app()
         descriptors = []
         try:
             # The first call makes objects that all connections share.

@@ -1,263 +1,492 @@
-"""Streams in the answer to a request: messages in, chunks out."""
+"""Streams over real sockets: in the answer to a request, and over WebSockets."""
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 import json
+from collections.abc import AsyncIterator, Awaitable, Callable
+from functools import partial
+from types import SimpleNamespace
 from typing import Any
 
+import aiohttp
 import pytest
 
 from esker.node.api.errors import NoLeader
 from esker.node.api.messages import PutRequest
-from esker.node.api.status import (
-    CANCELED,
-    INVALID_ARGUMENT,
-    OK,
-    RESOURCE_EXHAUSTED,
-    UNAVAILABLE,
-    ErrorStatus,
-)
-from esker.node.server.http.connection import READ_AHEAD_BYTES_MAX
-from esker.node.server.streams import MESSAGES_PER_TURN
+from esker.node.api.status import CANCELED, OK, UNAVAILABLE
+from esker.node.member.client_port import ClientPort
 from esker.node.services.methods import Credentials
 from tests.unit.node.duplex_fixture import EchoMethod
-from tests.unit.node.raw_http import get, post, put
-from tests.unit.node.server.connection_fixture import Bench
+from tests.unit.node.fake_server import FakeServer
+from tests.unit.node.lone_member import LoneMember
+from tests.unit.node.raw_http import get, post
+from tests.unit.node.server.test_server import read_response
 
 PATH = "/v3/echo"
+WRITTEN_BYTES = 1 << 16
 
 
-class StreamBench(Bench):
-    def __init__(self) -> None:
-        super().__init__()
+class Streams:
+    """A server with an echo on one path. `close` ends the connections of the test."""
+
+    def __init__(self, port: ClientPort, address: tuple[str, int], server: FakeServer) -> None:
+        self.port = port
+        self.address = address
+        self.server = server
         self.echo = EchoMethod()
-        self.route = self.routes[PATH] = self.echo.route()
+        port.routes[PATH] = self.echo.route()
+        self.client = aiohttp.ClientSession(f"http://{address[0]}:{address[1]}")
+        self.writers: list[asyncio.StreamWriter] = []
 
-    def open(self, *messages: Any, raw: bytes = b"") -> None:
-        body = b"".join(json.dumps(message).encode() for message in messages) + raw
-        self.send(post(PATH, body, "Authorization: Bearer token"))
+    async def send(self, raw: bytes) -> asyncio.StreamReader:
+        reader, writer = await asyncio.open_connection(*self.address)
+        writer.write(raw)
+        self.writers.append(writer)
+        return reader
 
-    def chunks(self) -> list[bytes]:
-        """Of the one answer so far; the last is empty if it is complete."""
-        head, _, rest = self.transport.written.partition(b"\r\n\r\n")
-        assert b"Transfer-Encoding: chunked" in head
-        found = []
-        while rest:
-            size, _, rest = rest.partition(b"\r\n")
-            length = int(size, 16)
-            assert rest[length : length + 2] == b"\r\n"
-            found.append(rest[:length])
-            rest = rest[length + 2 :]
-        return found
+    async def opened(self, count: int = 1) -> Any:
+        """The newest session, once there are so many."""
+        await until(lambda: len(self.echo.sessions) >= count)
+        return self.echo.sessions[-1]
 
+    def sweep(self, seconds: float) -> None:
+        connections = self.port.http.clients.connections
+        connections.sweep(connections.now + seconds, memory_pressure=False)
 
-def line(message: Any) -> bytes:
-    return b'{"result":%b}\n' % json.dumps(message).encode()
-
-
-def test_messages_come_as_they_are_sent_one_chunk_each() -> None:
-    bench = StreamBench()
-    bench.open({"n": 1}, {"n": 2}, raw=b'\n {"n": 3} \n')
-    assert bench.echo.happened == [{"n": 1}, {"n": 2}, {"n": 3}, "end"]
-    assert bench.chunks() == [line({"n": n}) for n in (1, 2, 3)]
-    (session,) = bench.echo.sessions
-    assert session.credentials == Credentials("token")
-    before = bench.transport.writes
-    session.sink.send([{"n": n} for n in range(100)])
-    assert bench.transport.writes == before + 1
-    assert bench.chunks()[3:] == [line({"n": n}) for n in range(100)]
+    async def close(self) -> None:
+        for writer in self.writers:
+            writer.close()
+        await self.client.close()
+        await self.port.stop(0.1)
 
 
-def test_the_head_goes_out_with_the_first_message() -> None:
-    bench = StreamBench()
-    bench.open()
-    assert bench.transport.written == b""
-    assert bench.echo.happened == ["end"]
-    bench.echo.sessions[0].sink.send([{}])
-    head = bench.transport.written.partition(b"\r\n\r\n")[0].split(b"\r\n")
-    assert head[0] == b"HTTP/1.1 200 OK"
-    assert {
+async def until(condition: Callable[[], object]) -> None:
+    async with asyncio.timeout(5):
+        while not condition():  # noqa: ASYNC110 (many kinds of conditions)
+            await asyncio.sleep(0.001)
+
+
+async def soon(work: Awaitable[Any]) -> Any:
+    return await asyncio.wait_for(work, 5)
+
+
+@pytest.fixture
+async def streams() -> AsyncIterator[Streams]:
+    server = FakeServer()
+    port = ClientPort(server)  # type: ignore[arg-type]
+    (address,) = await port.start(["http://127.0.0.1:0"])
+    streams = Streams(port, address, server)
+    yield streams
+    await streams.close()
+
+
+def chunked(*pieces: bytes, version: str = "1.1") -> bytes:
+    body = b"".join(b"%x\r\n%b\r\n" % (len(piece), piece) for piece in pieces)
+    head = f"POST {PATH} HTTP/{version}\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n"
+    return head.encode() + body + b"0\r\n\r\n"
+
+
+ODD = [
+    chunked(b'{"n":1}{', b'"n":2}'),
+    post(PATH, b'{"n":1}{"n":2}', "Origin: http://browser"),
+    post(PATH, b'{"n":1}\n{"n":2}\n', "Expect: 100-continue"),
+]
+PLAIN = post(PATH, b'{"n":1}{"n":2}')
+
+
+@pytest.mark.parametrize("raw", [PLAIN, *ODD])
+async def test_either_way_a_stream_looks_the_same(streams: Streams, raw: bytes) -> None:
+    reader = await streams.send(raw)
+    head = await soon(reader.readuntil(b"\r\n\r\n"))
+    if b"100 Continue" in head:
+        head = await soon(reader.readuntil(b"\r\n\r\n"))
+    assert head.startswith(b"HTTP/1.1 200 OK\r\n")
+    for line in (
         b"Content-Type: application/json",
         b"Grpc-Metadata-Content-Type: application/grpc",
         b"Access-Control-Allow-Origin: *",
         b"Transfer-Encoding: chunked",
-    } <= set(head[1:])
-
-
-def test_however_the_request_is_cut() -> None:
-    raw = post(PATH, b'{"n":1}{"n":2}')
-    for cut in range(1, len(raw)):
-        bench = StreamBench()
-        bench.send(raw[:cut], raw[cut:])
-        assert bench.chunks() == [line({"n": 1}), line({"n": 2})], cut
-
-
-@pytest.mark.parametrize("raw", [b"[]", b"{", b'{"n":1', b"\xff", b'{"n":1,}', b"nonsense", b"1"])
-def test_a_first_message_that_cannot_be_read(raw: bytes) -> None:
-    bench = StreamBench()
-    bench.send(post(PATH, raw) + get(b"a"))
-    (status, body), (next_status, _) = bench.answers()
-    assert (status, body["code"], next_status) == (400, INVALID_ARGUMENT, 200)
-    assert body["error"] == body["message"]
-    assert bench.echo.happened == ["close"]
-    assert bench.echo.handled == {OK: 0, INVALID_ARGUMENT: 1}
-
-
-@pytest.mark.parametrize("raw", [b"[]", b"{", b"\xff", b'{"n":"\xff"}', b"junk"])
-def test_a_later_message_that_cannot_be_read_is_the_last_one_looked_at(raw: bytes) -> None:
-    bench = StreamBench()
-    bench.open({"n": 1}, raw=raw + b'{"n":2}')
-    assert bench.echo.happened == [{"n": 1}, "end"]
-    assert bench.chunks() == [line({"n": 1})]
-    assert bench.transport.closed == ""
-
-
-def test_a_session_may_end_the_stream() -> None:
-    bench = StreamBench()
-    bench.open({"n": 1}, {"n": "finish"}, {"n": 3})
-    assert bench.chunks() == [line({"n": 1}), b""]
-    assert bench.echo.happened == [{"n": 1}, {"finish": None}, "close"]
-    assert bench.echo.handled == {OK: 1}
-    bench.echo.sessions[0].sink.send([{}])
-    bench.echo.sessions[0].sink.finish()
-    assert bench.chunks()[2:] == []
-
-
-def test_after_a_stream_the_connection_goes_on() -> None:
-    bench = StreamBench()
-    bench.send(
-        post(PATH, b'{"n":"finish"}') + put(b"a") + post(PATH, b'{"n":"finish"}') + get(b"a")
-    )
-    assert [request.key for request in bench.server.asked] == [b"a", b"a"]
-    assert bench.transport.written.count(b"HTTP/1.1 200 OK") == 4
-    assert [session.happened[-1] for session in bench.echo.sessions] == ["close", "close"]
-
-
-def test_an_error_before_the_first_answer_is_an_http_error() -> None:
-    bench = StreamBench()
-    bench.echo.raises = NoLeader()
-    bench.open({"n": "raise"})
-    ((status, body),) = bench.answers()
-    told = ErrorStatus(UNAVAILABLE, "etcdserver: no leader")
-    assert (status, body) == (503, json.loads(told.chunk()))
-    assert bench.echo.happened[1:] == ["close"]
-
-
-def test_an_error_after_it_is_the_last_chunk() -> None:
-    bench = StreamBench()
-    bench.echo.raises = NoLeader()
-    bench.open({"n": 1}, {"n": "raise"}, {"n": 3})
-    told = ErrorStatus(UNAVAILABLE, "etcdserver: no leader")
-    assert bench.chunks() == [line({"n": 1}), told.chunk(), b""]
-    assert bench.echo.handled == {OK: 0, UNAVAILABLE: 1}
-
-
-def test_a_stream_refused_at_its_door() -> None:
-    bench = StreamBench()
-    bench.echo.refuses = NoLeader()
-    bench.open({"n": 1})
-    ((status, body),) = bench.answers()
-    assert (status, body["error"]["grpc_code"]) == (503, UNAVAILABLE)
-    bench.send(get(b"a"))
-    assert len(bench.answers()) == 2
-
-
-def test_a_message_too_large() -> None:
-    bench = StreamBench()
-    bench.route.decode = lambda body: PutRequest(b"a", body)
-    bench.open(raw=b'{"n":"%b"}' % (b"x" * (2 << 20)))
-    ((status, body),) = bench.answers()
-    assert (status, body["error"]["code"]) == (429, RESOURCE_EXHAUSTED)
-    assert bench.echo.happened == ["close"]
-
-
-def test_a_fault_in_reading_ends_the_stream_and_not_the_connection() -> None:
-    bench = StreamBench()
-    bench.route.decode = lambda body: 1 // 0
-    bench.open({"n": 1})
-    bench.send(get(b"a"))
-    assert [status for status, _ in bench.answers()] == [500, 200]
-    assert bench.echo.happened == ["close"]
-
-
-def test_a_lost_connection_closes_once() -> None:
-    bench = StreamBench()
-    bench.open({"n": 1})
-    bench.transport.abort()
-    (session,) = bench.echo.sessions
-    session.sink.send([{}])
-    bench.connection.connection_lost(None)
-    assert bench.echo.happened == [{"n": 1}, "end", "close"]
-    session.sink.send([{}])
+    ):
+        assert line in head
+    for n in (1, 2):
+        message = b'{"result":{"n": %d}}\n' % n
+        assert await soon(reader.readexactly(6 + len(message))) == b"14\r\n%b\r\n" % message
+    session = await streams.opened()
+    session.sink.send([1, 2])
+    expected = b'd\r\n{"result":1}\n\r\nd\r\n{"result":2}\n\r\n'
+    assert await soon(reader.readexactly(len(expected))) == expected
     session.sink.finish()
-    bench.loop.run()
-    assert bench.echo.happened[-2:] == ["end", "close"]
-    assert bench.echo.handled == {OK: 0, CANCELED: 1}
-    assert bench.site.connections.open == set()
+    assert await soon(reader.readexactly(5)) == b"0\r\n\r\n"
+    await until(lambda: session.happened == [{"n": 1}, {"n": 2}, "end", "close"])
+    assert streams.echo.handled == {OK: 1}
 
 
-def test_lost_between_its_end_and_its_close() -> None:
-    bench = StreamBench()
-    bench.connection.data_received(post(PATH, b'{"n":"finish"}'))
-    bench.connection.connection_lost(None)
-    bench.loop.run()
-    assert bench.echo.happened == [{"finish": None}, "close"]
-    assert bench.echo.handled == {OK: 1}
+async def test_old_http_has_no_chunks(streams: Streams) -> None:
+    reader = await streams.send(PLAIN.replace(b"HTTP/1.1", b"HTTP/1.0"))
+    session = await streams.opened()
+    await until(lambda: "end" in session.happened)
+    session.sink.finish()
+    answer = await soon(reader.read())
+    head, _, body = answer.partition(b"\r\n\r\n")
+    assert b"chunked" not in head
+    assert body == b'{"result":{"n": 1}}\n{"result":{"n": 2}}\n'
 
 
-def test_a_slow_reader_is_told_of_and_still_heard() -> None:
-    bench = StreamBench()
-    bench.open({"n": 1})
-    (session,) = bench.echo.sessions
-    bench.connection.pause_writing()
-    assert session.sink.full
-    assert bench.transport.reading
-    bench.connection.resume_writing()
-    bench.loop.run()
-    assert not session.sink.full
-    assert bench.echo.happened == [{"n": 1}, "end", "resume"]
+@pytest.mark.parametrize("piece", [b"[]", b'{"n":', b"\xff"])
+async def test_malformed_requests(streams: Streams, piece: bytes) -> None:
+    reader = await streams.send(chunked(piece))
+    head = await soon(reader.readuntil(b"\r\n\r\n"))
+    assert head.startswith(b"HTTP/1.1 400")
+    assert (await soon(reader.readuntil(b"}"))).count(b'"code":3') == 1
+    assert streams.echo.happened == ["close"]
 
 
-def test_a_long_list_of_requests_is_heard_in_parts_and_waits_for_room() -> None:
-    bench = StreamBench()
-    count = 2 * MESSAGES_PER_TURN + 10
-    bench.connection.data_received(post(PATH, b'{"n":1}' * count))
-    assert len(bench.echo.happened) == MESSAGES_PER_TURN
-    bench.connection.pause_writing()
-    bench.loop.run()
-    assert len(bench.echo.happened) == MESSAGES_PER_TURN
-    bench.connection.resume_writing()
-    bench.loop.run()
-    assert bench.echo.happened.count({"n": 1}) == count
-    assert bench.echo.happened.count("end") == 1
-    assert bench.echo.happened[-1] == "end"
+@pytest.mark.parametrize("garbage", [b"[]", b"{", b"\xff", b'{"n":"\xff"}', b"junk"])
+async def test_a_malformed_later_message_ends_the_input(streams: Streams, garbage: bytes) -> None:
+    await streams.send(post(PATH, b'{"n":1}%b{"n":2}' % garbage, "Authorization: Bearer token"))
+    session = await streams.opened()
+    await until(lambda: "end" in session.happened)
+    assert session.happened == [{"n": 1}, "end"]
+    assert session.credentials == Credentials("token")
 
 
-def test_idle_and_slow_streams_have_no_deadline() -> None:
-    bench = StreamBench()
-    bench.open({"n": 1})
-    bench.sweep(1e6)
-    bench.connection.pause_writing()
-    bench.sweep(2e6)
-    assert bench.transport.closed == ""
+async def test_the_connection_is_reused_after_a_stream(streams: Streams) -> None:
+    reader = await streams.send((post(PATH, b'{"n":1}{"n":"finish"}{"n":3}') + get(b"a")) * 2)
+    responses = [await soon(read_response(reader)) for _ in range(4)]
+    assert [response.status for response in responses] == [200] * 4
+    assert responses[0].body == responses[2].body == b'{"result":{"n": 1}}\n'
+    assert [session.happened[-1] for session in streams.echo.sessions] == ["close", "close"]
+    assert streams.echo.handled == {OK: 2}
 
 
-@pytest.mark.parametrize(("slow", "how"), [(False, "close"), (True, "abort")])
-def test_a_stop_ends_a_stream_without_its_last_chunk(slow: bool, how: str) -> None:
-    bench = StreamBench()
-    bench.open({"n": 1})
-    if slow:
-        bench.connection.pause_writing()
-    bench.connection.stop()
-    assert bench.transport.closed == how
-    assert bench.chunks() == [line({"n": 1})]
+@pytest.mark.parametrize(("fault", "status"), [("rejected", 503), ("too large", 429), ("bug", 500)])
+async def test_an_error_before_the_first_response_sets_the_status(
+    streams: Streams, fault: str, status: int
+) -> None:
+    route, body = streams.port.routes[PATH], b'{"n":1}'
+    if fault == "rejected":
+        streams.echo.refuses = NoLeader()
+    elif fault == "too large":
+        route.decode, body = partial(PutRequest, b"a"), b'{"n":"%b"}' % (b"x" * (2 << 20))
+    else:
+        route.decode = lambda _: 1 // 0
+    reader = await streams.send(post(PATH, body) + get(b"a"))
+    failed, served = [await soon(read_response(reader)) for _ in range(2)]
+    assert (failed.status, failed.json()["error"]["http_code"]) == (status, status)
+    assert served.status == 200
 
 
-def test_bytes_behind_an_endless_stream_are_bounded() -> None:
-    bench = StreamBench()
-    bench.open({"n": 1})
-    bench.send(get(b"a"))
-    assert bench.server.asked == []
-    assert bench.transport.closed == ""
-    bench.send(b"x" * READ_AHEAD_BYTES_MAX)
-    assert bench.transport.closed == "abort"
+async def test_requests_in_the_body_wait_for_a_slow_reader(streams: Streams) -> None:
+    count, message = 50_000, b'{"n":1}'
+    streams.port.routes[PATH].frame = lambda _: b"x" * 1000
+    reader = await streams.send(post(PATH, message * count))
+    session = await streams.opened()
+    (connection,) = streams.port.http.clients.connections.open
+    await until(lambda: connection.full)
+    assert session.sink.full and len(session.happened) < count
+    # Neither an idle watch nor a slow one has a deadline.
+    streams.sweep(1e6)
+    while "end" not in session.happened[-2:]:
+        assert await soon(reader.read(1 << 20))
+    assert session.happened.count({"n": 1}) == count
+
+
+async def test_a_pipeline_behind_a_watch_is_bounded(streams: Streams) -> None:
+    await streams.send(PLAIN + get(b"a") * 100)
+    session = await streams.opened()
+    streams.sweep(1)
+    await until(lambda: session.happened[-1] == "close")
+    assert streams.server.asked == []
+
+
+async def test_errors_of_a_session(streams: Streams) -> None:
+    streams.echo.raises = NoLeader()
+    reader = await streams.send(chunked(b'{"n":"raise"}'))
+    assert (await soon(reader.readuntil(b"\r\n\r\n"))).startswith(b"HTTP/1.1 503")
+    assert b'"grpc_code":14' in await soon(reader.readuntil(b"}}\n"))
+    reader = await streams.send(chunked(b'{"n":1}{"n":"raise"}'))
+    assert (await soon(reader.readuntil(b"\r\n\r\n"))).startswith(b"HTTP/1.1 200")
+    assert b'"grpc_code":14' in await soon(reader.readuntil(b"\r\n0\r\n\r\n"))
+    assert streams.echo.handled == {OK: 0, UNAVAILABLE: 2}
+
+
+@pytest.mark.parametrize("raw", [PLAIN, ODD[0]])
+async def test_a_client_that_leaves(streams: Streams, raw: bytes) -> None:
+    await streams.send(raw)
+    session = await streams.opened()
+    await until(lambda: "end" in session.happened)
+    streams.writers[0].close()
+    await until(lambda: session.happened[-1] == "close")
+    assert session.happened.count("close") == 1
+    assert streams.echo.handled == {OK: 0, CANCELED: 1}
+
+
+@pytest.mark.parametrize("raw", [PLAIN, ODD[0]])
+async def test_a_client_that_does_not_read(streams: Streams, raw: bytes) -> None:
+    """It costs what its socket holds and what was sent at once, and is told when it reads on."""
+    reader = await streams.send(raw)
+    session = await streams.opened()
+    sent, message = 0, "x" * WRITTEN_BYTES
+    async with asyncio.timeout(10):
+        while not session.sink.full or sent < 5 << 20:
+            if session.sink.full and streams.writers[0].transport.is_reading():
+                streams.writers[0].transport.pause_reading()
+            session.sink.send([message])
+            sent += len(message)
+            await asyncio.sleep(0)
+    await until(lambda: session.sink.full)
+    streams.writers[0].transport.resume_reading()
+    body = 0
+    async with asyncio.timeout(10):
+        while body < sent:
+            body += (await reader.read(1 << 20)).count(b"x")
+    await until(lambda: not session.sink.full)
+    assert session.happened[-1] == "resume"
+
+
+@pytest.mark.parametrize("raw", [PLAIN, ODD[0]])
+async def test_stopping_ends_streams_without_their_last_chunk(streams: Streams, raw: bytes) -> None:
+    reader = await streams.send(raw)
+    session = await streams.opened()
+    await soon(reader.readuntil(b'{"result":{"n": 2}}\n\r\n'))
+    await soon(streams.port.stop(3600.0))
+    assert await soon(reader.read()) == b""
+    assert session.happened[-1] == "close"
+
+
+@pytest.mark.parametrize("raw", [PLAIN, ODD[0]])
+async def test_stopping_waits_for_no_reader(streams: Streams, raw: bytes) -> None:
+    await streams.send(raw)
+    streams.writers[0].transport.pause_reading()
+    session = await streams.opened()
+    while not session.sink.full:
+        session.sink.send(["x" * WRITTEN_BYTES])
+        await asyncio.sleep(0)
+    await soon(streams.port.stop(3600.0))
+    assert session.happened[-1] == "close"
+
+
+async def test_a_websocket_is_a_conversation(streams: Streams) -> None:
+    async with streams.client.ws_connect(PATH) as socket:
+        for n in range(3):
+            await socket.send_str(json.dumps({"n": n}))
+            assert await soon(socket.receive_str()) == f'{{"result":{{"n": {n}}}}}'
+        await socket.send_bytes(b'{"n":3}{"n":4}')
+        assert [await soon(socket.receive_json()) for _ in range(2)] == [
+            {"result": {"n": 3}},
+            {"result": {"n": 4}},
+        ]
+        session = await streams.opened()
+        assert session.credentials == Credentials()
+    await until(lambda: session.happened[-1] == "close")
+    assert "end" not in session.happened
+    assert streams.echo.handled == {OK: 0, CANCELED: 1}
+    assert streams.port.counters.sent_bytes == 5 * len('{"result":{"n": 0}}\n')
+
+
+async def test_the_end_of_a_websocket(streams: Streams) -> None:
+    streams.echo.raises = NoLeader()
+    async with streams.client.ws_connect(PATH) as socket:
+        await socket.send_str('{"n":"raise"}')
+        assert (await soon(socket.receive_json()))["error"]["grpc_code"] == UNAVAILABLE
+        assert (await soon(socket.receive())).type == aiohttp.WSMsgType.CLOSE
+    async with streams.client.ws_connect(PATH) as socket:
+        await socket.send_str('{"n":"finish"}')
+        assert (await soon(socket.receive())).type == aiohttp.WSMsgType.CLOSE
+    assert streams.echo.handled == {OK: 1, UNAVAILABLE: 1}
+
+
+async def test_malformed_frames(streams: Streams) -> None:
+    async with streams.client.ws_connect(PATH) as socket:
+        await socket.send_str("nonsense")
+        assert (await soon(socket.receive_json()))["code"] == 3
+        assert (await soon(socket.receive())).type == aiohttp.WSMsgType.CLOSE
+    async with streams.client.ws_connect(PATH) as socket:
+        await socket.send_str('{"n":1}')
+        await soon(socket.receive_json())
+        await socket.send_str("nonsense")
+        await socket.send_str('{"n":2}')
+        session = await streams.opened(2)
+        session.sink.send([{"late": 1}])
+        assert await soon(socket.receive_json()) == {"result": {"late": 1}}
+        assert session.happened == [{"n": 1}]
+
+
+@pytest.mark.parametrize(
+    ("headers", "protocols", "token", "answered"),
+    [
+        ({"Authorization": "Bearer one"}, (), "one", None),
+        ({}, ("Bearer", "two"), "two", "Bearer"),
+        ({"Authorization": "three"}, ("Bearer", "two"), "three", "Bearer"),
+        ({}, ("other", "two"), "", None),
+        ({}, ("Bearer",), "", "Bearer"),
+    ],
+)
+async def test_the_token_of_a_websocket(
+    streams: Streams,
+    headers: dict[str, str],
+    protocols: tuple[str, ...],
+    token: str,
+    answered: str | None,
+) -> None:
+    async with streams.client.ws_connect(PATH, headers=headers, protocols=protocols) as socket:
+        session = await streams.opened()
+        assert session.credentials.token == token
+        assert socket.protocol == answered
+
+
+async def test_a_frame_beyond_the_limit(streams: Streams) -> None:
+    async with streams.client.ws_connect(PATH) as socket:
+        session = await streams.opened()
+        with contextlib.suppress(ConnectionError):
+            await socket.send_str(" " * (streams.port.http.clients.body_bytes_max + 1))
+    await until(lambda: session.happened == ["close"])
+
+
+async def test_stopping_ends_websockets(streams: Streams) -> None:
+    async with streams.client.ws_connect(PATH) as socket:
+        session = await streams.opened()
+        await soon(streams.port.stop(3600.0))
+        ended = await soon(socket.receive())
+        assert (ended.type, ended.data) == (aiohttp.WSMsgType.CLOSE, 1001)
+    assert session.happened == ["close"]
+
+
+async def test_server_streams_take_a_websocket(streams: Streams) -> None:
+    async def blocks(_request: Any, _caller: Any) -> AsyncIterator[Any]:
+        for number in range(3):
+            yield SimpleNamespace(number=number)
+
+    snapshot = streams.port.routes["/v3/maintenance/snapshot"]
+    snapshot.method.handler = blocks
+    snapshot.frame = lambda message: b'{"result":%d}\n' % message.number
+    async with streams.client.ws_connect("/v3/maintenance/snapshot") as socket:
+        await socket.send_str("{}")
+        heard = [await soon(socket.receive_json()) for _ in range(3)]
+        assert heard == [{"result": 0}, {"result": 1}, {"result": 2}]
+        assert (await soon(socket.receive())).type == aiohttp.WSMsgType.CLOSE
+    async with streams.client.ws_connect("/v3/maintenance/snapshot") as socket:
+        await socket.send_str("[]")
+        assert (await soon(socket.receive_json()))["code"] == 3
+    assert snapshot.method.handled == {OK: 1, 3: 1}
+
+
+async def test_a_client_that_leaves_a_silent_server_stream(streams: Streams) -> None:
+    begun, ended = asyncio.Event(), asyncio.Event()
+
+    async def silence(_request: Any, _caller: Any) -> AsyncIterator[Any]:
+        begun.set()
+        try:
+            await asyncio.Event().wait()
+            yield
+        finally:
+            ended.set()
+
+    snapshot = streams.port.routes["/v3/maintenance/snapshot"]
+    snapshot.method.handler = silence
+    async with streams.client.ws_connect("/v3/maintenance/snapshot") as socket:
+        await socket.send_str("{}")
+        await soon(begun.wait())
+    await soon(ended.wait())
+    await until(lambda: snapshot.method.handled == {OK: 0, CANCELED: 1})
+
+
+@pytest.mark.parametrize(
+    ("path", "status"), [("/v3/kv/range", 501), ("/v3/nothing", 404), (PATH, 101)]
+)
+async def test_only_streams_take_websockets(streams: Streams, path: str, status: int) -> None:
+    raw = (
+        f"GET {path} HTTP/1.1\r\nHost: x\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
+        "Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n"
+    )
+    reader = await streams.send(raw.encode())
+    assert (await soon(reader.readline())).startswith(b"HTTP/1.1 %d" % status)
+
+
+@pytest.mark.parametrize("missing", ["Connection: Upgrade", "Sec-WebSocket-Version: 13"])
+async def test_half_a_handshake(streams: Streams, missing: str) -> None:
+    lines = ["Upgrade: websocket", "Connection: Upgrade", "Sec-WebSocket-Version: 13"]
+    lines.remove(missing)
+    raw = f"GET {PATH} HTTP/1.1\r\nHost: x\r\n" + "\r\n".join(lines) + "\r\n\r\n"
+    reader = await streams.send(raw.encode())
+    assert (await soon(reader.readline())).startswith(b"HTTP/1.1 400")
+    assert streams.echo.sessions == []
+
+
+UPGRADE = (
+    f"GET {PATH} HTTP/1.1\r\nHost: x\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
+    "Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n"
+).encode()
+
+
+async def test_a_websocket_that_breaks_the_protocol(
+    streams: Streams, caplog: pytest.LogCaptureFixture
+) -> None:
+    reader = await streams.send(UPGRADE + b"\xff\xff\xff\xff")
+    assert b"101 Switching" in await soon(reader.readuntil(b"\r\n\r\n"))
+    assert await soon(reader.readexactly(4)) == b"\x88\x02\x03\xea"
+    streams.writers[0].write(b"\x88\x80\0\0\0\0")
+    assert await soon(reader.read()) == b""
+    assert "Traceback" not in caplog.text
+    assert streams.echo.happened == ["close"]
+
+
+async def test_a_ping_is_answered(streams: Streams) -> None:
+    reader = await streams.send(UPGRADE + b"\x89\x82\0\0\0\0hi")
+    await soon(reader.readuntil(b"\r\n\r\n"))
+    assert await soon(reader.readexactly(4)) == b"\x8a\x02hi"
+
+
+@pytest.mark.parametrize("frame", [b"\x81\x80\0\0\0\0", b"\x8a\x80\0\0\0\0"], ids=["text", "pong"])
+async def test_a_flood_of_frames_yields_to_the_event_loop(
+    frame: bytes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Empty frames cost the client almost nothing, so they must go through the scheduler."""
+    monkeypatch.setattr("esker.node.runtime.scheduler.TURN_SECONDS", 0.0)
+    member = LoneMember()
+    await member.start()
+    reader, writer = await asyncio.open_connection(*member.address)
+    writer.write(UPGRADE.replace(b"echo", b"lease/keepalive"))
+    await soon(reader.readuntil(b"\r\n\r\n"))
+    writer.write(frame * 1000 + b"\x81\x82\0\0\0\0{}")
+    iterations = 0
+    while not member.client_port.counters.received_bytes:
+        iterations += 1
+        await asyncio.sleep(0)
+    assert iterations > 100
+    writer.close()
+    await member.stop()
+
+
+async def test_a_client_that_reads_no_answers_is_not_read(streams: Streams) -> None:
+    """Each message comes in a frame of its own. The answers must not pile up."""
+    question = json.dumps({"text": "x" * 60_000}).encode()
+    frame = b"\x81\xfe" + len(question).to_bytes(2, "big") + bytes(4) + question
+    reader = await streams.send(UPGRADE)
+    session = await streams.opened()
+    writer = streams.writers[0]
+    writer.transport.pause_reading()
+    async with asyncio.timeout(10):
+        while not session.sink.full:
+            writer.write(frame)
+            await asyncio.sleep(0.001)
+    received = len(session.happened)
+    for _ in range(200):
+        writer.write(frame)
+        await asyncio.sleep(0)
+    await asyncio.sleep(0.05)
+    assert len(session.happened) <= received + 1
+    writer.transport.resume_reading()
+    async with asyncio.timeout(10):
+        while len(session.happened) <= received + 100:
+            await reader.read(1 << 20)
+
+
+async def test_a_silent_websocket_has_no_deadline(streams: Streams) -> None:
+    async with streams.client.ws_connect(PATH) as socket:
+        await streams.opened()
+        streams.sweep(1e6)
+        await socket.send_str("{}")
+        assert await soon(socket.receive_json()) == {"result": {}}

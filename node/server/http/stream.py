@@ -1,0 +1,95 @@
+"""Connects a streaming RPC, which sends from callbacks, to the aiohttp handler that writes."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+
+from esker.node.api.status import ErrorStatus
+from esker.node.server.calls import Calls
+from esker.node.server.http.connection import HttpConnection
+from esker.node.server.routes import Route
+from esker.node.server.streams import Stream
+
+OUTBOX_BYTES_MAX = 1 << 18
+"""The session is paused when this much is waiting for the handler."""
+
+
+class JsonStream(Stream):
+    """A stream whose responses wait in an outbox until the handler takes them.
+
+    The session is paused while the outbox or the transport's write buffer is full.
+
+    - `complete`: the session has ended the stream, with or without an error.
+    - `rejection`: the error, if it came before any response.
+    """
+
+    __slots__ = ("_changed", "_connection", "_outbox", "_ready", "_sent", "complete", "rejection")
+
+    def __init__(self, calls: Calls, route: Route, connection: HttpConnection) -> None:
+        super().__init__(calls, route, connection)
+        self._connection = connection
+        self._outbox: deque[bytes] = deque()
+        self._changed = asyncio.Event()
+        self._ready = asyncio.Event()
+        self._sent = self.complete = False
+        self.rejection: ErrorStatus | None = None
+
+    # -- called by the handler
+
+    async def next_message(self) -> bytes | None:
+        """Wait for the next encoded response. Return None when the stream has ended."""
+        while not self._outbox:
+            if self.complete or self._closed:
+                return None
+            self._changed.clear()
+            if self.full and not self._connection.full:
+                super().resume()
+            else:
+                await self._changed.wait()
+        message = self._outbox.popleft()
+        self._connection.unsent_bytes -= len(message)
+        return message
+
+    async def wait_until_ready(self) -> None:
+        """Wait until the session has consumed everything passed to `begin` or `feed`."""
+        await self._ready.wait()
+        self._ready.clear()
+
+    # -- called by the connection
+
+    def resume(self) -> None:
+        self._changed.set()
+
+    def abandon(self) -> None:
+        super().abandon()
+        if not self.complete:
+            self._outbox.clear()
+            self._connection.unsent_bytes = 0
+        self._changed.set()
+
+    # -- called by `Stream`
+
+    def _write(self, lines: list[bytes]) -> None:
+        self._sent = True
+        self._outbox += lines
+        self._connection.unsent_bytes += sum(map(len, lines))
+        if self._connection.unsent_bytes > OUTBOX_BYTES_MAX:
+            self.pause()
+        self._changed.set()
+
+    def _write_end(self) -> None:
+        self.complete = True
+        self._changed.set()
+
+    def _write_error(self, refusal: ErrorStatus, message: bytes) -> None:
+        if not self._sent:
+            self.rejection = refusal
+        self._write([message])
+        self._write_end()
+
+    def _read_all(self) -> None:
+        self._ready.set()
+
+    def _over(self) -> None:
+        """The handler releases the connection once it has drained the outbox."""

@@ -1,0 +1,70 @@
+"""Tells gRPC from HTTP/1.1 by the first bytes of a connection, so that both can share a port."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+
+from esker.node.server.connections import IDLE_SECONDS, READ_TIMEOUT_SECONDS, ClientConnection
+from esker.node.server.http.connection import HttpConnection
+from esker.node.server.site import Site
+
+_HTTP2_PREFACE = b"PRI * HTTP/2.0\r\n\r\n"
+_TLS_HANDSHAKE = b"\x16"
+
+
+class Sniffer(ClientConnection):
+    """The first protocol of every client connection.
+
+    `user_of(transport)` returns the user named by the client certificate, or "".
+    """
+
+    __slots__ = ("_data", "_site", "_user_of")
+
+    def __init__(
+        self, site: Site, user_of: Callable[[asyncio.BaseTransport], str] = lambda _: ""
+    ) -> None:
+        super().__init__(site.connections)
+        self._site = site
+        self._user_of = user_of
+        self._data = b""
+
+    def data_received(self, data: bytes) -> None:
+        site, transport = self._site, self.transport
+        assert transport is not None
+        if not self._data:
+            self.since = self.connections.now
+        self._data += data
+        if site.grpc is not None and self._data.startswith(_HTTP2_PREFACE):
+            from esker.node.server.grpc.connection import GrpcConnection
+
+            self._switch_to(GrpcConnection(site, site.grpc, self._user_of(transport)))
+        elif self._data.startswith(_TLS_HANDSHAKE):
+            site.warn_about_tls(transport)
+            self.close()
+        elif _HTTP2_PREFACE.startswith(self._data):
+            return  # Too few bytes to tell.
+        elif (app := site.load_app()).done():
+            self._switch_to_http()
+        else:
+            self._set_reading(False)
+            app.add_done_callback(lambda _: self._switch_to_http())
+
+    def _switch_to_http(self) -> None:
+        site, transport = self._site, self.transport
+        if transport is None or transport.is_closing():
+            return
+        if site.new_http_protocol is None:  # The member is stopping.
+            self.close()
+            return
+        self._set_reading(True)
+        protocol, user = site.new_http_protocol(), self._user_of(transport)
+        self._switch_to(HttpConnection(site.connections, site.calls.scheduler, protocol, user))
+
+    def _switch_to(self, successor: ClientConnection) -> None:
+        data, self._data = self._data, b""
+        self.hand_over(successor)
+        successor.data_received(data)
+
+    def _deadline(self) -> float:
+        return READ_TIMEOUT_SECONDS if self._data else IDLE_SECONDS

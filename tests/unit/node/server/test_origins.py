@@ -1,0 +1,77 @@
+"""Which web pages may call a member: `--cors`, and the defence against DNS rebinding."""
+
+from __future__ import annotations
+
+import aiohttp
+import pytest
+
+from esker.node.config.settings import NodeConfig
+from esker.node.member.client_port import ClientPort
+from esker.node.server.http.origins import OriginPolicy
+from tests.unit.node.fake_server import FakeConfig, FakeServer
+
+GOOD, EVIL = "https://good.example", "https://evil.example"
+REBOUND = {"Origin": "http://evil.example:2379", "Host": "evil.example:2379"}
+
+
+@pytest.mark.parametrize(
+    ("cors", "headers", "allowed", "allow_origin"),
+    [
+        (NodeConfig().cors, {}, True, None),
+        (NodeConfig().cors, {"Origin": EVIL}, False, None),
+        ((), {"Origin": "null"}, False, None),
+        ((), {"Origin": "http://localhost:1", "Host": "localhost:1"}, True, None),
+        ((), {"Origin": "http://[::1]:1", "Host": "[::1]:1"}, True, None),
+        ((), {"Origin": "http://localhost:2", "Host": "localhost:1"}, False, None),
+        ((), {"Origin": "https://localhost:1", "Host": "localhost:1"}, False, None),
+        ((), REBOUND, False, None),
+        ((), {"Origin": "http://localhost.example", "Host": "localhost.example"}, False, None),
+        ((), {"Host": "evil.example"}, True, None),
+        ((GOOD,), {}, True, None),
+        ((GOOD,), {"Origin": GOOD}, True, GOOD),
+        ((GOOD,), {"Origin": GOOD, "Host": "good.example"}, True, GOOD),  # A local reverse proxy.
+        ((GOOD,), {"Origin": "http://localhost:1", "Host": "localhost:1"}, True, None),
+        ((GOOD,), {"Origin": EVIL}, False, None),
+        ((GOOD,), REBOUND, False, None),
+        (("*",), {"Origin": EVIL}, True, "*"),
+        (("*",), REBOUND, True, "*"),
+    ],
+)
+async def test_posts_and_websockets(
+    cors: tuple[str, ...], headers: dict[str, str], allowed: bool, allow_origin: str | None
+) -> None:
+    server = FakeServer(FakeConfig(cors=cors))
+    port = ClientPort(server)  # type: ignore[arg-type]
+    (address,) = await port.start(["http://127.0.0.1:0"])
+    async with aiohttp.ClientSession("http://{}:{}".format(*address), headers=headers) as http:
+        # A text/plain body needs no preflight, so any page can send it with mode "no-cors".
+        async with http.post("/v3/kv/put", data='{"key":"YQ=="}') as response:
+            assert response.status == (200 if allowed else 403)
+            assert response.headers.get("Access-Control-Allow-Origin") == allow_origin
+        assert len(server.asked) == allowed
+        try:
+            await (await http.ws_connect("/v3/lease/keepalive")).close()
+            status = 101
+        except aiohttp.WSServerHandshakeError as error:
+            status = error.status
+        assert status == (101 if allowed else 403)
+    await port.stop(0.1)
+
+
+async def test_a_member_on_the_network_accepts_any_name_for_itself() -> None:
+    port = ClientPort(FakeServer(FakeConfig(cors=())))  # type: ignore[arg-type]
+    (address, _) = await port.start(["http://127.0.0.1:0", "http://0.0.0.0:0"])
+    async with aiohttp.ClientSession("http://{}:{}".format(*address)) as http:
+        for origin, status in (("http://db.example", 200), (EVIL, 403)):
+            headers = {"Origin": origin, "Host": "db.example"}
+            async with http.post("/v3/kv/range", json={"key": "YQ=="}, headers=headers) as response:
+                assert response.status == status
+    await port.stop(0.1)
+
+
+def test_the_host_whitelist() -> None:
+    policy = OriginPolicy((), ("db.example",))
+    assert policy.rejection("http://db.example", "db.example", tls=False) is None
+    assert policy.rejection(None, "other", tls=False) == (421, "host is not whitelisted")
+    # As in etcd: with TLS, the server certificate already defeats DNS rebinding.
+    assert policy.rejection(None, "other", tls=True) is None
