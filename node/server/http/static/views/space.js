@@ -277,20 +277,20 @@ const askRecover = () =>
 
 // The part of the tree for a prefix, or the deepest part above it.
 function find(node, prefix) {
-  const next = node.member.parts.find((part) => prefix.startsWith(part.prefix));
+  const next = node.parts.find((part) => prefix.startsWith(part.prefix));
   return next && node.prefix !== prefix ? find(next, prefix) : node;
 }
 
 // Without a prefix, begin where the keys divide, and not at a "/" that nearly all of them share.
 function begin(node) {
-  const [first] = node.member.parts;
+  const [first] = node.parts;
   return first?.parts.length && first.size > 0.9 * node.size ? begin(first) : node;
 }
 
 // The parts of a node as tiles. Keys that are in no part have a tile, too.
 function partsOf(node) {
-  const sum = (name) => node.member.parts.reduce((total, part) => total + part[name], 0);
-  const parts = node.member.parts.map((part) => ({ ...part, name: part.prefix.slice(node.prefix.length) }));
+  const sum = (name) => node.parts.reduce((total, part) => total + part[name], 0);
+  const parts = node.parts.map((part) => ({ ...part, name: part.prefix.slice(node.prefix.length) }));
   const rest = { name: parts.length ? "other keys" : "these keys", size: node.size - sum("size"), keys: node.keys - sum("keys"), parts: [] };
   if (rest.size > node.size / 200) parts.push(rest);
   return parts.sort((one, other) => other.size - one.size);
