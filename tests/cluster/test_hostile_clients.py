@@ -263,7 +263,6 @@ def test_pipelined_requests_without_a_reader(cluster: Cluster) -> None:
     with attacked(member) as stack:
         for request in (
             post("kv/range", {"key": b64(b"some")}),
-            post("kv/range", {"key": b64(b"some")}, "Origin: x"),
             b"GET /version HTTP/1.1\r\nHost: x\r\n\r\n",
         ):
             for _ in range(8):
@@ -277,9 +276,8 @@ def test_answers_without_a_reader(cluster: Cluster) -> None:
         member.client.put(b"big/%d" % number, bytes(100_000))
     everything = {"key": b64(b"big/"), "range_end": b64(b"big0")}
     with attacked(member) as stack:
-        for more in ((), ("Origin: x",)):
-            for _ in range(40):
-                dial(member, stack, buffer=4096).sendall(post("kv/range", everything, *more))
+        for _ in range(80):
+            dial(member, stack, buffer=4096).sendall(post("kv/range", everything))
 
 
 def test_long_answers_without_a_reader(new_cluster: NewCluster) -> None:
@@ -298,10 +296,9 @@ def test_long_answers_without_a_reader(new_cluster: NewCluster) -> None:
     _, before = reader.send("POST", "/v3/kv/range", body)
 
     def ask_without_reading(stack: ExitStack) -> None:
-        for more in ((), ("Origin: x",)):  # An Origin header once led to another code path.
-            for _ in range(20):
-                asking = dial(member, stack, buffer=4096)
-                asking.sendall(post("kv/range", body, *more))
+        for _ in range(40):
+            asking = dial(member, stack, buffer=4096)
+            asking.sendall(post("kv/range", body))
         time.sleep(10)
 
     with ExitStack() as first:

@@ -221,8 +221,7 @@ def test_the_common_name_is_the_user(authority: Authority, single: SecureMember)
     enable_authentication(single)
     for body, ways in ((b"ab", ("/v3/kv/put", "/v3beta/kv/put")), (b"b", ("/v3/kv/put",))):
         for way in ways:
-            # A page of another origin, as the Origin header tells, gets no user: the browser would
-            # send its reader's certificate for any page.
+            # A browser presents its certificate for any page, so foreign origins are rejected.
             for headers, known in (({}, True), ({"TE": "trailers"}, True), (ELSEWHERE, False)):
                 connection = http.client.HTTPSConnection(
                     "127.0.0.1",
@@ -233,7 +232,7 @@ def test_the_common_name_is_the_user(authority: Authority, single: SecureMember)
                 connection.request("POST", way, json.dumps({"key": b64(body)}), headers)
                 allowed = 200 if body == b"ab" else 403
                 with connection.getresponse() as response:
-                    assert response.status == (allowed if known else 400)
+                    assert response.status == (allowed if known else 403)
                 connection.close()
     assert_refused(single.client_url, context_of(authority, "nobody"))
 

@@ -306,11 +306,11 @@ class Stage:
 
 
 def request(path: str, body: bytes, way: str) -> bytes:
-    head = f"POST {path} HTTP/1.1\r\nHost: x\r\n"
+    head = f"POST {path} HTTP/1.1\r\nHost: localhost\r\n"
     if way == "chunked":
         framed = b"%x\r\n%b\r\n" % (len(body), body) if body else b""
         return f"{head}Transfer-Encoding: chunked\r\n\r\n".encode() + framed + b"0\r\n\r\n"
-    more = "Origin: x\r\n" if way == "browser" else ""
+    more = "Origin: http://localhost\r\n" if way == "browser" else ""
     return f"{head}{more}Content-Length: {len(body)}\r\n\r\n".encode() + body
 
 

@@ -140,8 +140,11 @@ class JsonApi:
             max_msg_size=self._site.body_bytes_max,
             timeout=LINGER_SECONDS,
         )
-        key = request.headers.get("Sec-WebSocket-Key", "")
-        if not (key.isascii() and socket.can_prepare(request)):
+        try:
+            valid = socket.can_prepare(request).ok
+        except ValueError:  # aiohttp raises this for non-ASCII bytes in a handshake header.
+            valid = False
+        if not valid:
             return _closing(web.Response(status=400, text="invalid WebSocket handshake\n"))
         await socket.prepare(request)
         connection.websocket = True

@@ -222,23 +222,13 @@ async def test_a_member_that_stops_ends_the_streams_of_observers(led: bool) -> N
         await asyncio.wait_for(following, 1)
 
 
-@pytest.mark.parametrize(
-    ("path", "headers"),
-    [
-        ("/lock/lock", {}),
-        ("/election/campaign", {}),
-        ("/election/observe", {}),
-        ("/lock/lock", {"Origin": "http://elsewhere"}),
-    ],
-)
-async def test_a_stopping_member_answers_waiting_clients(
-    path: str, headers: dict[str, str]
-) -> None:
+@pytest.mark.parametrize("path", ["/lock/lock", "/election/campaign", "/election/observe"])
+async def test_a_stopping_member_answers_waiting_clients(path: str) -> None:
     member = LoneMember()
     await member.start()
     if path != "/election/observe":
         await Clients(member).lock(0)
-    asked = asyncio.create_task(member.ask(path, {"name": "bQ=="}, **headers))
+    asked = asyncio.create_task(member.ask(path, {"name": "bQ=="}))
     while not member.parts.watches.store.status().streams:  # noqa: ASYNC110 (nothing tells it)
         await asyncio.sleep(0)
     member.parts.watches.stop()

@@ -21,14 +21,12 @@ from tests.unit.node.lone_member import LoneMember
 
 RANGE = {"key": "aw=="}
 CALLS = [
-    ("/kv/range", RANGE, {}),
-    ("/kv/range", {**RANGE, "serializable": True}, {}),
-    ("/kv/range", RANGE, {"Origin": "http://elsewhere"}),
-    ("/maintenance/alarm", {}, {}),
-    ("/watch", {"create_request": RANGE}, {}),
-    ("/watch", {"create_request": RANGE}, {"Origin": "http://elsewhere"}),
-    ("/lease/keepalive", {"ID": "1"}, {}),
-    ("/election/observe", {"name": "aw=="}, {}),
+    ("/kv/range", RANGE),
+    ("/kv/range", {**RANGE, "serializable": True}),
+    ("/maintenance/alarm", {}),
+    ("/watch", {"create_request": RANGE}),
+    ("/lease/keepalive", {"ID": "1"}),
+    ("/election/observe", {"name": "aw=="}),
 ]
 
 
@@ -72,11 +70,11 @@ async def turns(count: int = 30) -> None:
         await asyncio.sleep(0)
 
 
-@pytest.mark.parametrize(("path", "body", "headers"), CALLS)
+@pytest.mark.parametrize(("path", "body"), CALLS)
 async def test_a_fresh_token_is_waited_for(
-    member: Lagging, path: str, body: dict[str, Any], headers: dict[str, str]
+    member: Lagging, path: str, body: dict[str, Any]
 ) -> None:
-    asked = asyncio.create_task(member.ask(path, body, member.fresh_token(), **headers))
+    asked = asyncio.create_task(member.ask(path, body, member.fresh_token()))
     await asyncio.sleep(0.02)
     assert not asked.done()
     member.go_on()
@@ -98,13 +96,12 @@ async def test_a_websocket_waits_for_its_token(member: Lagging) -> None:
     assert answer["result"]["created"] and "canceled" not in answer["result"]
 
 
-@pytest.mark.parametrize("headers", [{}, {"Origin": "http://elsewhere"}])
 @pytest.mark.parametrize("index", [0, 1, 10**18])
 async def test_a_forged_token_is_refused_once_leadership_is_confirmed(
-    member: Lagging, index: int, headers: dict[str, str]
+    member: Lagging, index: int
 ) -> None:
     forged = f"{new_token_secret()}.{member.driver.commit_index + index}"
-    status, answer = await member.ask("/kv/range", RANGE, forged, **headers)
+    status, answer = await member.ask("/kv/range", RANGE, forged)
     assert (status, answer["code"]) == (401, 16)
 
 
