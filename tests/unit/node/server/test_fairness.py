@@ -166,7 +166,7 @@ async def test_a_read_that_fails_after_its_wait_stops_the_member(
     def fail(*_arguments: object) -> None:
         raise error
 
-    monkeypatch.setattr(type(member.parts.replica.store), "get", fail)
+    monkeypatch.setattr("esker.node.kv.reader.read_key", fail)
     wire = Wire(member)
     wire.send(*(call(each, RANGE_PATH, m.RangeRequest(b"a")) for each in (1, 3, 5)))
     assert ended(await wire.read()) == 3
