@@ -28,8 +28,8 @@ def heartbeat_with_equal_values(story: Story) -> None:
 
 
 def two_programs_that_overwrite_each_other(story: Story) -> None:
-    for turn in range(500):
-        story.put("/config/endpoint", "10.0.0.1:80" if turn % 2 else "10.0.0.2:80")
+    for iteration in range(500):
+        story.put("/config/endpoint", "10.0.0.1:80" if iteration % 2 else "10.0.0.2:80")
 
 
 def registry_in_another_order(story: Story) -> None:
@@ -138,9 +138,9 @@ def static_configuration(story: Story) -> None:
 
 
 def regularly_compacted(story: Story) -> None:
-    for turn in range(20):
+    for iteration in range(20):
         for number in range(300):
-            story.put(f"/objects/{number}", f"{turn} {number}" * 20)
+            story.put(f"/objects/{number}", f"{iteration} {number}" * 20)
         story.compact()
     for number in range(60):
         story.put(f"/objects/{number}", f"new {number}" * 20)

@@ -60,9 +60,9 @@ def test_the_number_of_keys_in_memory_is_limited() -> None:
 
 def test_a_sample_stays_with_its_key_when_other_keys_are_dropped() -> None:
     story = Story()
-    for turn in range(4):
+    for iteration in range(4):
         for number in range(20):
-            story.put(f"key/{number}", f"{number} turn{turn}")
+            story.put(f"key/{number}", f"{number} turn{iteration}")
     story.put("one key too many", "")
     for number in range(20):
         story.put(f"key/{number}", f"turn3 {number}")

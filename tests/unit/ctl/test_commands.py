@@ -282,7 +282,7 @@ def test_ranges_of_granted_permissions(
     assert cluster.asked == [("auth/role/grant", {"name": "r", "perm": permission})]
 
 
-REFUSED = [
+REJECTED = [
     ("lease grant", 128, "lease grant command needs TTL argument"),
     ("lease grant x", 128, 'bad TTL (strconv.ParseInt: parsing "x": invalid syntax)'),
     (
@@ -338,7 +338,7 @@ REFUSED = [
 ]
 
 
-@pytest.mark.parametrize(("line", "code", "message"), REFUSED, ids=lambda part: str(part)[:40])
+@pytest.mark.parametrize(("line", "code", "message"), REJECTED, ids=lambda part: str(part)[:40])
 def test_rejected_arguments(
     *,
     line: str,

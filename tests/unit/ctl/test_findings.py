@@ -79,7 +79,7 @@ def test_a_member_that_serves_only_its_status_is_not_down() -> None:
 
 
 def test_losing_quorum_is_critical() -> None:
-    down = HEALTHY._replace(error="no answer")
+    down = HEALTHY._replace(error="timed out")
     found = examine([HEALTHY], [HEALTHY, down, down], 1.0)
     assert [each.severity for each in found] == [Severity.CRITICAL, Severity.CRITICAL]
 

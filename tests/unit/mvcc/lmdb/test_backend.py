@@ -603,10 +603,10 @@ def test_views_end_with_the_backend(rig: LmdbRig) -> None:
 def test_error_while_a_report_is_handled_is_fatal(folder: Path) -> None:
     """The report runs as a callback of the loop, so no caller could handle the error."""
 
-    def refuse(stats: object) -> None:
+    def fail(stats: object) -> None:
         raise ValueError("no checkpoint")
 
-    rig = LmdbRig(folder, on_commit=refuse)
+    rig = LmdbRig(folder, on_commit=fail)
     put_entries(rig.backend, 1, 1)
     rig.backend.force_commit()
     rig.run_until(lambda: rig.errors)

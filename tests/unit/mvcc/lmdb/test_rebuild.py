@@ -248,7 +248,7 @@ def test_second_defragmentation_is_rejected_while_one_runs(rig: LmdbRig) -> None
     second: list = []
     rig.backend.defragment(first.append)
     rig.backend.defragment(second.append)
-    assert second == [], "the answer comes through the loop"
+    assert second == [], "the result is posted to the loop"
     rig.run_until(lambda: second)
     assert "defrag is in progress" in str(second[0])
     gate.open.set()

@@ -490,12 +490,12 @@ def test_progress_is_reported_again_when_no_watcher_is_ahead(rig: Rig, cancel: b
     assert rig.settle() == [WatchMessage(-1, rig.store.current_rev)]
 
 
-def test_progress_of_an_empty_stream_is_answered(rig: Rig) -> None:
+def test_an_empty_stream_reports_progress(rig: Rig) -> None:
     rig.stream.request_progress()
     assert rig.stream.take() == [WatchMessage(-1, 1)]
 
 
-def test_progress_is_answered_when_the_last_slow_watcher_is_canceled(rig: Rig) -> None:
+def test_progress_is_sent_when_the_last_slow_watcher_is_canceled(rig: Rig) -> None:
     rig.puts(3)
     rig.watch(b"a", start_rev=1)
     rig.stream.request_progress()
@@ -527,7 +527,7 @@ def test_15695_progress_never_overtakes_events() -> None:
     rig.watch(b"a")
     rig.watch(b"", b"\x00", progress_notify=True)
     heard: dict[int, int] = {0: 1, 1: 1}
-    answers = 0
+    progress_responses = 0
     for i in range(200):
         rig.put(b"a")
         if i % 3 == 0:
@@ -540,11 +540,11 @@ def test_15695_progress_never_overtakes_events() -> None:
             if response.notice is not None:
                 heard[response.watch_id] = revisions([response])[-1]
             elif response.watch_id == -1:
-                answers += 1
+                progress_responses += 1
                 assert min(heard.values()) >= response.revision
             else:
                 assert heard[response.watch_id] >= response.revision
-    assert answers > 0
+    assert progress_responses > 0
 
 
 def test_idle_progress_notify_watchers_are_notified(rig: Rig) -> None:
