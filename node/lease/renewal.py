@@ -18,7 +18,7 @@ from esker.node.api import errors
 from esker.node.apply.lease_expiry import Standing
 from esker.node.config.settings import NodeConfig
 from esker.node.lease.expiry import LeaseClock
-from esker.node.net.peer_rpc import Answer, PeerMethod, PeerRpc, Question
+from esker.node.net.peer_rpc import PeerMethod, PeerRpc, Request, Response
 from esker.node.replication.consensus import Consensus
 from esker.node.replication.replica import Replica
 from esker.raft.core.types import NONE
@@ -77,8 +77,8 @@ class Leases:
         self._lessor = replica.applier.lessor
         self._peer_rpc = peer_rpc
         self._election_seconds = config.election_timeout / 1e3
-        peer_rpc.answer(PeerMethod.LEASE_RENEW, Renewal, partial(self._serve, self._handle_renew))
-        peer_rpc.answer(
+        peer_rpc.register(PeerMethod.LEASE_RENEW, Renewal, partial(self._serve, self._handle_renew))
+        peer_rpc.register(
             PeerMethod.LEASE_TIME_TO_LIVE,
             TimeToLiveRequest,
             partial(self._serve, self._handle_time_left),
@@ -125,10 +125,10 @@ class Leases:
     async def _call_leader(
         self,
         kind: PeerMethod,
-        request: Question,
-        response_type: type[Answer],
-        handler: Callable[[Question], Awaitable[Answer]],
-    ) -> Answer:
+        request: Request,
+        response_type: type[Response],
+        handler: Callable[[Request], Awaitable[Response]],
+    ) -> Response:
         """Send `request` to the leader, or pass it to `handler` if that is this member. Retry when
         the leader changes.
         """
@@ -141,7 +141,7 @@ class Leases:
                         if self.clock.term:
                             return await handler(request)
                         if leader not in (NONE, consensus.member_id):
-                            return await self._peer_rpc.ask(
+                            return await self._peer_rpc.call(
                                 leader, kind, request, response_type, self._election_seconds
                             )
                     with suppress(TimeoutError):
@@ -153,8 +153,8 @@ class Leases:
             raise errors.RequestTimedOut from None
 
     async def _serve(
-        self, handler: Callable[[Question], Awaitable[Answer]], request: Question
-    ) -> Answer:
+        self, handler: Callable[[Request], Awaitable[Response]], request: Request
+    ) -> Response:
         """Run `handler` for a peer, and raise CallFailed before that peer would time out."""
         try:
             async with asyncio.timeout(self._election_seconds):

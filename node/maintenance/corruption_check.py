@@ -116,7 +116,7 @@ class CorruptionCheck:
         self._peer_rpc = peer_rpc
         self._loop = asyncio.get_running_loop()
         self._checked_to = 0
-        peer_rpc.answer(PeerMethod.HASH_KV, HashRequest, self._handle_hash)
+        peer_rpc.register(PeerMethod.HASH_KV, HashRequest, self._handle_hash)
 
     async def run(self) -> None:
         """Run the configured periodic checks until cancelled."""
@@ -254,7 +254,7 @@ class CorruptionCheck:
         deadline = self._loop.time() + retry_seconds
         while True:
             try:
-                return await calls.ask(
+                return await calls.call(
                     member, PeerMethod.HASH_KV, request, HashReply, _HASH_TIMEOUT_SECONDS
                 )
             except (PeerUnavailable, CallFailed) as error:

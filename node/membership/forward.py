@@ -8,7 +8,7 @@ from typing import Any
 from esker.node.api import errors
 from esker.node.api.messages import EmptyMessage
 from esker.node.apply.members import Members
-from esker.node.net.peer_rpc import Answer, PeerMethod, PeerRpc
+from esker.node.net.peer_rpc import Response, PeerMethod, PeerRpc
 from esker.raft.net.transport import CallFailed, PeerUnavailable
 
 
@@ -20,8 +20,8 @@ class MemberForwarder:
         self._peer_rpc = peer_rpc
 
     async def ask(
-        self, member: int, kind: PeerMethod, response_type: type[Answer], seconds: float
-    ) -> Answer:
+        self, member: int, kind: PeerMethod, response_type: type[Response], seconds: float
+    ) -> Response:
         """Call `member` and return its response.
 
         Raises MemberNotFound, or MemberUnreachable if the call fails or takes over `seconds`.
@@ -29,7 +29,7 @@ class MemberForwarder:
         if self._members.get(member) is None:
             raise errors.MemberNotFound
         try:
-            return await self._peer_rpc.ask(member, kind, EmptyMessage(), response_type, seconds)
+            return await self._peer_rpc.call(member, kind, EmptyMessage(), response_type, seconds)
         except (PeerUnavailable, CallFailed) as error:
             raise errors.MemberUnreachable(f"member {member:x} is unreachable: {error}") from error
 
@@ -42,4 +42,4 @@ class MemberForwarder:
             except errors.ApplyError as error:
                 raise CallFailed(str(error)) from error
 
-        self._peer_rpc.answer(kind, EmptyMessage, serve)
+        self._peer_rpc.register(kind, EmptyMessage, serve)

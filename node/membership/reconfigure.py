@@ -108,7 +108,7 @@ class MemberChanges:
         self._changing = asyncio.Lock()
         self.promoted_total = 0
         self.promotions_rejected: Counter[type[errors.ApplyError]] = Counter()
-        peer_rpc.answer(PeerMethod.CHANGE_MEMBERS, ChangeRequest, self._handle_change)
+        peer_rpc.register(PeerMethod.CHANGE_MEMBERS, ChangeRequest, self._handle_change)
 
     async def add(self, peer_urls: Sequence[str], *, is_learner: bool) -> MembersResponse:
         """Add a member that has not started yet.
@@ -161,7 +161,7 @@ class MemberChanges:
     async def _forward(self, leader: int, request: ChangeRequest) -> MembersResponse:
         seconds = self._consensus.request_timeout
         try:
-            reply = await self._peer_rpc.ask(
+            reply = await self._peer_rpc.call(
                 leader, PeerMethod.CHANGE_MEMBERS, request, ChangeReply, seconds
             )
         except (PeerUnavailable, CallFailed) as error:

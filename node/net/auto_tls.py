@@ -1,10 +1,10 @@
-"""Certificates that a member makes for itself: `--auto-tls` and `--peer-auto-tls`.
+"""Self-signed certificates for `--auto-tls` and `--peer-auto-tls`.
 
     <data-dir>/fixtures/client/cert.pem, key.pem     for its https client URLs
     <data-dir>/fixtures/peer/cert.pem, key.pem       for its https peer URLs
 
-These are the paths of etcd. No authority signs such a certificate. It protects connections against
-listeners on the network, but a client cannot tell which program answers.
+The paths are the same as etcd's. A self-signed certificate protects against eavesdropping, but does
+not authenticate the member.
 """
 
 from __future__ import annotations
@@ -25,8 +25,8 @@ log = logging.getLogger("esker.tls")
 
 
 def with_auto_tls(config: NodeConfig) -> NodeConfig:
-    """Return the settings with the files of certificates that this member makes for itself.
-    RawSettings files have priority. Raises OSError if a file cannot be written.
+    """Return `config` with the paths of self-signed certificates filled in. Certificates that are
+    configured explicitly take precedence. Raises OSError if a file cannot be written.
     """
     if config.cert_file:
         config = replace(config, auto_tls=False)
@@ -42,10 +42,10 @@ def with_auto_tls(config: NodeConfig) -> NodeConfig:
 
 
 def _files(config: NodeConfig, kind: str, urls: Iterable[str]) -> tuple[str, str]:
-    """Return the paths of a certificate and its key. Make them if there are none, or if the
-    certificate expires within a month.
+    """Return the paths of a certificate and its key, generating them if they are missing or expire
+    within a month.
     """
-    # Most members have certificates of their own, and need not wait for this import.
+    # Slow to import, and most members do not need it.
     from cryptography import x509
 
     directory = Path(config.data_dir, "fixtures", kind)
@@ -59,15 +59,15 @@ def _files(config: NodeConfig, kind: str, urls: Iterable[str]) -> tuple[str, str
         created.mkdir(mode=0o700, parents=True, exist_ok=True)
     hosts = sorted({urlsplit(url).hostname or "localhost" for url in urls})
     end = now + datetime.timedelta(days=365 * config.self_signed_cert_validity)
-    for path, data in zip((certificate, key), _make(hosts, now, end), strict=True):
+    for path, data in zip((certificate, key), _generate(hosts, now, end), strict=True):
         path.unlink(missing_ok=True)
         with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
             file.write(data)
-    log.info("made a certificate", extra={"file": str(certificate), "until": end.isoformat()})
+    log.info("generated a certificate", extra={"file": str(certificate), "until": end.isoformat()})
     return str(certificate), str(key)
 
 
-def _make(
+def _generate(
     hosts: list[str], begin: datetime.datetime, end: datetime.datetime
 ) -> tuple[bytes, bytes]:
     """Return a new certificate for `hosts`, and its key, in PEM form."""
@@ -100,7 +100,7 @@ def _make(
 
 
 def _host(host: str) -> Any:
-    """Return the name of a host as a certificate contains it."""
+    """Return the subjectAltName entry for a host."""
     from cryptography import x509
 
     try:

@@ -61,8 +61,8 @@ async def listen(
 
 
 def _unix_socket(path: str) -> socket.socket:
-    """Return a listening Unix socket. Replace the file of an earlier process. Its data directory is
-    locked by this process, so the earlier process has ended.
+    """Return a listening Unix socket. An existing socket file is stale and is replaced: we hold the
+    lock on the data directory, so the previous process has exited.
     """
     if os.path.exists(path) and stat.S_ISSOCK(os.stat(path).st_mode):
         os.unlink(path)

@@ -1,10 +1,7 @@
-"""Questions between members. The services of a member use them when only another member knows the
-answer, for instance the leader. The questions use the same connections as raft's messages. Each
-question gets one answer.
+"""RPCs between members, for requests that only a particular member (usually the leader) can serve.
 
-Each question has a kind, which is a number, and a Struct as its content. The answer is another
-Struct, or a refusal with its reason. All are sent as msgpack. The kinds are part of the protocol
-between members: a new kind gets a new number, and the number of a deleted kind is never used again.
+They share Raft's connections. Requests and responses are Structs encoded as msgpack. The method
+numbers are part of the peer protocol: never reuse the number of a deleted method.
 """
 
 from __future__ import annotations
@@ -17,8 +14,8 @@ import msgspec
 
 from esker.raft.net.transport import CallFailed, Transport
 
-Question = TypeVar("Question")
-Answer = TypeVar("Answer")
+Request = TypeVar("Request")
+Response = TypeVar("Response")
 
 _ENCODE = msgspec.msgpack.Encoder().encode
 
@@ -33,53 +30,52 @@ class PeerMethod(IntEnum):
 
 
 class PeerRpc:
-    """Asks other members, and answers their questions.
-
-    `_answers` has the decoder and the handler for each kind that this member answers.
-    """
+    """The client and the server for peer RPCs."""
 
     def __init__(self, transport: Transport) -> None:
         self._transport = transport
-        self._answers: dict[int, tuple[Any, Callable[[Any], Awaitable[Any]]]] = {}
+        self._handlers: dict[int, tuple[Any, Callable[[Any], Awaitable[Any]]]] = {}
 
-    def answer(
+    def register(
         self,
-        kind: PeerMethod,
-        question: type[Question],
-        handler: Callable[[Question], Awaitable[Any]],
+        method: PeerMethod,
+        request_type: type[Request],
+        handler: Callable[[Request], Awaitable[Any]],
     ) -> None:
-        """Use `handler(question)` to answer all questions of this kind. The handler raises
-        CallFailed, with the reason, to refuse a question.
-        """
-        assert kind not in self._answers, f"{kind.name} is answered already"
-        self._answers[kind] = (msgspec.msgpack.Decoder(question), handler)
+        """Serve `method` with `handler`, which raises CallFailed to reject a request."""
+        assert method not in self._handlers, f"{method.name} already has a handler"
+        self._handlers[method] = (msgspec.msgpack.Decoder(request_type), handler)
 
-    async def serve(self, _sender: int, kind: int, body: bytes) -> bytes:
-        """Return the encoded answer to a question of another member.
+    async def serve(self, _sender: int, method: int, body: bytes) -> bytes:
+        """Return the encoded response to a peer's request.
 
-        Raises CallFailed if the handler refuses the question, if the question cannot be decoded, or
-        if there is no handler for this kind.
+        Raises CallFailed if the method is unknown, or the request is malformed or rejected.
         """
-        known = self._answers.get(kind)
+        known = self._handlers.get(method)
         if known is None:
-            raise CallFailed(f"unknown call {kind}")
+            raise CallFailed(f"unknown call {method}")
         decoder, handler = known
         try:
-            question = decoder.decode(body)
+            request = decoder.decode(body)
         except (ValueError, RecursionError) as error:  # msgspec's errors are ValueErrors.
-            raise CallFailed(f"malformed call {kind}: {error}") from error
-        return _ENCODE(await handler(question))
+            raise CallFailed(f"malformed call {method}: {error}") from error
+        return _ENCODE(await handler(request))
 
-    async def ask(
-        self, member: int, kind: PeerMethod, question: Any, answer: type[Answer], seconds: float
-    ) -> Answer:
-        """Ask `member` and return its answer.
+    async def call(
+        self,
+        member: int,
+        method: PeerMethod,
+        request: Any,
+        response_type: type[Response],
+        seconds: float,
+    ) -> Response:
+        """Send a request to `member` and return its response.
 
-        Raises PeerUnavailable if there is no connection, or no answer within `seconds`. Raises
-        CallFailed if the member refuses the question, or if its answer cannot be decoded.
+        Raises PeerUnavailable if there is no connection or no response within `seconds`, and
+        CallFailed if the request is rejected or the response is malformed.
         """
-        body = await self._transport.call(member, kind, _ENCODE(question), seconds)
+        body = await self._transport.call(member, method, _ENCODE(request), seconds)
         try:
-            return msgspec.msgpack.decode(body, type=answer)
+            return msgspec.msgpack.decode(body, type=response_type)
         except (ValueError, RecursionError) as error:
-            raise CallFailed(f"malformed answer to call {kind}: {error}") from error
+            raise CallFailed(f"malformed response to call {method}: {error}") from error

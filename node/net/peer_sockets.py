@@ -1,6 +1,4 @@
-"""The sockets for connections between members. `raft.net.sockets` has only plain TCP, and this
-module adds TLS for https URLs.
-"""
+"""Adds TLS for https peer URLs to the plain TCP sockets of `raft.net.sockets`."""
 
 from __future__ import annotations
 
@@ -13,17 +11,14 @@ from esker.raft.net.sockets import Listener, NewProtocol, PeerUrl, PlainSockets,
 
 
 def peer_sockets(config: NodeConfig) -> Sockets:
-    """Return the sockets for the peer flags of `config`. Raises OSError for certificates that
-    cannot be used.
-    """
+    """Return the sockets for the peer flags. Raises OSError if a certificate cannot be loaded."""
     listener, dialer = peer_listener(config), peer_dialer(config)
     return PlainSockets() if listener is None or dialer is None else TlsSockets(listener, dialer)
 
 
 class TlsSockets(PlainSockets):
-    """Sockets with TLS for https URLs, and with plain TCP for http URLs. With TLS both members
-    show a certificate, and each checks the name in the other's certificate before the first byte
-    of raft's protocol.
+    """TLS for https URLs, plain TCP for http URLs. With TLS, both members present a certificate
+    and check the other's name before any Raft traffic.
     """
 
     def __init__(self, listener: Tls, dialer: Tls) -> None:
@@ -41,7 +36,7 @@ class TlsSockets(PlainSockets):
         transport, _ = await asyncio.get_running_loop().create_connection(
             asyncio.Protocol, url.host, url.port, ssl=self._dialer.context()
         )
-        why = self._dialer.refusal(certificate_of(transport))
+        why = self._dialer.name_mismatch(certificate_of(transport))
         if why or transport.is_closing():
             transport.abort()
             raise ConnectionError(why or "the connection was closed after the TLS handshake")

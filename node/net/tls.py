@@ -1,9 +1,7 @@
-"""TLS of a member: the certificates of its listeners and of its connections to peers, and the names
-that are allowed in the certificates of others. `node.net.tls_listener` is the port that uses them.
+"""A member's TLS configuration: its certificates, and the names it accepts in other certificates.
 
-The files are looked at before every handshake and read again when one of them has changed, so a
-renewed certificate needs no restart. When a changed file cannot be read, the log names it and the
-old certificates stay in use.
+The files are checked before every handshake and reloaded when they change, so renewing a
+certificate needs no restart. If a reload fails, the error is logged and the old files stay in use.
 """
 
 from __future__ import annotations
@@ -30,19 +28,19 @@ _VERSIONS = {
 }
 
 Certificate = Mapping[str, Any]
-"""A verified certificate as `SSLSocket.getpeercert` describes it; empty without one."""
+"""A verified certificate as returned by `SSLSocket.getpeercert`, or an empty mapping."""
 
 
 def certificate_of(transport: asyncio.BaseTransport) -> Certificate:
-    """The certificate that the other side has shown and this side has verified."""
+    """Return the other side's certificate, if it presented one and it was verified."""
     return transport.get_extra_info("peercert") or {}
 
 
 class Tls:
-    """The certificates and rules of one side of TLS: of a listener, or of the connections to peers.
+    """The certificates and rules for one role: client listener, peer listener or peer dialer.
 
-    `prefix` begins the flags that hold its settings: "" for clients, "peer-" for peers. OSError,
-    with the flags and the files in its text, for files that cannot be used.
+    `prefix` selects the flags: "" for clients, "peer-" for peers. Raises OSError, naming the flag
+    and the file, if a file cannot be loaded.
     """
 
     def __init__(
@@ -54,63 +52,59 @@ class Tls:
         self._required = required
         if prefix:
             self._certificate, self._key = config.peer_cert_file, config.peer_key_file
-            self._authority, self._crl_file = config.peer_trusted_ca_file, config.peer_crl_file
+            self._ca_file, self._crl_file = config.peer_trusted_ca_file, config.peer_crl_file
             self._common_names = config.peer_cert_allowed_cn
             self._hostnames = config.peer_cert_allowed_hostname
         else:
             self._certificate, self._key = config.cert_file, config.key_file
-            self._authority, self._crl_file = config.trusted_ca_file, config.client_crl_file
+            self._ca_file, self._crl_file = config.trusted_ca_file, config.client_crl_file
             self._common_names = config.client_cert_allowed_cn
             self._hostnames = config.client_cert_allowed_hostname
         if purpose == ssl.Purpose.SERVER_AUTH:
-            # As in etcd, the revocation list is only for the certificates of callers.
+            # As in etcd, the CRL applies only to incoming connections.
             self._crl_file = ""
             if config.peer_client_cert_file:
                 self._certificate = config.peer_client_cert_file
                 self._key = config.peer_client_key_file
-        paths = self._certificate, self._key, self._authority, self._crl_file
+        paths = self._certificate, self._key, self._ca_file, self._crl_file
         self._files = [path for path in paths if path]
-        self._seen = self._look()
+        self._seen = self._stamps()
         self._context, self._revoked = self._build(), self._read_crl()
 
     def context(self) -> ssl.SSLContext:
-        """The context for the next handshake, from the files as they are now, or as they were when
-        they could last be read.
-        """
-        seen = self._look()
+        """Return the context for the next handshake, reloading the files if they have changed."""
+        seen = self._stamps()
         if seen != self._seen:
             self._seen = seen
             # Read the CRL separately, so that a failed renewal cannot delay a revocation.
             try:
                 self._revoked = self._read_crl()
             except OSError as error:
-                log.error("the CRL has changed, the old one stays in use: %s", error)
+                log.error("the CRL has changed, keeping the old one: %s", error)
             try:
                 self._context = self._build()
             except OSError as error:
-                log.error("certificates have changed, the old ones stay in use: %s", error)
+                log.error("certificates have changed, keeping the old ones: %s", error)
             else:
                 log.info("certificates have changed: %s", ", ".join(self._files))
         return self._context
 
-    def refusal(self, certificate: Certificate) -> str:
-        """The reason why the holder of a valid certificate is refused; empty if it is not. The
-        flags --*cert-allowed-cn and --*-allowed-hostname ask for a name.
-        """
+    def name_mismatch(self, certificate: Certificate) -> str:
+        """Return why --*-allowed-cn or --*-allowed-hostname rejects a valid certificate, or ""."""
         name = common_name(certificate)
         if self._common_names and name not in self._common_names:
             wanted = " or ".join(map(repr, self._common_names))
             return f"the common name of its certificate is {name!r}, not {wanted}"
         if self._hostnames and not any(
-            _covers(kind, pattern, wanted)
+            _matches(kind, pattern, wanted)
             for kind, pattern in certificate.get("subjectAltName", ())
             for wanted in self._hostnames
         ):
-            return f"its certificate is not for {' or '.join(map(repr, self._hostnames))}"
+            return f"its certificate is not valid for {' or '.join(map(repr, self._hostnames))}"
         return ""
 
     def revocation(self, transport: asyncio.BaseTransport) -> str:
-        """The reason to reject a connection that presented a revoked certificate, or ""."""
+        """Return why a connection is rejected if it presented a revoked certificate, or ""."""
         if self._revoked:
             for serial in presented_serials(transport.get_extra_info("ssl_object")):
                 if serial in self._revoked:
@@ -118,12 +112,12 @@ class Tls:
         return ""
 
     def user_of(self, transport: asyncio.BaseTransport) -> str:
-        """The common name of a client's certificate, where --client-cert-auth makes it a user."""
+        """Return the client certificate's common name if --client-cert-auth is set, or ""."""
         if not self._config.client_cert_auth:
             return ""
         return common_name(certificate_of(transport))
 
-    def _look(self) -> list[tuple[int, int, int] | None]:
+    def _stamps(self) -> list[tuple[int, int, int] | None]:
         return [_stamp(path) for path in self._files]
 
     def _read_crl(self) -> frozenset[int]:
@@ -131,11 +125,11 @@ class Tls:
             return read_revoked_serials(self._crl_file) if self._crl_file else frozenset()
         except OSError as error:
             flag = f"--{self._prefix or 'client-'}crl-file"
-            raise OSError(f"{flag} {self._crl_file}: {_why(error)}") from error
+            raise OSError(f"{flag} {self._crl_file}: {_reason(error)}") from error
 
     def _build(self) -> ssl.SSLContext:
         prefix, config = self._prefix, self._config
-        authority = self._authority
+        ca_file = self._ca_file
         certificate, key = self._certificate, self._key
         context = (
             ListenerContext(ssl.PROTOCOL_TLS_SERVER)
@@ -143,17 +137,17 @@ class Tls:
             else ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         )
         try:
-            configure_trust(context, authority)
+            configure_trust(context, ca_file)
         except OSError as error:
             raise OSError(
-                f"--{prefix}trusted-ca-file {authority}: no certificates to be read ({_why(error)})"
+                f"--{prefix}trusted-ca-file {ca_file}: cannot load the CA ({_reason(error)})"
             ) from error
         try:
             context.load_cert_chain(certificate, key)
         except OSError as error:
             raise OSError(
-                f"--{prefix}cert-file {certificate} and --{prefix}key-file {key}: no certificate"
-                f" with its key to be read ({_why(error)})"
+                f"--{prefix}cert-file {certificate} and --{prefix}key-file {key}: cannot load the"
+                f" certificate and key ({_reason(error)})"
             ) from error
         if self._crl_file:
             # A session ticket holds only the leaf certificate, so a client could resume a session
@@ -161,7 +155,7 @@ class Tls:
             context.options |= ssl.OP_NO_TICKET
             context.num_tickets = 0
         if self._purpose == ssl.Purpose.CLIENT_AUTH and not prefix:
-            # gRPC clients offer only h2, and leave without it. Others get HTTP/1.1.
+            # gRPC clients offer only h2 and require it. Everyone else gets HTTP/1.1.
             context.set_alpn_protocols(["http/1.1", "h2"])
         context.check_hostname = context.check_hostname and self._required
         context.verify_mode = ssl.CERT_REQUIRED if self._required else ssl.CERT_NONE
@@ -175,8 +169,8 @@ class Tls:
 
 
 def client_listener(config: NodeConfig) -> Tls | None:
-    """The side of TLS for https client URLs, None without a certificate. Clients must show a
-    certificate when --trusted-ca-file names an authority.
+    """Return the TLS configuration for https client URLs, or None without a certificate. Setting
+    --trusted-ca-file makes client certificates mandatory.
     """
     if not config.cert_file:
         return None
@@ -185,8 +179,8 @@ def client_listener(config: NodeConfig) -> Tls | None:
 
 
 def peer_listener(config: NodeConfig) -> Tls | None:
-    """The side of TLS for this member's https peer URLs, None without a certificate. No byte of a
-    peer is read before it has shown a certificate of the trusted authority.
+    """Return the TLS configuration for https peer URLs, or None without a certificate. Setting
+    --peer-trusted-ca-file makes peer certificates mandatory.
     """
     if not config.peer_cert_file:
         return None
@@ -195,8 +189,8 @@ def peer_listener(config: NodeConfig) -> Tls | None:
 
 
 def peer_dialer(config: NodeConfig) -> Tls | None:
-    """The side of TLS for connections to https peers, None without a certificate. Both sides show a
-    certificate of the trusted authority, unless the members have made their certificates.
+    """Return the TLS configuration for connecting to https peers, or None without a certificate.
+    The peer's certificate is verified unless --peer-auto-tls is set.
     """
     if not config.peer_cert_file:
         return None
@@ -204,9 +198,7 @@ def peer_dialer(config: NodeConfig) -> Tls | None:
 
 
 def common_name(certificate: Certificate) -> str:
-    """The common name in the certificate's subject, empty without one. Of several the last counts,
-    as in Go.
-    """
+    """Return the subject's common name, or "". If there are several, the last wins, as in Go."""
     found = ""
     for part in certificate.get("subject", ()):
         for name, value in part:
@@ -215,8 +207,8 @@ def common_name(certificate: Certificate) -> str:
     return found
 
 
-def _covers(kind: str, pattern: str, wanted: str) -> bool:
-    """Whether a name in a certificate is `wanted`, or covers it with a star as its first label."""
+def _matches(kind: str, pattern: str, wanted: str) -> bool:
+    """Return whether a subjectAltName entry matches `wanted`, exactly or by a leading wildcard."""
     if kind == "IP Address":
         try:
             return ipaddress.ip_address(pattern) == ipaddress.ip_address(wanted)
@@ -232,7 +224,7 @@ def _covers(kind: str, pattern: str, wanted: str) -> bool:
 
 
 def _stamp(path: str) -> tuple[int, int, int] | None:
-    """A value that changes with the file, also when a symbolic link on its path leads elsewhere."""
+    """Return a value that changes when the file does, or when a symlink to it is repointed."""
     try:
         found = os.stat(path)
     except OSError:
@@ -240,5 +232,5 @@ def _stamp(path: str) -> tuple[int, int, int] | None:
     return found.st_mtime_ns, found.st_size, found.st_ino
 
 
-def _why(error: OSError) -> str:
+def _reason(error: OSError) -> str:
     return error.strerror or str(error)

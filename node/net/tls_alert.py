@@ -1,9 +1,8 @@
-"""The alert of a failed TLS handshake: a message that tells the client the reason, for instance
-"certificate required".
+"""Delivers the alert that tells a client why its handshake failed, such as "certificate required".
 
-OpenSSL writes the alert to a buffer of the event loop. But asyncio and uvloop close the connection
-after a failed handshake without sending this buffer, so the client would not learn the reason. A
-`ListenerContext` keeps the alert, and `node.net.tls_listener` sends it.
+OpenSSL writes the alert to the event loop's buffer, but asyncio and uvloop close the connection
+without flushing it. A client with a missing, expired or untrusted certificate would then see only a
+reset. `ListenerContext` captures the alert, and `node.net.tls_listener` sends it.
 """
 
 from __future__ import annotations
@@ -15,12 +14,10 @@ from typing import Any
 
 
 class ServerHandshake:
-    """One TLS handshake, for the socket `connection`. Create it before the handshake begins, in the
-    same task.
+    """One TLS handshake. Create it beforehand, in the task that runs the handshake.
 
-    After a failed handshake `alert` has the bytes that must still be sent to the client.
-    `connection` is then a duplicate of the socket, because the event loop closes the original
-    socket.
+    After a failure, `alert` holds the unsent bytes, and `connection` is a duplicate of the socket,
+    because the event loop closes the original.
     """
 
     def __init__(self, connection: socket.socket) -> None:
@@ -30,18 +27,14 @@ class ServerHandshake:
         _current.set(self)
 
     def failed(self) -> None:
-        """Keep the alert and the connection, because the event loop is about to close the
-        connection.
-        """
+        """Save the alert and the socket before the event loop closes it."""
         self.alert = self.outgoing.read()
         if self.alert:
             self.connection = self.connection.dup()
 
 
 _current: ContextVar[ServerHandshake] = ContextVar("server handshake")
-"""The handshake of the present task. The event loop runs the callbacks of a connection in the
-context of the task that has accepted the connection.
-"""
+"""The current task's handshake. A connection's callbacks run in the accepting task's context."""
 
 
 class _ServerTls(ssl.SSLObject):
@@ -56,15 +49,13 @@ class _ServerTls(ssl.SSLObject):
 
 
 class ListenerContext(ssl.SSLContext):
-    """The TLS context of a server. It needs a `ServerHandshake` for each connection."""
+    """A server context that requires a `ServerHandshake` for each connection."""
 
     sslobject_class = _ServerTls
 
     def wrap_bio(
         self, incoming: ssl.MemoryBIO, outgoing: ssl.MemoryBIO, *more: Any, **options: Any
     ) -> ssl.SSLObject:
-        """Begin a handshake. The event loop calls this method. OpenSSL will write the alert to
-        `outgoing`.
-        """
+        """Called by the event loop to start a handshake. Any alert will end up in `outgoing`."""
         _current.get().outgoing = outgoing
         return super().wrap_bio(incoming, outgoing, *more, **options)

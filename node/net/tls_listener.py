@@ -1,18 +1,14 @@
-"""TlsListener: a listening port whose connections must finish their TLS handshake before the
-program uses them.
+"""A listener, for clients or peers, that completes the TLS handshake before handing over.
 
-    accepted ─► first byte ─┬─► TLS: handshake, certificate ─► the caller's protocol
-                            └─► anything else: an answer in HTTP that this port wants TLS, the end
+    accept ─► first byte ─┬─► TLS: handshake, certificate checks ─► the caller's protocol
+                          ├─► plaintext, if the port allows it ───► the caller's protocol
+                          └─► otherwise: an HTTP 400 that explains the mistake
 
-Clients and other members connect to such ports. The listener of asyncio cannot answer a client that
-does not use TLS, and cannot limit the connections that are still in their handshake.
+asyncio's own TLS server cannot respond to a plaintext client, limit the number of pending
+handshakes, or pick up a renewed certificate.
 
-Until its handshake is done, each connection has a task of its own, so a slow connection delays no
-other connection. Each of the two steps, the first byte and the handshake, may take
-HANDSHAKE_SECONDS.
-
-The listener asks for the certificate before each handshake. So if a certificate is renewed on disk,
-the next connection uses the new certificate.
+Each pending connection has its own task, so a slow one delays no other. The first byte and the
+handshake may each take HANDSHAKE_SECONDS.
 """
 
 from __future__ import annotations
@@ -36,19 +32,17 @@ log = logging.getLogger("esker.tls")
 
 HANDSHAKE_SECONDS = 5.0
 PENDING_MAX = 512
-"""The number of connections that may be in their handshake. For a further connection, the
-listener closes the oldest of them.
-"""
+"""The maximum number of pending handshakes. Beyond it, the oldest is dropped."""
 BACKLOG = 1024
 ACCEPT_PAUSE_SECONDS = 0.1
-"""The pause after a failed accept. Usually the process has no file descriptor left."""
+"""The pause after a failed accept, which usually means that we are out of file descriptors."""
 LINGER_SECONDS = 1.0
-"""The time that a refused client has to read the reason."""
+"""How long a rejected client has to read the reason."""
 LINGER_BYTES_MAX = 1 << 20
 
 TLS_HANDSHAKE = b"\x16"
 """The first byte of every TLS connection."""
-WANTS_TLS = (
+TLS_REQUIRED_RESPONSE = (
     b"HTTP/1.0 400 Bad Request\r\nContent-Type: text/plain; charset=utf-8\r\n"
     b"Connection: close\r\n\r\nClient sent an HTTP request to an HTTPS server.\n"
 )
@@ -63,11 +57,7 @@ async def listen_tls(
     full: Callable[[], bool] = lambda: False,
     plaintext: bool = False,
 ) -> TlsListener:
-    """Listen on every address of `host`. Raises OSError.
-
-    `full()` returns whether the program has reached its limit of connections. The program has to
-    include the `pending` connections of this listener in its own number.
-    """
+    """Listen on every address of `host`. Raises OSError."""
     both = dual_stack_socket(host or "", port, BACKLOG)
     if both is not None:
         return TlsListener(tls, new_protocol, [both], full, plaintext=plaintext)
@@ -88,9 +78,11 @@ async def listen_tls(
 
 
 class TlsListener:
-    """A listener that is used like an asyncio.Server: it has `sockets` and `close()`.
+    """Like an asyncio.Server, it has `sockets` and `close()`.
 
-    `_pending` has the tasks of the connections whose handshake is not finished, the oldest first.
+    - `full()`: whether the caller's connection limit is reached, counting `pending` too.
+    - `plaintext`: also accept connections without TLS.
+    - `_pending`: the tasks of unfinished handshakes, oldest first.
     """
 
     def __init__(
@@ -116,13 +108,11 @@ class TlsListener:
 
     @property
     def pending(self) -> int:
-        """The number of accepted connections whose handshake is not finished."""
+        """The number of unfinished handshakes."""
         return len(self._pending)
 
     def close(self) -> None:
-        """Accept no more connections, and close the connections whose handshake is not finished.
-        Other connections stay open.
-        """
+        """Stop accepting, and drop unfinished handshakes. Established connections stay open."""
         for task in [*self._acceptors, *self._pending]:
             task.cancel()
         for listening in self.sockets:
@@ -134,25 +124,23 @@ class TlsListener:
             try:
                 connection, address = await self._loop.sock_accept(listening)
             except OSError as error:
-                self._warn("accept", "a connection cannot be accepted: %s", error)
+                self._warn("accept", "cannot accept a connection: %s", error)
                 await asyncio.sleep(ACCEPT_PAUSE_SECONDS)
                 continue
             connection.setblocking(False)
-            host = str(address[0]) if address else "a client of the Unix socket"
+            host = str(address[0]) if address else "a Unix socket client"
             if self._make_room():
                 task = self._loop.create_task(self._receive(connection, host))
                 self._pending[task] = None
                 task.add_done_callback(self._received)
             else:
                 connection.close()
-            # sock_accept() does not suspend while connections wait. Without this pause the listener
-            # would accept all of them before the first handshake begins.
+            # sock_accept() does not yield while the backlog is non-empty, so without this we would
+            # accept the whole backlog before starting the first handshake.
             await asyncio.sleep(0)
 
     def _make_room(self) -> bool:
-        """Return whether another connection can be accepted. If there are too many, close the
-        oldest connection that is still in its handshake.
-        """
+        """Return whether a connection fits, dropping the oldest handshake if necessary."""
         if self._full() or len(self._pending) >= PENDING_MAX:
             if not self._pending:
                 return False
@@ -164,7 +152,7 @@ class TlsListener:
     def _received(self, task: asyncio.Task[None]) -> None:
         self._pending.pop(task, None)
         if not task.cancelled():
-            # Raise an unexpected error again, so that the event loop's exception handler gets it.
+            # Report an unexpected error to the loop's exception handler.
             task.result()
 
     async def _receive(self, connection: socket.socket, host: str) -> None:
@@ -177,12 +165,12 @@ class TlsListener:
                 raise
             return
         if first == TLS_HANDSHAKE:
-            await self._shake_hands(connection, host)
+            await self._handshake(connection, host)
         elif first and self._plaintext:
             await self._accept_plaintext(connection)
         elif first:
-            self._warn("plain", "%s does not use TLS, but this port wants it", host)
-            await self._send_last(connection, WANTS_TLS)
+            self._warn("plain", "%s sent plaintext to a TLS port", host)
+            await self._reject(connection, TLS_REQUIRED_RESPONSE)
         else:
             connection.close()
 
@@ -195,7 +183,7 @@ class TlsListener:
         except OSError:  # The client has already reset the connection.
             connection.close()
 
-    async def _shake_hands(self, connection: socket.socket, host: str) -> None:
+    async def _handshake(self, connection: socket.socket, host: str) -> None:
         task = asyncio.current_task()
         assert task is not None
         handshake = ServerHandshake(connection)
@@ -209,14 +197,12 @@ class TlsListener:
         except OSError as error:
             self._warn("handshake", "TLS handshake with %s failed: %s", host, explain(error))
             if handshake.alert:
-                await self._send_last(handshake.connection, handshake.alert)
+                await self._reject(handshake.connection, handshake.alert)
 
-    async def _send_last(self, connection: socket.socket, data: bytes) -> None:
-        """Send the reason of a refusal, read the bytes that the client still sends, and close the
-        connection.
+    async def _reject(self, connection: socket.socket, data: bytes) -> None:
+        """Send the reason for a rejection, drain the socket, and close it.
 
-        If these bytes were unread, the kernel would reset the connection, and the client could lose
-        the reason.
+        Closing with unread data makes the kernel send a reset, which can discard the reason.
         """
         try:
             with suppress(OSError):
@@ -230,13 +216,11 @@ class TlsListener:
             connection.close()
 
     def _hand_over(self, host: str, task: asyncio.Task[Any], transport: Any) -> None:
-        """Give a connection to its protocol after the handshake, or close it if its certificate
-        is refused.
-        """
+        """Hand a connection to its protocol, unless its certificate is rejected."""
         self._pending.pop(task, None)
-        why = self._tls.revocation(transport) or self._tls.refusal(certificate_of(transport))
+        why = self._tls.revocation(transport) or self._tls.name_mismatch(certificate_of(transport))
         if why:
-            self._warn("certificate", "%s is refused: %s", host, why)
+            self._warn("certificate", "rejected %s: %s", host, why)
             transport.abort()
             return
         protocol = self._new_protocol()
@@ -248,9 +232,8 @@ class TlsListener:
 
 
 class _HandshakeDone(asyncio.Protocol):
-    """The first protocol of a connection after its handshake. It calls `hand_over` at once. If
-    the certificate is refused, it remains the protocol, and ignores the bytes that the client
-    sends.
+    """Calls `hand_over` as soon as the handshake is done. If the certificate is rejected, it stays
+    in place and discards the client's data.
     """
 
     def __init__(self, hand_over: Callable[[asyncio.BaseTransport], None]) -> None:
@@ -261,9 +244,7 @@ class _HandshakeDone(asyncio.Protocol):
 
 
 async def _peek(loop: asyncio.AbstractEventLoop, connection: socket.socket) -> bytes:
-    """Return the first byte, without removing it from the socket. Return no bytes if the client
-    has closed the connection.
-    """
+    """Return the first byte without consuming it, or b"" if the client has disconnected."""
     while True:
         try:
             return connection.recv(1, socket.MSG_PEEK)
@@ -277,7 +258,7 @@ async def _peek(loop: asyncio.AbstractEventLoop, connection: socket.socket) -> b
 
 
 def explain(error: OSError) -> str:
-    """Return the text of a TLS error without OpenSSL's brackets and line numbers."""
+    """Return a TLS error's message without OpenSSL's brackets and line numbers."""
     if isinstance(error, ssl.SSLCertVerificationError):
         return error.verify_message
     if isinstance(error, ssl.SSLError) and error.reason:

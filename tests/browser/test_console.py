@@ -31,12 +31,12 @@ def test_a_lost_leader(cluster: Cluster, page: Page) -> None:
     page.open(follower)
     page.shows("All three members are healthy.")
     leader.kill()
-    page.shows(f"{leader.name} does not answer.", "h1")
-    page.shows("One more loss stops all writes.")
-    page.shows(f"{cluster.wait_leader().name} leads since term", ".events")
+    page.shows(f"{leader.name} is unreachable.", "h1")
+    page.shows("One more failure will stop all writes.")
+    page.shows(f"{cluster.wait_leader().name} became leader in term", ".events")
     leader.start()
     page.shows("All three members are healthy.", "h1")
-    page.shows(f"{leader.name} answers again", ".events")
+    page.shows(f"{leader.name} is reachable again", ".events")
 
 
 def test_keys_and_their_past(new_cluster: NewCluster, page: Page) -> None:
@@ -108,7 +108,7 @@ def test_values_are_never_markup(new_cluster: NewCluster, page: Page) -> None:
             foreign = "return document.querySelectorAll('img, i, script:not([src])').length"
             assert page.run(foreign) == 0
     page.go("now/evil/")
-    page.shows("No event since", ".stream")
+    page.shows("No events yet", ".stream")
     for key, value in HOSTILE.items():
         member.client.put(key, value)
     page.shows("<script>window.pwned=1</script>", ".log")
@@ -132,7 +132,7 @@ def test_a_full_database_is_mended(new_cluster: NewCluster, page: Page) -> None:
     page.click("Start")
     page.shows("now", "dialog .done")
     page.click("Close")
-    page.shows("are in use.", "h1")
+    page.shows("is in use.", "h1")
     page.wait("the bar is short", lambda: filled(page) < 25)
     page.shows("live data 1.0 MB", ".space-bar")
     page.shows("report 1 1.0 MB", ".largest")
@@ -161,7 +161,7 @@ def test_the_space_follows_other_clients(new_cluster: NewCluster, page: Page) ->
     client.put(b"report", bytes(1 << 20))
     revision = client.put(b"report", b"small")
     page.wait("the bar grows", lambda: filled(page) > before + 2)
-    page.shows("not analysed yet", ".space-bar")
+    page.shows("not analyzed yet", ".space-bar")
     polls = page.requests("member/list")
     page.wait("the page asks again", lambda: page.requests("member/list") > polls)
     assert page.requests("maintenance/space") == analyses
@@ -188,7 +188,7 @@ def test_an_alarm_is_disarmed_and_the_history_stays(new_cluster: NewCluster, pag
     page.click("Disarm the alarm")
     page.click("Disarm")
     page.click("Close")
-    page.shows("are in use.", "h1")
+    page.shows("is in use.", "h1")
     client.put(b"color", b"blue")
     assert client.range(b"color", revision=old).kvs[0].value == b"red"
 
@@ -207,7 +207,7 @@ def test_a_user_with_few_rights(new_cluster: NewCluster, page: Page) -> None:
     client.call("auth/enable", {})
 
     page.open(member, "data")
-    page.shows("This cluster asks for a user.", "dialog")
+    page.shows("This cluster requires authentication.", "dialog")
     page.fill("dialog input", "reader")
     page.fill("dialog input[type=password]", "wrong")
     page.click("Log in")
@@ -223,9 +223,9 @@ def test_a_user_with_few_rights(new_cluster: NewCluster, page: Page) -> None:
     page.go("data/?key=secret/key")
     page.shows("permission denied", ".entry")
     page.go("space")
-    page.shows("Only the user root may see")
+    page.shows("Only root can analyze")
     page.go("now")
-    page.shows("No event since", ".stream")
+    page.shows("No events yet", ".stream")
 
 
 def test_events_leases_and_locks(new_cluster: NewCluster, page: Page) -> None:
@@ -235,9 +235,9 @@ def test_events_leases_and_locks(new_cluster: NewCluster, page: Page) -> None:
     for lease in leases:
         client.put(f"locks/report/{lease:x}".encode(), b"", lease=lease)
     page.open(member, "now")
-    page.shows("No event since", ".stream")
-    page.shows(f"holds {leases[0]:x}", ".claims")
-    page.shows(f"waits {leases[1]:x}", ".claims")
+    page.shows("No events yet", ".stream")
+    page.shows(f"holder {leases[0]:x}", ".claims")
+    page.shows(f"waiter {leases[1]:x}", ".claims")
     client.put(b"app/first", b"1")
     page.shows("app/first", ".log")
     page.press("p")
@@ -247,7 +247,7 @@ def test_events_leases_and_locks(new_cluster: NewCluster, page: Page) -> None:
     page.shows("app/second", ".log")
     client.call("lease/revoke", {"ID": str(leases[0])})
     page.shows("deleted", ".log")
-    page.shows(f"holds {leases[1]:x}", ".claims")
+    page.shows(f"holder {leases[1]:x}", ".claims")
 
 
 def test_a_lock_among_many_leases(new_cluster: NewCluster, page: Page) -> None:
@@ -259,12 +259,12 @@ def test_a_lock_among_many_leases(new_cluster: NewCluster, page: Page) -> None:
     client.put(f"locks/report/{last:x}".encode(), b"", lease=last)
     page.open(member, "now")
     page.shows("50 of 61", ".side")
-    assert "No lock is held." not in page.text()
+    assert "No locks are held." not in page.text()
     page.click("Search all leases")
-    page.shows(f"holds {last:x}", ".claims")
+    page.shows(f"holder {last:x}", ".claims")
     client.call("lease/grant", {"TTL": 600})
     page.shows("50 of 62", ".side")
-    assert f"holds {last:x}" in page.text(".claims")
+    assert f"holder {last:x}" in page.text(".claims")
 
 
 def test_sizes_match_the_cli(new_cluster: NewCluster, page: Page) -> None:
@@ -308,7 +308,7 @@ def test_a_phone_and_the_keyboard(new_cluster: NewCluster, page: Page) -> None:
     )
     page.open(member)
     page.shows("The only member is healthy.")
-    for key, shown in zip("2341", ("are in use", "a/", "No event", "healthy"), strict=True):
+    for key, shown in zip("2341", ("is in use", "a/", "No event", "healthy"), strict=True):
         page.press(key)
         page.shows(shown, "main")
         assert page.run("return document.documentElement.scrollWidth") == 360
@@ -319,7 +319,7 @@ def test_the_address_of_a_member_leads_to_the_console(new_cluster: NewCluster, p
     page.driver.get(member.client_url)
     page.shows("healthy")
     member.kill()
-    page.shows("This member does not answer.")
+    page.shows("This member is not responding.")
     member.start()
     wait_until("the member answers", member.client.healthy)
     page.shows("healthy")

@@ -47,11 +47,11 @@ def test_an_unstarted_learner_and_a_dead_voter(
     page.shows("All three members are healthy.", "h1")
     learner = add(leader, newcomer(cluster, "n4", tmp_path), learner=True)
     page.shows(f"{learner:x} has not started.", "h1")
-    page.shows("3 of 3 voting members. 1 more member may fail.", ".verdict")
+    page.shows("3 of 3 voting members. 1 more member can fail.", ".verdict")
     victim.kill()
-    page.shows(f"{victim.name} does not answer.", "h1")
+    page.shows(f"{victim.name} is unreachable.", "h1")
     page.open(leader)
-    page.shows("2 of 3 voting members. One more loss stops all writes.", ".verdict")
+    page.shows("2 of 3 voting members. One more failure will stop all writes.", ".verdict")
     check_views_work(page)
     eventually(leader, "cluster/member/remove", learner)
     page.shows(f"{learner:x} has left the cluster", ".events")
@@ -88,7 +88,7 @@ def test_without_quorum(cluster: Cluster, page: Page) -> None:
     for member in lost:
         member.kill()
     page.shows("The cluster has lost quorum.", "h1")
-    for place, text in (("space", "are in use"), ("now", "cannot be read"), ("data/app/", "color")):
+    for place, text in (("space", "is in use"), ("now", "cannot be read"), ("data/app/", "color")):
         page.open(survivor, place)
         page.shows("may be out of date", "#banner")
         page.shows(text, "main")
@@ -109,7 +109,7 @@ def test_the_serving_member_restarts(new_cluster: NewCluster, page: Page) -> Non
     page.shows("Cannot read this key", ".entry")
     for place in ("cluster", "space", "now", "data/app/?key=app/color"):
         page.go(place)
-        page.shows("this member does not answer. Last updated at", "#banner")
+        page.shows("this member is not responding. Last updated at", "#banner")
     member.start()
     page.shows("color", ".rows")
     page.shows("crimson", ".value")

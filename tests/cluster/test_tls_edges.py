@@ -137,7 +137,7 @@ def test_invalid_new_certificates_leave_the_old_ones_in_use(single: SecureMember
         client = single.connect()
         client.put(b"key", b"value")
         client.close()
-        assert f"the old ones stay in use: --cert-file {certificate}" in single.log()
+        assert f"keeping the old ones: --cert-file {certificate}" in single.log()
     certificate.unlink()
     with closing(single.connect()) as client:
         client.put(b"key", b"value")
@@ -331,9 +331,7 @@ def test_plain_http_to_a_port_with_tls(tmp_path: Path, authority: Authority) -> 
                     answer = silent(connection)
                 assert answer.startswith(b"HTTP/1.0 400 Bad Request\r\n")
                 assert answer.endswith(b"Client sent an HTTP request to an HTTPS server.\n")
-        assert member.log().count("does not use TLS, but this port wants it") == 2, (
-            "one for each port"
-        )
+        assert member.log().count("sent plaintext to a TLS port") == 2, "one for each port"
         assert member.client.healthy()
 
 
@@ -399,4 +397,4 @@ def test_handshakes_under_way_count_as_clients(tmp_path: Path, authority: Author
         assert len(os.listdir(descriptors)) <= before + CONNECTIONS_MAX
         for connection in crowd:
             connection.close()
-        assert "cannot be accepted" not in member.log()
+        assert "cannot accept" not in member.log()

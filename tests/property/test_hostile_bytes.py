@@ -299,7 +299,7 @@ def test_calls(case: tuple[PeerMethod, bytes]) -> None:
         return question
 
     calls = PeerRpc(None)  # type: ignore[arg-type]
-    calls.answer(kind, QUESTIONS[kind], answer)
+    calls.register(kind, QUESTIONS[kind], answer)
     try:
         asyncio.run(calls.serve(1, kind, body))
     except CallFailed:

@@ -28,10 +28,10 @@ class FakePeers:
         self.asked: list[tuple[int, PeerMethod, Any]] = []
         self.answers: list[Any] = []
 
-    def answer(self, kind: PeerMethod, question: type, handler: Callable[[Any], Any]) -> None:
+    def register(self, kind: PeerMethod, question: type, handler: Callable[[Any], Any]) -> None:
         self.handlers[kind] = handler
 
-    async def ask(
+    async def call(
         self, member: int, kind: PeerMethod, question: Any, answer: type, seconds: float
     ) -> Any:
         self.asked.append((member, kind, question))

@@ -1,8 +1,8 @@
-// The frame around the views: navigation, login, theme and keys.
+// The application shell: navigation, login, theme and keyboard shortcuts.
 //
-// The address names the view and its state, as in #data/registry/pods/?rev=12, so that it can be
-// shared. A view is a class: `new View(root, path, query)`, `go(path, query)`, `close()`, and
-// `keys`, a function for each key that it uses.
+// The URL fragment holds the view and its state, as in #data/registry/pods/?rev=12, so that it can
+// be shared. A view is a class with `new View(root, path, query)`, `go(path, query)`, `close()`, and
+// `keys`, which maps keyboard shortcuts to functions.
 
 import { login } from "./lib/api.js";
 import { cluster, follow, nameOf, observe, refresh } from "./lib/cluster.js";
@@ -54,7 +54,7 @@ function nextTheme() {
 function user() {
   if (!login.token) return null;
   const leave = () => {
-    login.leave();
+    login.logOut();
     location.reload();
   };
   return h("button", { class: "quiet", title: "Log out", onclick: leave }, login.name);
@@ -68,7 +68,7 @@ function state() {
   return [away || cluster.alarms.length ? "warn" : "good", nameOf(cluster.own)];
 }
 
-// The reasons not to trust what the page shows.
+// Reasons why the page may be wrong or stale.
 function warnings() {
   const found = crash ? [`The console hit an internal error: ${crash}. Reload the page.`] : [];
   if (cluster.problem) {
@@ -98,7 +98,7 @@ function showTop() {
   const tabs = Object.keys(VIEWS).map((name, at) =>
     h(
       "a",
-      { href: `#${name}`, "aria-current": name === shown.name && "page", title: `Key ${at + 1}` },
+      { href: `#${name}`, "aria-current": name === shown.name && "page", title: `Shortcut: ${at + 1}` },
       name[0].toUpperCase() + name.slice(1),
     ),
   );
@@ -109,7 +109,7 @@ function showTop() {
     h(
       "div",
       { class: "where" },
-      cluster.updated && h("span", { class: "revision", title: "The newest revision" }, count(cluster.revision)),
+      cluster.updated && h("span", { class: "revision", title: "Current revision" }, count(cluster.revision)),
       h("span", { class: `state ${kind}`, title: "The member that serves this page" }, text),
       user(),
       h("button", { class: "quiet theme", title: "Change the theme", onclick: nextTheme }, theme()),

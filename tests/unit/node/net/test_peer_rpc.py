@@ -23,7 +23,7 @@ async def _answer(question: Question) -> Question:
 @pytest.fixture
 def calls() -> PeerRpc:
     calls = PeerRpc(SimpleNamespace())  # type: ignore[arg-type]
-    calls.answer(PeerMethod.HASH_KV, Question, _answer)
+    calls.register(PeerMethod.HASH_KV, Question, _answer)
     return calls
 
 
@@ -60,5 +60,5 @@ async def test_an_answer_that_cannot_be_decoded(answer: bytes) -> None:
             return answer
 
     calls = PeerRpc(Transport())  # type: ignore[arg-type]
-    with pytest.raises(CallFailed, match="malformed answer"):
-        await calls.ask(2, PeerMethod.HASH_KV, Question(), Question, 5.0)
+    with pytest.raises(CallFailed, match="malformed response"):
+        await calls.call(2, PeerMethod.HASH_KV, Question(), Question, 5.0)

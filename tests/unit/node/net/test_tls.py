@@ -50,11 +50,11 @@ def test_common_name_that_peers_must_have(files: dict[str, str]) -> None:
     config = config_of(files, peer_cert_allowed_cn=("member",))
     for side in (peer_listener(config), peer_dialer(config)):
         assert side is not None
-        assert side.refusal(shown("member")) == ""
-        assert "is 'other', not 'member'" in side.refusal(shown("other"))
-        assert "is ''" in side.refusal({})
+        assert side.name_mismatch(shown("member")) == ""
+        assert "is 'other', not 'member'" in side.name_mismatch(shown("other"))
+        assert "is ''" in side.name_mismatch({})
     clients = client_listener(config)
-    assert clients is not None and clients.refusal(shown("other")) == ""
+    assert clients is not None and clients.name_mismatch(shown("other")) == ""
 
 
 NAMES = [
@@ -83,8 +83,8 @@ def test_host_name_that_certificates_must_be_for(
     )
     for side in (peer_listener(config), client_listener(config)):
         assert side is not None
-        assert (side.refusal(shown(wanted, name)) == "") == good
-        assert side.refusal(shown(wanted)) == f"its certificate is not for {wanted!r}"
+        assert (side.name_mismatch(shown(wanted, name)) == "") == good
+        assert side.name_mismatch(shown(wanted)) == f"its certificate is not valid for {wanted!r}"
 
 
 def test_common_name_is_a_user_only_where_asked_for(files: dict[str, str]) -> None:
@@ -187,8 +187,8 @@ def test_revocation_list_that_is_none(files: dict[str, str], tmp_path: Path) -> 
 def test_one_of_several_names(files: dict[str, str]) -> None:
     side = client_listener(config_of(files, client_cert_allowed_cn=("alice", "bob")))
     assert side is not None
-    assert side.refusal(shown("bob")) == ""
-    assert side.refusal(shown("carol")).endswith("is 'carol', not 'alice' or 'bob'")
+    assert side.name_mismatch(shown("bob")) == ""
+    assert side.name_mismatch(shown("carol")).endswith("is 'carol', not 'alice' or 'bob'")
 
 
 def test_another_certificate_for_opened_connections(

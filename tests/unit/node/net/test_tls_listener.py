@@ -166,7 +166,7 @@ def test_both_sides_log_why_a_connection_without_tls_is_refused(
 ) -> None:
     run(plain_connection, peer_sockets(config_of(ours)))
     assert "answers in HTTP; perhaps it wants TLS" in caplog.text
-    assert "127.0.0.1 does not use TLS, but this port wants it" in caplog.text
+    assert "127.0.0.1 sent plaintext to a TLS port" in caplog.text
 
 
 # -- connections that do not finish their handshake

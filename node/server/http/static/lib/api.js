@@ -1,4 +1,4 @@
-// The public JSON API of the member that has served this page.
+// A client for the JSON API of the member that served this page.
 
 import { toBase64 } from "./bytes.js";
 
@@ -16,7 +16,7 @@ export class ApiError extends Error {
   }
 }
 
-// The user that is logged in. The token lives as long as this tab.
+// The current user. The token is kept until the tab is closed.
 export const login = {
   get name() {
     return sessionStorage.getItem("user") ?? "";
@@ -25,12 +25,12 @@ export const login = {
     return sessionStorage.getItem("token") ?? "";
   },
   needed: () => {},
-  async enter(name, password) {
+  async logIn(name, password) {
     const { token } = await call("auth/authenticate", { name, password });
     sessionStorage.setItem("user", name);
     sessionStorage.setItem("token", token);
   },
-  leave() {
+  logOut() {
     sessionStorage.clear();
   },
 };
@@ -38,26 +38,26 @@ export const login = {
 // gRPC status codes. UNAVAILABLE is also used when the request gets no response at all.
 const DEADLINE_EXCEEDED = 4;
 const UNAVAILABLE = 14;
-export const NO_RESPONSE = "this member does not answer";
+export const NO_RESPONSE = "this member is not responding";
 
 export const isRetryable = (error) => [DEADLINE_EXCEEDED, UNAVAILABLE].includes(error.code);
 
 async function fetchJson(url, init, { signal, seconds = 15 } = {}) {
-  let response, answer;
+  let response, body;
   try {
     response = await fetch(url, { ...init, signal: signal ?? AbortSignal.timeout(seconds * 1000) });
-    answer = await response.json();
+    body = await response.json();
   } catch (error) {
     if (signal?.aborted) throw error;
     const text = error instanceof SyntaxError ? `the response is not JSON (HTTP ${response.status})` : NO_RESPONSE;
     throw new ApiError(text, UNAVAILABLE);
   }
-  if (response.ok) return answer;
-  if (NOT_LOGGED_IN.includes(answer.message)) login.needed();
-  throw new ApiError(EXPLAINED.get(answer.message) ?? answer.message ?? `HTTP ${response.status}`, answer.code ?? 2);
+  if (response.ok) return body;
+  if (NOT_LOGGED_IN.includes(body.message)) login.needed();
+  throw new ApiError(EXPLAINED.get(body.message) ?? body.message ?? `HTTP ${response.status}`, body.code ?? 2);
 }
 
-// Call a method, and return its response. Throws ApiError. The options are `signal` or `seconds`.
+// Call an RPC and return its response. Throws ApiError. Options: `signal` or `seconds`.
 export function call(path, body = {}, options = {}) {
   const headers = login.token && path !== "auth/authenticate" ? { Authorization: login.token } : {};
   return fetchJson(new URL(path, BASE), { method: "POST", headers, body: JSON.stringify(body) }, options);
@@ -69,13 +69,14 @@ export const debugVars = () => fetchJson(new URL("../debug/vars", BASE));
 export const range = (key, end, options = {}, more = {}) =>
   call("kv/range", { key: toBase64(key), range_end: toBase64(end ?? new Uint8Array()), ...options }, more);
 
-// Watch keys. `seen(response)` gets each response, and `ended(reason)` is called when the watch
-// ends without `close()`. A WebSocket is used because browsers allow only six other connections.
-export function watch(request, seen, ended) {
+// Watch keys, and return a function that stops the watch. `onResponse` gets each response, and
+// `onEnd(reason)` is called if the watch ends by itself. It uses a WebSocket because browsers allow
+// only six HTTP connections per host.
+export function watch(request, onResponse, onEnd) {
   const url = new URL("watch", BASE);
   url.protocol = url.protocol.replace("http", "ws");
   const socket = new WebSocket(url, login.token ? ["Bearer", login.token] : []);
-  let reason = "the connection to this member has ended";
+  let reason = "the connection to this member was lost";
   socket.onopen = () => socket.send(JSON.stringify({ create_request: request }));
   socket.onmessage = ({ data }) => {
     const { result, error } = JSON.parse(data);
@@ -83,9 +84,9 @@ export function watch(request, seen, ended) {
     else if (result.canceled) {
       reason = result.compact_revision ? "some events have been compacted" : result.cancel_reason || "the watch was canceled";
       socket.close();
-    } else seen(result);
+    } else onResponse(result);
   };
-  socket.onclose = () => ended(reason);
+  socket.onclose = () => onEnd(reason);
   return () => {
     socket.onclose = null;
     socket.close();

@@ -1,5 +1,4 @@
-// Keys and values are bytes. In the API they are base64, and in the address of the page they are
-// percent-encoded.
+// Keys and values are bytes: base64 in the API, and percent-encoded in the page's URL.
 
 const strict = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 const encoder = new TextEncoder();
@@ -21,7 +20,7 @@ export function toBase64(bytes) {
   return btoa(raw);
 }
 
-// The text in UTF-8, or null.
+// Decode UTF-8, or return null if it is invalid.
 export function textOf(bytes) {
   try {
     return strict.decode(bytes);
@@ -30,7 +29,7 @@ export function textOf(bytes) {
   }
 }
 
-// Characters that people cannot see, or that change the order of others, are shown as escapes.
+// Invisible and bidirectional control characters are shown as escapes.
 const HIDDEN = /[\p{Cc}\p{Cf}\p{Zl}\p{Zp}\p{Co}\p{Cn}]/gu;
 
 export function visible(text, kept = "") {
@@ -43,7 +42,7 @@ export function visible(text, kept = "") {
   });
 }
 
-// A key for people. Bytes that are not UTF-8 are shown as \x..
+// Format a key for display. Invalid UTF-8 is shown as \x escapes.
 export function keyText(bytes) {
   const text = textOf(bytes);
   if (text !== null) return visible(text);
@@ -93,7 +92,7 @@ export function startsWith(bytes, prefix) {
   return bytes.length >= prefix.length && prefix.every((byte, at) => byte === bytes[at]);
 }
 
-// The end of the range of all keys that begin with `prefix`. One zero byte means: no end.
+// The range end for all keys with `prefix`. A single zero byte means unbounded.
 export function prefixEnd(prefix) {
   let length = prefix.length;
   while (length && prefix[length - 1] === 255) length--;

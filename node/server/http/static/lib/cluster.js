@@ -1,4 +1,4 @@
-// The state of the cluster, for all views. The page asks for it every 1.5 seconds while visible.
+// Cluster state shared by all views, polled every 1.5 seconds while the page is visible.
 
 import { ApiError, call, login } from "./api.js";
 import { hex } from "./format.js";
@@ -8,10 +8,10 @@ const SAMPLES = 120;
 
 // - `members`: each member with its `status`, or with the `error` that prevented reading it. A
 //   member has no `name` until it has started.
-// - `leader`: the id of the leader, or "0".
+// - `leader`: the leader's ID, or "0".
 // - `alarms`: {member, type} of each alarm.
-// - `events`: the changes since this page was opened, the newest first.
-// - `rates`: new revisions per second, the newest last.
+// - `events`: changes since the page was opened, newest first.
+// - `rates`: revisions per second, newest last.
 // - `updated`: the time of the last successful refresh, or null.
 // - `problem`: why the last refresh failed. While it is set, all other fields are stale.
 export const cluster = {
@@ -29,7 +29,7 @@ export const cluster = {
 
 const observers = new Set();
 
-// Call `changed()` after each refresh, successful or not. Returns a function that ends this.
+// Call `changed()` after each refresh, successful or not. Returns a function to unsubscribe.
 export function observe(changed) {
   observers.add(changed);
   return () => observers.delete(changed);
@@ -49,7 +49,7 @@ export function votes() {
 // Whether the serving member is reachable and has a leader, so that its data is current.
 export const isLive = () => !cluster.problem && cluster.leader !== "0";
 
-// Call `recovered()` whenever the cluster is live again. Returns a function that ends this.
+// Call `recovered()` whenever the cluster becomes live again. Returns a function to unsubscribe.
 export function observeRecovery(recovered) {
   let wasLive = isLive();
   return observe(() => {
@@ -77,8 +77,8 @@ function compare(before, after) {
     const old = before.find(({ ID }) => ID === member.ID);
     const name = label(member);
     if (!old) note(`${name} was added to the cluster`);
-    else if (old.status && !member.status) note(`${name} does not answer`, "bad");
-    else if (!old.status && member.status) note(`${name} ${old.name ? "answers again" : "has started"}`, "good");
+    else if (old.status && !member.status) note(`${name} is unreachable`, "bad");
+    else if (!old.status && member.status) note(`${name} ${old.name ? "is reachable again" : "has started"}`, "good");
   }
   for (const old of before) {
     if (!after.some(({ ID }) => ID === old.ID)) note(`${label(old)} has left the cluster`);
@@ -97,7 +97,7 @@ function sample(revision) {
   cluster.revision = revision;
 }
 
-// Each alarm is in the status as "memberID:83 alarm:NOSPACE".
+// The status lists each alarm as "memberID:83 alarm:NOSPACE".
 const alarmsOf = (status) =>
   (status.errors ?? []).flatMap((text) => {
     const found = /memberID:(\d+) alarm:(\w+)/.exec(text);
@@ -120,7 +120,7 @@ function update({ header, members }) {
   const leader = own.status.leader ?? "0";
   if (cluster.updated && leader !== cluster.leader) {
     if (leader === "0") note("there is no leader", "bad");
-    else note(`${nameOf(leader)} leads since term ${cluster.term}`, "lead");
+    else note(`${nameOf(leader)} became leader in term ${cluster.term}`, "lead");
   }
   cluster.leader = leader;
   cluster.alarms = alarmsOf(own.status);

@@ -1,4 +1,4 @@
-// Dialogs that ask before something changes, and short notes about the result.
+// Confirmation dialogs and toast notifications.
 
 import { login } from "./api.js";
 import { h } from "./dom.js";
@@ -6,14 +6,14 @@ import { h } from "./dom.js";
 function open(...content) {
   const dialog = h("dialog", {}, content);
   document.body.append(dialog);
-  // A dialog belongs to the place where it was opened.
+  // Close the dialog when the user navigates away.
   const leave = () => dialog.querySelector("button:disabled") || login.open || dialog.close();
   addEventListener("hashchange", leave);
   dialog.addEventListener("close", () => {
     removeEventListener("hashchange", leave);
     dialog.remove();
   });
-  // While work is being done, the Escape key must not hide its result.
+  // Ignore Escape while work is in progress, so that its result is not lost.
   dialog.addEventListener("cancel", (event) => {
     if (dialog.querySelector("button:disabled")) event.preventDefault();
   });
@@ -21,9 +21,9 @@ function open(...content) {
   return dialog;
 }
 
-// Ask before `work()` runs, and show its error in the dialog. Resolves to true when it has
-// succeeded. `fields` are elements between the text and the buttons. With `last`, the dialog stays
-// open afterwards, and the button has this text.
+// Ask for confirmation, run `work()`, and show any error in the dialog. Resolves to true on success.
+// `fields` go between the text and the buttons. If `last` is set, the dialog stays open afterwards
+// with that label on its button.
 export function confirm({ title, text, action, danger = false, fields = [], work, last = "" }) {
   return new Promise((resolve) => {
     const problem = h("p", { class: "problem", role: "alert" });
@@ -69,7 +69,7 @@ export function field(label, input) {
   return h("label", { class: "field" }, h("span", {}, label), input);
 }
 
-// Ask for the name and the password of a user, once for all requests that need it.
+// Show the login dialog, only once however many requests need it.
 export function askLogin(entered) {
   if (login.open) return;
   login.open = true;
@@ -77,10 +77,10 @@ export function askLogin(entered) {
   const password = h("input", { type: "password", autocomplete: "current-password" });
   confirm({
     title: "Log in",
-    text: "This cluster asks for a user. The console can do what this user may do.",
+    text: "This cluster requires authentication. The console will have your permissions.",
     action: "Log in",
     fields: [field("User", name), field("Password", password)],
-    work: () => login.enter(name.value, password.value),
+    work: () => login.logIn(name.value, password.value),
   }).then((done) => {
     login.open = false;
     if (done) entered();
@@ -93,8 +93,8 @@ export function tell(text, kind = "") {
   setTimeout(() => note.remove(), 6000);
 }
 
-// Ask, and then run the steps one after the other. Each step is {text, work}; the result of
-// `work()` is shown behind the text.
+// Ask for confirmation, then run the steps in order. Each step is {text, work}, and the result of
+// `work()` is shown after its text.
 export function run({ title, text, action, steps }) {
   const items = steps.map((step) => h("li", {}, step.text));
   return confirm({

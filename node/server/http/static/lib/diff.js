@@ -1,9 +1,9 @@
-// The difference between two texts, line by line.
+// A line-based diff.
 
 const LINES = 2000;
 const CONTEXT = 2;
 
-// A list of {kind, line}: "plus", "minus", "same", or "gap" for equal lines that are left out.
+// Returns a list of {kind, line}, where kind is "plus", "minus", "same", or "gap" for omitted lines.
 export function diff(before, after) {
   let start = 0;
   while (start < before.length && before[start] === after[start]) start++;
@@ -52,7 +52,7 @@ function changed(before, after) {
   return steps;
 }
 
-// Keep only the equal lines near a change.
+// Drop unchanged lines that are not near a change.
 function shortened(steps) {
   const near = new Set();
   steps.forEach(({ kind }, at) => {

@@ -1,9 +1,9 @@
-// Builds and updates the page. Text always becomes text: nothing here parses HTML.
+// DOM construction and patching. Strings always become text nodes; nothing here parses HTML.
 
 const SVG = new Set(["svg", "path", "rect", "g", "line", "circle", "polyline"]);
 
-// h("a", {href: "#x", onclick: f}, "text", node, ...) makes an element. Children may be nested
-// lists; null, undefined and false are left out.
+// h("a", {href: "#x", onclick: f}, "text", node, ...) creates an element. Children may be nested
+// arrays; null, undefined and false are skipped.
 export function h(name, props, ...children) {
   const node = SVG.has(name)
     ? document.createElementNS("http://www.w3.org/2000/svg", name)
@@ -27,8 +27,8 @@ export function h(name, props, ...children) {
   return node;
 }
 
-// Give `parent` these children. Elements that are there already are changed and not replaced, so
-// that the focus, the selection and the scroll position stay.
+// Set the children of `parent`. Existing elements are patched in place, which preserves focus,
+// selection and scroll position.
 export function render(parent, ...children) {
   const wanted = document.createDocumentFragment();
   for (const child of children.flat(Infinity)) {

@@ -1,4 +1,4 @@
-// Numbers, sizes and times for people.
+// Human-readable numbers, sizes and times.
 
 const UNITS = ["B", "kB", "MB", "GB", "TB", "PB"];
 

@@ -8,10 +8,10 @@ const SHOWN = 50;
 const QUEUE = 20;
 const NAMES = 100;
 
-// Read these leases, with one request for each. Leases that have ended are left out.
+// Fetch the details of these leases, one request each. Expired leases are skipped.
 async function details(leases) {
-  const answers = await Promise.all(leases.map(({ ID }) => call("lease/timetolive", { ID, keys: true })));
-  return answers
+  const responses = await Promise.all(leases.map(({ ID }) => call("lease/timetolive", { ID, keys: true })));
+  return responses
     .map(({ ID, TTL, grantedTTL, keys = [] }) => ({
       id: ID,
       ttl: Number(TTL ?? 0),
@@ -21,29 +21,29 @@ async function details(leases) {
     .filter(({ ttl }) => ttl >= 0);
 }
 
-// The leases that end next: {total, complete, shown: [{id, ttl, granted, keys}]}. Times are in
-// seconds. `complete` says that there are no other leases.
+// The leases that expire soonest: {total, complete, shown: [{id, ttl, granted, keys}]}. Times are
+// in seconds. `complete` is true if there are no other leases.
 export async function readLeases() {
   const { leases = [] } = await call("lease/leases");
   return { total: leases.length, complete: leases.length <= SHOWN, shown: await details(leases.slice(0, SHOWN)) };
 }
 
-// Yield all leases, some at a time.
+// Yield all leases in batches.
 export async function* allLeases() {
   const { leases = [] } = await call("lease/leases");
   for (let at = 0; at < leases.length; at += SHOWN) yield details(leases.slice(at, at + SHOWN));
 }
 
 // The names of the locks and elections that use these leases. Both are queues of keys such as
-// `name/694d5765fc71500b`: the last part is the number of the client's lease.
+// `name/694d5765fc71500b`, where the suffix is the client's lease ID.
 export const namesOf = (leases) =>
   leases.flatMap(({ id, keys }) => {
     const end = `/${hex(id)}`;
     return keys.map(keyText).flatMap((key) => (key.endsWith(end) && !key.includes("\\") ? key.slice(0, -end.length) : []));
   });
 
-// The queues of the first NAMES names of a set. The oldest key of a queue holds the lock. A name
-// whose queue is empty is deleted from the set.
+// The queues of the first NAMES entries of `names`. The oldest key in a queue holds the lock. Names
+// with an empty queue are removed from the set.
 export async function claimsOf(names) {
   if (!names.size) return [];
   const wanted = [...names].sort().slice(0, NAMES);

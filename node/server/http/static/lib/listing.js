@@ -1,5 +1,5 @@
-// Lists the keys below a prefix like the files of a folder, without reading all of them: when a
-// folder begins, the next request starts behind it.
+// Lists the keys under a prefix like a directory. To avoid reading every key, the next request skips
+// past the folder that the previous one ended in.
 
 import { call, range } from "./api.js";
 import { fromBase64, join, keyText, prefixEnd, startsWith, toBase64 } from "./bytes.js";
@@ -8,13 +8,13 @@ const SLASH = 47;
 const PAGE = 50;
 export const ROWS = 100;
 const SEARCHED = 5000;
-const SEARCHED_AT_ONCE = 50000;
+const SCAN_MAX = 50000;
 const FOUND = 200;
 const COUNTED = 100;
 
 const options = (rev) => ({ keys_only: true, serializable: true, ...(rev && { revision: rev }) });
 
-// The prefix of the folder that has `key`, or null if the key is not in a folder below `prefix`.
+// The subfolder of `prefix` that contains `key`, or null if the key is a direct child.
 export function folderOf(key, prefix) {
   let at = prefix.length;
   while (key[at] === SLASH) at++;
@@ -22,7 +22,7 @@ export function folderOf(key, prefix) {
   return end < 0 ? null : key.slice(0, end + 1);
 }
 
-// Up to ROWS folders and keys from `start` on: {rows, next, revision}. `next` is where the rest begins, or
+// Up to ROWS folders and keys, from `start`: {rows, next, revision}. `next` is where to continue, or
 // null. A row is {folder} or {key, kv}.
 export async function list(prefix, { start = prefix, rev, signal }) {
   const end = prefixEnd(prefix);
@@ -30,9 +30,9 @@ export async function list(prefix, { start = prefix, rev, signal }) {
   let revision;
   let next = start.length ? start : new Uint8Array([0]);
   while (next && rows.length < ROWS) {
-    const answer = await range(next, end, { ...options(rev), limit: PAGE }, { signal });
-    revision ??= Number(answer.header.revision);
-    const kvs = answer.kvs ?? [];
+    const response = await range(next, end, { ...options(rev), limit: PAGE }, { signal });
+    revision ??= Number(response.header.revision);
+    const kvs = response.kvs ?? [];
     let folder = null;
     let key = null;
     for (const kv of kvs) {
@@ -41,13 +41,13 @@ export async function list(prefix, { start = prefix, rev, signal }) {
       folder = folderOf(key, prefix);
       rows.push(folder ? { folder } : { key, kv });
     }
-    if (!answer.more) next = null;
+    if (!response.more) next = null;
     else next = folder ? prefixEnd(folder) : join(key, new Uint8Array([0]));
   }
   return { rows, next, revision };
 }
 
-// Add the number of keys to each folder, with one request for many of them.
+// Set each folder's key count, batching many folders per request.
 export async function countFolders(rows, signal) {
   const folders = rows.filter(({ folder, count }) => folder && count === undefined);
   for (let at = 0; at < folders.length; at += COUNTED) {
@@ -62,7 +62,7 @@ export async function countFolders(rows, signal) {
   }
 }
 
-// Look for keys below `prefix` that contain `text`. Reads up to SEARCHED_AT_ONCE keys, and returns
+// Find keys under `prefix` that contain `text`. Scans up to SCAN_MAX keys, and returns
 // {rows, next, revision, seen} like `list`.
 export async function search(prefix, text, { start = prefix, rev, signal, progress }) {
   const end = prefixEnd(prefix);
@@ -71,17 +71,17 @@ export async function search(prefix, text, { start = prefix, rev, signal, progre
   let revision;
   let next = start.length ? start : new Uint8Array([0]);
   let seen = 0;
-  while (next && rows.length < FOUND && seen < SEARCHED_AT_ONCE) {
-    const answer = await range(next, end, { ...options(rev), limit: SEARCHED }, { signal });
-    revision ??= Number(answer.header.revision);
-    for (const kv of answer.kvs ?? []) {
+  while (next && rows.length < FOUND && seen < SCAN_MAX) {
+    const response = await range(next, end, { ...options(rev), limit: SEARCHED }, { signal });
+    revision ??= Number(response.header.revision);
+    for (const kv of response.kvs ?? []) {
       const key = fromBase64(kv.key);
       next = key;
       seen++;
       if (keyText(key.subarray(prefix.length)).toLowerCase().includes(wanted)) rows.push({ key, kv });
       if (rows.length === FOUND) break;
     }
-    const more = answer.more || rows.length === FOUND;
+    const more = response.more || rows.length === FOUND;
     next = more ? join(next, new Uint8Array([0])) : null;
     progress?.(seen);
   }

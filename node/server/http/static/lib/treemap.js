@@ -1,7 +1,7 @@
-// Divides a rectangle into tiles whose areas are proportional to their sizes, and which are as
-// square as possible (Bruls, Huizing and van Wijk: Squarified Treemaps).
+// Lays out tiles with areas proportional to their sizes, as close to square as possible (Bruls,
+// Huizing and van Wijk, "Squarified Treemaps").
 
-// `sizes` are in descending order. Returns {x, y, width, height} for each of them.
+// `sizes` must be in descending order. Returns {x, y, width, height} for each.
 export function tiles(sizes, width, height) {
   const whole = sizes.reduce((sum, size) => sum + size, 0);
   const areas = sizes.map((size) => (size * width * height) / whole);
@@ -19,14 +19,14 @@ export function tiles(sizes, width, height) {
   return [...placed, ...place(row, free)];
 }
 
-// The largest ratio of the sides of a tile, if these areas share a row at `side`.
+// The worst aspect ratio if these areas share a row of length `side`.
 function worst(row, side) {
   const sum = row.reduce((total, area) => total + area, 0);
   const square = side * side;
   return Math.max((square * row[0]) / (sum * sum), (sum * sum) / (square * row.at(-1)));
 }
 
-// Put the areas beside the shorter side of `free`, and take their space away from it.
+// Place the areas along the shorter side of `free`, and shrink it accordingly.
 function place(row, free) {
   const sum = row.reduce((total, area) => total + area, 0);
   const upright = free.width >= free.height;

@@ -1,4 +1,4 @@
-// Finds out what a value is, and shows it: JSON, text, an object of Kubernetes, or bytes.
+// Detects a value's type and renders it: JSON, text, a Kubernetes object, or binary.
 
 import { textOf, visible } from "./bytes.js";
 import { h } from "./dom.js";
@@ -7,7 +7,7 @@ import { size } from "./format.js";
 const SHOWN = 64 << 10;
 const KUBERNETES = [0x6b, 0x38, 0x73, 0x00];
 
-// The fields of a protobuf message that hold bytes, by number: the first of each.
+// The first occurrence of each length-delimited field of a protobuf message, by field number.
 function fieldsOf(bytes) {
   const found = {};
   let at = 0;
@@ -16,7 +16,7 @@ function fieldsOf(bytes) {
     let scale = 1;
     for (;;) {
       const byte = bytes[at++];
-      if (byte === undefined) throw new RangeError("the message is cut");
+      if (byte === undefined) throw new RangeError("truncated message");
       value += (byte & 127) * scale;
       if (byte < 128) return value;
       scale *= 128;
@@ -30,7 +30,7 @@ function fieldsOf(bytes) {
     else if (kind === 5) at += 4;
     else if (kind === 2) {
       const length = number();
-      if (at + length > bytes.length) throw new RangeError("the message is cut");
+      if (at + length > bytes.length) throw new RangeError("truncated message");
       found[Math.floor(tag / 8)] ??= bytes.subarray(at, at + length);
       at += length;
     } else throw new RangeError("not a protobuf message");
@@ -38,8 +38,8 @@ function fieldsOf(bytes) {
   return found;
 }
 
-// Kind and name of an object that Kubernetes has stored, or null. The value is a message `Unknown`
-// with the type in field 1 and the object in field 2, whose field 1 has the name.
+// The kind and name of a Kubernetes object, or null. The value is an `Unknown` message with the type
+// in field 1 and the object in field 2, whose own field 1 is the metadata.
 export function kubernetesOf(bytes) {
   if (!KUBERNETES.every((byte, at) => bytes[at] === byte)) return null;
   try {
@@ -56,8 +56,8 @@ export function kubernetesOf(bytes) {
 const JSON_TOKENS = /"[^"\\]*(?:\\.[^"\\]*)*"|\{\s*\}|\[\s*\]|[{}[\],:]|\s+/g;
 const DEPTH = 64;
 
-// Indent a JSON text, and throw an error for any other text. The result of JSON.parse is not used,
-// because it has rounded numbers, sorts names that are numbers, and lacks repeated names.
+// Pretty-print JSON, or throw if it is invalid. The result of JSON.parse is not used, because it
+// rounds numbers, reorders numeric keys and drops duplicate keys.
 function indented(text) {
   JSON.parse(text);
   let depth = 0;
@@ -75,7 +75,7 @@ function indented(text) {
   });
 }
 
-// {kind, text}: the kind of a value, and its text unless it is bytes. JSON is indented.
+// Returns {kind, text}. Binary values have no text, and JSON is pretty-printed.
 export function read(bytes) {
   if (kubernetesOf(bytes)) return { kind: "Kubernetes" };
   const text = textOf(bytes);
@@ -84,7 +84,7 @@ export function read(bytes) {
     try {
       return { kind: "JSON", text: indented(text) };
     } catch {
-      // A text that only begins like JSON, or is nested too deeply.
+      // It only looks like JSON, or is nested too deeply.
     }
   }
   return { kind: "text", text };
@@ -92,7 +92,7 @@ export function read(bytes) {
 
 const JSON_PARTS = /("(?:[^"\\]|\\.)*")(\s*:)?|(-?\d[\d.eE+-]*)|\b(true|false|null)\b/g;
 
-function coloured(text) {
+function highlighted(text) {
   const parts = [];
   let last = 0;
   for (const found of text.matchAll(JSON_PARTS)) {
@@ -116,7 +116,7 @@ function dump(bytes) {
   return lines.join("\n");
 }
 
-// The elements that show a value. A long value is cut until `all` is true.
+// Render a value. A long one is truncated unless `all` is true.
 export function valueView(bytes, { all, showAll }) {
   const { kind, text } = read(bytes);
   const object = kubernetesOf(bytes);
@@ -136,7 +136,7 @@ export function valueView(bytes, { all, showAll }) {
   if (text === undefined) body = dump(cut ? bytes.subarray(0, limit) : bytes);
   else {
     const part = visible(cut ? text.slice(0, limit) : text, "\n\t");
-    body = kind === "JSON" && part.length <= SHOWN ? coloured(part) : part;
+    body = kind === "JSON" && part.length <= SHOWN ? highlighted(part) : part;
   }
   return [
     head,
@@ -145,7 +145,7 @@ export function valueView(bytes, { all, showAll }) {
   ];
 }
 
-// The lines by which revisions of a value are compared.
+// The lines used to diff two revisions of a value.
 export function linesOf(bytes) {
   const { text } = read(bytes);
   return (text === undefined ? dump(bytes.subarray(0, SHOWN)) : text.slice(0, 4 * SHOWN)).split("\n");

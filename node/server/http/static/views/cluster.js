@@ -1,4 +1,4 @@
-// The members, and what has happened to them since the page was opened.
+// The Cluster view: the members, and what has happened since the page was opened.
 
 import { NO_RESPONSE } from "../lib/api.js";
 import { cluster, label, nameOf, observe, votes } from "../lib/cluster.js";
@@ -30,7 +30,7 @@ function unknown() {
   return h(
     "section",
     { class: "verdict bad" },
-    h("h1", {}, cluster.problem === NO_RESPONSE ? "This member does not answer." : "The state of the cluster is unknown."),
+    h("h1", {}, cluster.problem === NO_RESPONSE ? "This member is not responding." : "The state of the cluster is unknown."),
     h("p", {}, links.length ? ["The console is also at ", between(links, ", "), "."] : "The page keeps retrying."),
   );
 }
@@ -38,8 +38,8 @@ function unknown() {
 const isWeb = (url) => /^https?:\/\//.test(url);
 const between = (items, mark) => items.flatMap((item, at) => (at ? [mark, item] : [item]));
 
-// The state of the cluster in words: a headline and a sentence.
-function words() {
+// Summarize the cluster's state as [severity, headline, explanation].
+function summary() {
   const { total, healthy, needed } = votes();
   const silent = cluster.members.filter(({ status }) => !status);
   const full = cluster.alarms.some(({ type }) => type === "NOSPACE");
@@ -54,35 +54,35 @@ function words() {
   }
   const corrupt = cluster.alarms.find(({ type }) => type === "CORRUPT");
   if (corrupt) {
-    return ["bad", "Members hold different data.", `The data of ${nameOf(corrupt.member)} differ from the others.`];
+    return ["bad", "Data corruption detected.", `The data on ${nameOf(corrupt.member)} differs from the other members'.`];
   }
-  if (full) return ["bad", "The database is full.", "Writes are refused. Reads and deletes still work."];
+  if (full) return ["bad", "The database is full.", "Writes are rejected. Reads and deletes still work."];
   const spare = healthy - needed;
   if (silent.length) {
-    const rest = spare > 0 ? `${plural(spare, "more member")} may fail.` : "One more loss stops all writes.";
-    return ["warn", absent(silent), `The cluster works with ${healthy} of ${total} voting members. ${rest}`];
+    const rest = spare > 0 ? `${plural(spare, "more member")} can fail.` : "One more failure will stop all writes.";
+    return ["warn", absent(silent), `The cluster is running with ${healthy} of ${total} voting members. ${rest}`];
   }
   const member = total < cluster.members.length ? "voting member" : "member";
   const all = total === 2 ? "Both" : `All ${NUMBERS[total]?.toLowerCase() ?? total}`;
   const head = total === 1 ? `The only ${member} is healthy.` : `${all} ${member}s are healthy.`;
-  return ["good", head, spare ? `${NUMBERS[spare] ?? spare} may fail, and writes go on.` : "If a member fails, writes stop."];
+  return ["good", head, spare ? `${NUMBERS[spare] ?? spare} can fail without stopping writes.` : "If a member fails, writes stop."];
 }
 
 // A headline for the members without a status. Failed members matter more than unstarted ones.
 function absent(members) {
   const failed = members.filter(({ name }) => name);
-  const [named, one, many] = failed.length ? [failed, "does not answer", "do not answer"] : [members, "has not started", "have not started"];
+  const [named, one, many] = failed.length ? [failed, "is unreachable", "are unreachable"] : [members, "has not started", "have not started"];
   return `${named.map(label).join(", ")} ${named.length > 1 ? many : one}.`;
 }
 
 function verdict() {
-  const [kind, head, text] = words();
+  const [kind, head, text] = summary();
   return h("section", { class: `verdict ${kind}` }, h("h1", {}, head), h("p", {}, text));
 }
 
 function table() {
   const newest = Math.max(0, ...cluster.members.map(({ status }) => Number(status?.raftIndex ?? 0)));
-  const heads = ["Member", "Role", "Behind", "Database", "API", "Address"];
+  const heads = ["Member", "Role", "Lag", "Database", "API", "Address"];
   return h(
     "table",
     { class: "members" },
@@ -97,7 +97,7 @@ function row(member, newest) {
   const name = h("th", { scope: "row" }, h("span", { class: `dot ${status ? "good" : "bad"}` }), member.name || "unnamed", h("small", {}, hex(member.ID)));
   const address = h("td", { class: "address", "data-head": "Address" }, (member.clientURLs ?? []).join(" "));
   if (!status) {
-    return h("tr", { class: "silent", "data-id": member.ID }, name, h("td", { colspan: 4, title: member.error.message }, member.isLearner && "learner, ", member.name ? "does not answer" : "has not started"), address);
+    return h("tr", { class: "silent", "data-id": member.ID }, name, h("td", { colspan: 4, title: member.error.message }, member.isLearner && "learner, ", member.name ? "is unreachable" : "has not started"), address);
   }
   const behind = Math.max(0, newest - Number(status.raftAppliedIndex));
   const leads = member.ID === cluster.leader;
@@ -107,7 +107,7 @@ function row(member, newest) {
     { "data-id": member.ID, class: leads && "leads" },
     name,
     h("td", { "data-head": "Role" }, h("span", { class: `role ${role}` }, role), alarms.map(({ type }) => h("span", { class: "alarm" }, type))),
-    h("td", { "data-head": "Behind" }, behind ? plural(behind, "entry", "entries") : "–"),
+    h("td", { "data-head": "Lag" }, behind ? plural(behind, "entry", "entries") : "–"),
     h("td", { "data-head": "Database" }, meter(status)),
     h("td", { "data-head": "API" }, status.version),
     address,
@@ -155,6 +155,6 @@ function events() {
     "section",
     { class: "events" },
     h("h2", {}, "Changes"),
-    list.length ? h("ol", {}, list) : h("p", { class: "empty" }, `Term ${cluster.term}. Since this page was opened, no member and no leader has changed.`),
+    list.length ? h("ol", {}, list) : h("p", { class: "empty" }, `Term ${cluster.term}. No membership or leader changes since this page was opened.`),
   );
 }

@@ -1,6 +1,6 @@
-// The keys, as folders. On the right is the chosen key (`views/entry.js`).
+// The Data view: keys as folders, with the selected key on the right (`views/entry.js`).
 //
-// Address: #data/PREFIX?key=KEY&rev=REVISION&tab=history&find=TEXT
+// URL: #data/PREFIX?key=KEY&rev=REVISION&tab=history&find=TEXT
 
 import { debugVars, login } from "../lib/api.js";
 import { equal, fromAddress, keyText, startsWith, toAddress, visible } from "../lib/bytes.js";
@@ -8,7 +8,7 @@ import { cluster, observe, observeRecovery } from "../lib/cluster.js";
 import { h, render } from "../lib/dom.js";
 import { count, hex, plural } from "../lib/format.js";
 import { countFolders, folderOf, list, search } from "../lib/listing.js";
-import { rights } from "../lib/rights.js";
+import { permissions } from "../lib/permissions.js";
 import { edit } from "./editing.js";
 import { Entry } from "./entry.js";
 
@@ -60,14 +60,14 @@ export class DataView {
     };
   }
 
-  // The address of this view with some values changed.
+  // This view's URL with some parameters changed.
   link(changes, prefix = this.prefix) {
     return address(prefix, { find: this.find, rev: this.rev, key: this.key, tab: this.tab, ...changes });
   }
 
   go(path, query) {
     const prefix = fromAddress(path);
-    // URLSearchParams has decoded the key as UTF-8, which loses other bytes.
+    // URLSearchParams decodes the key as UTF-8, which would corrupt binary keys.
     const raw = /[?&]key=([^&]*)/.exec(location.hash)?.[1];
     const key = raw === undefined ? null : fromAddress(raw);
     const rev = Math.max(0, Math.floor(Number(query.get("rev"))) || 0);
@@ -80,7 +80,7 @@ export class DataView {
     this.entry.go(key, rev, this.tab, this);
   }
 
-  // Read the list again, or its next part.
+  // Reload the list, or load its next page.
   async load(more = false) {
     this.loading?.abort();
     const { signal } = (this.loading = new AbortController());
@@ -91,8 +91,8 @@ export class DataView {
     this.busy = true;
     this.show();
     try {
-      this.rights = await rights();
-      if (!this.rights.mayPrefix("read", prefix)) {
+      this.permissions = await permissions();
+      if (!this.permissions.mayPrefix("read", prefix)) {
         this.rows = this.permitted();
         return;
       }
@@ -122,9 +122,9 @@ export class DataView {
     }
   }
 
-  // The parts of the store that the user may read, as rows.
+  // The ranges that the user may read, as rows.
   permitted() {
-    return this.rights
+    return this.permissions
       .readable()
       .filter(({ start }) => startsWith(start, this.prefix))
       .map(({ start, single }) => (single ? { key: start } : { folder: start }));
@@ -137,7 +137,7 @@ export class DataView {
   tools() {
     const newer = (event) => this.travel(Number(event.target.value));
     const newest = cluster.revision || 1;
-    const mayWrite = !this.rev && (!this.rights || this.rights.all || this.rights.ranges.some(({ actions }) => actions.includes("write")));
+    const mayWrite = !this.rev && (!this.permissions || this.permissions.all || this.permissions.ranges.some(({ actions }) => actions.includes("write")));
     return h(
       "div",
       { class: "tools" },
@@ -145,7 +145,7 @@ export class DataView {
       h(
         "form",
         { class: "line", onsubmit: (event) => this.searched(event) },
-        h("input", { type: "search", name: "find", placeholder: "Find keys here", "aria-label": "Find keys below this prefix", title: "Key /", value: this.find, autocomplete: "off", spellcheck: "false", onsearch: (event) => event.target.value || !this.find || this.searched(event) }),
+        h("input", { type: "search", name: "find", placeholder: "Find keys here", "aria-label": "Find keys under this prefix", title: "Shortcut: /", value: this.find, autocomplete: "off", spellcheck: "false", onsearch: (event) => event.target.value || !this.find || this.searched(event) }),
         mayWrite && h("button", { type: "button", onclick: () => this.create() }, "New key"),
       ),
       h(
@@ -161,10 +161,10 @@ export class DataView {
   }
 
   reloadButton() {
-    return h("button", { title: "Key r", onclick: () => this.load() }, "Reload");
+    return h("button", { title: "Shortcut: r", onclick: () => this.load() }, "Reload");
   }
 
-  // The slider begins at the last compaction.
+  // The slider starts at the last compaction.
   async findOldest() {
     try {
       this.oldest = Math.max(1, (await debugVars())["mvcc.compact_revision"] ?? 1);
@@ -210,9 +210,9 @@ export class DataView {
     const rows = (this.rows ?? []).map((row) => h("li", {}, this.row(row)));
     if (this.problem) rows.unshift(h("li", { class: "said bad" }, `Cannot update this list: ${this.problem}. `, this.reloadButton()));
     else if (this.reading) rows.push(said(`${count(this.reading)} keys searched`));
-    else if (this.rows && !this.busy && !rows.length) rows.push(said(this.find ? `No key here contains “${visible(this.find)}”.` : login.token && !this.rights.all ? "This user may read no key here." : "There are no keys here."));
+    else if (this.rows && !this.busy && !rows.length) rows.push(said(this.find ? `No key here contains “${visible(this.find)}”.` : login.token && !this.permissions.all ? "You do not have permission to read any keys here." : "There are no keys here."));
     if (this.next && !this.busy) {
-      const text = this.find ? `Search on after ${plural(this.seen, "key")}` : "More";
+      const text = this.find ? `Continue searching (${plural(this.seen, "key")} so far)` : "More";
       rows.push(h("li", {}, h("button", { class: "more", onclick: () => this.load(true) }, text)));
     }
     return h("ul", { class: "rows", "aria-busy": this.busy && "true" }, rows);

@@ -1,4 +1,4 @@
-// Dialogs that write and delete a key. They change nothing if another client was faster.
+// Dialogs to write and delete a key. Both fail if another client has changed it meanwhile.
 
 import { call } from "../lib/api.js";
 import { fromBase64, keyText, textOf, toBase64, toBytes } from "../lib/bytes.js";
@@ -8,10 +8,10 @@ import { h } from "../lib/dom.js";
 async function write(key, seen, operation) {
   const compare = [{ key: toBase64(key), target: "MOD", result: "EQUAL", mod_revision: seen }];
   const { succeeded } = await call("kv/txn", { compare, success: [operation] });
-  if (!succeeded) throw new Error("Another client has changed this key. Close this dialog, and look at the new value.");
+  if (!succeeded) throw new Error("Another client has changed this key. Close this dialog to see the new value.");
 }
 
-// Write the value of `kv`, or a new key below the prefix `start`. Resolves to the key, or null.
+// Edit `kv`, or create a key under the prefix `start`. Resolves to the key, or null.
 export async function edit({ kv, start }) {
   const key = kv && fromBase64(kv.key);
   const name = kv ? null : h("input", { class: "mono", required: true, value: textOf(start) ?? "", autocomplete: "off", spellcheck: "false" });
@@ -19,7 +19,7 @@ export async function edit({ kv, start }) {
   value.value = kv ? textOf(fromBase64(kv.value)) : "";
   let written = key;
   const done = await confirm({
-    title: kv ? "Change the value" : "New key",
+    title: kv ? "Edit value" : "New key",
     text: kv && keyText(key),
     action: "Save",
     fields: [name && field("Key", name), field("Value", value)],

@@ -1,4 +1,4 @@
-// One key: its value, or its history as the differences between revisions.
+// One key: its value, or its history as diffs between revisions.
 
 import { isRetryable, range, watch } from "../lib/api.js";
 import { equal, fromBase64, keyText, textOf, toBase64 } from "../lib/bytes.js";
@@ -11,7 +11,7 @@ import { edit, remove } from "./editing.js";
 const STEPS = 10;
 const EDITED = 256 << 10;
 const PAUSE = 1000;
-// An input field of the browser would change these characters.
+// A textarea would alter these characters.
 const CHANGED = /[\0-\x08\x0b-\x1f]/;
 
 export class Entry {
@@ -28,7 +28,7 @@ export class Entry {
     this.key = null;
   }
 
-  // Show `key` at revision `rev` (0: now). `view` makes the links.
+  // Show `key` at revision `rev` (0 for the latest). `view` builds the links.
   go(key, rev, tab, view) {
     this.view = view;
     this.tab = tab;
@@ -40,17 +40,17 @@ export class Entry {
     }
     this.end();
     Object.assign(this, { key, rev, kv: undefined, problem: "", end: () => {} });
-    render(this.root, h("p", { class: "empty" }, key ? "Reading the key" : "Choose a key to see its value and its history."));
+    render(this.root, h("p", { class: "empty" }, key ? "Loading the key" : "Select a key to see its value and history."));
     if (key) this.load();
   }
 
   async load() {
     const { key, rev } = this;
     try {
-      const answer = await range(key, null, rev ? { revision: rev } : {});
+      const response = await range(key, null, rev ? { revision: rev } : {});
       if (key !== this.key || rev !== this.rev) return;
-      Object.assign(this, { kv: answer.kvs?.[0] ?? null, steps: null, all: false, rest: false, problem: "", outdated: false });
-      if (!rev) this.follow(Number(answer.header.revision) + 1);
+      Object.assign(this, { kv: response.kvs?.[0] ?? null, steps: null, all: false, rest: false, problem: "", outdated: false });
+      if (!rev) this.follow(Number(response.header.revision) + 1);
       if (this.tab === "history") this.older();
     } catch (error) {
       if (key !== this.key || rev !== this.rev) return;
@@ -67,7 +67,7 @@ export class Entry {
     this.show();
   }
 
-  // Load the key again when it changes, at most once a second. A history that is being read stays.
+  // Reload the key when it changes, at most once a second. An open history is only marked outdated.
   follow(revision) {
     this.end();
     let timer = 0;
@@ -85,7 +85,7 @@ export class Entry {
     };
   }
 
-  // Read earlier revisions, one after the other: the API can only read the store as it was.
+  // Walk back one revision at a time, because the API has no way to list a key's history.
   async older() {
     const { key, kv } = this;
     if (!kv || this.reading) return;
@@ -95,16 +95,16 @@ export class Entry {
       for (let number = 0; number < STEPS; number++) {
         const last = this.steps.at(-1);
         if (last.kv.version === "1") break;
-        const answer = await range(key, null, { revision: Number(last.kv.mod_revision) - 1 });
+        const response = await range(key, null, { revision: Number(last.kv.mod_revision) - 1 });
         if (kv !== this.kv) break;
-        last.before = answer.kvs[0];
-        this.steps.push({ kv: answer.kvs[0], before: null });
+        last.before = response.kvs[0];
+        this.steps.push({ kv: response.kvs[0], before: null });
       }
       this.rest = kv === this.kv && this.steps.at(-1).kv.version !== "1";
     } catch (error) {
       this.rest = false;
       const compacted = error.message.includes("compacted");
-      if (kv === this.kv) this.steps.at(-1).gone = compacted ? "A compaction has deleted the earlier revisions." : error.message;
+      if (kv === this.kv) this.steps.at(-1).gone = compacted ? "Earlier revisions have been compacted." : error.message;
     }
     this.reading = false;
     this.show();
@@ -115,7 +115,7 @@ export class Entry {
   }
 
   get editable() {
-    const allowed = this.kv && !this.rev && this.view.rights?.mayKey("write", this.key);
+    const allowed = this.kv && !this.rev && this.view.permissions?.mayKey("write", this.key);
     const bytes = allowed && fromBase64(this.kv.value);
     const text = allowed && bytes.length <= EDITED ? textOf(bytes) : null;
     return text !== null && !CHANGED.test(text);
@@ -160,13 +160,13 @@ export class Entry {
   acts() {
     const choice = (text, tab) =>
       h("button", { "aria-pressed": String((this.tab ?? null) === tab), onclick: () => (location.hash = this.view.link({ tab })) }, text);
-    const mayDelete = !this.rev && this.view.rights?.mayKey("write", this.key);
+    const mayDelete = !this.rev && this.view.permissions?.mayKey("write", this.key);
     return h(
       "div",
       { class: "acts" },
-      h("div", { class: "chosen", role: "group", title: "Key h" }, choice("Value", null), choice("History", "history")),
+      h("div", { class: "chosen", role: "group", title: "Shortcut: h" }, choice("Value", null), choice("History", "history")),
       h("span", { class: "spring" }),
-      this.editable && h("button", { onclick: () => this.edit(), title: "Key e" }, "Edit"),
+      this.editable && h("button", { onclick: () => this.edit(), title: "Shortcut: e" }, "Edit"),
       mayDelete && h("button", { onclick: () => this.delete() }, "Delete"),
     );
   }
@@ -180,7 +180,7 @@ export class Entry {
   }
 
   history() {
-    if (!this.steps) return h("p", { class: "empty" }, "Reading the history");
+    if (!this.steps) return h("p", { class: "empty" }, "Loading the history");
     const more = this.rest && !this.reading;
     return [
       h("ol", { class: "steps" }, this.steps.map((step, at) => this.step(step, at))),

@@ -1,6 +1,6 @@
-// The present activity of the cluster: events, leases, and locks.
+// The Now view: live events, leases and locks.
 //
-// Address: #now/PREFIX
+// URL: #now/PREFIX
 
 import { watch } from "../lib/api.js";
 import { fromAddress, fromBase64, keyText, prefixEnd, textOf, toAddress, toBase64, toBytes, visible } from "../lib/bytes.js";
@@ -8,7 +8,7 @@ import { h, render } from "../lib/dom.js";
 import { clock, count, duration, hex, plural } from "../lib/format.js";
 import { folderOf } from "../lib/listing.js";
 import { allLeases, claimsOf, namesOf, readLeases } from "../lib/leases.js";
-import { rights } from "../lib/rights.js";
+import { permissions } from "../lib/permissions.js";
 import { kubernetesOf } from "../lib/values.js";
 import { address } from "./data.js";
 
@@ -49,7 +49,7 @@ export class NowView {
     this.changed = true;
     let allowed;
     try {
-      allowed = await rights();
+      allowed = await permissions();
     } catch (error) {
       this.lost(error.message);
       return;
@@ -83,7 +83,7 @@ export class NowView {
     this.events.length = Math.min(this.events.length, ROWS);
   }
 
-  // The watch has ended: the member stops, or the revision is compacted.
+  // The watch has ended, because the member is stopping or the revision was compacted.
   lost(reason) {
     if (this.closed) return;
     this.problem = reason;
@@ -106,7 +106,7 @@ export class NowView {
   }
 
   draw() {
-    const rate = this.paused ? "paused" : `${count(Math.round(this.rate() * 10) / 10)} a second`;
+    const rate = this.paused ? "paused" : `${count(Math.round(this.rate() * 10) / 10)} per second`;
     if (!this.changed && rate === this.drawn) return;
     this.drawn = rate;
     this.changed = false;
@@ -119,12 +119,12 @@ export class NowView {
       h(
         "form",
         { class: "tools line", onsubmit: filter },
-        h("input", { type: "search", name: "prefix", placeholder: "Key prefix", "aria-label": "Prefix", title: "Key /", value: textOf(this.prefix) ?? "", autocomplete: "off", spellcheck: "false" }),
+        h("input", { type: "search", name: "prefix", placeholder: "Key prefix", "aria-label": "Prefix", title: "Shortcut: /", value: textOf(this.prefix) ?? "", autocomplete: "off", spellcheck: "false" }),
         h("span", { class: "rate" }, rate),
-        h("button", { type: "button", title: "Key p", "aria-pressed": String(this.paused), onclick: () => this.pause() }, this.paused ? "Go on" : "Pause"),
+        h("button", { type: "button", title: "Shortcut: p", "aria-pressed": String(this.paused), onclick: () => this.pause() }, this.paused ? "Resume" : "Pause"),
       ),
       this.problem && h("p", { class: "said bad" }, `Not receiving events: ${this.problem}.`),
-      !this.events.length && !this.problem && h("p", { class: "said" }, "No event since this view was opened. The next write appears here."),
+      !this.events.length && !this.problem && h("p", { class: "said" }, "No events yet. New writes will appear here."),
       h("ol", { class: "log" }, this.events.map(line)),
     );
   }
@@ -144,7 +144,7 @@ export class NowView {
     if (!this.closed) this.drawSide();
   }
 
-  // Look for locks in all leases. This takes a request for each lease, so the reader must ask for it.
+  // Search all leases for locks. This costs a request per lease, so it runs only on demand.
   async search() {
     let read = 0;
     this.searching = true;
@@ -159,7 +159,7 @@ export class NowView {
       }
       this.claims = await claimsOf(this.names);
     } catch (error) {
-      this.searched = `The search has failed: ${error.message}.`;
+      this.searched = `The search failed: ${error.message}.`;
     }
     this.searching = false;
     this.drawSide();
@@ -171,9 +171,9 @@ export class NowView {
     return [
       this.claims.length > 0 && h("ul", { class: "claims" }, this.claims.map(claim)),
       more > 0 && h("p", { class: "empty" }, `Not shown: ${plural(more, "lock")}.`),
-      complete && !this.names.size && h("p", { class: "empty" }, "No lock is held."),
+      complete && !this.names.size && h("p", { class: "empty" }, "No locks are held."),
       !complete && [
-        h("p", { class: "empty" }, `This view follows ${shown.length} of ${count(total)} leases. The other leases may hold locks. `, this.searched),
+        h("p", { class: "empty" }, `This view tracks ${shown.length} of ${count(total)} leases. The other leases may hold locks. `, this.searched),
         h("p", { class: "empty" }, h("button", { disabled: this.searching, onclick: () => this.search() }, "Search all leases")),
       ],
     ];
@@ -189,8 +189,8 @@ export class NowView {
       this.side,
       h("h2", {}, "Locks and elections"),
       this.locks(),
-      h("h2", {}, "Leases", h("small", {}, total > shown.length ? ` the next ${shown.length} of ${count(total)} to end` : ` ${count(total)}`)),
-      shown.length ? h("ul", { class: "leases" }, shown.map(lease)) : h("p", { class: "empty" }, "There is no lease."),
+      h("h2", {}, "Leases", h("small", {}, total > shown.length ? ` the next ${shown.length} of ${count(total)} to expire` : ` ${count(total)}`)),
+      shown.length ? h("ul", { class: "leases" }, shown.map(lease)) : h("p", { class: "empty" }, "There are no leases."),
     );
   }
 }
@@ -237,8 +237,8 @@ function claim({ name, queue, total }) {
     "li",
     { "data-id": name },
     h("b", { class: "key" }, name),
-    h("div", {}, h("span", { class: "role leader" }, "holds "), who(holder)),
-    waiting.slice(0, 4).map((kv) => h("div", {}, h("span", { class: "role" }, "waits "), who(kv))),
-    total > 5 && h("small", {}, plural(total - 5, "more client waits", "more clients wait")),
+    h("div", {}, h("span", { class: "role leader" }, "holder "), who(holder)),
+    waiting.slice(0, 4).map((kv) => h("div", {}, h("span", { class: "role" }, "waiter "), who(kv))),
+    total > 5 && h("small", {}, plural(total - 5, "more waiter")),
   );
 }

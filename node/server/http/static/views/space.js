@@ -1,6 +1,6 @@
-// The use of space in the database: one bar, the causes in words, and a map of the prefixes.
+// The Space view: a usage bar, the causes of growth, and a treemap of the prefixes.
 //
-// Address: #space/PREFIX
+// URL: #space/PREFIX
 
 import { call, debugVars } from "../lib/api.js";
 import { fromAddress, textOf, toAddress, toBase64, toBytes } from "../lib/bytes.js";
@@ -8,23 +8,23 @@ import { cluster, observe, observeRecovery, refresh } from "../lib/cluster.js";
 import { confirm, field, run } from "../lib/dialog.js";
 import { h, render } from "../lib/dom.js";
 import { count, duration, percent, plural, size } from "../lib/format.js";
-import { compact, defragment, disarm, recover } from "../lib/mending.js";
+import { compact, defragment, disarm, recover } from "../lib/recovery.js";
 import { tiles } from "../lib/treemap.js";
 import { address } from "./data.js";
 
 const PARTS = [
-  ["live", "live data", "the newest value of each key"],
+  ["live", "live data", "the latest value of each key"],
   ["history", "history", "older values of these keys"],
-  ["deleted", "deleted keys", "all values of keys that are gone"],
-  ["overhead", "overhead", "pages that are not full, and tables"],
-  ["unknown", "not analysed yet", "the parts are known after the next analysis"],
-  ["free", "free pages", "used again before the file grows"],
+  ["deleted", "deleted keys", "all values of deleted keys"],
+  ["overhead", "overhead", "partly filled pages and metadata"],
+  ["unknown", "not analyzed yet", "written since the last analysis"],
+  ["free", "free pages", "reused before the file grows"],
 ];
 const MB = 1e6;
-// A report is outdated when the data in use have changed by this share, and by more than one MB.
+// A report is outdated once the in-use size has changed by this fraction and by more than 1 MB.
 const OUTDATED = 0.1;
 const SAMPLES_PAUSE = 60000;
-// The heading and the margin of a tile that has tiles inside, in pixels.
+// The header height and margin of a tile that contains other tiles, in pixels.
 const HEAD = 28;
 const EDGE = 5;
 
@@ -60,19 +60,19 @@ export class SpaceView {
     else this.load();
   }
 
-  // Show the new sizes. An analysis takes a core for seconds, so only a large change asks for one.
+  // Show the new sizes. An analysis occupies a core for seconds, so only a large change triggers one.
   follow() {
     this.show();
     if (!this.report || cluster.problem) return;
     const used = Number(ownStatus().dbSizeInUse);
-    const analysed = this.report.file - this.report.free;
-    const outdated = Math.abs(used - analysed) > Math.max(MB, OUTDATED * analysed);
+    const analyzed = this.report.file - this.report.free;
+    const outdated = Math.abs(used - analyzed) > Math.max(MB, OUTDATED * analyzed);
     const compacting = used < this.used;
     this.used = used;
     if (outdated && !compacting && !this.loading) this.load();
   }
 
-  // Analyse the database of this member. That takes some seconds for a large one.
+  // Analyze this member's database, which takes seconds if it is large.
   async load() {
     const { prefix } = this;
     this.done = 0;
@@ -90,7 +90,7 @@ export class SpaceView {
         if (report) return;
       }
     } catch (error) {
-      this.problem = error.message === "permission denied" ? "Only the user root may see what fills the database." : `The database cannot be analysed: ${error.message}.`;
+      this.problem = error.message === "permission denied" ? "Only root can analyze the database." : `The database cannot be analyzed: ${error.message}.`;
       this.show();
     } finally {
       this.loading--;
@@ -116,8 +116,8 @@ export class SpaceView {
     const used = Number(own.dbSizeInUse);
     const quota = Number(own.dbSizeQuota);
     const full = cluster.alarms.some(({ type }) => type === "NOSPACE");
-    const head = full ? "The database is full." : `${size(used)} of ${size(quota)} are in use.`;
-    return h("section", { class: `verdict ${full ? "bad" : ""}` }, h("h1", {}, head), h("p", {}, full ? "Writes are refused. Reads and deletes still work." : this.samplesProblem || growth(this.samples, quota)));
+    const head = full ? "The database is full." : `${size(used)} of ${size(quota)} is in use.`;
+    return h("section", { class: `verdict ${full ? "bad" : ""}` }, h("h1", {}, head), h("p", {}, full ? "Writes are rejected. Reads and deletes still work." : this.samplesProblem || growth(this.samples, quota)));
   }
 
   // The whole bar is the quota, or the file if that is larger.
@@ -158,15 +158,15 @@ export class SpaceView {
     const report = this.report ?? { findings: [] };
     const cards = report.findings.map(({ text, remedy, share }) => card(text, remedy, `${Math.round(share * 100)} % of the data`, button("Compact", askCompact, this)));
     if (cluster.alarms.some(({ type }) => type === "NOSPACE")) {
-      const frees = report.compaction_frees === undefined ? "some seconds" : `some seconds, and frees ${size(report.compaction_frees)}`;
-      cards.unshift(card("The cluster refuses writes, because a member has reached its quota.", `Deleting the history takes ${frees}.`, "alarm NOSPACE", [button("Make it writable", askRecover, this), button("Disarm the alarm", askDisarm, this)]));
+      const frees = report.compaction_frees === undefined ? "a few seconds" : `a few seconds and frees ${size(report.compaction_frees)}`;
+      cards.unshift(card("The cluster is rejecting writes because a member has reached its quota.", `Compacting the history takes ${frees}.`, "alarm NOSPACE", [button("Make it writable", askRecover, this), button("Disarm the alarm", askDisarm, this)]));
     }
     if (!this.report && !cards.length) return null;
     const free = own.dbSize - own.dbSizeInUse;
     if (free > MB && free > own.dbSize / 4) {
-      cards.push(card(`${size(free)} of the file are free pages.`, "New data will use them. A defragmentation returns them to the disk.", `${percent(free, own.dbSize)} of the file`, button("Defragment", askDefragment, this)));
+      cards.push(card(`${size(free)} of the file is free pages.`, "New data will reuse them. Defragmenting returns them to the file system.", `${percent(free, own.dbSize)} of the file`, button("Defragment", askDefragment, this)));
     }
-    const calm = !cards.length && h("p", { class: "empty" }, "Nothing unusual fills this database. ", report.compaction_frees > MB && [`A compaction would free ${size(report.compaction_frees)}. `, button("Compact", askCompact, this)]);
+    const calm = !cards.length && h("p", { class: "empty" }, "Nothing unusual found. ", report.compaction_frees > MB && [`A compaction would free ${size(report.compaction_frees)}. `, button("Compact", askCompact, this)]);
     return h("section", { class: "causes" }, h("h2", {}, "Why"), calm || h("div", { class: "cards" }, cards));
   }
 
@@ -202,8 +202,8 @@ export class SpaceView {
 
 const ownStatus = () => cluster.members.find(({ ID }) => ID === cluster.own)?.status;
 
-// The bytes of each part of the bar. The status has the present sizes, and the older report divides
-// them. If less is in use by now, a compaction has deleted history, so the history comes last.
+// The size of each bar segment: current totals from the status, split up by the older report. If
+// usage has shrunk since, a compaction removed history, so history is allocated last.
 function sumsOf(status, report) {
   const sums = { unknown: Number(status.dbSizeInUse), free: status.dbSize - status.dbSizeInUse };
   for (const name of ["live", "overhead", "deleted", "history"]) {
@@ -218,7 +218,7 @@ const mapAddress = (prefix) => `#space/${toAddress(toBytes(prefix))}`;
 const card = (text, remedy, evidence, act) =>
   h("article", { class: "card" }, h("small", {}, evidence), h("h3", {}, text), h("p", {}, remedy), h("footer", {}, act));
 
-// A button that opens a dialog. If a step fails, the steps before it have still changed the sizes.
+// A button that opens a dialog. Refresh even if a step fails: earlier steps changed the sizes.
 function button(text, ask, view) {
   const onclick = async () => {
     const done = await ask();
@@ -228,12 +228,12 @@ function button(text, ask, view) {
   return h("button", { onclick }, text);
 }
 
-// The quota of all members, in MB. The API accepts 1 MiB to 32 GiB.
-function askQuota(present) {
-  const input = h("input", { type: "number", min: 2, max: 34359, required: true, value: String(Math.round(present / MB)) });
+// The cluster-wide quota, in MB. The API accepts 1 MiB to 32 GiB.
+function askQuota(current) {
+  const input = h("input", { type: "number", min: 2, max: 34359, required: true, value: String(Math.round(current / MB)) });
   return confirm({
     title: "Change the quota of all members?",
-    text: "Clients may store this much. Each member needs up to twice as much on its disk.",
+    text: "This is how much clients can store. Each member needs up to twice as much disk space.",
     action: "Change",
     fields: [field("Quota in MB", input)],
     work: async () => {
@@ -246,7 +246,7 @@ function askQuota(present) {
 const askCompact = () =>
   run({
     title: "Compact the history?",
-    text: "Only the newest value of each key stays. Clients can no longer read older revisions.",
+    text: "Only the latest value of each key stays. Clients can no longer read older revisions.",
     action: "Compact",
     steps: [compact()],
   });
@@ -254,7 +254,7 @@ const askCompact = () =>
 const askDefragment = () =>
   run({
     title: "Defragment all members?",
-    text: "Each member copies its data to a new file, and serves its clients meanwhile.",
+    text: "Each member copies its data to a new file while it continues to serve clients.",
     action: "Defragment",
     steps: defragment(),
   });
@@ -270,24 +270,24 @@ const askDisarm = () =>
 const askRecover = () =>
   run({
     title: "Make the cluster writable?",
-    text: "Clients can no longer read older revisions. No key and no present value is lost.",
+    text: "Clients can no longer read older revisions. All keys keep their current values.",
     action: "Start",
     steps: recover(),
   });
 
-// The part of the tree for a prefix, or the deepest part above it.
+// The tree node for a prefix, or its closest ancestor.
 function find(node, prefix) {
   const next = node.parts.find((part) => prefix.startsWith(part.prefix));
   return next && node.prefix !== prefix ? find(next, prefix) : node;
 }
 
-// Without a prefix, begin where the keys divide, and not at a "/" that nearly all of them share.
+// Without a prefix, start where the keys diverge, not at a "/" that nearly all of them share.
 function begin(node) {
   const [first] = node.parts;
   return first?.parts.length && first.size > 0.9 * node.size ? begin(first) : node;
 }
 
-// The parts of a node as tiles. Keys that are in no part have a tile, too.
+// A node's children, plus one entry for the keys that belong to none of them.
 function partsOf(node) {
   const sum = (name) => node.parts.reduce((total, part) => total + part[name], 0);
   const parts = node.parts.map((part) => ({ ...part, name: part.prefix.slice(node.prefix.length) }));
@@ -302,7 +302,7 @@ function tilesOf(node, width, height, top = 0) {
   return parts.map((part, at) => tile(part, places[at], top));
 }
 
-// A tile, which shows its own parts if it has the room.
+// A tile, with nested tiles if there is room.
 function tile(part, { x, y, width, height }, top) {
   const old = part.size && part.old_size ? part.old_size / part.size : 0;
   const small = width < 64 || height < 50;
@@ -317,19 +317,19 @@ function tile(part, { x, y, width, height }, top) {
   return h(part.prefix ? "a" : "span", { class: small ? "tile small" : "tile", style, ...link }, text);
 }
 
-// The growth in words. A sample is [seconds ago, bytes].
+// Describe the growth rate. A sample is [seconds ago, bytes].
 function growth(samples, quota) {
   const span = samples.length ? samples[0][0] - samples.at(-1)[0] : 0;
-  if (span < 600) return "The growth is known after the member has run for ten minutes.";
+  if (span < 600) return "The growth rate is available once the member has been up for ten minutes.";
   const perHour = 3600 * slope(samples);
   const past = duration(span);
-  if (perHour * 24 < quota / 1000) return `The data in use have not grown in the last ${past}.`;
+  if (perHour * 24 < quota / 1000) return `Usage has not grown in the last ${past}.`;
   const left = ((quota - samples.at(-1)[1]) / perHour) * 3600;
-  return `In the last ${past} the data in use grew by ${size(perHour)} an hour. At this rate they reach the quota in ${duration(left)}, unless the history is compacted.`;
+  return `In the last ${past} usage grew by ${size(perHour)} per hour. At this rate it will reach the quota in ${duration(left)}, unless the history is compacted.`;
 }
 
-// Bytes per second: the median of the slopes between all pairs of samples (Theil and Sen). A single
-// jump, such as a large import, hardly changes it.
+// Bytes per second, as the median slope over all pairs of samples (Theil-Sen). A single jump, such
+// as a large import, barely affects it.
 function slope(samples) {
   const step = Math.ceil(samples.length / 100);
   const points = samples.filter((_, at) => at % step === 0);

@@ -1,5 +1,5 @@
-// The keys that the present user may read and write. The cluster checks each request itself; the
-// page only uses this to offer what will work.
+// The current user's permissions. The cluster enforces them; the page only uses them to hide actions
+// that would fail.
 
 import { call, login } from "./api.js";
 import { fromBase64, prefixEnd } from "./bytes.js";
@@ -19,13 +19,13 @@ function compare(one, other) {
 
 const isOpen = (end) => end.length === 1 && end[0] === 0;
 
-class Rights {
+class Permissions {
   constructor(all, ranges) {
     this.all = all;
     this.ranges = ranges;
   }
 
-  // Whether the user may do this ("read" or "write") with all keys of [start, end).
+  // Whether the user may "read" or "write" every key in [start, end).
   may(action, start, end) {
     if (this.all) return true;
     return this.ranges.some(
@@ -44,7 +44,7 @@ class Rights {
     return this.may(action, prefix.length ? prefix : OPEN, prefixEnd(prefix));
   }
 
-  // The ranges that the user may read, for the start of the data view.
+  // The readable ranges, which the Data view starts from.
   readable() {
     return this.ranges.filter(({ actions }) => actions.includes("read"));
   }
@@ -62,15 +62,15 @@ function rangeOf({ permType = "READ", key, range_end: end }) {
 }
 
 async function load() {
-  if (!login.token) return new Rights(true, []);
+  if (!login.token) return new Permissions(true, []);
   const { roles = [] } = await call("auth/user/get", { name: login.name });
-  if (roles.includes("root")) return new Rights(true, []);
-  const answers = await Promise.all(roles.map((role) => call("auth/role/get", { role })));
-  return new Rights(false, answers.flatMap(({ perm = [] }) => perm.map(rangeOf)));
+  if (roles.includes("root")) return new Permissions(true, []);
+  const responses = await Promise.all(roles.map((role) => call("auth/role/get", { role })));
+  return new Permissions(false, responses.flatMap(({ perm = [] }) => perm.map(rangeOf)));
 }
 
-// The rights are read once for each login.
-export function rights() {
+// Permissions are fetched once per login.
+export function permissions() {
   if (loading === null || token !== login.token) {
     token = login.token;
     loading = load().catch((error) => {

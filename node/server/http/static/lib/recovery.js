@@ -1,5 +1,4 @@
-// The steps that give space back. They are those of `eskerctl space recover`, and each of them may
-// be repeated.
+// The steps that reclaim space, as in `eskerctl space recover`. Each is safe to repeat.
 
 import { call } from "./api.js";
 import { toBase64, toBytes } from "./bytes.js";
@@ -11,20 +10,20 @@ const HOUR = { seconds: 3600 };
 const SETTLED = 1000;
 
 export const compact = () => ({
-  text: `Delete the history before revision ${count(cluster.revision)}`,
+  text: `Compact the history up to revision ${count(cluster.revision)}`,
   async work() {
     try {
       await call("kv/compaction", { revision: cluster.revision, physical: true }, HOUR);
     } catch (error) {
-      // The automatic compaction was faster.
+      // Auto-compaction got there first.
       if (!error.message.includes("has been compacted")) throw error;
     }
     await deleted();
   },
 });
 
-// Wait until the size in use no longer falls on any member. Each member deletes the compacted rows
-// by itself, and a defragmentation before that would copy the rows that are left.
+// Wait until the in-use size has stopped shrinking on every member. Members delete compacted rows in
+// the background, and defragmenting any earlier would copy the remaining ones.
 async function deleted() {
   const members = cluster.members.filter(({ status }) => status);
   const inUse = () =>
@@ -40,13 +39,13 @@ async function deleted() {
   }
 }
 
-// One step for each member, and the leader last.
+// One step per member, leader last.
 export function defragment() {
-  // Learners refuse to defragment.
+  // Learners reject defragmentation.
   const members = cluster.members.filter(({ status }) => status && !status.isLearner);
   members.sort((one, other) => (one.ID === cluster.leader) - (other.ID === cluster.leader));
   return members.map(({ ID }) => ({
-    text: `Return the free pages of ${nameOf(ID)} to the disk`,
+    text: `Defragment ${nameOf(ID)}`,
     async work() {
       const bytes = async () => Number((await call("maintenance/member/status", { ID })).dbSize);
       const before = await bytes();
@@ -67,7 +66,7 @@ export const disarm = () => ({
 });
 
 const prove = {
-  text: "Write a key, to prove that writes work",
+  text: "Write a test key",
   async work() {
     await call("kv/put", { key: PROOF, value: toBase64(toBytes("writable")) });
     await call("kv/deleterange", { key: PROOF });
