@@ -1,4 +1,4 @@
-"""The store, compared with a model that keeps every state."""
+"""The store, compared with the reference model."""
 
 from __future__ import annotations
 
@@ -13,12 +13,20 @@ import esker.mvcc.steps
 from esker.mvcc.backend import KEY
 from esker.mvcc.compaction import Compaction
 from esker.mvcc.errors import Compacted
-from esker.mvcc.kv import KeyValue, RangeOptions, RangeResult
+from esker.mvcc.kv import RangeOptions, RangeResult
 from esker.mvcc.steps import PAIR_BYTES, SLICE_BYTES, Steps, finish
 from esker.mvcc.store import Store
 from esker.mvcc.txn import ReadTxn, WriteTxn
+from esker.node.api.messages import (
+    DeleteRangeRequest,
+    DeleteRangeResponse,
+    PutRequest,
+    RequestOp,
+    TxnRequest,
+)
 from tests.examples import examples
 from tests.memory_backend import MemoryBackend
+from tests.model import Model
 from tests.unit.mvcc.history import events_between
 
 KEYS = st.sampled_from([b"a", b"a\x00", b"b", b"c"])
@@ -34,45 +42,20 @@ OPS = st.lists(
     max_size=3,
 )
 
-State = dict[bytes, KeyValue]
 
-
-def inside(key: bytes, start: bytes, end: bytes) -> bool:
-    if not end:
-        return key == start
-    return start <= key and (end == b"\x00" or key < end)
-
-
-class Model:
-    """states[revision] is the whole store at that revision. Revision 1 is the empty store."""
-
-    def __init__(self) -> None:
-        self.states: dict[int, State] = {0: {}, 1: {}}
-        self.revision = 1
-        self.compacted = -1
-
-    def apply(self, ops: list[tuple]) -> list[list[tuple[bytes, int]]]:
-        """Apply the changes. Returns, for each delete, (key, previous mod revision) of the
-        deleted keys.
-        """
-        now = dict(self.states[self.revision])
-        main, changed, deleted = self.revision + 1, False, []
-        for kind, key, *rest in ops:
-            if kind == "put":
-                old = now.get(key)
-                create = old.create_revision if old else main
-                now[key] = KeyValue(
-                    key, rest[0], create, main, old.version + 1 if old else 1, rest[1]
-                )
-                changed = True
-            else:
-                hit = sorted(k for k in now if inside(k, key, rest[0]))
-                deleted.append([(k, now.pop(k).mod_revision) for k in hit])
-                changed = changed or bool(hit)
-        if changed:
-            self.revision = main
-            self.states[main] = now
-        return deleted
+def model_write(model: Model, ops: list[tuple]) -> list[list[tuple[bytes, int]]]:
+    """Apply `ops` as one txn. For each delete, return (key, mod revision) of the deleted keys."""
+    branch = [
+        RequestOp(request_put=PutRequest(*rest))
+        if kind == "put"
+        else RequestOp(request_delete_range=DeleteRangeRequest(*rest, prev_kv=True))
+        for kind, *rest in ops
+    ]
+    return [
+        [(kv.key, kv.mod_revision) for kv in response.prev_kvs]
+        for response in model.execute(TxnRequest(success=branch)).responses
+        if isinstance(response, DeleteRangeResponse)
+    ]
 
 
 def run(txn: WriteTxn, ops: list[tuple]) -> list[list[tuple[bytes, int]]]:
@@ -109,6 +92,7 @@ class StoreMachine(RuleBasedStateMachine):
         self.backend = MemoryBackend(hold=True)
         self.store = Store(self.backend)
         self.model = Model()
+        self.model.leases = {7: 10, 8: 10}
         self.jobs: list[Compaction] = []
         self.log: list[list[tuple] | int] = []
         self.twin_backend = MemoryBackend()
@@ -134,7 +118,7 @@ class StoreMachine(RuleBasedStateMachine):
     @rule(ops=OPS)
     def write(self, ops: list[tuple]) -> None:
         self.log.append(ops)
-        expected = self.model.apply(ops)
+        expected = model_write(self.model, ops)
         assert self._apply(ops) == expected
         txn = self.twin.write()
         run(txn, ops)
@@ -195,8 +179,7 @@ class StoreMachine(RuleBasedStateMachine):
         esker.mvcc.steps.SLICE_BYTES = size * PAIR_BYTES
         steps = self.store.view().range_steps(key, end, options)
         at = revision or self.model.revision
-        state = self.model.states[at]
-        hit = [state[k] for k in sorted(state) if inside(k, key, end)]
+        hit = self.model.select(key, end, at)
         expected = RangeResult(
             hit[:limit] if limit else hit, len(hit), 0 < limit < len(hit), self.model.revision
         )
@@ -207,15 +190,15 @@ class StoreMachine(RuleBasedStateMachine):
     @rule()
     def continue_read(self) -> None:
         steps, at, expected = self.reading
-        refused = at < self.model.compacted
+        compacted = at < self.model.compacted
         try:
             next(steps)
-            assert not refused
+            assert not compacted
         except StopIteration as end:
-            assert not refused and end.value == expected
+            assert not compacted and end.value == expected
             self.reading = None
         except Compacted as error:
-            assert refused
+            assert compacted
             assert (error.revision, error.compact_revision) == (at, self.model.compacted)
             self.reading = None
 
@@ -237,13 +220,13 @@ class StoreMachine(RuleBasedStateMachine):
         store.check_invariants()
         assert store.current_rev == model.revision
         assert store.compact_rev == model.compacted
-        now = model.states[model.revision]
-        assert store.leases == {k: kv.lease for k, kv in now.items() if kv.lease}
-        assert store.range(b"\x00", b"\x00").kvs == [now[k] for k in sorted(now)]
+        now = model.select(b"\x00", b"\x00", model.revision)
+        assert store.leases == {kv.key: kv.lease for kv in now if kv.lease}
+        assert store.range(b"\x00", b"\x00").kvs == now
         for revision in range(max(model.compacted, model.revision - 1, 1), model.revision + 1):
             view = ReadTxn(store, revision)
             for key in store.index.entries:
-                found, expected = view.get(key, needs_value=False), model.states[revision].get(key)
+                found, expected = view.get(key, needs_value=False), model.state(key, revision)
                 assert found in (expected, expected and replace(expected, value=b""))
         if not self.jobs:
             assert store.finished_compact_rev == model.compacted

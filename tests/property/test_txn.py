@@ -4,7 +4,6 @@ a crash at every point.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
 from itertools import product
 
 import pytest
@@ -13,7 +12,6 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from esker.mvcc.errors import Compacted, FutureRevision
-from esker.mvcc.kv import KeyValue
 from esker.mvcc.steps import finish as finish_steps
 from esker.node.api import errors
 from esker.node.api.messages import (
@@ -22,16 +20,12 @@ from esker.node.api.messages import (
     Compare,
     CompareTarget,
     DeleteRangeRequest,
-    DeleteRangeResponse,
     LeaseGrantRequest,
     LeaseRevokeRequest,
     PutRequest,
-    PutResponse,
     RangeRequest,
-    RangeResponse,
     RequestOp,
     TxnRequest,
-    TxnResponse,
 )
 from esker.node.apply.alarm import puts_something
 from esker.node.apply.requests import Request, encode
@@ -40,6 +34,7 @@ from esker.node.replication.admission import PUT_OVERHEAD_BYTES, added_bytes
 from esker.node.replication.validate_txn import check_txn
 from tests.examples import examples
 from tests.memory_backend import MemoryBackend
+from tests.model import Model
 from tests.unit.node.apply_fixture import Crash, Machine
 
 # -- requests with three keys and two leases; lease 9 is never granted
@@ -111,163 +106,27 @@ logs = st.lists(
 )
 
 
-# -- the model: the whole state at each revision
-
-
-class Model:
-    """Executes requests in the simplest way. A refusal is returned as the type of the exception."""
-
-    def __init__(self) -> None:
-        self.states: list[dict[bytes, KeyValue]] = [{}, {}]
-        self.compacted = -1
-        self.leases: set[int] = set()
-
-    @property
-    def revision(self) -> int:
-        return len(self.states) - 1
-
-    def run(self, request: TxnRequest) -> TxnResponse | type[Exception]:
-        before = self.states[-1]
-        work = dict(before)
-        refusals = list(self.refusals(request, before))
-        if refusals:
-            of_revisions = (Compacted, FutureRevision)
-            return next((each for each in refusals if each not in of_revisions), refusals[0])
-        written: list[bytes] = []
-        response = self.txn(request, before, work, written)
-        if written:
-            self.states.append(work)
-        return response
-
-    def branch(self, request: TxnRequest, before: dict[bytes, KeyValue]) -> list[RequestOp]:
-        holds = all(self.holds(compare, before) for compare in request.compare)
-        return request.success if holds else request.failure
-
-    def holds(self, compare: Compare, before: dict[bytes, KeyValue]) -> bool:
-        by_value = compare.target == CompareTarget.VALUE
-        found = self.select(compare.key, compare.range_end, before)
-        if not found and by_value:
-            return False
-        name = ("version", "create_revision", "mod_revision", "value", "lease")[compare.target]
-        operand = getattr(compare, name)
-        stored = [getattr(kv, name) for kv in found] or [0]
-        tests: list[Callable[[object], bool]] = [
-            lambda x: x == operand,
-            lambda x: x > operand,
-            lambda x: x < operand,
-            lambda x: x != operand,
-        ]
-        return all(tests[compare.result](each) for each in stored)
-
-    def refusals(
-        self, request: TxnRequest, before: dict[bytes, KeyValue]
-    ) -> Iterator[type[Exception]]:
-        for op in self.branch(request, before):
-            if op.request_txn:
-                yield from self.refusals(op.request_txn, before)
-            elif op.request_put:
-                put = op.request_put
-                if (put.ignore_value or put.ignore_lease) and put.key not in before:
-                    yield errors.KeyNotFound
-                if put.lease and put.lease not in self.leases:
-                    yield errors.LeaseNotFound
-            elif op.request_range:
-                if op.request_range.revision > self.revision:
-                    yield FutureRevision
-                if op.request_range.revision and op.request_range.revision < self.compacted:
-                    yield Compacted
-
-    def txn(
-        self,
-        request: TxnRequest,
-        before: dict[bytes, KeyValue],
-        work: dict[bytes, KeyValue],
-        written: list[bytes],
-    ) -> TxnResponse:
-        branch = self.branch(request, before)
-        holds = all(self.holds(compare, before) for compare in request.compare)
-        responses = []
-        for op in branch:
-            if op.request_txn:
-                responses.append(self.txn(op.request_txn, before, work, written))
-            elif op.request_put:
-                responses.append(self.put(op.request_put, work, written))
-            elif op.request_delete_range:
-                responses.append(self.delete(op.request_delete_range, work, written))
-            else:
-                responses.append(self.range(op.request_range, work, written))
-        return TxnResponse(self.revision + bool(written), holds, responses)
-
-    def put(
-        self, request: PutRequest, work: dict[bytes, KeyValue], written: list[bytes]
-    ) -> PutResponse:
-        old = work.get(request.key)
-        value, lease, main = request.value, request.lease, self.revision + 1
-        if request.ignore_value:
-            value = old.value if old else b""
-        if request.ignore_lease:
-            lease = old.lease if old else 0
-        create, version = (old.create_revision, old.version + 1) if old else (main, 1)
-        work[request.key] = KeyValue(request.key, value, create, main, version, lease)
-        written.append(request.key)
-        return PutResponse(main, old if request.prev_kv else None)
-
-    def delete(
-        self, request: DeleteRangeRequest, work: dict[bytes, KeyValue], written: list[bytes]
-    ) -> DeleteRangeResponse:
-        gone = self.select(request.key, request.range_end, work)
-        for kv in gone:
-            del work[kv.key]
-            written.append(kv.key)
-        revision = self.revision + bool(written)
-        return DeleteRangeResponse(revision, len(gone), gone if request.prev_kv else [])
-
-    def range(
-        self, request: RangeRequest | None, work: dict[bytes, KeyValue], written: list[bytes]
-    ) -> RangeResponse:
-        assert request is not None
-        state = self.states[request.revision] if request.revision > 0 else work
-        kvs = self.select(request.key, request.range_end, state)
-        count = len(kvs)
-        more = 0 < request.limit < count and not request.count_only
-        if request.limit > 0:
-            kvs = kvs[: request.limit]
-        if request.keys_only:
-            kvs = [replace(kv, value=b"") for kv in kvs]
-        if request.count_only:
-            kvs = []
-        return RangeResponse(self.revision + bool(written), kvs, more, count)
-
-    @staticmethod
-    def select(key: bytes, end: bytes, state: dict[bytes, KeyValue]) -> list[KeyValue]:
-        if not end:
-            return [state[key]] if key in state else []
-        return [state[k] for k in sorted(state) if key <= k and (end == b"\0" or k < end)]
-
-
 def outcome(result: object) -> object:
-    return type(result) if isinstance(result, Exception) else result
+    """A response, or the class name of an error, which is how the model reports errors."""
+    return type(result).__name__ if isinstance(result, Exception) else result
 
 
 @settings(max_examples=examples(80), deadline=None)
-@given(st.lists(st.one_of(txns, txns, st.integers(0, 6)), max_size=10), st.booleans())
-def test_txns_agree_with_the_model(steps: list[TxnRequest | int], decoded: bool) -> None:
-    """An integer stands for a compaction at that revision."""
+@given(
+    st.lists(
+        st.one_of(txns, txns, puts, deletes, st.builds(CompactionRequest, st.integers(0, 6))),
+        max_size=12,
+    ),
+    st.booleans(),
+)
+def test_requests_agree_with_the_model(requests: list[Request], decoded: bool) -> None:
     machine, model = Machine(), Model()
-    for lease in (7, 8):
-        machine.apply(LeaseGrantRequest(10, lease))
-        model.leases.add(lease)
-    for step in steps:
-        if isinstance(step, int):
-            if not isinstance(machine.apply(CompactionRequest(step)), Exception):
-                model.compacted = step
-                finish(machine)
-        else:
-            assert outcome(machine.apply(step, decoded=decoded)) == model.run(step)
+    for request in (LeaseGrantRequest(10, 7), LeaseGrantRequest(10, 8), *requests):
+        assert outcome(machine.apply(request, decoded=decoded)) == model.execute(request)
+        finish(machine)
         machine.check()
         assert machine.store.current_rev == model.revision
-    kvs = machine.store.range(b"\0", b"\0").kvs
-    assert kvs == [model.states[-1][key] for key in sorted(model.states[-1])]
+    assert machine.store.range(b"\0", b"\0").kvs == model.select(b"\0", b"\0", model.revision)
 
 
 @pytest.mark.parametrize("target", CompareTarget)

@@ -13,13 +13,15 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
 from esker.mvcc.compaction import Compaction
-from esker.mvcc.kv import Event, EventType, KeyValue, WatchMessage, WatchOptions, event_bytes
+from esker.mvcc.kv import Event, EventType, WatchMessage, WatchOptions, event_bytes
 from esker.mvcc.store import Store
 from esker.mvcc.watch.watch_stream import WatchStream
 from esker.mvcc.watch.watchable_store import WatchableStore
 from esker.mvcc.watch.watcher import Limits
+from esker.node.api.messages import DeleteRangeRequest, PutRequest, RequestOp, TxnRequest
 from tests.examples import examples
 from tests.memory_backend import MemoryBackend
+from tests.model import Model, in_range
 
 KEYS = st.sampled_from([b"a", b"a\x00", b"ab", b"b", b"c", b"\xff"])
 RANGES = st.one_of(
@@ -63,55 +65,41 @@ THEN = st.sampled_from(["", "", "take", "catch up"])
 REVOKED = "revoked"
 
 
-def inside(key: bytes, start: bytes, end: bytes) -> bool:
-    start = start or b"\x00"
-    if not end:
-        return key == start
-    return start <= key and (end == b"\x00" or key < end)
-
-
-class Twin:
-    """history[r] holds the events of revision r, each with the value that it replaced. `log`
-    holds the transactions.
-    """
+class Log:
+    """The transactions and compactions that the stores replay, and the events they must produce."""
 
     def __init__(self) -> None:
-        self.log: list[list[tuple] | int] = []
-        self.history: dict[int, list[Event]] = {}
-        self.states: dict[int, dict[bytes, KeyValue]] = {1: {}}
+        self.entries: list[list[tuple] | int] = []
+        self.model = Model()
 
     def append(self, ops: list[tuple]) -> None:
-        """Append a transaction. It changes each key at most once, as the API requires."""
-        last = max(self.states)
-        state, main, events = dict(self.states[last]), last + 1, []
-        touched: list[bytes] = []
-        kept = []
+        """Append a transaction, leaving out any op that would change a key a second time."""
+        put: set[bytes] = set()
+        deleted: set[bytes] = set()
+        kept, branch = [], []
         for kind, what, value in ops:
-            keys = [what] if kind == "put" else sorted(k for k in state if inside(k, *what))
-            if any(key in touched for key in keys):
-                continue
-            kept.append((kind, what, value))
-            touched += keys
-            for key in keys:
-                old = state.pop(key, None)
-                if kind == "delete":
-                    events.append(Event(EventType.DELETE, KeyValue(key, mod_revision=main), old))
+            if kind == "put":
+                if what in put | deleted:
                     continue
-                created, version = (old.create_revision, old.version) if old else (main, 0)
-                state[key] = KeyValue(key, value, created, main, version + 1)
-                events.append(Event(EventType.PUT, state[key], old))
-        self.log.append(kept)
-        if events:
-            self.history[main] = events
-            self.states[main] = state
+                put.add(what)
+                branch.append(RequestOp(request_put=PutRequest(what, value)))
+            else:
+                start, end = what[0] or b"\x00", what[1]
+                if any(in_range(key, start, end) for key in put):
+                    continue
+                deleted |= {kv.key for kv in self.model.select(start, end, self.model.revision)}
+                branch.append(RequestOp(request_delete_range=DeleteRangeRequest(start, end)))
+            kept.append((kind, what, value))
+        self.entries.append(kept)
+        self.model.execute(TxnRequest(success=branch))
 
     def expected(self, options: WatchOptions, start: int, end: int) -> list[Event]:
         """The events that a watcher must get for start <= revision < end."""
         return [
             event
-            for revision in range(start, end)
-            for event in self.history.get(revision, [])
-            if inside(event.kv.key, options.key, options.range_end)
+            for event in self.model.events
+            if start <= event.kv.mod_revision < end
+            and in_range(event.kv.key, options.key or b"\x00", options.range_end)
             and not (options.no_put if event.type == EventType.PUT else options.no_delete)
         ]
 
@@ -215,7 +203,7 @@ class Client:
         last = given[-1].kv.mod_revision
         assert reader.next_rev <= given[0].kv.mod_revision
         assert last <= response.revision
-        expected = self.machine.twin.expected(reader.options, reader.next_rev, last + 1)
+        expected = self.machine.log.expected(reader.options, reader.next_rev, last + 1)
         assert len(given) == len(expected)
         for event, true in zip(given, expected, strict=True):
             assert event[:2] == true[:2]
@@ -237,7 +225,7 @@ class Client:
             assert size <= limits.fragment_bytes
 
     def nothing_missing(self, reader: Reader, revision: int) -> None:
-        assert self.machine.twin.expected(reader.options, reader.next_rev, revision + 1) == []
+        assert self.machine.log.expected(reader.options, reader.next_rev, revision + 1) == []
 
     def pick(self, number: int) -> int | None:
         alive = [watch_id for watch_id, readers in self.readers.items() if readers]
@@ -249,7 +237,7 @@ class WatchMachine(RuleBasedStateMachine):
 
     def __init__(self) -> None:
         super().__init__()
-        self.twin = Twin()
+        self.log = Log()
         self.position = 0
         self.compacted_most = -1
         self.jobs: list[Compaction] = []
@@ -290,7 +278,7 @@ class WatchMachine(RuleBasedStateMachine):
         txn.end()
 
     def advance(self) -> None:
-        self.apply(self.store, self.jobs, self.twin.log[self.position])
+        self.apply(self.store, self.jobs, self.log.entries[self.position])
         self.position += 1
 
     @rule(more=st.lists(st.tuples(OPS, THEN, st.integers(0, 2)), min_size=1, max_size=6))
@@ -304,15 +292,15 @@ class WatchMachine(RuleBasedStateMachine):
 
     def write(self, ops: list[tuple]) -> None:
         """Write a transaction. An older store first repeats those of the newer one."""
-        if self.position == len(self.twin.log):
-            self.twin.append(ops)
+        if self.position == len(self.log.entries):
+            self.log.append(ops)
         self.advance()
 
     @rule(back=st.integers(0, 5))
     def compact(self, back: int) -> None:
         revision = self.store.current_rev - back
-        if self.position == len(self.twin.log) and revision > self.store.compact_rev:
-            self.twin.log.append(revision)
+        if self.position == len(self.log.entries) and revision > self.store.compact_rev:
+            self.log.entries.append(revision)
             self.advance()
 
     @precondition(lambda self: self.jobs)
@@ -407,12 +395,12 @@ class WatchMachine(RuleBasedStateMachine):
         ahead.
         """
         for more in ops:
-            self.twin.append(more)
-        self.position = max(0, len(self.twin.log) + position)
+            self.log.append(more)
+        self.position = max(0, len(self.log.entries) + position)
         backend = MemoryBackend()
         jobs: list[Compaction] = []
         store = Store(backend)
-        for entry in self.twin.log[: self.position]:
+        for entry in self.log.entries[: self.position]:
             self.apply(store, jobs, entry)
         self.store = Store(backend)
         for _ in self.store.restore():
@@ -433,7 +421,7 @@ class WatchMachine(RuleBasedStateMachine):
         """Read everything. No watcher may have missed an event, and no watcher may remain
         afterwards.
         """
-        while self.position < len(self.twin.log):
+        while self.position < len(self.log.entries):
             self.advance()
         for client in self.clients:
             client.asked += 1

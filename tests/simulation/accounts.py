@@ -32,6 +32,7 @@ from esker.node.api.messages import (
 )
 from esker.node.apply.requests import CLUSTER, Caller
 from esker.node.apply.txn import the_request
+from tests.model import Rejected
 
 ROOT = "root"
 PASSWORDS = {
@@ -56,10 +57,6 @@ _FOR_USERS = (
 
 KeysOf = Callable[[int], list[bytes]]
 """Returns the keys that are attached to a lease."""
-
-
-class Refused(Exception):
-    """The request changes nothing. The text is the name of the error that answers it."""
 
 
 class User(NamedTuple):
@@ -95,15 +92,15 @@ class Accounts:
     # -- permissions
 
     def check(self, caller: Caller, request: Any, keys_of: KeysOf) -> None:
-        """Raise Refused unless the log may execute `request` at this place."""
+        """Raise Rejected unless the log may execute `request` at this place."""
         if not self.enabled or caller == CLUSTER:
             return
         if caller is None:
-            raise Refused("UserEmpty")
+            raise Rejected("UserEmpty")
         if caller.revision < self.revision:
-            raise Refused("AuthOldRevision")
+            raise Rejected("AuthOldRevision")
         if not self.may(caller.user, request, keys_of):
-            raise Refused("PermissionDenied")
+            raise Rejected("PermissionDenied")
 
     def may(self, name: str, request: Any, keys_of: KeysOf = lambda lease: []) -> bool:
         """Whether the roles of a user allow the request."""
@@ -125,8 +122,8 @@ class Accounts:
     # -- changes
 
     def after(self, index: int, request: Any) -> Accounts:
-        """The accounts after the entry `index`. Raises Refused. No client of the simulation asks to
-        remove root's access.
+        """The accounts after the entry `index`. Raises Rejected. No client of the simulation asks
+        to remove root's access.
         """
         changed = deepcopy(self)
         _CHANGES[type(request)](changed, request, index)
@@ -134,9 +131,9 @@ class Accounts:
 
     def _enable(self, _request: AuthEnableRequest, _index: int) -> None:
         if ROOT not in self.users:
-            raise Refused("RootUserMissing")
+            raise Rejected("RootUserMissing")
         if ROOT not in self.users[ROOT].roles:
-            raise Refused("RootRoleMissing")
+            raise Rejected("RootRoleMissing")
         self.enabled = True
 
     def _disable(self, _request: AuthDisableRequest, index: int) -> None:
@@ -146,13 +143,13 @@ class Accounts:
 
     def _let_in(self, request: AuthTokenRequest, _index: int) -> None:
         if not self.enabled:
-            raise Refused("AuthNotEnabled")
+            raise Rejected("AuthNotEnabled")
         if request.revision != self.revision:
-            raise Refused("AuthOldRevision")
+            raise Rejected("AuthOldRevision")
 
     def _add_user(self, request: UserAddRequest, index: int) -> None:
         if request.name in self.users:
-            raise Refused("UserExists")
+            raise Rejected("UserExists")
         self.users[request.name] = User(request.hashed_password, index)
         self.revision += 1
 
@@ -176,13 +173,13 @@ class Accounts:
 
     def _revoke_role(self, request: AuthUserRevokeRoleRequest, _index: int) -> None:
         if request.role not in self._user(request.name).roles:
-            raise Refused("RoleNotGranted")
+            raise Rejected("RoleNotGranted")
         self._take_role(request.name, request.role)
         self.revision += 1
 
     def _add_role(self, request: AuthRoleAddRequest, _index: int) -> None:
         if request.name in self.roles:
-            raise Refused("RoleExists")
+            raise Rejected("RoleExists")
         self.roles[request.name] = {}
         self.revision += 1
 
@@ -201,17 +198,17 @@ class Accounts:
 
     def _revoke(self, request: AuthRoleRevokePermissionRequest, _index: int) -> None:
         if self._role(request.role).pop((request.key, request.range_end), None) is None:
-            raise Refused("PermissionNotGranted")
+            raise Rejected("PermissionNotGranted")
         self.revision += 1
 
     def _user(self, name: str) -> User:
         if name not in self.users:
-            raise Refused("UserNotFound")
+            raise Rejected("UserNotFound")
         return self.users[name]
 
     def _role(self, name: str) -> dict[tuple[bytes, bytes], int]:
         if name not in self.roles:
-            raise Refused("RoleNotFound")
+            raise Rejected("RoleNotFound")
         return self.roles[name]
 
     def _take_role(self, name: str, role: str) -> None:

@@ -17,19 +17,17 @@ from esker.node.api.log_messages import LeaseExpireRequest
 from esker.node.api.messages import (
     CompactionRequest,
     LeaseGrantRequest,
-    LeaseRevokeRequest,
     LeaseRevokeResponse,
-    PutRequest,
     RangeRequest,
-    TxnRequest,
     TxnResponse,
 )
 from esker.node.apply.requests import decode, identity_of
 from esker.node.auth.tokens import digest_of
 from esker.raft.core.types import EntryType
+from tests.model import Rejected
 from tests.simulation.accounts import PASSWORDS, ROOT, Accounts
 from tests.simulation.history import Applied, History, Operation, Violation
-from tests.simulation.model import Model, Refused
+from tests.simulation.model import LogModel
 from tests.simulation.watching import Hearing, WatchLog
 
 _WRITES = ("put", "delete", "txn", "compact", "grant", "revoke", "administer")
@@ -47,7 +45,7 @@ class Story:
 
     def __init__(self, history: History) -> None:
         self.history = history
-        self.model = Model()
+        self.model = LogModel()
         self.responses: dict[int, Any] = {}
         self.indices: dict[bytes, list[int]] = {}
         self.accounts: list[tuple[int, Accounts]] = [(0, self.model.accounts)]
@@ -176,8 +174,8 @@ def _check_read(story: Story, operation: Operation) -> None:
             expected: Any = model.range(request, result.revision)
         else:
             expected = model.read_txn(request, result.revision)
-    except Refused as refused:
-        raise Violation(f"{_told(operation)} was answered {result!r}, not {refused}") from refused
+    except Rejected as error:
+        raise Violation(f"{_told(operation)} was answered {result!r}, not {error}") from error
     if result != expected:
         raise Violation(f"{_told(operation)} was answered {result!r}; it should be {expected!r}")
 
@@ -483,19 +481,3 @@ def check_hearings(story: Story, hearings: list[Hearing]) -> None:
                     f"rights: {hearing.user}, logged in at {_login(hearing.token)}, watches {span},"
                     f" {'told' if right else 'denied'} at index {index}: {accounts}"
                 )
-
-
-def forgotten_leases(story_model: Model) -> list[int]:
-    """Leases that no client renews and that still exist."""
-    return sorted(story_model.leases)
-
-
-__all__ = [
-    "LeaseRevokeRequest",
-    "PutRequest",
-    "Story",
-    "TxnRequest",
-    "check_leases",
-    "check_operations",
-    "check_watches",
-]
