@@ -1,4 +1,4 @@
-"""The messages of the API as classes of Google's library, made from their definitions.
+"""The API's messages as protobuf classes, for all gRPC clients in the tests.
 
 Unlike the member's classes, these declare strings as strings, like a real client's.
 """
@@ -26,11 +26,11 @@ _TYPES = {
     FieldKind.CHOICE: 11,
     FieldKind.HEADER: 11,
 }
-"""The numbers of the types in a descriptor. Enums are numbers here, so that unknown ones pass."""
+"""Descriptor type numbers. Enums are plain integers, so that unknown values pass."""
 
 
 @cache
-def _all_messages() -> Any:
+def _all_messages(named_enums: bool) -> Any:
     file = descriptor_pb2.FileDescriptorProto(name="esker.proto", package="esker", syntax="proto3")
     seen: list[Any] = []
 
@@ -49,6 +49,13 @@ def _all_messages() -> Any:
                 )
                 if item.type == 11:
                     item.type_name = f".esker.{add(of)}"
+                if named_enums and field.kind is FieldKind.ENUM:
+                    # Each enum needs a scope of its own, because their value names overlap.
+                    scope = described.nested_type.add(name=f"Enum{field.number}")
+                    enum = scope.enum_type.add(name="Value")
+                    for member in sorted(field.of):
+                        enum.value.add(name=member.name, number=member.value)
+                    item.type, item.type_name = 14, f".esker.{name}.{scope.name}.Value"
                 if field.oneof:
                     if not described.oneof_decl:
                         described.oneof_decl.add(name="member")
@@ -63,9 +70,12 @@ def _all_messages() -> Any:
     return pool
 
 
-def google(message: type) -> Any:
-    """Google's class for a message of `node.api.messages`."""
-    described = _all_messages().FindMessageTypeByName(f"esker.{message.__name__}")
+def google(message: type, *, named_enums: bool = False) -> Any:
+    """Return the protobuf class for a message of `node.api.messages`.
+
+    Enum fields are plain integers unless `named_enums` is set, as the JSON form requires.
+    """
+    described = _all_messages(named_enums).FindMessageTypeByName(f"esker.{message.__name__}")
     return message_factory.GetMessageClass(described)
 
 
