@@ -16,7 +16,7 @@ from tests.chaos.links import Links, Pair
 from tests.chaos.load import Addresses
 from tests.chaos.namespaces import Namespaces, NoNamespaces
 from tests.cluster.client import NO_ANSWER, ApiError
-from tests.cluster.harness import ROOT, Cluster, Member, Overdue, wait_until
+from tests.cluster.harness import ROOT, Cluster, Member, wait_until
 
 CONFIG = ROOT / "cluster-configs" / "chaos.toml"
 SMALL_DISK_BYTES = 224 << 20
@@ -164,15 +164,3 @@ class Arena:
 
         wait_until(what, answered, HEALTHY_SECONDS)
         return answers[0]
-
-    def failpoints(self) -> list[str]:
-        """The names of all failpoints. A member lists them when it is given a wrong name."""
-        process = subprocess.run(
-            [*Member.command, f"--data-dir={self.root / 'never'}"],
-            env={**os.environ, "ESKER_FAILPOINTS": "?=exit"},
-            cwd=ROOT, capture_output=True, text=True, timeout=30, check=False,
-        )  # fmt: skip
-        _, found, names = (process.stdout + process.stderr).strip().rpartition("there are ")
-        if not found:
-            raise Overdue(f"no failpoints are listed: {process.stderr}")
-        return [name.strip() for name in names.splitlines()[0].split(",")]

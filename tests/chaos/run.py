@@ -12,6 +12,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 
+from esker.node.runtime.failpoint import FAILPOINTS
 from tests.chaos.arena import Arena
 from tests.chaos.faults import (
     DEATHS,
@@ -115,7 +116,7 @@ def schedule(settings: Settings, arena: Arena) -> Iterator[tuple[str, Fault]]:
     third fault follow a death at the next failpoint and a pair of faults.
     """
     chance = random.Random(f"{settings.seed} schedule")
-    points = [f"die-at {name}" for name in arena.failpoints()]
+    points = [f"die-at {name}" for name in FAILPOINTS]
     unknown = {each for each in settings.only if not _chosen([*FAULTS, *points], [each])}
     assert not unknown, f"no such fault: {unknown}; there are {', '.join([*FAULTS, *points])}"
     names, points = _chosen(FAULTS, settings.only), _chosen(points, settings.only)

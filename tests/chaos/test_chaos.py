@@ -71,12 +71,6 @@ def test_relays_identify_the_caller(arena: Arena) -> None:
     assert arena.links.relayed_bytes > 1000
 
 
-def test_failpoints_are_listed(arena: Arena) -> None:
-    names = arena.failpoints()
-    assert "wal.before_sync" in names
-    assert len(names) > 20
-
-
 def test_a_torn_tail_belongs_to_the_last_record(arena: Arena, tmp_path: Path) -> None:
     arena.start()
     member = arena.cluster[2]
