@@ -1,6 +1,6 @@
 # Three members on one network, each with its own volume: `docker compose up --build`.
-# BASE_IMAGE can name another base image: any Debian with Python 3.11. Other machines cannot reach the ports, because
-# a new cluster accepts every client. N1_PORT=2379 opens the port of n1 to them.
+# BASE_IMAGE can be any Debian image with Python 3.11. Ports are published on loopback only, because a
+# new cluster has no authentication. Set N1_PORT=2379 to expose n1 to other machines.
 
 x-member: &member
   image: ${ESKER_IMAGE:-esker}
@@ -46,8 +46,8 @@ services:
       ETCD_INITIAL_ADVERTISE_PEER_URLS: http://n3:2380
     volumes: ["n3:/var/lib/esker"]
     ports: ["${N3_PORT:-127.0.0.1:32379}:2379"]
-  # Clients that check the cluster while another program pauses, kills or disconnects members:
-  # `docker-compose --profile fault-injection up chaos`. The exit code is 0 if every promise was kept.
+  # Clients that check consistency while you pause, kill or disconnect members:
+  # `docker compose --profile fault-injection up chaos`. They exit with 0 if every guarantee held.
   chaos:
     image: ${ESKER_IMAGE:-esker}-clients
     build:

@@ -1,7 +1,4 @@
-"""The number of examples that a property test tries.
-
-A profile of Hypothesis (see `conftest.py`) scales the numbers of all tests together.
-"""
+"""Scales each property test's number of examples by the Hypothesis profile (see `conftest.py`)."""
 
 from __future__ import annotations
 

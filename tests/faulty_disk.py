@@ -1,10 +1,9 @@
-"""A simulated disk in memory with the faults of real ones: it loses unsynced data, tears writes,
-fills up, and flips bits.
+"""An in-memory disk that loses unsynced data, tears writes, fills up and flips bits.
 
-Processes see the volatile state, and `crash` leaves the state after a power cut. Data of a file
-survive once `sync` or `sync_data` has covered them; of later writes, a random selection of sectors
-survives. A name survives `sync_dir` of its directory; of later changes in a directory, a random
-prefix survives.
+Processes see the volatile state, and `crash` leaves what would survive power loss. File data
+survives once `sync` or `sync_data` has covered it; of later writes, a random subset of sectors
+survives. A name survives once its directory has had `sync_dir`; of later directory changes, a
+random prefix survives.
 """
 
 from __future__ import annotations
@@ -18,9 +17,7 @@ SECTOR = 512
 
 
 class PowerCut(BaseException):
-    """Raised when the machine has lost its power: no operation works until `crash`. Error
-    handlers must not catch it.
-    """
+    """The machine lost power, and nothing works until `crash`. Error handlers must not catch it."""
 
 
 class _File:

@@ -1,7 +1,7 @@
-# Alerts for a cluster of esker. Prometheus reads this file with `rule_files`. See docs/monitoring.md.
+# Prometheus alerting rules for esker; list this file under `rule_files`. See docs/monitoring.md.
 #
-# The job of the cluster must have "esker" or "etcd" in its name. The alerts of the etcd project work
-# for esker, too, so both files can be used together.
+# The scrape job's name must contain "esker" or "etcd". etcd's own alerts also work with esker, and
+# the two sets can be used together.
 groups:
   - name: esker
     rules:
@@ -10,19 +10,19 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} does not answer."
-          solution: "Start the member again, or replace it: eskerctl member replace."
+          summary: "{{ $labels.instance }} is unreachable."
+          solution: "Restart the member, or replace it with `eskerctl member replace`."
 
       - alert: EskerNoLeader
         expr: etcd_server_has_leader{job=~".*(esker|etcd).*"} == 0
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.instance }} knows no leader, so it refuses writes."
-          solution: "Look for stopped members, and for a broken network: eskerctl doctor."
+          summary: "{{ $labels.instance }} has no leader and is rejecting writes."
+          solution: "Run `eskerctl doctor` to find members that are down or partitioned."
 
       - alert: EskerQuotaNearlyUsed
-        # Free pages in the file do not count, because the next writes use them.
+        # Free pages in the file do not count, because new writes reuse them.
         expr: >
           etcd_mvcc_db_total_size_in_use_in_bytes{job=~".*(esker|etcd).*"}
           / etcd_server_quota_backend_bytes{job=~".*(esker|etcd).*"} > 0.8
@@ -39,8 +39,8 @@ groups:
         for: 1h
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} will have used its quota within a day."
-          solution: "See which keys grow: eskerctl space."
+          summary: "{{ $labels.instance }} will reach its quota within a day."
+          solution: "Run `eskerctl space` to see which keys are growing."
 
       - alert: EskerWritesRefused
         expr: >
@@ -48,7 +48,7 @@ groups:
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.job }} refuses writes, because the database is full or there are too many requests."
+          summary: "{{ $labels.job }} is rejecting writes because the database is full or the cluster is overloaded."
           solution: "Run `eskerctl doctor`."
 
       - alert: EskerHistoryNotCompacted
@@ -59,8 +59,8 @@ groups:
         for: 1h
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} keeps {{ $value | humanize }} revisions since the last compaction."
-          solution: "Switch on automatic compaction: --auto-compaction-retention."
+          summary: "{{ $labels.instance }} has accumulated {{ $value | humanize }} revisions since the last compaction."
+          solution: "Enable auto-compaction with --auto-compaction-retention."
 
       - alert: EskerSlowDisk
         expr: >
@@ -68,13 +68,13 @@ groups:
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} needs {{ $value | humanizeDuration }} to sync its log."
-          solution: "Give the log a faster disk (--wal-dir), or move other programs away from it."
+          summary: "p99 WAL fsync latency on {{ $labels.instance }} is {{ $value | humanizeDuration }}."
+          solution: "Put the WAL on a faster disk (--wal-dir), or move other workloads off this one."
 
       - alert: EskerLeaderChanges
         expr: increase(etcd_server_leader_changes_seen_total{job=~".*(esker|etcd).*"}[15m]) > 3
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} has seen {{ $value | humanize }} changes of the leader in 15 minutes."
-          solution: "Look for a slow disk, a busy processor, or a slow network."
+          summary: "{{ $labels.instance }} has seen {{ $value | humanize }} leader changes in 15 minutes."
+          solution: "Check for slow disks, CPU starvation or network latency."

@@ -1,7 +1,6 @@
-"""`python -m tests.chaos --seconds 90 --seed 1`: run the chaos test, or judge the history of an
-earlier run.
+"""Runs the chaos test, or rechecks the history of an earlier run.
 
-Exit codes: 0 for a legal history, 1 for an illegal one, 3 if the search was given up.
+Exit codes: 0 for a legal history, 1 for an illegal one, 3 if the search gave up.
 """
 
 from __future__ import annotations

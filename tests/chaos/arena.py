@@ -1,6 +1,4 @@
-"""A cluster of three members whose peer connections go through relays. Its settings make rare
-paths common.
-"""
+"""Three members whose peer traffic passes through relays, configured to hit rare paths often."""
 
 from __future__ import annotations
 
@@ -30,9 +28,9 @@ HEALTHY_SECONDS = 60.0
 class Arena:
     """The cluster and its network.
 
-    `told()` is the revision up to which all watchers have received events; compactions must not go
-    beyond it. `small_disk` is the file system of the first member's data, if it has one of its own.
-    `due` are the fatal log lines of members whose end a fault has caused.
+    `told()` is the revision that all watchers have reached; compactions must not pass it.
+    `small_disk` is the first member's own file system, if it has one. `due` holds the fatal log
+    lines that an injected fault explains.
     """
 
     def __init__(

@@ -1,4 +1,4 @@
-"""Damages the files of a stopped member: unwritten tails and flipped bits."""
+"""Damages a stopped member's files with torn writes and flipped bits."""
 
 from __future__ import annotations
 

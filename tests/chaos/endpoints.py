@@ -1,8 +1,8 @@
-"""`python -m tests.chaos.endpoints --seconds 60 n1=http://... n2=...`: runs only the clients and
-the checks.
+"""Runs only the clients and the checks, against members and faults that something else controls.
 
-Use it for members and faults that another program controls, such as containers or remote machines.
-The store must be empty at the start. The exit codes are those of `python -m tests.chaos`.
+    python -m tests.chaos.endpoints --seconds 60 n1=http://... n2=...
+
+The store must start out empty. The exit codes are those of `python -m tests.chaos`.
 """
 
 from __future__ import annotations

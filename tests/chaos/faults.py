@@ -1,6 +1,4 @@
-"""The faults. Each is a generator: it injects the fault before its `yield`, and repairs it
-afterwards. It raises `NotHere` with the reason where this machine does not allow the fault.
-"""
+"""The faults. Each is a generator that injects its fault, yields, and then heals it."""
 
 from __future__ import annotations
 
@@ -35,7 +33,7 @@ FAULTS: dict[str, Fault] = {}
 
 
 class NotHere(Exception):
-    """Raised where this machine does not allow a fault; the text gives the reason."""
+    """This machine cannot inject the fault. The message says why."""
 
 
 def fault(function: Fault) -> Fault:

@@ -1,9 +1,8 @@
-"""Lets the disk of a member fail or delay calls. `disk/preload.c` is loaded into the member, and a
-page of shared memory controls it.
+"""Makes a member's disk calls fail or stall, by preloading `disk/preload.c` into it.
 
-The library replaces system calls, so it also affects the storage engine, which is written in C. A
-failed write leaves its first half on the disk. A failed sync loses its data: the process can still
-read them, but the next process cannot, as on a file system that drops pages that it could not
+The library intercepts system calls, so it affects LMDB too, and is controlled through shared
+memory. A failed write leaves its first half on disk. A failed fsync loses its data: the current
+process can still read it but the next one cannot, as on a file system that drops pages it could not
 write.
 """
 
@@ -33,7 +32,7 @@ _COMPILE_SECONDS = 60.0
 
 
 class NoLibrary(Exception):
-    """Raised if the library cannot be built; the text gives the reason."""
+    """The library cannot be built. The message says why."""
 
 
 def build(directory: Path) -> Path:
@@ -54,11 +53,10 @@ def build(directory: Path) -> Path:
 
 
 class FaultyDisk:
-    """The disk of one member, which must be started with `environment`. It works normally until
-    told otherwise.
+    """One member's disk, healthy until told otherwise. Start the member with `environment`.
 
-    `met` counts the calls that failed or were delayed. `retried` counts those on a file whose sync
-    had failed before: the kernel may call such a file clean, so a member must not go on using it.
+    `met` counts the calls that failed or stalled. `retried` counts calls on a file after its fsync
+    failed; the kernel may consider such a file clean, so a member must stop using it.
     """
 
     def __init__(self, directory: Path, member: Member) -> None:

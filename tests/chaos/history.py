@@ -1,9 +1,8 @@
-"""The history of a run: requests, answers and watch events, from all threads, stored as lines of
-JSON.
+"""The requests, responses and watch events of a run, stored as JSON lines.
 
-Times are nanoseconds of one monotonic clock. An operation has one of three outcomes: "ok" with its
-answer and revision, "refused" if the member promised that nothing happened, or "unknown", which has
-no end.
+Times are nanoseconds on one monotonic clock. An operation's outcome is "ok" (with a response and a
+revision), "refused" (the member guaranteed that it had no effect) or "unknown" (it has no end
+time).
 """
 
 from __future__ import annotations
@@ -45,7 +44,7 @@ class Operation:
 
 
 class Event(NamedTuple):
-    """A change of one key; `row` is None after a deletion."""
+    """A change to one key. `row` is None for a deletion."""
 
     key: bytes
     row: Row | None
@@ -53,9 +52,7 @@ class Event(NamedTuple):
 
 
 class Heard(NamedTuple):
-    """One message of a watch. `kind` is created, events, progress or compacted; for the last,
-    the revision is that of the compaction.
-    """
+    """One watch response: created, events, progress, or compacted with the compaction revision."""
 
     at: int
     member: str
@@ -66,9 +63,7 @@ class Heard(NamedTuple):
 
 @dataclass(slots=True)
 class WatchLog:
-    """All messages to one watcher of all keys, over all its connections; it watches from
-    revision `start` on.
-    """
+    """Everything that one watcher of all keys received from revision `start`, across reconnects."""
 
     name: str
     start: int
@@ -89,8 +84,10 @@ class WatchLog:
 
 @dataclass(slots=True)
 class LeaseLog:
-    """One lease with one key. `renewed` holds the start times of the calls that were answered
-    with a TTL, the grant included. `revoked` is the time at which a client asked to revoke it.
+    """One lease with one key.
+
+    `renewed` holds the start times of the grant and of every successful keep-alive. `revoked` is
+    when a client requested its revocation.
     """
 
     number: int
@@ -102,7 +99,7 @@ class LeaseLog:
 
 @dataclass(slots=True)
 class Ending:
-    """All rows of one member at its last revision, after the repair and without load."""
+    """One member's rows at its final revision, after healing and with the load stopped."""
 
     member: str
     revision: int

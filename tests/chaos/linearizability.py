@@ -1,20 +1,19 @@
-"""Decides whether a history is linearizable: whether some order of all operations fits their times
-and answers.
+"""Decides whether some order of a history's operations fits their times and responses.
 
-This is the search of Wing and Gong with the cache of Lowe. It takes operations one by one from
-those that began before the first remaining return, and goes back where an answer does not fit. It
-remembers each pair of (operations taken, state), so that it tries none twice. The worst case is
-exponential, so it counts its steps and may answer UNKNOWN. Histories of independent keys are judged
-separately (`model.groups`), which keeps them small.
+This is Wing and Gong's search with Lowe's cache. It repeatedly picks an operation that began before
+the earliest remaining return, and backtracks when a response does not fit. Every pair of
+(operations taken, state) is tried once. The worst case is exponential, so the search has a step
+limit and may return UNKNOWN. Independent keys are checked separately (`model.groups`) to keep
+histories small.
 
     put 1   |-----------|
     get > 0    |--|                  legal: the get took effect before the put
     get > 1          |--|
     get > 0               |--|       illegal with this get: an earlier one has read 1
 
-Intervals are closed: an operation that begins at the moment in which another returns may take
-effect before it. An operation with an unknown outcome has no end, since it may take effect long
-after its client gave up, or never.
+Intervals are closed: an operation that begins at the instant another returns may still precede it.
+An operation with an unknown outcome never ends, since it may take effect long after its client gave
+up, or not at all.
 """
 
 from __future__ import annotations
@@ -44,8 +43,10 @@ class Call(NamedTuple):
 
 
 class Judgement(NamedTuple):
-    """The verdict. For an illegal history, `longest` holds the positions of the longest order
-    that fitted. The operation that does not fit is among the missing ones.
+    """The verdict.
+
+    For an illegal history, `longest` holds the positions of the longest valid order. The offending
+    operation is among the others.
     """
 
     verdict: Verdict

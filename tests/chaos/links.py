@@ -1,14 +1,12 @@
-"""The network between members: a relay in front of each peer port, which knows the calling member.
+"""An unprivileged peer network: one relay in front of each member's peer port.
 
-The members use the relays' URLs as their addresses, so every peer connection goes through here
-without any privileges. The relay finds the caller through its socket: the kernel lists the inode of
-the other end, and one of the members' processes has it open. So each direction between two members
-is a link of its own, whichever side opened the connection.
+Members advertise the relays' URLs, so all peer traffic passes through here. A relay identifies its
+caller by finding the process that owns the socket's inode. Each direction between two members is
+therefore a separate link, whichever side opened the connection.
 
-A cut link holds its bytes, as TCP would send them again. After the repair they arrive late, or
-their connection is reset. A connection that is opened meanwhile is accepted and stays silent, as
-behind a firewall that drops packets. Packet loss appears as it does through TCP: as pauses of the
-length of a retransmission, and sometimes as a reset.
+A cut link buffers its bytes, as TCP would retransmit them. After healing, they arrive late or the
+connection is reset. New connections are accepted but stay silent. Packet loss looks as it does
+through TCP: retransmission delays and an occasional reset.
 """
 
 from __future__ import annotations
@@ -54,9 +52,9 @@ class Link:
 
 
 class Links:
-    """All relays, served by a thread of their own. Any other thread may call the methods.
+    """All relays, served by a dedicated thread. The methods are safe to call from other threads.
 
-    `processes()` returns the present process ids of the members by name.
+    `processes()` returns the members' current PIDs by name.
     """
 
     def __init__(self, processes: Callable[[], Mapping[str, int]], seed: int = 0) -> None:

@@ -1,8 +1,7 @@
-"""The clients, each in a thread of its own: registers, transactions, leases, and watches that
-resume. Half of them speak gRPC, and the others use the JSON API.
+"""The workload: registers, transactions, leases and resuming watches, one thread per client.
 
-A client uses one member at a time, changes to the next when it gets no answer, and records
-everything. All written values differ, so each value that a client reads identifies its
+Half the clients use gRPC and half use JSON. Each talks to one member, fails over to the next when
+it gets no response, and records everything. Written values are unique, so every read identifies its
 write.
 """
 
@@ -66,7 +65,7 @@ OPEN = {"key": b64(b"\0"), "range_end": b64(b"\0")}
 
 
 class Addresses:
-    """The present URLs of the members; changes of the membership replace them."""
+    """The members' current URLs, updated when the membership changes."""
 
     def __init__(self, urls: Mapping[str, str]) -> None:
         self.urls = dict(urls)
@@ -286,9 +285,7 @@ class Writer(Worker):
 
 
 class Lessee(Worker):
-    """Grants one lease after the other. It renews some for a while and revokes others; all must
-    end.
-    """
+    """Grants one lease after another, keeping some alive and revoking others. All must end."""
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
         super().__init__(*arguments, **options)
@@ -334,7 +331,7 @@ class Lessee(Worker):
 
 
 class Watcher(Worker):
-    """Watches all keys from one revision on, over as many connections as that takes."""
+    """Watches all keys from a given revision, reconnecting as often as necessary."""
 
     def __init__(self, *arguments: Any, home: str, start: int, **options: Any) -> None:
         super().__init__(*arguments, **options)

@@ -1,8 +1,7 @@
-"""The reference model: the answers of one store without faults. It defines requests, rows, and a
-function from one state to the next.
+"""The sequential specification of the store, with hashable states for the linearizability search.
 
-Each request is a transaction; a get is one with a single action and no comparison. The module is
-pure and imports nothing of the project, so any checker can use it.
+Every request is a transaction; a get is one with a single action and no comparison. Unlike
+`tests/model.py`, this module does not even share its types with the server.
 """
 
 from __future__ import annotations

@@ -1,9 +1,8 @@
-"""The network between members as network namespaces, in which firewall rules drop packets. It needs
-root.
+"""A peer network made of network namespaces, where firewall rules drop packets. Needs root.
 
-A run creates its own addresses, bridge and pairs of devices, and removes them at the end. A rule in
-the receiver's namespace drops the packets from one other member. No data are held, and connections
-end by their timeouts, as on a real network. Clients connect from outside and are not affected.
+Each run creates and removes its own addresses, bridge and veth pairs. A rule in the receiver's
+namespace drops packets from one peer. Nothing is buffered and connections time out, as on a real
+network. Clients connect from outside and are unaffected.
 """
 
 from __future__ import annotations
@@ -21,7 +20,7 @@ COMMAND_SECONDS = 10.0
 
 
 class NoNamespaces(Exception):
-    """Raised if the namespaces cannot be created; the text gives the reason."""
+    """The namespaces cannot be created. The message says why."""
 
 
 def command(*words: str) -> None:
@@ -33,9 +32,7 @@ def command(*words: str) -> None:
 
 
 class Namespaces:
-    """The same interface as `Links`, with packets. `prefix(name)` is the command that runs
-    another one in a member's namespace.
-    """
+    """Has the interface of `Links`. `prefix(name)` runs a command in a member's namespace."""
 
     def __init__(self, _processes: Callable[[], Mapping[str, int]], _seed: int = 0) -> None:
         if os.geteuid() != 0:

@@ -1,4 +1,4 @@
-"""The report of a run, for people and for programs: report.txt, report.json, and the history."""
+"""Writes a run's report.txt, report.json and history."""
 
 from __future__ import annotations
 
@@ -15,9 +15,7 @@ from tests.chaos.verdict import Findings
 
 @dataclass
 class Injected:
-    """One fault. Its times are those of the history's clock. `skipped` is the reason if this
-    machine does not allow it.
-    """
+    """One fault, timed on the history's clock. `skipped` says why it could not be injected."""
 
     name: str
     injected: int = 0
@@ -29,9 +27,7 @@ class Injected:
 
 @dataclass
 class Report:
-    """The result of a run. `failure` is the error that ended it early, with the last log lines
-    of the members.
-    """
+    """A run's result. `failure` is the error that aborted it, with the members' log tails."""
 
     seed: int
     seconds: float

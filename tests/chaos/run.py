@@ -1,6 +1,4 @@
-"""One run: start the members and the clients, inject one fault after the other, repair
-everything, and judge the history.
-"""
+"""One run: start members and clients, inject faults in turn, heal, and check the history."""
 
 from __future__ import annotations
 
@@ -42,9 +40,7 @@ SETTLED_CALL_SECONDS = 15.0
 
 @dataclass(frozen=True)
 class Settings:
-    """`only` names the faults to draw from; if it is empty, all are used. The seed decides the
-    schedule and the load, but real processes react differently in each run.
-    """
+    """`only` restricts the faults; empty means all. The seed fixes schedule and workload."""
 
     seconds: float = 60.0
     seed: int = 1

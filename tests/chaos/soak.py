@@ -1,10 +1,9 @@
-"""`python -m tests.chaos.soak --minutes 30`: constant load, which must not make the members grow.
+"""Checks that members do not grow under steady load: `python -m tests.chaos.soak --minutes 30`.
 
-Every few seconds it reads each member's memory, descriptors, threads and disk space from /proc, and
-the latency of the clients' operations. Compactions, defragmentations, snapshots and changes of the
-leader go on all the time, and clients and watchers connect and disconnect. At the end the history
-is judged as after any other run, and the measurements of the last quarter are compared with those
-of the second.
+Every few seconds it samples each member's memory, descriptors, threads and disk usage, and the
+clients' latency. Meanwhile compactions, defragmentations, snapshots, leader changes and reconnects
+keep happening. At the end it checks the history as usual, and compares the last quarter's samples
+with the second quarter's.
 """
 
 from __future__ import annotations
@@ -43,9 +42,10 @@ EPOCHS = 20
 
 @dataclass
 class Sample:
-    """The measurements at one time. `members` holds, by name: KiB of private memory, KiB of
-    mapped files (database and code, which the kernel can take back), descriptors, threads, and
-    KiB of disk space.
+    """One set of measurements.
+
+    `members` maps each name to: private memory, mapped files (which the kernel can reclaim),
+    descriptors, threads and disk usage. Sizes are in KiB.
     """
 
     at: float

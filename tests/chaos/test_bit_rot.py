@@ -1,6 +1,4 @@
-"""Flipped bits on a member's disk. The member refuses to start and names file and offset, or the
-comparison of hashes finds the damage. One command then rebuilds the member from the others.
-"""
+"""Flipped bits on disk are detected at startup or by the hash check, and the member is rebuilt."""
 
 from __future__ import annotations
 
@@ -49,7 +47,7 @@ def rebuild(cluster: Cluster, damaged: Member) -> None:
 
 
 @pytest.mark.parametrize("share", [0.0, 0.3, 0.9])
-def test_a_bit_inside_the_log(cluster: Cluster, share: float) -> None:
+def test_a_flipped_bit_inside_the_log(cluster: Cluster, share: float) -> None:
     """The member refuses to start, names the file and an offset that is not behind the bit, and
     cuts nothing off.
     """
@@ -77,7 +75,7 @@ def marks(path: Path) -> list[int]:
     return [found.start() for found in re.finditer(re.escape(MARK), path.read_bytes())]
 
 
-def test_a_bit_in_the_database_of_a_running_member(cluster: Cluster) -> None:
+def test_a_flipped_bit_in_the_database_of_a_running_member(cluster: Cluster) -> None:
     """The periodic comparison names the damaged member while all members run. It also covers old
     revisions.
     """
@@ -98,7 +96,7 @@ def test_a_bit_in_the_database_of_a_running_member(cluster: Cluster) -> None:
     rebuild(cluster, damaged)
 
 
-def test_a_bit_in_the_database_of_a_stopped_member(cluster: Cluster) -> None:
+def test_a_flipped_bit_in_the_database_of_a_stopped_member(cluster: Cluster) -> None:
     damaged = cluster.followers()[0]
     assert damaged.stop() == 0
     path = disks.database(damaged.data_dir)
@@ -116,7 +114,7 @@ def test_a_bit_in_the_database_of_a_stopped_member(cluster: Cluster) -> None:
     rebuild(cluster, damaged)
 
 
-def test_bits_anywhere_in_the_database(cluster: Cluster) -> None:
+def test_flipped_bits_anywhere_in_the_database(cluster: Cluster) -> None:
     """The damage hits any page, not only values. The member refuses to start, ends, or is named
     by the comparison; it never gives a wrong answer, and its end does not disturb the others.
     """

@@ -1,4 +1,4 @@
-"""A short run with a few faults on real members, and tests of the tools that it uses."""
+"""Chaos runs against real members, and tests of their tooling."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""One of three members has a disk whose system calls fail or are delayed, below the real log and
-the real store. The member ends at once, or goes on after a mere delay, and no acknowledged write
-is lost.
+"""One of three members has failing or slow system calls underneath its WAL and database.
+
+The member exits immediately on a failure and survives a delay. No acknowledged write is lost.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ pytestmark = [pytest.mark.extended, pytest.mark.timeout(300)]
 
 
 class Failing(NamedTuple):
-    """The arguments of `FaultyDisk.fail`, and whether the member leads at that time."""
+    """The arguments of `FaultyDisk.fail`, and whether the member is the leader."""
 
     calls: int
     error: int

@@ -1,4 +1,4 @@
-"""Tests the search on histories written by hand, and against a checker that tries every order."""
+"""The search, on hand-written histories and against a brute-force checker."""
 
 from __future__ import annotations
 
@@ -181,12 +181,12 @@ def test_by_hand(name: str) -> None:
     assert judged(*calls).verdict is (Verdict.LEGAL if legal else Verdict.ILLEGAL)
 
 
-def test_the_operation_that_does_not_fit_is_named() -> None:
+def test_the_operation_that_does_not_fit_is_reported() -> None:
     judgement = judged(*BOTH_WIN)
     assert judgement.longest in ((0, 1), (0, 2))
 
 
-def test_a_search_that_was_given_up_is_not_legal() -> None:
+def test_an_abandoned_search_is_not_legal() -> None:
     calls = [Call(0, 100, put(K, b"%d" % number), DONE) for number in range(9)]
     calls.append(Call(200, 201, get(K), saw(b"nobody", 9)))
     assert check(calls, step, (), steps_max=1000).verdict is Verdict.UNKNOWN
@@ -211,7 +211,7 @@ def test_keys_of_one_transaction_belong_together() -> None:
     assert found == {b"a": b"a", b"b": b"b", K: b"a", L: b"a"}
 
 
-def test_comparisons_of_revisions_follow_the_answer() -> None:
+def test_comparisons_of_revisions_follow_the_response() -> None:
     request = Request((Compare("mod", K, 7),), (Action("put", K, b"1"),), (Action("get", K),))
     row = Row(b"0", 3, 5, 6)
     assert without_revisions(request, DONE) == (Request(success=request.success), DONE)

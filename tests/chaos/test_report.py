@@ -29,7 +29,7 @@ def history() -> History:
     return History([*operations, Operation(4, "w", "n1", put(b"k", b"4"), 6 * SECOND)])
 
 
-def test_recovery_is_until_the_next_write_that_began_and_was_answered() -> None:
+def test_recovery_is_until_the_next_write_that_began_and_succeeded() -> None:
     faults = [
         Injected("cut", 2 * SECOND, 6 * SECOND),
         Injected("cut", 9 * SECOND, 10 * SECOND),
@@ -40,7 +40,7 @@ def test_recovery_is_until_the_next_write_that_began_and_was_answered() -> None:
     }
 
 
-def test_each_protocol_has_a_recovery_of_its_own() -> None:
+def test_each_protocol_has_its_own_recovery_time() -> None:
     faults, told = [Injected("cut", 2 * SECOND, 6 * SECOND)], history()
     told.operations[2].client = "w1-grpc"
     over_grpc = recoveries(faults, told, grpc=True)
@@ -60,12 +60,12 @@ def test_a_report_is_saved_with_its_history(tmp_path: Path) -> None:
     assert len(History.load(tmp_path / "history.jsonl").operations) == 5
 
 
-def test_an_unknown_verdict_is_no_success() -> None:
+def test_an_unknown_verdict_is_not_a_pass() -> None:
     assert Report(1, 1, findings=Findings(unknown=1)).verdict == "unknown"
     assert Report(1, 1, failure="a member ended").verdict == "illegal"
 
 
-def test_a_member_that_ends_by_itself_is_reported() -> None:
+def test_a_member_that_crashes_is_reported() -> None:
     full = "level=fatal msg='data/wal: No space left on device'"
     assert complaints(f"level=info msg=started\n{full}\n") == []
     broken = ["level=fatal msg='hole in the log'", "Traceback (most recent call last):"]
@@ -83,7 +83,7 @@ def samples(memory: int) -> list[Sample]:
     ]  # fmt: skip
 
 
-def test_growth_is_named_and_noise_is_not() -> None:
+def test_growth_is_reported_and_noise_is_not() -> None:
     assert grown(samples(0)) == []
     assert grown(samples(100)) == []
     assert grown(samples(1000)) == ["n1: memory grew from 64500 to 84500 KiB"]

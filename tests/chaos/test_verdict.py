@@ -1,4 +1,4 @@
-"""Histories written by hand. Each breaks one promise, and the check must find and name it."""
+"""Hand-written histories that each violate one guarantee, which the checker must name."""
 
 from __future__ import annotations
 
@@ -205,7 +205,7 @@ BROKEN: dict[str, tuple[str, Callable[[History], None]]] = {
 
 
 @pytest.mark.parametrize("name", BROKEN)
-def test_each_broken_promise_is_named(name: str) -> None:
+def test_each_violation_is_reported(name: str) -> None:
     check, spoil = BROKEN[name]
     history = healthy()
     spoil(history)
@@ -228,7 +228,7 @@ def test_a_second_search_leaves_out_writes_that_never_happened() -> None:
     assert judge(history, 5).verdict == "unknown"
 
 
-def test_a_lease_that_was_revoked_may_end_at_once() -> None:
+def test_a_lease_that_was_revoked_may_end_immediately() -> None:
     history = healthy()
     history.leases[0].revoked = 9 * SECOND
     everywhere(7, Heard(10 * SECOND, "n1", "events", 8, (Event(L, None, 8),)))(history)

@@ -1,10 +1,9 @@
-"""Checks whether a history keeps the promises of the API, using only what clients saw.
+"""Checks a history against the API's guarantees, using only what clients saw.
 
-The watchers of all keys receive every revision, so the whole history forms one timeline that can be
-replayed. Each answered operation must have the model's answer at its revision, and must lie between
-its call and its return as far as revisions can tell. This takes O(n log n) for a history of any
-length. The second check trusts neither revisions nor watches: it judges parts of the history by
-search (`linearizability`), from times and answers alone.
+The watchers of all keys receive every revision, so the history forms a single timeline that can be
+replayed. Each response must match the model at its revision and, as far as revisions can tell, fall
+between its call and its return. That takes O(n log n). A second check trusts neither revisions nor
+watches, and searches parts of the history using only times and responses (`linearizability`).
 """
 
 from __future__ import annotations
@@ -31,7 +30,7 @@ EXIT_CODES = {"legal": 0, "illegal": 1, "unknown": 3}
 
 
 class Anomaly(NamedTuple):
-    """A broken promise; `check` names it."""
+    """A violation of the guarantee that `check` names."""
 
     check: str
     text: str
@@ -39,7 +38,7 @@ class Anomaly(NamedTuple):
 
 @dataclass
 class Findings:
-    """The results of all checks. `unknown` lists the searches that were given up."""
+    """The results of all checks. `unknown` lists the searches that gave up."""
 
     anomalies: list[Anomaly] = field(default_factory=list)
     checked: Counter[str] = field(default_factory=Counter)
@@ -101,10 +100,10 @@ def check_watch(log: WatchLog, findings: Findings) -> None:
 
 
 class Timeline:
-    """The one history of the store that all watchers report together.
+    """The store's history as reported by all watchers together.
 
-    `events[revision]` holds the changes in their order. `rows` is the state at the present point of
-    the replay.
+    `events[revision]` lists the changes in order. `rows` is the state at the current point of the
+    replay.
     """
 
     def __init__(self, history: History, findings: Findings) -> None:
@@ -248,9 +247,7 @@ class _Seen:
 
 
 class _Causes:
-    """The operations without an answer that may have written a key. Each explains at most one
-    revision.
-    """
+    """Unknown-outcome operations that may have written a key. Each explains one revision."""
 
     def __init__(self, history: History) -> None:
         self.leased = {lease.key for lease in history.leases}

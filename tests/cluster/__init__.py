@@ -1,1 +1,1 @@
-"""Black-box suites: real processes, real sockets, real kills; nothing of the server is imported."""
+"""Black-box tests with real processes, real sockets and real kills."""

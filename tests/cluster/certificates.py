@@ -1,4 +1,4 @@
-"""A certificate authority for tests. It writes its certificates as PEM files."""
+"""A CA for tests, which writes its certificates as PEM files."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ LIFETIME = datetime.timedelta(days=1)
 
 
 class Authority:
-    """Signs certificates for loopback addresses. Its own is `certificate`, in `directory`."""
+    """Issues certificates for loopback addresses. `certificate` is the CA's own."""
 
     def __init__(self, directory: Path, name: str = "authority") -> None:
         directory.mkdir(parents=True, exist_ok=True)

@@ -1,9 +1,8 @@
-"""A small synchronous client of the v3 HTTP/JSON API that uses only the standard library.
+"""A small synchronous client for the v3 JSON API, using only the standard library.
 
-Keys and values are bytes here and base64 on the wire; 64-bit numbers are ints here and strings on
-the wire. A call raises ApiError for an error answer, and OSError or http.client.HTTPException if
-there is no answer. In the second case a write may or may not have happened, so the client repeats
-nothing.
+It takes and returns bytes and ints, which are base64 and strings on the wire. A call raises
+ApiError for an error response, and OSError or http.client.HTTPException if there is no response. In
+that case a write may have been applied, so the client never retries.
 """
 
 from __future__ import annotations
@@ -22,7 +21,7 @@ OPEN_END = b"\0"
 
 
 class ApiError(Exception):
-    """An error answer: HTTP status, gRPC code, and etcd's message."""
+    """An error response: HTTP status, gRPC code and etcd's message."""
 
     def __init__(self, status: int, code: int, message: str) -> None:
         super().__init__(f"{message} (HTTP {status}, code {code})")
@@ -66,7 +65,7 @@ def key_value(row: Mapping[str, Any]) -> KeyValue:
 
 
 class Client:
-    """One connection to one member, which stays open between calls. Threads must not share it."""
+    """One keep-alive connection to one member. Not thread-safe."""
 
     def __init__(self, url: str, timeout_seconds: float = 10.0, token: str = "") -> None:
         parts = urlsplit(url)

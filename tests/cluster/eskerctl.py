@@ -1,4 +1,4 @@
-"""Runs eskerctl as a process, either to its end or in the background."""
+"""Runs eskerctl as a process, either to completion or in the background."""
 
 from __future__ import annotations
 

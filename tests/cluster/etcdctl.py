@@ -1,7 +1,6 @@
-"""Runs etcdctl, and writes down what it prints, so that the transcripts of two clusters can be
-compared.
+"""Runs etcdctl and records a transcript, so that two clusters can be compared.
 
-Ids, times and sizes are replaced by names, equal ids by equal names.
+IDs, times and sizes are replaced by placeholders; equal IDs get the same one.
 """
 
 from __future__ import annotations
@@ -51,7 +50,7 @@ REPLACED = (
 
 
 class Running:
-    """A command that runs. Its standard input stays open until it ends."""
+    """A running command. Its standard input stays open until it exits."""
 
     def __init__(self, words: Iterable[str], command: str) -> None:
         self.command = command
@@ -103,10 +102,9 @@ class Running:
 
 
 class Etcdctl:
-    """Runs commands, and notes them in a transcript.
+    """Runs commands and records them in a transcript.
 
-    The first of the members is the endpoint, if a command names no other. `spare` is a member that
-    is not started.
+    The first member is the default endpoint. `spare` is a member that has not been started.
     """
 
     def __init__(
@@ -146,9 +144,7 @@ class Etcdctl:
 
 
 class Transcript:
-    """The steps are pairs of a command and its output, errors and exit code. `ids` has the names of
-    known ids.
-    """
+    """Each step is a command with its stdout, stderr and exit code. `ids` names the known IDs."""
 
     def __init__(self, ids: Mapping[int, str]) -> None:
         self._names = dict(ids)

@@ -1,8 +1,4 @@
-"""Kubernetes' API server as a child process, and a client for it.
-
-The server keeps all of its objects in the members whose URLs it gets, over gRPC. `KUBE_APISERVER`
-names its program, which has to be of version 1.30 or newer.
-"""
+"""Runs kube-apiserver (1.30 or later, from `KUBE_APISERVER`) on top of esker, and talks to it."""
 
 from __future__ import annotations
 
@@ -45,9 +41,9 @@ class Event(NamedTuple):
 
 
 class ApiServer:
-    """An API server on loopback with certificates of its own; an asynchronous context manager.
+    """An API server on loopback with its own certificates, as an async context manager.
 
-    `flags` are added to its command line. Requests are those of an administrator.
+    `flags` are appended to its command line. Requests are made as an administrator.
     """
 
     def __init__(self, program: str, directory: Path, stores: Iterable[str], *flags: str) -> None:

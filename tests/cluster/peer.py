@@ -1,7 +1,7 @@
-"""Speaks the peer protocol over a plain socket, and can break its rules.
+"""Speaks the peer protocol over a plain socket, and can violate it.
 
-Without TLS, any program that knows the ids can introduce itself as a member, so the tests use this
-to send damaged or forged messages.
+Without TLS, any program that knows the IDs can pose as a member. The tests use that to send damaged
+and forged messages.
 """
 
 from __future__ import annotations
@@ -125,9 +125,7 @@ def snapshot_message(
 
 
 class Impostor:
-    """A connection to `receiver` in the name of `sender`, after its handshake, in which it gave
-    `description` of its cluster.
-    """
+    """A connection to `receiver` posing as `sender`, whose handshake carried `description`."""
 
     def __init__(
         self,

@@ -1,7 +1,6 @@
-"""Service objects as Kubernetes stores them: JSON of 1 to 2 KB, always the same for the same
-numbers.
+"""Deterministic Kubernetes Service objects, 1 to 2 KB of JSON each.
 
-`service(7, 2)` is object number 7 after its second update. Its key never changes.
+`service(7, 2)` is object 7 after its second update. Its key never changes.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Users, roles and tokens on three members that crash, fall behind and return."""
+"""Users, roles and tokens on three members that crash, lag and rejoin."""
 
 from __future__ import annotations
 
@@ -115,7 +115,7 @@ def wait_known(cluster: Cluster, token: str) -> None:
         client.close()
 
 
-def test_a_token_is_good_on_all_members_until_its_user_changes(new_cluster) -> None:
+def test_a_token_is_valid_on_all_members_until_its_user_changes(new_cluster) -> None:
     cluster = new_cluster(3, **CHEAP).start()
     switch_on(cluster)
     root = cluster.wait_leader().client
@@ -140,7 +140,7 @@ def test_a_token_is_good_on_all_members_until_its_user_changes(new_cluster) -> N
         wait_told(BAD_TOKEN, member.client.get, b"z")
 
 
-def test_members_decide_alike_after_a_crash_and_after_a_snapshot(new_cluster) -> None:
+def test_permissions_agree_after_a_crash_and_after_a_snapshot(new_cluster) -> None:
     """The users are read from the rows of the snapshot; no earlier state remains."""
     cluster = new_cluster(3, snapshot_count=40, snapshot_catchup_entries=5, **CHEAP).start()
     switch_on(cluster)
@@ -188,7 +188,7 @@ def test_members_decide_alike_after_a_crash_and_after_a_snapshot(new_cluster) ->
     client.close()
 
 
-def test_leases_expire_while_it_is_on(new_cluster) -> None:
+def test_leases_expire_while_auth_is_enabled(new_cluster) -> None:
     cluster = new_cluster(3, **CHEAP).start()
     switch_on(cluster)
     client = cluster.followers()[0].client

@@ -1,6 +1,4 @@
-"""Automatic compaction on real members with a retention of a few seconds. The unit tests check
-windows and ticks with a simulated clock.
-"""
+"""Auto-compaction with a retention of a few seconds. Unit tests cover the timing details."""
 
 from __future__ import annotations
 

@@ -1,7 +1,6 @@
-"""Invalid requests: each gets the error that etcd's clients expect, and changes nothing.
+"""Invalid requests get the errors that etcd's clients expect, and change nothing.
 
-The invalid bodies are generated from a table of all calls and their fields, so a new field is
-tested with wrong types, too.
+The bodies are generated from a table of all RPCs and their fields.
 """
 
 from __future__ import annotations
@@ -220,7 +219,7 @@ def test_malformed(path: str, cluster: Cluster) -> None:
         assert error_of(status, answer) == 3, (path, body[:200], answer)
 
 
-def test_well_formed_requests_are_refused(cluster: Cluster) -> None:
+def test_well_formed_requests_are_rejected(cluster: Cluster) -> None:
     """Valid JSON of the right types with impossible contents."""
     leader = cluster.wait_leader()
     follower = next(member for member in cluster if member is not leader)
@@ -270,7 +269,7 @@ def test_well_formed_requests_are_refused(cluster: Cluster) -> None:
             assert error_of(status, answer) == code, (path, request, answer)
 
 
-def test_refusals_of_locks_and_elections(patient_cluster: Cluster) -> None:
+def test_errors_of_locks_and_elections(patient_cluster: Cluster) -> None:
     """As in etcd, a client inside the member serves these calls. So each refusal has status 500
     and the text of the refused inner request, and it comes at once, also from a follower.
     """

@@ -1,6 +1,4 @@
-"""A member that cannot start with its settings or data gives the reason in one plain line, and
-loses nothing.
-"""
+"""A member with bad settings or data explains the problem in one line and loses nothing."""
 
 from __future__ import annotations
 
@@ -166,7 +164,7 @@ def test_two_processes_on_one_data_directory(filled: Member, tmp_path: Path) -> 
     check_filled(filled)
 
 
-def test_two_processes_found_one_data_directory(tmp_path: Path) -> None:
+def test_two_processes_bootstrap_one_data_directory(tmp_path: Path) -> None:
     """Both processes find no log. The first creates the cluster, and the second reports the
     conflict.
     """
@@ -288,7 +286,9 @@ DAMAGES = [
 
 
 @pytest.mark.parametrize("damages", [DAMAGES[::2], DAMAGES[1::2]], ids=["even", "odd"])
-def test_damage_is_named(damages: list[Callable[[Member], list[object]]], filled: Member) -> None:
+def test_damage_is_reported(
+    damages: list[Callable[[Member], list[object]]], filled: Member
+) -> None:
     """The member refuses to start and names the damaged file. With the backup it starts again."""
     for damage in damages:
         names = damage(filled)

@@ -1,4 +1,4 @@
-"""A member whose database was changed from outside is detected and named."""
+"""A member whose database was tampered with is detected and identified."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ def damage(cluster: Cluster, member: Member) -> int:
     return number
 
 
-def test_the_periodic_check_names_the_member_that_differs(new_cluster: NewCluster) -> None:
+def test_the_periodic_check_identifies_the_divergent_member(new_cluster: NewCluster) -> None:
     cluster = loaded(new_cluster(experimental_corrupt_check_time="500ms"))
     time.sleep(1.5)
     assert alarms(cluster[0]) == [], "healthy members raise nothing"
@@ -102,7 +102,7 @@ def test_the_check_works_after_a_compaction_at_the_current_revision(
     assert alarms(cluster[0]) == [(number, "CORRUPT")]
 
 
-def test_the_check_can_name_the_leader(new_cluster: NewCluster) -> None:
+def test_the_check_can_blame_the_leader(new_cluster: NewCluster) -> None:
     cluster = loaded(new_cluster(corrupt_check_time="500ms"))
     bad = cluster[0]
     number = damage(cluster, bad)
@@ -111,7 +111,7 @@ def test_the_check_can_name_the_leader(new_cluster: NewCluster) -> None:
     wait_until("the alarm", lambda: alarms(cluster[1]) == [(number, "CORRUPT")])
 
 
-def test_two_members_that_differ_from_each_other_are_not_named(new_cluster: NewCluster) -> None:
+def test_two_members_that_differ_from_each_other_are_not_blamed(new_cluster: NewCluster) -> None:
     cluster = loaded(new_cluster(2, corrupt_check_time="500ms"))
     damage(cluster, cluster[1])
     wait_until("the alarm", lambda: alarms(cluster[0]) == [(0, "CORRUPT")])
@@ -153,7 +153,7 @@ def test_an_interrupted_compaction_raises_no_alarm(new_cluster: NewCluster) -> N
     assert alarms(cluster[0]) == []
 
 
-def test_a_member_that_differs_at_the_start_does_not_serve(new_cluster: NewCluster) -> None:
+def test_a_member_that_diverges_at_startup_does_not_serve(new_cluster: NewCluster) -> None:
     cluster = loaded(new_cluster(experimental_initial_corrupt_check="true"))
     bad = cluster.followers()[0]
     assert bad.stop() == 0

@@ -1,7 +1,7 @@
-"""Deployments of etcd from public documentation start esker after a change of the program's name.
+"""Publicly documented etcd deployments start esker once the program name is changed.
 
-The files in `deployments` have the format of the real ones. Only addresses, ports and directories
-are replaced here, because a test has no machine of its own.
+The files in `deployments` follow the real formats. The test replaces only addresses, ports and
+directories.
 """
 
 from __future__ import annotations
@@ -87,7 +87,7 @@ def manager(tmp_path: Path) -> Iterator[socket.socket]:
 
 
 @pytest.mark.parametrize("deployment", DEPLOYMENTS, ids=lambda path: path.name)
-def test_deployment_of_etcd(
+def test_etcd_deployment(
     deployment: Path, tmp_path: Path, replaced: Mapping[str, str], manager: socket.socket
 ) -> None:
     text = deployment.read_text()

@@ -134,7 +134,7 @@ def test_closed_standard_streams(new_cluster: NewCluster) -> None:
     assert member.stop() == 0
 
 
-def test_without_the_interfaces_of_linux(new_cluster: NewCluster) -> None:
+def test_without_linux_specific_apis(new_cluster: NewCluster) -> None:
     cluster = new_cluster(2)
     for member in cluster:
         member.command = after(WITHOUT_LINUX)

@@ -1,4 +1,4 @@
-"""eskerctl against real members: its output, its exit codes, and the recoveries that it offers."""
+"""eskerctl against real members: output, exit codes and recovery commands."""
 
 from __future__ import annotations
 
@@ -84,7 +84,7 @@ LINES: list[tuple[tuple[str, ...], str, Done]] = [
 ]
 
 
-def test_simple_output_equals_that_of_etcdctl(new_cluster: NewCluster) -> None:
+def test_simple_output_matches_etcdctl(new_cluster: NewCluster) -> None:
     cluster = new_cluster(1).start()
     for arguments, stdin, expected in LINES:
         assert run(*arguments, at=cluster[0].client_url, stdin=stdin) == expected, arguments
@@ -114,7 +114,7 @@ def test_json_and_fields(new_cluster: NewCluster) -> None:
     assert done["responses"] == [{"Response": {"response_put": {"header": {"revision": 3}}}}]
 
 
-def test_a_large_range_is_read_in_pages_and_complete(new_cluster: NewCluster) -> None:
+def test_a_large_range_is_read_completely_in_pages(new_cluster: NewCluster) -> None:
     cluster = new_cluster(1, max_txn_ops=1000).start()
     client = cluster[0].client
     for start in range(0, 12_000, 500):
@@ -127,7 +127,7 @@ def test_a_large_range_is_read_in_pages_and_complete(new_cluster: NewCluster) ->
     assert len(lines) == len(set(lines)) == 12_000
 
 
-def test_an_unreachable_member_is_named() -> None:
+def test_an_unreachable_member_is_reported() -> None:
     nobody = f"127.0.0.1:{free_port()}"
     done = run("get", "a", at=nobody)
     assert done == Done(1, "", f"Error: context deadline exceeded ({nobody}: Connection refused)\n")
@@ -254,7 +254,7 @@ def test_snapshot_becomes_a_new_cluster(cluster: Cluster, tmp_path: Path) -> Non
         new.wait_same_history()
 
 
-def test_damaged_snapshots_are_refused(new_cluster: NewCluster, tmp_path: Path) -> None:
+def test_damaged_snapshots_are_rejected(new_cluster: NewCluster, tmp_path: Path) -> None:
     cluster = new_cluster(1).start()
     snapshot, copy = tmp_path / "a", tmp_path / "b"
     ok("snapshot", "save", str(snapshot), at=cluster[0].client_url)

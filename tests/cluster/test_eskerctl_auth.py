@@ -1,6 +1,4 @@
-"""The commands eskerctl user, role and auth against real members, and other commands with a
-password.
-"""
+"""`eskerctl user`, `role` and `auth`, and other commands with credentials."""
 
 from __future__ import annotations
 
@@ -29,7 +27,7 @@ def protected(at: str) -> None:
     assert ok("auth", "enable", at=at) == "Authentication Enabled\n"
 
 
-def test_permissions_of_users(cluster: Cluster) -> None:
+def test_user_permissions(cluster: Cluster) -> None:
     at = all_of(cluster)
     protected(at)
     nobody = run("get", "a/1", at=at)

@@ -1,4 +1,4 @@
-"""The commands eskerctl lease, lock and elect against real members."""
+"""`eskerctl lease`, `lock` and `elect`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The commands eskerctl make-mirror, check and those that change members, against real members."""
+"""`eskerctl make-mirror`, `check` and the membership commands."""
 
 from __future__ import annotations
 

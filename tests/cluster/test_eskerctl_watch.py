@@ -1,6 +1,4 @@
-"""The command eskerctl watch against real members: its output, and how it survives lost
-connections.
-"""
+"""`eskerctl watch`: its output, and reconnecting."""
 
 from __future__ import annotations
 
@@ -23,7 +21,7 @@ def alone(new_cluster: NewCluster) -> Cluster:
     return new_cluster(1).start()
 
 
-def test_past_and_present_in_every_format(alone: Cluster) -> None:
+def test_past_and_live_events_in_every_format(alone: Cluster) -> None:
     client, at = alone[0].client, alone[0].client_url
     client.put(b"w1", b"a")
     with (

@@ -1,7 +1,6 @@
-"""The unchanged client library etcd3gw against three members, one of which is killed.
+"""The unmodified etcd3gw client against three members, one of which is killed.
 
-The library repeats requests through its HTTP session. Its user chooses the next member, as this
-test does.
+The library retries through its HTTP session but leaves failover to the caller.
 """
 
 from __future__ import annotations
@@ -35,7 +34,7 @@ def connect(member: Member) -> etcd3gw.Etcd3Client:
 
 
 class Clients:
-    """One client for each member; `call` asks them in turn until one answers."""
+    """One client per member. `call` tries them in turn until one responds."""
 
     def __init__(self, cluster: Cluster) -> None:
         self.all = [connect(member) for member in cluster.members]
@@ -142,7 +141,9 @@ def test_every_operation_on_every_member(clients: Clients, number: int) -> None:
     assert len(client.members()) == 3
 
 
-def test_everything_goes_on_while_the_leader_is_killed(cluster: Cluster, clients: Clients) -> None:
+def test_everything_keeps_working_while_the_leader_is_killed(
+    cluster: Cluster, clients: Clients
+) -> None:
     """All written keys are there, leases live on, and a watch that resumes after a lost
     connection misses no event.
     """

@@ -1,8 +1,7 @@
-"""etcdctl, unchanged, against esker and against the etcd of its own release: equal output, equal
-exit codes.
+"""Unmodified etcdctl gives the same output and exit codes with esker as with its own etcd.
 
-Each function below gives the same commands to both. All that etcdctl documents must occur here, or
-in NOT_COMPARED with a reason.
+Each scenario sends the same commands to both. Every documented command and flag must appear here,
+or in NOT_COMPARED with a reason.
 """
 
 from __future__ import annotations
@@ -635,7 +634,7 @@ def on_three_members(request: pytest.FixtureRequest, cluster: Cluster) -> Etcdct
     return Etcdctl(program, members, leader, Transcript({}))
 
 
-def test_a_lock_and_a_watch_survive_the_death_of_the_leader(on_three_members: Etcdctl) -> None:
+def test_a_lock_and_a_watch_survive_leader_failure(on_three_members: Etcdctl) -> None:
     etcdctl = on_three_members
     endpoints = "--endpoints=" + ",".join(member.client_url for member in etcdctl.members)
     lock = f"{endpoints} --command-timeout=30s lock l echo"
@@ -651,7 +650,7 @@ def test_a_lock_and_a_watch_survive_the_death_of_the_leader(on_three_members: Et
     watch.finish()
 
 
-def test_eskerctl_reads_a_snapshot_of_etcdctl(on_three_members: Etcdctl, tmp_path: Path) -> None:
+def test_eskerctl_reads_an_etcdctl_snapshot(on_three_members: Etcdctl, tmp_path: Path) -> None:
     on_three_members.run("put a 1")
     on_three_members.run(f"snapshot save {tmp_path / 'snapshot'}")
     status = json.loads(

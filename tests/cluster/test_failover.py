@@ -1,6 +1,6 @@
-"""The leader dies: how soon the others elect another one, and which answers waiting clients get.
+"""The leader dies: how soon a new one is elected, and what waiting clients get.
 
-The members use PATIENT timeouts, so no election within a test can come from a timeout.
+The members use PATIENT timeouts, so no election in these tests can be caused by a timeout.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ ROUNDS = 3
 
 
 class Writer(threading.Thread):
-    """Puts one key after the other until stopped, and then closes its client."""
+    """Puts keys until stopped, then closes its client."""
 
     def __init__(self, client: Client, number: int) -> None:
         super().__init__(daemon=True)
@@ -86,7 +86,7 @@ def test_another_member_leads_before_an_election_timeout(patient_cluster: Cluste
     cluster.wait_same_history()
 
 
-def test_requests_sent_to_a_dead_leader_are_answered_soon(patient_cluster: Cluster) -> None:
+def test_requests_sent_to_a_dead_leader_fail_over_promptly(patient_cluster: Cluster) -> None:
     cluster = patient_cluster
     followers = cluster.followers()
     leader = cluster.wait_leader()

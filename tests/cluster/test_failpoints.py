@@ -1,8 +1,7 @@
-"""A member is killed at each failpoint of compactions, snapshots and defragmentations, of a cleared
-alarm and of a changed quota, and started again.
+"""A member is killed at every failpoint and restarted.
 
-Afterwards it must have finished the same compaction as the others and have the same history
-(HashKV), and its revision must never be lower than one that it has returned before.
+It must then finish the same compaction as its peers and report the same HashKV. Its revision must
+never drop below one that it has already returned.
 """
 
 from __future__ import annotations
@@ -62,7 +61,7 @@ def check_rejoined(cluster: Cluster, victim: Member, revision: int) -> None:
 
 
 @pytest.mark.parametrize("failpoint", places("compaction"))
-def test_killed_in_a_compaction(new_cluster, failpoint: str) -> None:
+def test_killed_during_compaction(new_cluster, failpoint: str) -> None:
     cluster = new_cluster(3, compaction_batch_limit=20, compaction_sleep_interval="1ms").start()
     revision = write_history(cluster)
     victim = cluster[2]
@@ -78,7 +77,7 @@ def test_killed_in_a_compaction(new_cluster, failpoint: str) -> None:
 
 
 @pytest.mark.parametrize("failpoint", places("defrag"))
-def test_killed_in_a_defragmentation(new_cluster, failpoint: str) -> None:
+def test_killed_during_defragmentation(new_cluster, failpoint: str) -> None:
     cluster = new_cluster(3).start()
     revision = write_history(cluster)
     cluster[0].client.compact(revision, physical=True)

@@ -1,4 +1,4 @@
-"""A member with a full disk acknowledges no write that it cannot keep, and loses no earlier one."""
+"""A member with a full disk acknowledges nothing it cannot persist, and loses no earlier write."""
 
 from __future__ import annotations
 

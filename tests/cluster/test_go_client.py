@@ -1,7 +1,6 @@
-"""A Go program on etcd's official client, against three members.
+"""A program that uses etcd's official Go client, against three members.
 
-The program is in the folder `go_client`. It is built without a network, from Debian's packages
-golang-go and golang-etcd-server-dev.
+It lives in `go_client` and is built offline from Debian's golang-go and golang-etcd-server-dev.
 """
 
 from __future__ import annotations
@@ -73,9 +72,7 @@ def test_eskerctl_restores_a_snapshot(program: Path, cluster: Cluster, tmp_path:
     eskerctl.ok("snapshot", "restore", str(snapshot), f"--data-dir={tmp_path / 'new'}", at="")
 
 
-def test_a_watch_and_a_lock_survive_the_death_of_the_leader(
-    program: Path, cluster: Cluster
-) -> None:
+def test_a_watch_and_a_lock_survive_leader_failure(program: Path, cluster: Cluster) -> None:
     leader = cluster.wait_leader()
     urls = [member.client_url for member in (leader, *cluster.followers())]
     with subprocess.Popen(

@@ -1,7 +1,6 @@
-"""Kubernetes' API server, unchanged, keeps its objects in three members over gRPC.
+"""An unmodified kube-apiserver (`KUBE_APISERVER`) stores its objects in three members.
 
-`KUBE_APISERVER` names its program. One server has its usual caches. The other has none, so that
-each list and each watch of its clients is a request to the members.
+One server has its usual watch cache. The other has none, so every list and watch reaches esker.
 """
 
 from __future__ import annotations
@@ -67,7 +66,7 @@ def replace_leader(cluster: Cluster) -> None:
 
 
 class Follower:
-    """Collects the events of all Services that one server sends, and lists them again and again."""
+    """Collects one server's Service events while listing the Services repeatedly."""
 
     def __init__(self, server: ApiServer, revision: int) -> None:
         self.server = server

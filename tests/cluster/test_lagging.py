@@ -1,6 +1,4 @@
-"""Members that were away too long, or have lost their data: they catch up through a snapshot, or
-learn why they cannot.
-"""
+"""Members that lag too far or lost their data catch up from a snapshot, or log why they cannot."""
 
 from __future__ import annotations
 
@@ -27,7 +25,7 @@ def write(cluster: Cluster, text: str) -> None:
         client.put(b"key/%d" % (number % 50), f"{text} {number}".encode())
 
 
-def test_a_member_that_was_away_past_the_log_comes_back_by_snapshot(new_cluster) -> None:
+def test_a_member_that_was_down_too_long_catches_up_from_a_snapshot(new_cluster) -> None:
     cluster = short_log(new_cluster)
     write(cluster, "before")
     away = cluster.followers()[0]
@@ -41,7 +39,7 @@ def test_a_member_that_was_away_past_the_log_comes_back_by_snapshot(new_cluster)
     assert "installed a snapshot" in away.log()
 
 
-def test_a_former_leader_comes_back_by_snapshot(new_cluster) -> None:
+def test_a_former_leader_catches_up_from_a_snapshot(new_cluster) -> None:
     cluster = short_log(new_cluster)
     away = cluster.wait_leader()
     away.kill()
@@ -52,7 +50,7 @@ def test_a_former_leader_comes_back_by_snapshot(new_cluster) -> None:
     assert "installed a snapshot" in away.log()
 
 
-def test_a_member_paused_past_the_log_comes_back_by_snapshot(new_cluster) -> None:
+def test_a_member_that_was_paused_too_long_catches_up_from_a_snapshot(new_cluster) -> None:
     cluster = short_log(new_cluster)
     away = cluster.followers()[0]
     away.pause()
@@ -73,7 +71,7 @@ def remove(cluster: Cluster, member: Member) -> None:
     )
 
 
-def test_a_wiped_member_is_told_the_solution_and_returns_by_snapshot(new_cluster) -> None:
+def test_a_wiped_member_logs_the_fix_and_rejoins_from_a_snapshot(new_cluster) -> None:
     cluster = short_log(new_cluster)
     write(cluster, "before")
     wiped = cluster.followers()[0]
@@ -128,7 +126,7 @@ def test_a_new_member_that_dies_before_its_snapshot_joins_again(new_cluster) -> 
     cluster.wait_same_history()
 
 
-def test_a_member_that_was_never_added_is_told_so(new_cluster) -> None:
+def test_a_member_that_was_never_added_gets_a_clear_error(new_cluster) -> None:
     cluster = new_cluster(1).start()
     stranger = new_cluster(1)[0]
     stranger.flags["initial-cluster"] = f"n1={stranger.peer_url},other={cluster[0].peer_url}"

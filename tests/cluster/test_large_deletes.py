@@ -1,4 +1,4 @@
-"""A watch with previous values, and a delete of 200 MB."""
+"""A 200 MB delete seen through a watch with `prev_kv`."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def memory(member: Member) -> int:
 
 
 class Reader:
-    """A watch that reads its messages one by one and does not keep them."""
+    """A watch that reads its responses one by one and discards them."""
 
     def __init__(self, member: Member, **fields: object) -> None:
         self._connection = HTTPConnection(urlsplit(member.client_url).netloc, timeout=60)

@@ -1,4 +1,4 @@
-"""Leases on real members: they end only if no client renews them, whichever member leads."""
+"""Leases expire only when no client renews them, whichever member is the leader."""
 
 from __future__ import annotations
 
@@ -48,9 +48,7 @@ def leases(client: Client) -> list[int]:
 
 
 class Renewer(threading.Thread):
-    """Renews leases through some members until stopped, and skips members that do not answer.
-    `lost` lists the leases that a member has reported as gone.
-    """
+    """Renews leases until stopped, skipping unreachable members. `lost` lists expired ones."""
 
     def __init__(self, members: Iterable[Member], numbers: list[int]) -> None:
         super().__init__()
@@ -119,7 +117,7 @@ def test_every_member_grants_and_renews_leases_and_reports_their_time(cluster: C
     assert leases(leader)[0] == -9, "the one that nobody renewed"
 
 
-def test_a_lease_ends_with_its_keys_in_one_revision_everywhere(cluster: Cluster) -> None:
+def test_a_lease_expires_with_its_keys_in_one_revision_everywhere(cluster: Cluster) -> None:
     client = cluster.followers()[0].client
     asked = time.monotonic()
     number = grant(client, 2)
@@ -137,7 +135,7 @@ def test_a_lease_ends_with_its_keys_in_one_revision_everywhere(cluster: Cluster)
     cluster.wait_same_history()
 
 
-def test_a_paused_leader_ends_no_lease(cluster: Cluster) -> None:
+def test_a_paused_leader_expires_no_lease(cluster: Cluster) -> None:
     """When the old leader goes on, all leases have expired by its clock. It must not end them."""
     numbers = attach(cluster, 20)
     leader = cluster.wait_leader()
@@ -166,7 +164,7 @@ def test_a_single_paused_member_extends_its_leases_by_the_pause(new_cluster: Any
     assert keep_alive(client, *numbers) == [TTL] * 5
 
 
-def test_leases_survive_the_leaders_death(cluster: Cluster) -> None:
+def test_leases_survive_leader_failure(cluster: Cluster) -> None:
     numbers = attach(cluster, 20)
     for _ in range(2):
         leader = cluster.wait_leader()
@@ -183,7 +181,7 @@ def test_leases_survive_the_leaders_death(cluster: Cluster) -> None:
     wait_until("all ended", lambda: keys(cluster[0].client) == 0, 4 * TTL)
 
 
-def test_a_stream_of_renewals_that_requires_a_leader_survives_an_election(new_cluster: Any) -> None:
+def test_a_keep_alive_stream_that_requires_a_leader_survives_an_election(new_cluster: Any) -> None:
     """The election cannot end while the third member is paused."""
     cluster = new_cluster(3, election_timeout=10_000, heartbeat_interval=300).start()
     stays, voter = cluster.followers()
@@ -219,7 +217,7 @@ def test_leases_survive_a_restart_of_all_members(cluster: Cluster) -> None:
     assert leases(cluster[1].client) == [lasting]
 
 
-def test_many_leases_end_at_once_while_clients_write(cluster: Cluster) -> None:
+def test_many_leases_expire_together_while_clients_write(cluster: Cluster) -> None:
     """Each lease deletes its keys, and writers hardly notice it."""
     count = 5000
     leader = cluster.wait_leader()

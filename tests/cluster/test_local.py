@@ -1,6 +1,4 @@
-"""`esker local`: one command runs three members, restarts them after a crash, and stops them in
-order.
-"""
+"""`esker local` starts three members, restarts them after a crash, and shuts them down."""
 
 from __future__ import annotations
 
@@ -45,7 +43,7 @@ def clients(file: Path) -> Iterator[list[Client]]:
 
 
 class Local:
-    """One run of the command, ended by its signal."""
+    """One run of the command."""
 
     def __init__(self, file: Path, root: Path, *extra: str) -> None:
         self.output = root / "output"
@@ -127,7 +125,7 @@ def test_demonstration(file: Path) -> None:
     assert "get greeting from n3: hello from esker" in done.stdout
 
 
-def test_an_address_in_use_is_named(file: Path, tmp_path: Path, runs: list[Local]) -> None:
+def test_an_address_in_use_is_reported(file: Path, tmp_path: Path, runs: list[Local]) -> None:
     runs.append(local := Local(file, tmp_path))
     local.wait_ready()
     done = subprocess.run(

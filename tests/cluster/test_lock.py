@@ -1,6 +1,4 @@
-"""Locks and elections on three members: the queue, clients that leave it, and the events of
-observers.
-"""
+"""Locks and elections on three members: queueing, abandoned waits and observers."""
 
 from __future__ import annotations
 
@@ -28,7 +26,7 @@ def grant(member: Member, ttl: int = 60) -> int:
 
 
 class Asked:
-    """A waiting request on a connection of its own, which the test can break."""
+    """A blocked request on its own connection, which the test can break."""
 
     def __init__(self, member: Member, path: str, **body: Any) -> None:
         parts = urlsplit(member.client_url)
@@ -148,7 +146,7 @@ def test_locking_again_with_the_same_lease_returns_the_same_key(cluster: Cluster
     )
 
 
-def test_waiting_clients_survive_the_death_of_the_leader(cluster: Cluster) -> None:
+def test_waiting_clients_survive_leader_failure(cluster: Cluster) -> None:
     """The clients that wait on the remaining members get the lock in turn."""
     leader = cluster.wait_leader()
     others = [member for member in cluster.members if member is not leader]
@@ -182,7 +180,7 @@ STATUSES: list[tuple[str, dict[str, Any], int, str]] = [
 ]
 
 
-def test_refusals(cluster: Cluster) -> None:
+def test_invalid_requests_are_rejected(cluster: Cluster) -> None:
     client = cluster[1].client
     before = client.revision()
     for path, body, status, message in STATUSES:

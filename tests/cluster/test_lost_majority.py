@@ -1,4 +1,4 @@
-"""Disaster recovery after the permanent loss of a majority."""
+"""Disaster recovery after permanently losing quorum."""
 
 from __future__ import annotations
 

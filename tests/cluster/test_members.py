@@ -1,6 +1,4 @@
-"""Members are added, promoted and removed while the cluster serves, also after the loss of a
-majority.
-"""
+"""Adding, promoting and removing members while the cluster keeps serving."""
 
 from __future__ import annotations
 
@@ -158,7 +156,7 @@ def test_a_hundred_changes_back_to_back(tmp_path: Path) -> None:
         wait_until("the first three members everywhere", agreed)
 
 
-def test_a_removed_member_stops_and_says_so_and_comes_back_as_another(tmp_path: Path) -> None:
+def test_a_removed_member_exits_and_can_rejoin_with_a_new_id(tmp_path: Path) -> None:
     with Cluster(tmp_path) as cluster:
         cluster.start()
         gone, asked = cluster.followers()
@@ -187,7 +185,7 @@ def test_a_removed_member_stops_and_says_so_and_comes_back_as_another(tmp_path: 
         cluster.wait_same_history()
 
 
-def test_a_removal_that_would_lose_the_quorum_is_refused(tmp_path: Path) -> None:
+def test_a_removal_that_would_lose_the_quorum_is_rejected(tmp_path: Path) -> None:
     with Cluster(tmp_path) as cluster:
         cluster.start()
         follower, down = cluster.followers()

@@ -1,6 +1,4 @@
-"""The alerts and the dashboard in `cluster-configs/monitoring`, and those of the etcd project,
-compared with the /metrics of real members.
-"""
+"""Our alerts and dashboard, and etcd's, checked against the /metrics of real members."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Patroni, unchanged, keeps its state in three members over HTTP/JSON.
+"""Unmodified Patroni stores its state in three members through the JSON API.
 
-Two nodes form a replicated PostgreSQL cluster, as in docs/patroni-apisix.md. PostgreSQL refuses to
-run as root. If root runs the tests, the nodes run as the user `postgres`.
+Two nodes form a replicated PostgreSQL cluster, as in docs/patroni-apisix.md. PostgreSQL will not
+run as root, so under root the nodes run as `postgres`.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ pytestmark = [
 
 
 class Node:
-    """Patroni with a PostgreSQL server of its own, both as processes on loopback."""
+    """Patroni and its PostgreSQL server, both on loopback."""
 
     def __init__(self, name: str, root: Path, stores: list[str]) -> None:
         self.name = name
@@ -154,7 +154,7 @@ def leadership(cluster: Cluster) -> tuple[bytes, int]:
     return row.value, row.create_revision
 
 
-def test_leaders_of_postgresql(cluster: Cluster, nodes: list[Node]) -> None:
+def test_postgresql_failover(cluster: Cluster, nodes: list[Node]) -> None:
     first, second = nodes
     first.start()
     first.wait("primary")

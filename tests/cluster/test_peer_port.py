@@ -1,4 +1,4 @@
-"""No message at the peer port makes a member fail, neither at once nor at its next start."""
+"""No message on the peer port can crash a member, either immediately or at its next start."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ def check_unharmed(cluster: Cluster, members: list[Member]) -> None:
 # Unknown callers
 
 
-def test_unknown_callers_are_refused(cluster: Cluster) -> None:
+def test_unknown_callers_are_rejected(cluster: Cluster) -> None:
     first, second, third = cluster
     ids = {"cluster": cluster_id(first), "sender": second.id, "receiver": first.id}
     greeting = hello(**ids)
@@ -261,7 +261,7 @@ def test_frames_that_break_the_rules(
     check_unharmed(cluster, cluster.running())
 
 
-def test_invalid_questions(stage: tuple[Cluster, Play]) -> None:
+def test_invalid_rpcs(stage: tuple[Cluster, Play]) -> None:
     """Each invalid question gets its own refusal, and the member goes on."""
     cluster, play = stage
     bodies = [
@@ -310,7 +310,7 @@ def test_terms_near_the_largest_number(stage: tuple[Cluster, Play]) -> None:
     restart_all(cluster)
 
 
-def test_entries_of_a_false_leader(stage: tuple[Cluster, Play]) -> None:
+def test_entries_of_a_forged_leader(stage: tuple[Cluster, Play]) -> None:
     """A follower refuses entries that it could not apply. They would end it at each start."""
     cluster, play = stage
     leader = cluster.wait_leader()
@@ -398,7 +398,7 @@ def test_recorded_connections_of_several_terms(new_cluster: NewCluster) -> None:
     recorder.close()
 
 
-def test_a_removed_member_is_told(cluster: Cluster) -> None:
+def test_a_removed_member_is_notified(cluster: Cluster) -> None:
     leader = cluster.wait_leader()
     gone = cluster.followers()[0]
     ids = {"cluster": cluster_id(gone), "sender": gone.id, "receiver": leader.id}

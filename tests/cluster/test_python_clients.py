@@ -1,7 +1,6 @@
-"""The test suites of three Python clients of etcd, unchanged: the same tests must pass with esker
-and with etcd.
+"""The unmodified test suites of three Python etcd clients pass with esker as they do with etcd.
 
-The packages come from PyPI, in the versions named here. Without PyPI these tests are skipped.
+pip downloads the versions named here. Without network access, these tests are skipped.
 """
 
 from __future__ import annotations
@@ -29,12 +28,12 @@ URL = "http://127.0.0.1:PORT"
 
 
 class Suite(NamedTuple):
-    """The tests of a package.
+    """One package's tests.
 
-    - `requirements`: packages that our own environment lacks, or has in a later version.
-    - `variables`: tell the tests where the first member is. In these texts and in `conftest`, PORT
-      is its port.
-    - `conftest`: is added to the tests.
+    - `requirements`: packages that our environment lacks or has in too new a version.
+    - `variables`: tell the tests where the first member is. PORT stands for its port, here and in
+      `conftest`.
+    - `conftest`: extra code for the suite's conftest.py.
     """
 
     package: str
@@ -118,10 +117,10 @@ def suite(request: pytest.FixtureRequest, tmp_path: Path) -> Suite:
 
 
 class Servers:
-    """Three members with the names, and with the programs beside them, that the suites expect.
+    """Three members, with the names and helper programs that the suites expect.
 
-    pifpaf is the tool that usually starts the servers. The suites pause the second and the third
-    member, whose process ids they get from pgrep.
+    The suites normally start servers with pifpaf. They pause the second and third member, whose
+    PIDs they get from pgrep.
     """
 
     def __init__(self, root: Path, etcdctl: str, command: tuple[str, ...]) -> None:

@@ -1,4 +1,4 @@
-"""The same random requests for etcd and for esker: equal answers, also to invalid requests."""
+"""etcd and esker respond identically to the same random requests, valid or not."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ FILTERS = ("min_mod_revision", "max_mod_revision", "min_create_revision", "max_c
 
 
 class Requests:
-    """Makes requests. `revision` is the present revision of the store."""
+    """Generates requests. `revision` is the store's current revision."""
 
     def __init__(self, seed: int) -> None:
         self.revision = 1
@@ -123,7 +123,7 @@ def both(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[tuple[Clust
         yield etcd.start(), esker.start()
 
 
-def test_equal_answers_to_random_requests(both: tuple[Cluster, Cluster]) -> None:
+def test_equal_responses_to_random_requests(both: tuple[Cluster, Cluster]) -> None:
     for cluster in both:
         for lease in (7, -7):
             cluster[0].client.call("lease/grant", {"ID": lease, "TTL": 10_000})

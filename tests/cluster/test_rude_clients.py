@@ -1,4 +1,4 @@
-"""Clients that disconnect during their request disturb no other client."""
+"""Clients that disconnect mid-request do not affect other clients."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def rude_put(member: Member, key: bytes) -> socket.socket:
     return connection
 
 
-def test_connections_reset_before_their_answer(new_cluster) -> None:
+def test_connections_reset_before_their_response(new_cluster) -> None:
     cluster = new_cluster(3).start()
     for round_ in range(ROUNDS):
         open_ = [

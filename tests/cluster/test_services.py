@@ -1,8 +1,7 @@
-"""The data of a Kubernetes cluster: ten thousand Service objects with their history, through every
-kind of crash.
+"""Ten thousand Kubernetes Service objects and their history survive every kind of crash.
 
-The reference is a dict of histories. It holds every answer of the cluster with its revision, and
-each member must return every key at the newest revision and at old ones.
+Concurrent writers record the revision of each write. Every member must then return exactly those
+values, at the latest revision and at older ones.
 """
 
 from __future__ import annotations

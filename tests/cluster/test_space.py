@@ -1,6 +1,4 @@
-"""A cluster that has reached its quota (`mvcc: database space exceeded`), and the recovery that
-operators know from etcd.
-"""
+"""A cluster that hits its quota (`mvcc: database space exceeded`), and etcd's recovery steps."""
 
 from __future__ import annotations
 
@@ -51,7 +49,7 @@ def check_read_only(cluster: Cluster) -> None:
         assert not client.healthy()
 
 
-def test_recovery_with_the_steps_for_etcd(new_cluster) -> None:
+def test_recovery_with_etcds_procedure(new_cluster) -> None:
     cluster = new_cluster(3, quota_backend_bytes=QUOTA_BYTES, **ALL_HISTORY).start()
     client = cluster[0].client
     assert fill(client) > 50
@@ -157,7 +155,7 @@ def test_the_quota_is_changed_for_all_members_while_they_run(new_cluster) -> Non
     cluster.wait_same_history()
 
 
-def test_a_refused_write_says_what_fills_the_database(new_cluster) -> None:
+def test_a_rejected_write_says_what_fills_the_database(new_cluster) -> None:
     cluster = new_cluster(1, quota_backend_bytes=QUOTA_BYTES, **ALL_HISTORY).start()
     fill(cluster[0].client)
 

@@ -1,4 +1,4 @@
-"""`eskerctl space`, `space recover` and `doctor` with full clusters, of esker and of etcd."""
+"""`eskerctl space`, `space recover` and `doctor` against full esker and etcd clusters."""
 
 from __future__ import annotations
 
@@ -172,7 +172,7 @@ def test_a_learner_is_left_out(new_cluster: NewCluster, tmp_path: Path) -> None:
         learner.kill()
 
 
-def test_a_member_that_does_not_answer_is_named_before_anything_is_changed(
+def test_a_member_that_is_unreachable_is_reported_before_anything_is_changed(
     new_cluster: NewCluster,
 ) -> None:
     cluster = new_cluster(3).start()

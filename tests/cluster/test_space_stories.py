@@ -1,8 +1,7 @@
-"""Five operators met the error `etcdserver: mvcc: database space exceeded`. Each test begins with
-the situation of one operator, and solves it only with the commands and sentences of eskerctl.
+"""Five ways to run into `database space exceeded`, each solved by following eskerctl's advice.
 
-Three of the databases were made by real servers of etcd (`tests/etcd_snapshots`). The tests use
-them with a member of esker, and with a member of etcd where etcd is installed.
+Three of the databases were written by real etcd (`tests/etcd_snapshots`). They are tested with
+esker, and with etcd if it is installed.
 """
 
 from __future__ import annotations

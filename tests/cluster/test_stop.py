@@ -1,6 +1,4 @@
-"""The end of members: a leader is asked to stop, all members are asked to stop, or all are
-killed during writes. All acknowledged writes are there afterwards.
-"""
+"""No acknowledged write is lost when members shut down or are killed under load."""
 
 from __future__ import annotations
 
@@ -24,7 +22,7 @@ timeout.
 
 
 class Writer(threading.Thread):
-    """Puts one new key after the other, and repeats each until a member acknowledges it."""
+    """Puts new keys, retrying each until a member acknowledges it."""
 
     def __init__(self, cluster: Cluster, number: int) -> None:
         super().__init__(daemon=True)
@@ -94,7 +92,7 @@ def check(cluster: Cluster, writers: list[Writer]) -> None:
         assert set(found) - set(expected) <= unknown
 
 
-def test_a_leader_asked_to_stop_hands_over(new_cluster) -> None:
+def test_a_leader_transfers_leadership_on_shutdown(new_cluster) -> None:
     cluster = new_cluster(election_timeout=ELECTION_TIMEOUT_MS).start()
     with load(cluster) as writers:
         leader = cluster.wait_leader()
@@ -111,7 +109,7 @@ def test_a_leader_asked_to_stop_hands_over(new_cluster) -> None:
     check(cluster, writers)
 
 
-def test_a_follower_asked_to_stop_does_not_disturb_the_leader(cluster) -> None:
+def test_stopping_a_follower_does_not_disturb_the_leader(cluster) -> None:
     with load(cluster) as writers:
         leader = cluster.wait_leader()
         term = leader.client.status()["raftTerm"]
@@ -125,7 +123,7 @@ def test_a_follower_asked_to_stop_does_not_disturb_the_leader(cluster) -> None:
     check(cluster, writers)
 
 
-def test_all_members_asked_to_stop(cluster) -> None:
+def test_all_members_shut_down_together(cluster) -> None:
     with load(cluster) as writers:
         for member in cluster:
             assert member.process is not None
@@ -148,7 +146,7 @@ def test_all_members_killed_under_load(cluster) -> None:
     check(cluster, writers)
 
 
-def test_a_member_that_waits_for_its_cluster_stops_at_once(new_cluster) -> None:
+def test_a_member_that_waits_for_its_cluster_stops_immediately(new_cluster) -> None:
     """It would wait for 10 s, because no other member answers."""
     # The flag without effect makes the member write to its log before it waits.
     member = new_cluster(2, initial_cluster_state="existing", enable_pprof=True)[0]

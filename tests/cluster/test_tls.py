@@ -1,4 +1,4 @@
-"""Members and clients over TLS. A caller without a valid certificate is refused."""
+"""Peers and clients over TLS. A caller without a valid certificate is rejected."""
 
 from __future__ import annotations
 
@@ -35,9 +35,7 @@ class SecureClient(Client):
 
 
 class SecureMember(Member):
-    """A member whose peer URL is https. If its client URL is https, too, its clients use
-    `context`.
-    """
+    """A member with an https peer URL. Clients use `context` if its client URL is https too."""
 
     context: ssl.SSLContext
 
@@ -186,7 +184,7 @@ def test_https_to_a_port_without_tls(tmp_path: Path) -> None:
         assert status == 200 and "kvs" not in json.loads(answer)
 
 
-def test_members_make_their_certificates(tmp_path: Path) -> None:
+def test_auto_tls(tmp_path: Path) -> None:
     with secure_cluster(tmp_path / "cluster", Authority(tmp_path), clients=True) as cluster:
         for member in cluster:
             initial = member.flags["initial-cluster"]

@@ -1,6 +1,4 @@
-"""Special cases of TLS: renewed files, allowed names, plain HTTP, old versions, and slow
-clients.
-"""
+"""TLS edge cases: certificate rotation, allowed names, plain HTTP, old versions, slow clients."""
 
 from __future__ import annotations
 
@@ -152,7 +150,7 @@ def test_invalid_new_certificates_leave_the_old_ones_in_use(single: SecureMember
 # -- allowed callers
 
 
-def test_clients_that_are_refused(
+def test_clients_that_are_rejected(
     tmp_path: Path, authority: Authority, single: SecureMember
 ) -> None:
     url = single.client_url
@@ -296,7 +294,7 @@ def eskerctl(member: SecureMember, authority: Authority, *arguments: str) -> tup
     return done.returncode, (done.stdout + done.stderr).decode()
 
 
-def test_eskerctl_and_the_pages_for_monitoring(tmp_path: Path, authority: Authority) -> None:
+def test_eskerctl_and_the_monitoring_endpoints(tmp_path: Path, authority: Authority) -> None:
     metrics = f"https://127.0.0.1:{free_port()}"
     flags = {"client_cert_auth": "true", "listen_metrics_urls": metrics}
     with members_of(tmp_path / "cluster", authority, **flags) as cluster:
@@ -372,7 +370,7 @@ def test_slow_handshakes_are_limited_and_delay_no_other_client(single: SecureMem
         connection.close()
 
 
-def test_handshakes_under_way_count_as_clients(tmp_path: Path, authority: Authority) -> None:
+def test_pending_handshakes_count_as_clients(tmp_path: Path, authority: Authority) -> None:
     """Although more silent or slow clients connect than the process may have open files, other
     clients are served.
     """

@@ -1,6 +1,4 @@
-"""Watches on real members: through elections, snapshots and compactions, and with clients that
-misbehave.
-"""
+"""Watches through elections, snapshots and compactions, and with misbehaving clients."""
 
 from __future__ import annotations
 
@@ -71,7 +69,7 @@ def test_a_transaction_is_one_response(cluster: Cluster) -> None:
         assert {event["kv"]["mod_revision"] for event in answer["events"]} == {"2"}
 
 
-def test_a_watch_continues_after_the_death_of_the_leader(cluster: Cluster) -> None:
+def test_a_watch_continues_after_leader_failure(cluster: Cluster) -> None:
     leader = cluster.wait_leader()
     survivors = cluster.followers()
     streams = [Watching(member.client_url, [create_prefix(b"key/")]) for member in survivors]

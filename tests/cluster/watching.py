@@ -1,4 +1,4 @@
-"""Watch streams as a client uses them: one connection each, read by a thread or not at all."""
+"""Client-side watch streams, each on its own connection and optionally read by a thread."""
 
 from __future__ import annotations
 
@@ -30,11 +30,11 @@ class WatchEvent(NamedTuple):
 
 
 class Watching:
-    """One stream that asked for `requests`; a context manager.
+    """One stream that has sent `requests`, as a context manager.
 
-    `results` grows with each answer, `error` is the error that ended the stream, and `closed` is
-    set when the server ends the connection or the stream. `read()` starts reading; before that, the
-    client does not read. `headers` are added to the request.
+    Nothing is read until `read()` is called. `results` collects the responses, `error` is what
+    ended the stream, and `closed` is set when the server closes it. `headers` are added to the
+    request.
     """
 
     def __init__(

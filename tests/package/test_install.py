@@ -1,6 +1,6 @@
-"""The archives that users install: built as for a release, and tried in an empty environment.
+"""Builds the sdist and the wheel as for a release, and tries them in an empty environment.
 
-Building and installing need a package index. Without one these tests are skipped.
+These tests are skipped if pip cannot download packages.
 """
 
 from __future__ import annotations

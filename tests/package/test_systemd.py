@@ -1,4 +1,4 @@
-"""The unit for systemd and its settings, and the commands in the documentation that use them."""
+"""The systemd unit, its settings, and the documented commands that use them."""
 
 from __future__ import annotations
 

@@ -76,7 +76,7 @@ def test_expired_lease_deletes_its_keys(cluster: Cluster) -> None:
 
 
 @pytest.mark.slow
-def test_data_survive_a_restart(cluster: Cluster) -> None:
+def test_data_survives_a_restart(cluster: Cluster) -> None:
     cluster.clear()
     cluster[0].call("kv/put", key=KEY)
     cluster[0].restart()

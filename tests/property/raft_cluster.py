@@ -1,10 +1,8 @@
-"""A cluster of raft cores whose network and disks fail as a seed decides, and the safety rules that
-must hold anyway.
+"""Raft cores with a seeded faulty network and disks, and the safety properties that must hold.
 
-Messages are lost, duplicated, delayed and reordered, and members are cut off. A member can crash
-between any two steps. It returns with the contents of its disk: entries, term and vote were synced,
-the latest commit index perhaps not. Configuration changes add and remove members. `Judge` collects
-what all members have shown.
+Messages are lost, duplicated, delayed and reordered, and members are partitioned, added and
+removed. A member can crash between any two steps. It restarts with its synced entries, term and
+vote, but possibly an older commit index.
 """
 
 from __future__ import annotations
@@ -33,9 +31,7 @@ FIRST = Snapshot(1, 1, ConfState(voters=(1, 2, 3)))
 
 
 class Judge:
-    """Collects what the members have shown, and checks the safety rules of figure 3 of the raft
-    paper.
-    """
+    """Records what members expose, and checks the safety properties of the Raft paper."""
 
     def __init__(self) -> None:
         self.leaders: dict[int, int] = {}

@@ -1,6 +1,4 @@
-"""Users and permissions: compared with a model that checks each key separately, and between
-members that replay the same log.
-"""
+"""Users and permissions, against a per-key model and across members that replay the same log."""
 
 from __future__ import annotations
 
@@ -120,7 +118,7 @@ of_users = st.one_of(
 
 
 class Step(NamedTuple):
-    """A request with its user. The user logged in `lag` changes ago."""
+    """A request and its user, who logged in `lag` changes ago."""
 
     request: Request
     user: str | None
@@ -163,9 +161,7 @@ def logs(draw: st.DrawFn) -> list[Step]:
 
 
 class Model:
-    """The simplest implementation of users, roles and permissions. A refusal is returned as the
-    type of the exception.
-    """
+    """A naive model of users, roles and permissions. Errors are returned as exception types."""
 
     def __init__(self) -> None:
         self.enabled = False
@@ -452,7 +448,7 @@ def tables_of(machine: Machine) -> list[object]:
 
 @settings(max_examples=examples(80), deadline=None)
 @given(logs(), st.sets(st.integers(1, 30), max_size=5), st.integers(1, 5))
-def test_members_that_crash_and_replay_decide_alike(
+def test_members_that_crash_and_replay_agree(
     log: list[Step], crashes: set[int], commit_every: int
 ) -> None:
     """One member never stops. The other loses all that was not on its disk, and replays it from

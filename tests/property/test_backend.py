@@ -1,9 +1,7 @@
-"""Both backends, compared with one dict per table, with commits, kills and new generations in
-between.
+"""Both backends against one dict per table, interleaved with commits, kills and new generations.
 
-The model remembers its state at every index. After a restart, the backend must contain exactly the
-state of the index that it has stored, and that index must not be older than one that it had
-reported as durable.
+The model keeps its state at every index. After a restart, the backend must hold exactly the state
+at its stored index, which must be no older than any index it reported as durable.
 """
 
 from __future__ import annotations

@@ -1,5 +1,6 @@
-"""Damaged or forged bytes from the log, from members and from unknown callers: each decoder
-returns a value or raises its own error, without delay, and trusts no length field.
+"""Every decoder on damaged or forged bytes.
+
+Each must promptly return a value or raise its own error, and must not trust length fields.
 """
 
 from __future__ import annotations
@@ -380,7 +381,7 @@ META_BYTES = 3 * 4096
     spoiled(st.just(DATABASE))
     | spoiled(st.just(DATABASE[META_BYTES:])).map(lambda pages: DATABASE[:META_BYTES] + pages)
 )
-def test_databases_of_etcd(data: bytes) -> None:
+def test_etcd_databases(data: bytes) -> None:
     with tempfile.NamedTemporaryFile() as file:
         file.write(data)
         file.flush()

@@ -1,6 +1,4 @@
-"""Two readers of requests against each other: for any bytes, both return the same message, or both
-refuse them.
-"""
+"""The two JSON request readers agree: for any bytes, both return the same message or both fail."""
 
 from __future__ import annotations
 
@@ -271,7 +269,7 @@ def _op_object(response: Any) -> dict[str, Any]:
 
 @settings(max_examples=examples(60))
 @given(st.one_of(RANGES, PUTS, DELETES, TXNS))
-def test_responses_have_all_that_is_not_zero(response: Any) -> None:
+def test_responses_include_every_non_zero_field(response: Any) -> None:
     codec = JsonCodec(7, 2**64 - 1, lambda: 4)
     header = {"cluster_id": "7", "member_id": str(2**64 - 1), "raft_term": "4"}
     header["revision"] = str(response.revision)

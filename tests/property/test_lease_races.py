@@ -1,6 +1,4 @@
-"""Renewals that race with revokes: a client that gets a TTL as its answer has the full TTL from
-its request on.
-"""
+"""Keep-alives racing with revokes: a successful keep-alive grants the full TTL from its request."""
 
 from __future__ import annotations
 

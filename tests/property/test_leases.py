@@ -1,9 +1,8 @@
-"""Leases with a simulated clock, compared with what their clients know: the time of the last
-renewal.
+"""Leases on a simulated clock, checked against what clients know: their last keep-alive.
 
-There is one log and a changing leader. A leader's proposals are applied late, under another leader,
-or never. Members restart and pause. The rule belongs to the client: a lease that was renewed less
-than its TTL ago exists, and a lease without renewals ends within a known time.
+There is one log, and the leader changes. Proposals are applied late, under another leader, or
+never. Members restart and pause. A lease renewed less than a TTL ago must exist, and an abandoned
+one must expire within a known time.
 """
 
 from __future__ import annotations
@@ -36,11 +35,10 @@ KEYS = st.sampled_from([b"a", b"b"])
 
 
 class Leases(RuleBasedStateMachine):
-    """`renewed` holds, by lease, the time at which its client last learned that the lease has
-    its full time again.
+    """`renewed` maps each lease to when its client last learned that it had its full TTL.
 
-    The leader's clock stands still during pauses. `stood` is how long it has stood still, and
-    `entered` is the part of this in which a new leader entered the leases.
+    The leader's clock stops during pauses. `stood` is the total time stopped, and `entered` is the
+    part of it during which a new leader took over the leases.
     """
 
     def __init__(self) -> None:

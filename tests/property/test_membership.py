@@ -1,8 +1,7 @@
-"""The membership under faults: the table of members and raft's configuration agree at every index
-on every member, whichever member crashes, and no accepted change loses the quorum.
+"""Under faults, the member table matches Raft's configuration, and no change loses quorum.
 
-The leader uses the checks of `node.membership.reconfigure` before it proposes a change. The code
-of `node.apply` executes the change on a store that loses what was not durable.
+The leader runs the checks in `node.membership.reconfigure` before proposing a change. `node.apply`
+executes it on a store that loses whatever was not durable.
 """
 
 from __future__ import annotations
@@ -284,7 +283,7 @@ def test_table_and_configuration_agree_in_long_runs(seed: int) -> None:
     converge(run(seed, 6000))
 
 
-def test_changes_of_every_kind_are_made_and_refused() -> None:
+def test_changes_of_every_kind_are_made_and_rejected() -> None:
     """Without any accepted or refused change, the other tests would check nothing."""
     towns = [run(seed, 4000) for seed in (1, 7, 8)]
     for kind in ChangeKind:

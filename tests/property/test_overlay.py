@@ -1,7 +1,6 @@
-"""The overlay against a plain dict, with batches that are closed and stored at any moment.
+"""The overlay against a plain dict, with batches closed and stored at arbitrary points.
 
-The disk may be ahead of the reports: it has the rows of a batch some steps before `stored` is
-called for that batch.
+The disk may run ahead: it can have a batch's rows several steps before `stored` is called.
 """
 
 from __future__ import annotations

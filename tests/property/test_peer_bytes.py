@@ -1,4 +1,4 @@
-"""Any bytes on the peer port: a member understands them, or it closes the connection."""
+"""Arbitrary bytes on the peer port: the member either understands them or closes the connection."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Raft's safety under all faults of a seed, and its liveness after the faults have ended."""
+"""Raft is safe under faults, and live once they end."""
 
 from __future__ import annotations
 

@@ -1,6 +1,4 @@
-"""A log with every kind of request: a member that crashes, commits seldom and replays reaches
-the same state, in memory and in every row, as one that never stops.
-"""
+"""A member that crashes, rarely commits and replays its log matches one that never stops."""
 
 from __future__ import annotations
 

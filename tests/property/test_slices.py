@@ -1,5 +1,6 @@
-"""Entries that are executed in slices have the same result as in one piece. Reads, compactions,
-commits and crashes between two slices find the state before the entry.
+"""Executing an entry in slices gives the same result as executing it in one piece.
+
+Reads, compactions, commits and crashes between two slices see the state before the entry.
 """
 
 from __future__ import annotations

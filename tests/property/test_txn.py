@@ -1,6 +1,4 @@
-"""Transactions: compared with a short model, between members that replay the same log, and with
-a crash at every point.
-"""
+"""Transactions against the reference model, across replicas, and with a crash at every point."""
 
 from __future__ import annotations
 

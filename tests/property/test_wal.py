@@ -1,6 +1,4 @@
-"""The WAL, compared with a list in memory, on a disk that loses unsynced data, tears writes,
-flips bits and loses its power.
-"""
+"""The WAL against an in-memory list, under lost writes, torn writes, bit flips and power loss."""
 
 from __future__ import annotations
 
@@ -144,9 +142,7 @@ def random_job(random: Random, twin: Twin, size_max: int = 1500) -> WalJob:
 
 
 class WalMachine(RuleBasedStateMachine):
-    """Appends, reopenings and power cuts. `possible` holds the states that a power cut may
-    leave.
-    """
+    """Appends, reopens and loses power. `possible` holds the states that power loss may leave."""
 
     @initialize(seed=st.integers(0, 2**32))
     def start(self, seed: int) -> None:
@@ -254,7 +250,7 @@ def test_a_lost_tail_leaves_the_earlier_appends(how: str) -> None:
         assert verify(disk, PATH) == [], "the tail is gone for good"
 
 
-def test_a_flipped_bit_is_refused_with_file_and_offset_or_cuts_the_last_append() -> None:
+def test_a_flipped_bit_is_rejected_with_file_and_offset_or_cuts_the_last_append() -> None:
     disk, path, states = small_log()
     data = disk.read(path)
     last_append = states[-2][0]

@@ -1,9 +1,9 @@
-"""Watches, compared with a list of all events.
+"""Watches against the reference model's list of events.
 
-Each watcher gets exactly the matching events from its start on, in order, and the events of a
-transaction together. Or it is canceled, because of a compaction beyond its position. Progress never
-goes backwards. The queues are very small and the clients slow, the stores are replaced by newer and
-older ones, and transactions are sent in fragments meanwhile.
+Each watcher gets exactly the matching events from its start revision, in order and grouped by
+transaction, unless a compaction overtakes and cancels it. Progress never goes backwards. Meanwhile
+queues are tiny, clients are slow, responses are fragmented, and the store is replaced by newer and
+older ones.
 """
 
 from __future__ import annotations
@@ -105,9 +105,7 @@ class Log:
 
 
 class Reader:
-    """The events of one client's watcher: all its events with revision < `next_rev`, and the
-    first `fragments` of the next ones.
-    """
+    """A client's watcher. It has all events below `next_rev`, plus `fragments` of the next ones."""
 
     def __init__(self, options: WatchOptions, start: int) -> None:
         self.options = options
@@ -117,7 +115,7 @@ class Reader:
 
 
 class Client:
-    """A stream and its watchers, the oldest first where an id was used twice."""
+    """A stream and its watchers, oldest first if an ID was reused."""
 
     def __init__(self, machine: WatchMachine) -> None:
         self.machine = machine

@@ -1,6 +1,4 @@
-"""Users, roles and rights, derived from the log alone. With them a checker can judge every answer
-by its place in the log. They are part of the model, so the code is slow, short and simple.
-"""
+"""The reference model of users, roles and permissions, derived from the log alone."""
 
 from __future__ import annotations
 
@@ -60,9 +58,7 @@ KeysOf = Callable[[int], list[bytes]]
 
 
 class User(NamedTuple):
-    """`since`: the index of the entry that set the password. Logins from before that entry have
-    ended.
-    """
+    """`since` is the index of the entry that set the password. Earlier tokens are invalid."""
 
     hashed_password: bytes
     since: int
@@ -70,7 +66,7 @@ class User(NamedTuple):
 
 
 class Need(NamedTuple):
-    """The right to read, or to write, all of a range."""
+    """Permission to read, or to write, an entire range."""
 
     writes: bool
     key: bytes
@@ -79,8 +75,10 @@ class Need(NamedTuple):
 
 @dataclass
 class Accounts:
-    """All users and roles at one place of the log. `roles`: for each role the permission of each
-    range. `off_since`: the index of the entry that last switched authentication off.
+    """All users and roles at one point in the log.
+
+    `roles` maps each role to its permission per range. `off_since` is the index of the entry that
+    last disabled authentication.
     """
 
     enabled: bool = False

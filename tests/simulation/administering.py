@@ -1,6 +1,4 @@
-"""The administrator. It creates users and roles, switches authentication on, and goes on changing
-all of them while the other clients are at work.
-"""
+"""A client that enables authentication and keeps changing users and roles under load."""
 
 from __future__ import annotations
 
@@ -46,8 +44,9 @@ _TRY_AGAIN = (
 
 
 class Administrator(Client):
-    """`_changes` are the kinds of change of this run; each run draws its own. Each kind returns the
-    requests that it needs. `_granted` are the ranges for which roles may have a permission.
+    """Each run draws its own `_changes`, functions that return the requests for one change.
+
+    `_granted` holds the ranges for which a role may have a permission.
     """
 
     def __init__(

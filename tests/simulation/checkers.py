@@ -1,5 +1,6 @@
-"""The promises that are checked at the end of a run, over the whole history. `history.py` and
-`watchdog.py` check those that concern one entry or one moment.
+"""End-of-run checks over the whole history.
+
+Checks of a single entry or a single moment are in `history.py` and `watchdog.py`.
 """
 
 from __future__ import annotations
@@ -39,9 +40,7 @@ _FRESH = (*_WRITES, "range", "read txn")
 
 
 class Story:
-    """The log as the model executes it: the response at each index, and the outcome of each
-    request.
-    """
+    """The log as the model executes it: the response at each index, and each request's outcome."""
 
     def __init__(self, history: History) -> None:
         self.history = history
@@ -321,9 +320,7 @@ def _watch(log: WatchLog) -> str:
 
 
 class Rest(NamedTuple):
-    """A member after all compactions are finished; `rows` are the keys of its table of
-    revisions.
-    """
+    """A member after all compactions have finished. `rows` are the keys of its revision table."""
 
     revision: int
     compacted: int

@@ -1,8 +1,4 @@
-"""The clients of the simulation that speak gRPC. Their bytes go through the real connection classes
-of a member, from `Sniffer` on.
-
-A Channel belongs to one client, and has a connection to each member that the client has called.
-"""
+"""Simulated connections for gRPC clients. Their bytes pass through the real server classes."""
 
 from __future__ import annotations
 
@@ -46,7 +42,7 @@ Heard = Callable[[Message | End], None]
 
 
 class Channel:
-    """The connections of one client."""
+    """One client's connections, one per member that it has called."""
 
     def __init__(self, random: Random) -> None:
         self._random = random
@@ -95,11 +91,11 @@ _CLOSED = "the member has closed the connection"
 class Connection:
     """A connection to one process of a member.
 
-    The bytes of each side arrive in their order, and sometimes in two pieces. If the process dies,
-    the client is not told. It notices only that no answer comes.
+    Bytes arrive in order, sometimes split in two. If the process dies, the client just gets no
+    response.
 
-    - `_arrivals`: the time at which the last bytes arrive, for each direction.
-    - `_heard`: the functions that take the answers, by stream.
+    - `_arrivals`: when the most recently sent bytes arrive, per direction.
+    - `_heard`: response callbacks, by stream.
     """
 
     def __init__(self, member: SimMember, random: Random) -> None:
@@ -192,8 +188,9 @@ class Connection:
 
 
 class _MemberEnd(asyncio.Transport):
-    """The member's end of a connection. All its methods run in the member's process. `_unread`
-    holds the pieces that arrive while the member does not read.
+    """The member's end of a connection. Its methods run in the member's process.
+
+    `_unread` buffers the data that arrives while reading is paused.
     """
 
     def __init__(self, connection: Connection) -> None:

@@ -1,8 +1,7 @@
-"""The history of a run, for the checkers: the log as the members applied it, and the questions and
-answers of the clients.
+"""The record of a run: the log as members applied it, and the clients' requests and responses.
 
-Entries are checked as they arrive. Each member that applies an entry, at any time and in any life,
-must apply the same bytes with the same effect as the first member did.
+Entries are checked as they arrive. Whenever a member applies an entry, including after a restart,
+the bytes and the effects must match those on the first member that applied it.
 """
 
 from __future__ import annotations
@@ -23,12 +22,12 @@ from tests.simulation.sim_cluster import SimMember
 
 
 class Violation(Exception):
-    """An invariant does not hold. The text names the invariant and the facts."""
+    """An invariant was violated. The message names it and gives the evidence."""
 
 
 @dataclass(slots=True)
 class Applied:
-    """A committed entry, as the first member that applied it saw it."""
+    """A committed entry, as seen by the first member that applied it."""
 
     index: int
     term: int
@@ -52,10 +51,11 @@ class Applied:
 
 @dataclass(slots=True)
 class Operation:
-    """A request of a client. `ended` is None without an answer; the request may or may not have
-    taken effect. Events are numbered, and a smaller number is earlier. `applied`: the index that
-    the member had applied when it answered. `user` and `token`: the identity that the client
-    presented.
+    """A client request.
+
+    Times are sequence numbers. `ended` is None if there was no response, in which case the outcome
+    is unknown. `applied` is the member's applied index when it responded. `user` and `token` are
+    the client's credentials.
     """
 
     number: int
@@ -74,9 +74,7 @@ class Operation:
 
 
 class History:
-    """The history of one run. It implements `sim_cluster.Observer`, except for the ends of
-    processes.
-    """
+    """The history of one run. Implements `sim_cluster.Observer`, except for process exits."""
 
     def __init__(self, journal: Journal) -> None:
         self.journal = journal

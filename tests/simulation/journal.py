@@ -1,6 +1,4 @@
-"""The journal of one run: every event in its order, as one digest and as the last lines before a
-failure.
-"""
+"""Every event of a run, kept as a digest and as the last lines before a failure."""
 
 from __future__ import annotations
 
@@ -14,9 +12,7 @@ _FACT_CHARS = 160
 
 
 class Journal:
-    """`counts` says how often each kind of event was noted. `tell` receives every line, when the
-    run is traced.
-    """
+    """`counts` tallies events by kind. When tracing, `tell` receives every line."""
 
     def __init__(self, now: Callable[[], float], tell: Callable[[str], None] | None = None) -> None:
         self._now = now

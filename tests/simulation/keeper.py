@@ -1,6 +1,4 @@
-"""The keeper: it starts dead members again, follows the membership, and remembers the fault that
-each member suffered.
-"""
+"""Restarts dead members, tracks the membership, and remembers each member's current fault."""
 
 from __future__ import annotations
 
@@ -28,12 +26,13 @@ ROOM = 1 << 40
 
 
 class Keeper:
-    """Acts as an operator who never sleeps. `done` counts the actions.
+    """Plays an operator who never sleeps. `done` counts its actions.
 
-    By name: `hurt` members have a disk that refuses some operation. The disk of a `broken` member
-    does not hold what the member wrote: the member may refuse to start for good, and then another
-    takes its place. A member of `to_be_removed` may be removed at any time. Members in
-    `asked_to_stop` end by themselves.
+    - `hurt`: members whose disk rejects some operation.
+    - `broken`: members whose disk lost or changed data. They may never start again, and are then
+      replaced.
+    - `to_be_removed`: members that may be removed at any time.
+    - `asked_to_stop`: members that are expected to exit.
     """
 
     def __init__(

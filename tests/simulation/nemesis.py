@@ -1,7 +1,7 @@
-"""The nemesis: decides which faults happen, when, and for how long.
+"""Decides which faults happen, when, and for how long.
 
-The faults stay within what members promise to survive. Only a minority of the disks is damaged, and
-a member that refuses to start on a damaged disk is removed and replaced.
+Faults stay within what a cluster promises to survive: only a minority of disks is damaged, and a
+member that will not start on a damaged disk is replaced.
 """
 
 from __future__ import annotations
@@ -25,9 +25,7 @@ _MEMBERS_MAX = 9
 
 
 class Nemesis:
-    """Injects the faults that the options name. `done` counts them by kind, together with what the
-    keeper did about them.
-    """
+    """Injects the faults enabled in the options. `done` counts them and the keeper's actions."""
 
     def __init__(
         self,

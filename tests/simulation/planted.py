@@ -1,13 +1,11 @@
-"""Tests the simulation itself: plants a known bug into the real code and looks for a seed that
-fails.
+"""Tests the simulation itself: plants a bug in the real code and looks for a seed that fails.
 
-    python -m tests.simulation.planted                       all bugs, from seed 0 on
+    python -m tests.simulation.planted                       all bugs, searching from seed 0
     python -m tests.simulation.planted victim-gap --jobs 4   one bug
     python -m tests.simulation.planted --known               try the recorded seeds first
     python -m tests.simulation.planted --refresh             the same, and record the seeds found
 
-A seed counts only if it passes without the bug. The bugs are listed in `planted_bugs.py`,
-`planted_rights.py` and `planted_grpc.py`.
+A seed counts only if it passes without the bug. The bugs are defined in `planted_*.py`.
 """
 
 from __future__ import annotations
@@ -76,11 +74,11 @@ _INVARIANTS = (
 
 
 class CannotPlant(Exception):
-    """Raised when the code that a bug changes no longer exists."""
+    """The code that a bug mutates no longer exists."""
 
 
 class Catch(NamedTuple):
-    """The result of hunting one bug. `seed` is -1 if none of the `tried` seeds found it."""
+    """The result of searching for one bug. `seed` is -1 if none of the `tried` seeds caught it."""
 
     name: str
     seed: int

@@ -1,12 +1,11 @@
-"""The planted bugs: each changes a line or two of the real code while a test runs.
+"""The planted bugs. Each replaces a line or two of the real code while a test runs.
 
-A change consists of a function, the text that its source contains, and the wrong text that replaces
-it. The source must contain the text exactly once. If it does not, the test that plants the bug
-fails, and the bug must be written anew for the present code.
+A change names a function, a snippet that occurs exactly once in its source, and the replacement. If
+the snippet no longer matches, a test fails and the bug has to be adapted.
 
-`seed` is the first seed known to find the bug. `within` is how many seeds from 0 on a search may
-need. It is several times the measured number, because each change of the simulation's random draws
-moves the seeds.
+`seed` is known to catch the bug; `make planted-seeds` refreshes it. `within` bounds the search from
+seed 0. It is several times the measured need, because any change to the random draws moves the
+seeds.
 """
 
 from __future__ import annotations
@@ -15,7 +14,7 @@ from typing import NamedTuple
 
 
 class Change(NamedTuple):
-    """A change of one function, which is written as `module:qualified.name`."""
+    """A mutation of one function, named as `module:qualified.name`."""
 
     function: str
     right: str
@@ -23,8 +22,10 @@ class Change(NamedTuple):
 
 
 class Bug(NamedTuple):
-    """A planted bug; `like` links the public report of a similar bug in another system, if there is
-    one. `needs` names the option of `swarm.Options` without which no run can show the bug.
+    """A planted bug.
+
+    `like` points to a similar bug reported in another system. `needs` names a field of
+    `swarm.Options` that a run needs in order to expose the bug.
     """
 
     name: str

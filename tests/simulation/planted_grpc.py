@@ -1,4 +1,4 @@
-"""More bugs to plant, in the form of `planted_bugs.py`: these are about clients that speak gRPC."""
+"""Planted bugs in the gRPC server. See `planted_bugs.py` for the format."""
 
 from __future__ import annotations
 

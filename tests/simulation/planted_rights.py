@@ -1,6 +1,4 @@
-"""More bugs to plant, in the form of `planted_bugs.py`: these are about users, roles and
-permissions.
-"""
+"""Planted bugs in authentication and permissions. See `planted_bugs.py` for the format."""
 
 from __future__ import annotations
 

@@ -1,9 +1,7 @@
-"""Checks the promises that members give each other and must keep after a crash: their term, their
-votes and the entries that they have acknowledged; and checks how a leader decides that an entry is
-committed.
+"""Checks that terms, votes and acknowledgements survive crashes, and that commits have a quorum.
 
-Clients notice a broken promise only if the remaining members happen to need it. This check notices
-it as soon as the member returns, or says the opposite.
+Clients notice such a violation only if the cluster happens to depend on it. This check notices as
+soon as the member restarts or contradicts itself.
 """
 
 from __future__ import annotations
@@ -20,14 +18,13 @@ _GIVEN = (MessageType.VOTE, MessageType.VOTE_RESPONSE, MessageType.APPEND_RESPON
 
 
 class Promises:
-    """The promises of all members over all their lives. A member whose disk had flipped bits is not
-    checked.
+    """What each member has told its peers, across restarts. Members with bit rot are exempt.
 
     - `_terms`: the last term in which a member sent a message.
     - `_votes`: its vote, by member and term.
-    - `_held`: (term, index) of the greatest acknowledgement in the last term that has one.
-    - `_acknowledged`: the greatest acknowledged index, by member and term.
-    - `_bases`: the commit index at the election of a leader, by member and term.
+    - `_held`: (term, index) of its highest acknowledgement in the last term that has one.
+    - `_acknowledged`: the highest acknowledged index, by member and term.
+    - `_bases`: a leader's commit index when it was elected, by member and term.
     - `_counted`: the commit index and the voters at the last check, by member and term.
     """
 

@@ -1,7 +1,7 @@
-"""The backend without LMDB and without a thread. Commits come late, and syncs come later.
+"""A backend without LMDB or threads, with delayed commits and even later syncs.
 
 open batch ─(100 ms, or forced)─► committed ─(forced, or idle)─► durable
-                                  survives a kill                survives a power cut
+                                  survives a kill                survives power loss
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ DEFRAG_SECONDS_MAX = 5.0
 
 
 class StateFile(msgspec.Struct):
-    """A whole database as bytes, in the form that a snapshot carries."""
+    """A whole database, serialized as in a snapshot."""
 
     index: int
     term: int
@@ -37,9 +37,7 @@ class StateFile(msgspec.Struct):
 
 
 class Platter:
-    """The database of a member on its disk. A power cut may take the commits in `unsynced`, the
-    newest first.
-    """
+    """A member's on-disk database. Power loss may drop commits in `unsynced`, newest first."""
 
     def __init__(self) -> None:
         self._synced = MemoryRows()
@@ -92,10 +90,10 @@ class _Info(NamedTuple):
 
 
 class SimBackend(MemoryBackend):
-    """Does for a node what `mvcc.lmdb.backend.LmdbBackend` does, over a `Platter`.
+    """Stands in for `mvcc.lmdb.backend.LmdbBackend`, on top of a `Platter`.
 
-    `seconds()` is how long the next commit takes. `effects` is a CRC-32 of all changes since it was
-    last set to 0.
+    `seconds()` returns the duration of the next commit. `effects` is a CRC-32 of all changes since
+    it was last reset to 0.
     """
 
     def __init__(

@@ -1,6 +1,4 @@
-"""The members of one simulated cluster: the real `node.member.run.RunningMember` on simulated
-seams.
-"""
+"""A simulated cluster: real `RunningMember` objects with a simulated clock, network and disks."""
 
 from __future__ import annotations
 
@@ -58,7 +56,7 @@ _STALL_SECONDS_MAX = 4.0
 
 
 class Observer(Protocol):
-    """Told about what happens inside the members."""
+    """Receives events from inside the members."""
 
     def opened(self, member: SimMember, parts: Parts) -> None:
         """A process has read its disk and is about to take part in the cluster."""
@@ -70,7 +68,7 @@ class Observer(Protocol):
 
 
 class _Port:
-    """Replaces the sockets: simulated clients may call the member while this listens."""
+    """Stands in for the listening sockets. Clients can call the member only while it is open."""
 
     def __init__(self, member: SimMember, parts: Parts) -> None:
         self._member = member
@@ -94,12 +92,10 @@ class _Port:
 
 
 class SimMember:
-    """One member over all its processes. Its disk and its platter stay; everything else is new
-    after a crash.
+    """One member across restarts. Only its disk and its platter survive a crash.
 
-    `kill_at` is a failpoint's name and a count of hits: the process dies at that hit, and its
-    machine loses power too if `kill_with_power`. `slowness` multiplies the time that the disk
-    takes.
+    `kill_at` is a failpoint name and a hit count at which the process dies; with `kill_with_power`,
+    the machine loses power too. `slowness` multiplies disk latency.
     """
 
     def __init__(self, cluster: SimCluster, name: str, settings: list[str]) -> None:
@@ -346,7 +342,7 @@ class SimMember:
 
 
 class SimCluster:
-    """The members, their network, and the time that their disks take."""
+    """The members, their network and their disk latency."""
 
     def __init__(
         self,

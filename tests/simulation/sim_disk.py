@@ -1,6 +1,4 @@
-"""The disk of a simulated member: it reports each change, and ends the member when its power is
-cut.
-"""
+"""A simulated member's disk. It reports every change, and kills the member on power loss."""
 
 from __future__ import annotations
 
@@ -10,8 +8,9 @@ from tests.faulty_disk import FaultyDisk, PowerCut
 
 
 class SimDisk(FaultyDisk):
-    """`on_change(number)` is called before each change, and `on_cut()` when the machine loses its
-    power. While `off`, callbacks that remain of a dead process cannot change the disk.
+    """Calls `on_change(number)` before each change and `on_cut()` on power loss.
+
+    While `off` is set, leftover callbacks of a dead process cannot modify the disk.
     """
 
     def __init__(self) -> None:

@@ -1,11 +1,10 @@
 """An event loop with a simulated clock.
 
-The clock jumps to the next timer, so a run takes no longer than its work, and the same calls in the
-same order give the same run.
+The clock jumps to the next timer, so a run takes only as long as its CPU work, and the same calls
+in the same order produce the same run.
 
-All tasks and callbacks of a member's process belong to its `Life`, which a context variable hands
-on to each callback and task. To end a life has the effect of kill -9: none of its code runs again,
-and none of its cleanup either.
+Every task and callback of a member's process belongs to a `Life`, inherited through a context
+variable. Ending a life acts like kill -9: none of its code runs again, not even its cleanup.
 """
 
 from __future__ import annotations
@@ -25,8 +24,9 @@ _LIFE: contextvars.ContextVar[Life | None] = contextvars.ContextVar("life", defa
 
 
 class Life:
-    """One process of a member, from start to crash. Until `frozen_until` it is paused, as by
-    SIGSTOP: callbacks that are due meanwhile run afterwards.
+    """One process of a member, from start to crash.
+
+    Until `frozen_until` it is paused as if by SIGSTOP, and callbacks that fall due run afterwards.
     """
 
     def __init__(self, name: str) -> None:
@@ -83,7 +83,7 @@ def life_of(context: contextvars.Context) -> Life | None:
 
 
 class Killed(BaseException):
-    """Raised where the process was killed."""
+    """Raised at the point where the process was killed."""
 
 
 def _close(task: asyncio.Task[Any]) -> None:
@@ -103,14 +103,14 @@ def _close(task: asyncio.Task[Any]) -> None:
 
 
 class Deadlock(Exception):
-    """Raised when no timer is left, so nothing would ever happen again."""
+    """No timer is left, so nothing would ever happen again."""
 
 
 class SimLoop(base_events.BaseEventLoop):
-    """An asyncio loop without sockets, threads and a real clock.
+    """An asyncio loop without sockets, threads or a real clock.
 
-    `executor_seconds()` gives the duration of the next job for a thread pool. The job runs at the
-    end of that time, in one step.
+    `executor_seconds()` returns the duration of the next executor job, which runs atomically at the
+    end of that time.
     """
 
     def __init__(self, executor_seconds: Callable[[], float] = lambda: 0.001) -> None:
@@ -217,9 +217,7 @@ def _task(loop: asyncio.AbstractEventLoop, coroutine: Any, **kwargs: Any) -> asy
 
 
 class _Call:
-    """A callback of one life. It is dropped after the end of that life, and delayed while the life
-    is frozen.
-    """
+    """A callback that is dropped once its life has ended, and deferred while it is frozen."""
 
     __slots__ = ("_args", "_callback", "_life", "_loop", "handle")
 

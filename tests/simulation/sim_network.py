@@ -1,8 +1,7 @@
-"""The network between simulated members. Messages cross it as bytes, so members share no objects.
-It delays, loses, duplicates and reorders messages, and can cut a link in one direction.
+"""The simulated peer network: delay, loss, duplication, reordering and one-way partitions.
 
-A link keeps the order of messages, as a TCP connection does, except where `reorder` allows
-otherwise: a message that would overtake another waits.
+Messages cross it as bytes, so members share no objects. Like TCP, a link preserves order, except
+where `reorder` says otherwise.
 """
 
 from __future__ import annotations
@@ -41,9 +40,7 @@ _REDIAL_SECONDS = 1.0
 
 @dataclass
 class LinkFaults:
-    """Probabilities per message, and times in seconds. They are drawn once for a run; a nemesis may
-    change them.
-    """
+    """Per-message probabilities and delays in seconds, drawn per run."""
 
     delay: float = 0.001
     jitter: float = 0.002

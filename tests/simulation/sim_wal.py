@@ -1,4 +1,4 @@
-"""Replaces the WAL's thread: all waiting jobs are written with one sync, after a simulated time."""
+"""Stands in for the WAL thread: writes all queued jobs with one fsync after a simulated delay."""
 
 from __future__ import annotations
 

@@ -1,12 +1,11 @@
-"""The simulator: runs a whole cluster with clients and faults, all decided by one seed.
+"""Runs a whole cluster with clients and faults, all determined by one seed.
 
-    python -m tests.simulation.simulator 17                 one run, silent unless it fails
-    python -m tests.simulation.simulator 17 --trace         the same with every event
+    python -m tests.simulation.simulator 17                 one run
+    python -m tests.simulation.simulator 17 --trace         the same, printing every event
     python -m tests.simulation.simulator --seeds 0..500     many runs in parallel
 
-A run draws its options, starts the members, and lets clients and the nemesis work. Then it repairs
-and restarts everything, waits until every member has the same state, and lets the checkers read the
-history.
+A run draws its options, starts the members, and lets the clients and the nemesis work. It then
+heals all faults, waits for the members to converge, and checks the history.
 """
 
 from __future__ import annotations
@@ -71,9 +70,7 @@ _REAL_SECONDS = 30
 
 
 class NoEnd(KeyboardInterrupt):
-    """Raised after too much CPU time. It is a KeyboardInterrupt, so that no handler on the way
-    mistakes it for an error of its own and goes on.
-    """
+    """A run used too much CPU time. As a KeyboardInterrupt, it passes through error handlers."""
 
 
 @dataclass

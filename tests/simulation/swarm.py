@@ -1,8 +1,7 @@
-"""Draws the options of a run from its seed: sizes, limits and faults. Extreme values are drawn
-often, so that rare paths of the code become common.
+"""Derives a run's sizes, limits and faults from its seed, favouring extremes to reach rare paths.
 
-Each kind of fault is on in some runs and off in others (swarm testing), because faults that always
-come together can hide each other's effects.
+Each kind of fault is enabled in only some runs (swarm testing), because faults that always occur
+together can mask each other.
 """
 
 from __future__ import annotations
@@ -43,9 +42,10 @@ FAULTS = (
 
 @dataclass
 class Options:
-    """The options of one run. `faults` maps kinds to their weights, and `pause` is the mean time in
-    seconds between two faults. In a run with an administrator there are users and roles, and
-    clients log in.
+    """The options of one run.
+
+    `faults` maps each kind to its weight, and `pause` is the mean number of seconds between faults.
+    Runs with an administrator use authentication.
     """
 
     members: int

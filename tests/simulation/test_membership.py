@@ -1,6 +1,4 @@
-"""Scenarios of changing members: a member returns and its leader is new to it, a member returns
-and all members that it knows are gone, and a leader is removed.
-"""
+"""Regression scenarios for membership changes: unknown leaders, replaced peers, removed leaders."""
 
 from __future__ import annotations
 
@@ -208,7 +206,9 @@ async def leader_succeeded_at_once(cluster: SimCluster) -> None:
         leader_succeeded_at_once,
     ],
 )
-def test_the_cluster_goes_on(scenario: Callable[[SimCluster], Coroutine[None, None, None]]) -> None:
+def test_the_cluster_keeps_working(
+    scenario: Callable[[SimCluster], Coroutine[None, None, None]],
+) -> None:
     loop = SimLoop()
     cluster = SimCluster(loop, Random(1), Journal(loop.time), SilentObserver())
     try:

@@ -40,7 +40,7 @@ def test_a_planted_bug_is_caught(process: ProcessPoolExecutor, name: str) -> Non
 
 
 @pytest.mark.parametrize("name", BUGS)
-def test_a_bug_is_planted_and_taken_back(name: str) -> None:
+def test_a_bug_is_planted_and_reverted(name: str) -> None:
     bug = BUGS[name]
     functions = [planted.function_of(change) for change in bug.changes]
     right = [function.__code__ for function in functions]

@@ -1,4 +1,4 @@
-"""The watchdog: checks several times a second what must hold at any moment."""
+"""Checks, several times per simulated second, the invariants that must always hold."""
 
 from __future__ import annotations
 
@@ -14,9 +14,7 @@ PERIOD_SECONDS = 0.25
 
 
 class Watchdog:
-    """Looks into the living members. `_seen` holds, for each process, the values that may only
-    grow.
-    """
+    """Inspects the live members. `_seen` holds each process's values that must never decrease."""
 
     def __init__(self, cluster: SimCluster, history: History) -> None:
         self._cluster = cluster

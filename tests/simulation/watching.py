@@ -1,7 +1,7 @@
-"""Clients that watch. They lose their connection now and then, and resume the watch on any member.
+"""Watch clients that occasionally lose their connection and resume on any member.
 
 Like etcd's Go client, they trust the member: they resume after the last event or progress revision,
-even if it is lower than one that they have seen before.
+even if it is lower than one they saw earlier.
 """
 
 from __future__ import annotations
@@ -42,9 +42,10 @@ _NEIGHBOR_ID = 1
 
 @dataclass(slots=True)
 class WatchLog:
-    """The options of one watch and what it received. `heard` holds (kind, revision, events) in
-    order; the kinds are resumed (with the revision asked for), created, events, progress and
-    compacted.
+    """One watch's options and everything that it received.
+
+    `heard` is a list of (kind, revision, events). The kinds are resumed (with the requested
+    revision), created, events, progress and compacted.
     """
 
     client: str
@@ -62,8 +63,10 @@ class WatchLog:
 
 
 class _Stream:
-    """A stream of the watch service at one member. While `deaf`, its client does not read.
-    `_fragments` holds the events of an incomplete message.
+    """A watch stream on one member.
+
+    The client does not read while `deaf` is set. `_fragments` holds the events of an incomplete
+    response.
     """
 
     def __init__(self, client: Watcher, member: SimMember) -> None:
@@ -104,11 +107,10 @@ class _Stream:
 
 
 class _DirectStream(_Stream):
-    """A stream that subscribes to the events of a member directly. It takes the member's responses
-    whenever the member asks it to.
+    """A stream that subscribes to a member directly and drains it whenever it is notified.
 
-    Real clients multiplex watchers on one stream, so a second watcher competes for the stream's
-    queue. Its responses are ignored.
+    Real clients multiplex watchers on one stream, so a second watcher competes for the queue. Its
+    responses are ignored.
     """
 
     def __init__(self, client: Watcher, member: SimMember, log: WatchLog) -> None:
@@ -230,7 +232,7 @@ class _GrpcStream(_Stream):
 
 
 class Watcher(Client):
-    """Opens one watch after the other, each over several connections. `logs` holds all of them."""
+    """Opens one watch after another, each spanning several connections, and keeps their `logs`."""
 
     def __init__(
         self, cluster: SimCluster, history: History, random: Random, name: str, options: Options
@@ -364,11 +366,10 @@ class Watcher(Client):
 
 @dataclass(slots=True)
 class Hearing:
-    """One stream of the watch service with its responses, each with the index that the member had
-    applied when it sent the response.
+    """One watch stream's responses, each with the member's applied index when it was sent.
 
-    `ended` is the reason for the end of the stream. If the stream was open at the end of the run,
-    `last` is the index that the member had applied then.
+    `ended` is why the stream closed. If it was still open at the end of the run, `last` is the
+    applied index at that time.
     """
 
     parts: Parts
@@ -416,9 +417,7 @@ class Hearing:
 
 
 class Listener(Watcher):
-    """Watches through the service that checks permissions, as a user that may lose its permission
-    meanwhile. Other clients check that the events are right.
-    """
+    """Watches as a user who may lose permission at any time. Other clients verify the events."""
 
     def __init__(
         self, cluster: SimCluster, history: History, random: Random, name: str, options: Options

@@ -1,9 +1,7 @@
-"""Clients of the key-value, lease and lock services: they send requests, wait for answers, and
-write both into the history.
+"""KV, lease and lock clients, which record their requests and responses in the history.
 
-A client runs outside of every member's process. It learns nothing when a process dies, and gives up
-after a timeout of its own. Each request is unique and sent once: if no answer comes, it was
-executed once or never.
+Clients run outside the members' processes, so they learn of a crash only by timing out. Every
+request is unique and sent once; without a response, it was executed at most once.
 """
 
 from __future__ import annotations
@@ -65,19 +63,20 @@ Service = Callable[[Parts, Caller, Done], Any]
 
 
 class Refused(Exception):
-    """The answer of a member that does not listen. The request was not sent."""
+    """The member is not listening, so the request was never sent."""
 
 
 class Lost:
-    """The answer when none came in time."""
+    """No response arrived in time."""
 
 
 LOST = Lost()
 
 
 class Client:
-    """A client that sends one request at a time, as `user` where accounts exist. It calls the
-    services directly or, with a `channel`, over gRPC.
+    """Sends one request at a time, as `user` if authentication is in use.
+
+    It calls the services directly, or over gRPC if it has a `channel`.
     """
 
     def __init__(
@@ -426,9 +425,7 @@ class KvClient(Client):
 
 
 class Lessee(Client):
-    """Grants leases, attaches keys to them, renews them for a while, then revokes or
-    forgets them.
-    """
+    """Grants leases, attaches keys, keeps them alive for a while, then revokes or abandons them."""
 
     ttls = (2, 2, 4)
 
@@ -510,7 +507,7 @@ class Lessee(Client):
 
 
 class Locker(Lessee):
-    """Takes a lock with a lease of its own, holds it for a moment, and releases it."""
+    """Acquires a lock with its own lease, holds it briefly, and releases it."""
 
     ttls = (4,)
 
