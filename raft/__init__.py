@@ -1,48 +1,46 @@
-"""The replicated log: all members of a cluster agree on the same entries in the same order.
+"""Raft: the members of a cluster agree on one sequence of log entries.
 
-The package does not depend on `mvcc` or `node`. It treats the data of an entry as opaque bytes.
+The package depends on neither `mvcc` nor `node`, and treats entry data as opaque bytes.
 
-`raft.core`, "the core", is the state machine of the protocol. Its inputs are messages and ticks of
-a clock. Its output is a `Ready`: a list of work for the caller. The core has no clock, disk,
-socket, thread or randomness of its own. The caller, `raft.driver.driver`, supplies them.
+`raft.core` is the protocol as a pure state machine. Messages and clock ticks go in, and a `Ready`,
+a batch of work for the caller, comes out. The core has no clock, disk, sockets, threads or
+randomness; `raft.driver` supplies them.
 
-The duties of the caller for each Ready
----------------------------------------
-`RawNode` is the interface of the core. It hands out each message and each entry only once. The
-caller takes a Ready whenever `has_ready()` returns True. It may take the next Ready while the
-entries of the previous Ready are still being written. But it must process them in their order:
+Handling a Ready
+----------------
+`RawNode` is the core's interface, and returns each message and entry exactly once. Take a Ready
+whenever `has_ready()` is true. The next one may be taken while the previous one is still being
+written, but Readies must be processed in order:
 
-1. Send `ready.messages` at once. A leader sends its appends while its own disk is still syncing
-   (thesis 10.2.1). The other messages in this list do not depend on this member's disk:
-   heartbeat responses, read index requests, forwarded proposals.
-2. Write `ready.snapshot`, then `ready.entries` and `ready.hard_state` (term, vote, commit index) to
-   the write-ahead log (WAL), in one batch. Sync the batch when `ready.must_sync` is set (entries, a
-   snapshot, or a new term or vote). A new commit index alone needs no sync, but the next synced
-   batch must contain it. Then a member that restarts with an entry on disk knows of every
-   configuration change that was committed before that entry.
-3. When that batch *and every earlier one* is durable, send `ready.messages_after_append` (votes,
-   vote requests, append responses). Then call `raw_node.appended(ready.mark)`.
-4. Apply `ready.committed` in order, now or later, and then call `raw_node.applied(index)`. These
-   entries are durable here and on a quorum. They ascend without gaps, and each is handed out once.
-   - Call `raw_node.apply_conf_change()` for a configuration change when it is applied, before any
-     later entry, and only when the commit index in the WAL on disk includes this entry. The reason:
-     a removed member stops when another member tells it of the removal. If that other member
-     then crashed and forgot the commit, it would need the vote of the member that has stopped.
-   - A Ready with a `snapshot` has no `committed` entries. Apply the snapshot before any later
-     entry, and call `applied(snapshot.index)`. Then the configuration of the snapshot takes effect.
-     Earlier entries that are not applied yet may be applied or skipped.
-5. Answer each read in `ready.read_states` when its `index` is applied. `ready.soft_state` (leader
-   and role) is only for information.
+1. Send `ready.messages` immediately. A leader replicates in parallel with its own fsync (thesis
+   §10.2.1). The other messages in this list (heartbeat responses, read index requests, forwarded
+   proposals) do not depend on the local disk.
+2. Write `ready.snapshot`, then `ready.entries` and `ready.hard_state` to the WAL in one batch, and
+   fsync if `ready.must_sync` is set (entries, a snapshot, or a new term or vote). A new commit
+   index alone needs no fsync, but the next synced batch must include it. That way, a member that
+   restarts with an entry on disk knows of every configuration change committed before that entry.
+3. Once that batch *and every earlier one* is durable, send `ready.messages_after_append` (votes,
+   vote requests, append responses), then call `raw_node.appended(ready.mark)`.
+4. Apply `ready.committed` in order, now or later, then call `raw_node.applied(index)`. These
+   entries are contiguous, and durable both locally and on a quorum.
+   - For a configuration change, call `raw_node.apply_conf_change()` before applying any later
+     entry, and only once the commit index on disk covers the change. A removed member shuts down
+     when a peer tells it about the removal. If that peer then crashed and forgot the commit, it
+     would need the vote of a member that is gone for good.
+   - A Ready with a `snapshot` has no `committed` entries. Install the snapshot before applying any
+     later entry, then call `applied(snapshot.index)`, which activates its configuration. Earlier
+     entries that are still unapplied may be applied or skipped.
+5. Serve each read in `ready.read_states` once its `index` is applied. `ready.soft_state` (leader
+   and role) is informational.
 
 Differences from the thesis
 ---------------------------
 - Pre-vote and check-quorum are always on.
-- A configuration takes effect when its entry is applied, not when it is appended.
-- The leader numbers its reads and sends the latest number in its heartbeats. The followers confirm
-  this number, not each single request (`core/read_queue.py`).
-- A leader that was removed, or made a learner (a member without a vote), goes on leading until a
-  quorum of the others knows that its log is committed. Before that they could not elect a new
-  leader.
-- A member that refuses a vote tells the candidate which index it knows to be committed
-  (`core/election.py`).
+- A configuration takes effect when its entry is applied, not when it is appended. Members are
+  added and removed one at a time; there is no joint consensus.
+- The leader numbers its reads and puts the latest number in its heartbeats. Followers acknowledge
+  that number rather than individual requests (`core/read_queue.py`).
+- A leader that is removed or demoted keeps leading until a quorum of the others knows that its log
+  is committed. Until then they might be unable to elect a successor.
+- A vote rejection carries the sender's commit index (`core/election.py`).
 """

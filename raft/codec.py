@@ -1,8 +1,7 @@
-"""Encodes and decodes entries, messages and durable state, for the network and the write-ahead log.
+"""The encoding of entries, messages and durable state, for the network and the WAL.
 
-The hard state (term, vote and commit index) has a fixed length. All other values are MessagePack
-arrays of the fields of a Struct in `raft.core`, in their order. A new field must be added at the
-end, with a default, so that older bytes stay readable. All functions are pure.
+HardState has a fixed size. Everything else is a MessagePack array of a Struct's fields in
+declaration order, so new fields must go at the end and have a default to keep old data readable.
 """
 
 from __future__ import annotations
@@ -24,23 +23,19 @@ _types = frozenset(int(type_) for type_ in MessageType)
 encode_message = encode_entries = encode_snapshot = _encoder.encode
 
 decode_entries = msgspec.msgpack.Decoder(list[Entry]).decode
-"""Decodes the result of `encode_entries`. Raises ValueError for other bytes."""
+"""The inverse of `encode_entries`. Raises ValueError for malformed data."""
 decode_snapshot = msgspec.msgpack.Decoder(Snapshot).decode
-"""Decodes the description of a snapshot: index, term, configuration. Raises ValueError for other
-bytes.
-"""
+"""Decodes snapshot metadata: index, term, configuration. Raises ValueError for malformed data."""
 
 
 def decode_message(data: bytes | memoryview) -> Message:
-    """Decode a message and check its form.
+    """Decode a message and check that it is well-formed. The core checks its meaning later.
 
-    The type must be known, no number may be negative, and the indexes of appended entries must have
-    no gap. Raises StepRejected for any other message. The core checks later whether the message
-    makes sense.
+    Raises StepRejected for an unknown type, a negative number or non-contiguous entries.
     """
     try:
         message = _message_decoder.decode(data)
-    except (ValueError, RecursionError) as error:  # The errors of msgspec are ValueErrors.
+    except (ValueError, RecursionError) as error:  # msgspec's errors are ValueErrors.
         raise StepRejected(f"malformed message: {error}") from error
     if message.type not in _types:
         raise StepRejected(f"unknown message type {message.type}")
@@ -57,18 +52,18 @@ def decode_message(data: bytes | memoryview) -> Message:
     if min(numbers) < 0:
         raise StepRejected(f"negative number in a message of type {message.type}")
     if message.type == MessageType.APPEND:
-        _check_in_a_row(message.index, message.entries)
+        _check_contiguous(message.index, message.entries)
     snapshot = message.snapshot
     if snapshot is not None and (snapshot.index < 0 or snapshot.term < 0):
         raise StepRejected("negative number in a snapshot")
     return message
 
 
-def _check_in_a_row(index: int, entries: Sequence[Entry]) -> None:
+def _check_contiguous(index: int, entries: Sequence[Entry]) -> None:
     for entry in entries:
         index += 1
         if entry.index != index or entry.term < 0:
-            raise StepRejected(f"entry {entry.index} of term {entry.term} where {index} is due")
+            raise StepRejected(f"expected entry {index}, got {entry.index} of term {entry.term}")
 
 
 def encode_hard_state(state: HardState) -> bytes:
@@ -77,7 +72,7 @@ def encode_hard_state(state: HardState) -> bytes:
 
 
 def decode_hard_state(data: bytes | memoryview) -> HardState:
-    """Decode the result of `encode_hard_state`. Raises ValueError for other bytes."""
+    """The inverse of `encode_hard_state`. Raises ValueError for malformed data."""
     if len(data) != _hard_state.size:
         raise ValueError(f"a hard state of {len(data)} bytes")
     return HardState(*_hard_state.unpack(data))

@@ -243,21 +243,17 @@ class Applier:
             raise
 
     def apply_conf_change(
-        self, change: MemberChange | None, advance: Callable[[bool], ConfState]
-    ) -> MembersResponse | ApplyError | None:
+        self, change: MemberChange, advance: Callable[[bool], ConfState]
+    ) -> MembersResponse | ApplyError:
         """Execute a configuration change. First `advance(accepted)` changes raft's configuration,
         then the rows are written.
 
         If the membership forbids the change, `advance(False)` is called, and raft's configuration
-        stays the same. When raft leaves a joint configuration by itself, `change` is None, and only
-        raft's configuration is stored.
+        stays the same.
 
         If `advance` raises an error, the rows stay unchanged.
         """
         self._hit("apply.before_entry")
-        if change is None:
-            self.members.put_conf_state(advance(True))
-            return None
         try:
             self.members.check(change)
         except ApplyError as refusal:

@@ -27,7 +27,7 @@ from esker.node.config.settings import NodeConfig
 from esker.node.net.peer_rpc import PeerMethod, PeerRpc
 from esker.node.replication.consensus import Consensus
 from esker.node.runtime.callbacks import wait_for_result, wait_until_true
-from esker.raft.core.conf_change import ConfChange, ConfChangeSingle, ConfChangeType
+from esker.raft.core.conf_change import ConfChange, ConfChangeType
 from esker.raft.core.types import NONE
 from esker.raft.driver.driver import RaftDriver
 from esker.raft.net.transport import CallFailed, PeerUnavailable, Transport
@@ -292,7 +292,7 @@ def conf_change_of(change: MemberChange) -> ConfChange:
         kind = ConfChangeType.ADD_LEARNER
     else:
         kind = ConfChangeType.ADD_VOTER
-    return ConfChange([ConfChangeSingle(kind, member.ID)], context=encode_change(change))
+    return ConfChange(kind, member.ID, encode_change(change))
 
 
 class Voter(NamedTuple):

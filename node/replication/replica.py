@@ -250,7 +250,7 @@ class Replica:
         except ConfChangeRejected as error:
             result = errors.InvalidArgument(str(error))
         self.backend.end_entries(entry.index, entry.term)
-        waiting = None if change is None else self.proposals.take(change.request_id)
+        waiting = self.proposals.take(change.request_id)
         if waiting is not None:
             # Answer the client in the next turn of the event loop. Until then raft does not know
             # that this change is applied, and would refuse the client's next change.

@@ -1,1 +1,1 @@
-
+"""The Raft protocol as a pure state machine. `raw_node.py` is its interface."""

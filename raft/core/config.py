@@ -1,7 +1,4 @@
-"""Config: the settings of the core, which is the state machine of the protocol (`raft/core`).
-
-The core has no clock. It measures time in ticks, and its caller decides how long a tick is.
-"""
+"""The core's settings. Time is measured in ticks, whose length the caller decides."""
 
 from __future__ import annotations
 
@@ -15,51 +12,42 @@ MIB = 1 << 20
 
 @dataclass(frozen=True, kw_only=True)
 class Config:
-    """The settings of the core of one member. A tick takes 100 ms by default.
+    """One member's settings. A tick is 100 ms by default.
 
-    Pre-vote and check-quorum are always on. Without pre-vote, a member that returns from a
-    partition would depose a healthy leader. Without check-quorum, a leader that lost its quorum
-    would keep its role.
+    Pre-vote and check-quorum are always on. Without pre-vote, a member returning from a partition
+    would depose a healthy leader. Without check-quorum, a partitioned leader would never step down.
     """
 
     id: int
     jitter: Callable[[int], int]
-    """A function that returns a random x with 0 <= x < n. The core has no other source of
-    randomness.
-    """
+    """Returns a random x with 0 <= x < n. This is the core's only source of randomness."""
 
     election_ticks: int = 10
-    """A follower campaigns when it has not heard from a leader for election_ticks +
-    jitter(election_ticks) ticks.
-    """
+    """A follower campaigns after election_ticks + jitter(election_ticks) ticks without a leader."""
 
     heartbeat_ticks: int = 1
 
     max_message_bytes: int = MIB
-    """The greatest size of the entries in one append. 1 MiB takes 10 ms on a gigabit link, so a
-    heartbeat that follows the append is not late.
+    """The maximum size of the entries in one append. 1 MiB takes 10 ms on a gigabit link, so a
+    heartbeat queued behind it still arrives in time.
     """
 
     max_inflight: int = 512
-    """The greatest number of appends that were sent to one peer and are not answered yet."""
+    """The maximum number of unacknowledged appends per peer."""
 
     max_apply_bytes: int = MIB
-    """The greatest size of the entries that were handed out as committed and are not yet
-    reported as applied.
-    """
+    """The maximum size of the committed entries handed out but not yet reported as applied."""
 
     max_uncommitted_bytes: int = 1024 * MIB
-    """The greatest size of a leader's entries that are not committed yet. Without this limit, a
-    leader that loses its quorum would fill its memory.
+    """The maximum size of a leader's uncommitted entries. Keeps a leader that has lost its quorum
+    from running out of memory.
     """
 
     applied: int = 0
-    """The index of the last entry whose effect is on disk. The core does not hand out entries up
-    to this index again.
-    """
+    """The last entry whose effects are on disk. The core hands out only later entries."""
 
     def validate(self) -> None:
-        """Check all settings. Raises ValueError, with a message that names every wrong setting."""
+        """Raise a ValueError that lists every invalid setting."""
         faults = []
         if self.id == NONE:
             faults.append("id must not be 0")

@@ -1,8 +1,8 @@
-"""Elections: campaign, grant a vote, count votes (paper §5.2, §5.4.1; thesis §3.10, §9.6).
+"""Elections: campaigning, granting votes and counting them (paper §5.2, §5.4.1; thesis §3.10).
 
-A candidate first asks for pre-votes: "would you vote for me?" When a majority has said yes, the
-candidate enters the next term and asks for votes. So a member that returns from a partition cannot
-depose a healthy leader by its high term.
+A candidate first asks for pre-votes (thesis §9.6), and increments its term only once a quorum has
+granted them. A member returning from a partition therefore cannot depose a healthy leader with an
+inflated term.
 """
 
 from __future__ import annotations
@@ -13,15 +13,15 @@ from esker.raft.core.raft import Raft
 from esker.raft.core.types import NONE, EntryType, Role
 
 FORCED = 1
-"""The `context` of a vote request from a candidate that the leader asked to campaign. Members
-grant such a vote even while they still hear that leader.
+"""The `context` of a vote request during a leadership transfer. Members grant such a vote even
+while they still hear from the leader.
 """
 
 
 def hup(raft: Raft, *, forced: bool = False) -> None:
-    """Begin an election, if this member is allowed to campaign.
+    """Start an election if this member may campaign.
 
-    `forced` means that the leader hands over to this member. Then no pre-votes are needed.
+    `forced` marks a leadership transfer, which skips the pre-vote.
     """
     if raft.role == Role.LEADER:
         return
@@ -35,19 +35,19 @@ def hup(raft: Raft, *, forced: bool = False) -> None:
 
 
 def promotable(raft: Raft) -> bool:
-    """Whether this member is a voter and knows the present configuration.
+    """Whether this member is a voter and its configuration is current.
 
-    A received snapshot may contain a newer configuration, which takes effect only when the snapshot
-    is applied. Until then this member must not campaign.
+    A received snapshot may contain a newer configuration, which takes effect only once the snapshot
+    is applied. The member must not campaign until then.
     """
     pending = raft.restoring or raft.log.unstable.snapshot is not None
     return raft.tracker.is_voter(raft.id) and not pending
 
 
 def unapplied_conf_change(raft: Raft) -> bool:
-    """Whether the log has a configuration change that is committed and not yet applied.
+    """Whether a configuration change is committed but not yet applied.
 
-    If it has, this member would count votes by an old configuration, so it must not campaign.
+    If so, this member must not campaign: it would count votes against a stale configuration.
     """
     log = raft.log
     lo = max(log.applied + 1, log.first_index())
@@ -60,10 +60,10 @@ def unapplied_conf_change(raft: Raft) -> bool:
 
 
 def campaign(raft: Raft, *, pre: bool, forced: bool = False) -> None:
-    """Ask all other voters for a pre-vote (if `pre` is set) or for a vote.
+    """Request votes, or pre-votes if `pre` is set, from all other voters.
 
-    A pre-vote promises nothing, so the candidate counts its own pre-vote at once. It counts its own
-    vote only when that vote is on its disk (see `own_vote_durable`).
+    A pre-vote promises nothing, so the candidate counts its own immediately. Its real vote counts
+    only once it is on disk (see `own_vote_durable`).
     """
     if pre:
         raft.become_pre_candidate()
@@ -73,7 +73,7 @@ def campaign(raft: Raft, *, pre: bool, forced: bool = False) -> None:
         kind, term = MessageType.VOTE, raft.term
     last = raft.log.last_index()
     last_term = raft.log.last_term()
-    for voter in raft.tracker.voters():
+    for voter in raft.tracker.conf.voters:
         if voter != raft.id:
             raft.send(
                 Message(
@@ -90,7 +90,7 @@ def campaign(raft: Raft, *, pre: bool, forced: bool = False) -> None:
 
 
 def count_vote(raft: Raft, voter: int, *, granted: bool) -> None:
-    """Count the answer of `voter`. Only its first answer counts."""
+    """Record the response of `voter`. Only its first response counts."""
     raft.tracker.votes.setdefault(voter, granted)
     result = raft.tracker.tally(raft.tracker.votes)
     if result == VoteResult.LOST:
@@ -104,7 +104,7 @@ def count_vote(raft: Raft, voter: int, *, granted: bool) -> None:
 
 
 def own_vote_durable(raft: Raft) -> None:
-    """Count the candidate's own vote, because its term and its vote are now on disk."""
+    """Count the candidate's own vote, now that its term and vote are on disk."""
     if raft.role == Role.CANDIDATE and raft.id not in raft.tracker.votes:
         count_vote(raft, raft.id, granted=True)
 
@@ -113,14 +113,13 @@ def own_vote_durable(raft: Raft) -> None:
 
 
 def on_vote_request(raft: Raft, message: Message) -> None:
-    """Answer a VOTE or a PRE_VOTE. Members in every role answer.
+    """Respond to a VOTE or PRE_VOTE, in any role.
 
-    A learner, which is a member without a vote, answers, too. The entry that made it a voter may be
-    committed without its knowledge, and the cluster may need its vote.
+    Learners respond too: a learner may have been promoted without knowing it yet, and the cluster
+    may need its vote.
 
-    If the vote is granted, the answer has the term of the request. If the vote is refused, the
-    answer has the term of this member. A pre-vote changes neither the term nor the vote of this
-    member.
+    A grant carries the request's term, and a rejection this member's. A pre-vote changes neither
+    the term nor the vote.
     """
     pre = message.type == MessageType.PRE_VOTE
     may_grant = (
@@ -137,13 +136,11 @@ def on_vote_request(raft: Raft, message: Message) -> None:
         if not pre:
             raft.grant_vote(message.sender)
     else:
-        raft.send(refusal(raft, kind, message.sender))
+        raft.send(vote_rejection(raft, kind, message.sender))
 
 
-def refusal(raft: Raft, kind: MessageType, to: int) -> Message:
-    """Return a message that refuses a vote. The message also says which index this member knows
-    to be committed (see `learn_commit`).
-    """
+def vote_rejection(raft: Raft, kind: MessageType, to: int) -> Message:
+    """A vote rejection, which also carries this member's commit index (see `learn_commit`)."""
     committed = raft.log.committed
     return Message(
         type=kind,
@@ -156,7 +153,7 @@ def refusal(raft: Raft, kind: MessageType, to: int) -> Message:
 
 
 def on_vote_response(raft: Raft, message: Message) -> None:
-    """Count the answer to a vote request or a pre-vote request of this member."""
+    """Count a response to this member's vote or pre-vote request."""
     if message.reject and learn_commit(raft, message):
         raft.note("gives up the election: a configuration change turns out to be committed")
         raft.become_follower(raft.term, NONE)
@@ -165,17 +162,14 @@ def on_vote_response(raft: Raft, message: Message) -> None:
 
 
 def learn_commit(raft: Raft, message: Message) -> bool:
-    """Take over the commit index of the member that refused the vote, if both logs agree at that
-    index.
+    """Adopt the commit index from a vote rejection if both logs match at that index.
 
-    Returns whether a configuration change must now be applied before this member may campaign
-    again.
+    Returns whether a configuration change must now be applied before campaigning again.
 
-    Without this function a cluster can get stuck. Example: leader 1 removes itself, and the last
-    entries of its log do not reach member 2. Member 1 does not campaign, because it is no voter any
-    more. Member 2 does not know that the removal is committed, so it needs the vote of member 1.
-    Member 1 refuses this vote, because its own log is longer. But the refusal says that the removal
-    is committed. So member 2 no longer needs the vote of member 1.
+    This prevents a deadlock. Leader 1 removes itself, and its last entries never reach member 2.
+    Member 1 is no longer a voter, so it does not campaign. Member 2 does not know that the removal
+    is committed, so it needs the vote of 1, which rejects it because its own log is longer. The
+    commit index in that rejection tells 2 that it no longer needs the vote.
     """
     if not raft.log.match_term(message.commit, message.log_term):
         return False
@@ -184,6 +178,6 @@ def learn_commit(raft: Raft, message: Message) -> bool:
 
 
 def on_timeout_now(raft: Raft, message: Message) -> None:
-    """Campaign at once and without pre-votes, because the leader hands over to this member."""
+    """Campaign immediately, without a pre-vote: the leader is transferring leadership to us."""
     raft.note(f"campaigns for {message.sender}, which hands over")
     hup(raft, forced=True)

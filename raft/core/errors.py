@@ -1,37 +1,35 @@
-"""The errors of the core, which is the state machine of the protocol (`raft/core`)."""
+"""The core's errors."""
 
 from __future__ import annotations
 
 
 class RaftError(Exception):
-    """The base class of all errors of this package."""
+    """The base class of this package's errors."""
 
 
 class ProposalDropped(RaftError):
-    """Raised when a proposal is refused. Nothing was appended.
+    """A proposal was rejected, and nothing was appended.
 
-    Possible reasons: no leader is known, the leader is handing over, too many bytes are
-    uncommitted, this leader is no voter any more, or a configuration change cannot be decoded.
+    Either no leader is known, a leadership transfer is in progress, too many bytes are uncommitted,
+    the leader is no longer a voter, or a configuration change is malformed.
     """
 
 
 class EntriesCompacted(RaftError):
-    """Raised when an index is before the first entry that the log still has."""
+    """The index precedes the first entry that is still in the log."""
 
 
 class Unavailable(RaftError):
-    """Raised when an index is after the last entry of the log."""
+    """The index is past the end of the log."""
 
 
 class SnapshotTemporarilyUnavailable(RaftError):
-    """Raised when there is no snapshot yet. The caller can ask again later."""
+    """There is no snapshot yet; retry later."""
 
 
 class StepRejected(RaftError):
-    """Raised for a message that no correct peer sends to this member. The message was ignored."""
+    """The message was ignored, because no correct peer would send it to this member."""
 
 
 class ConfChangeRejected(RaftError):
-    """Raised when a configuration change cannot be decoded, or is not possible in the present
-    configuration. Nothing was changed.
-    """
+    """A configuration change is malformed or invalid in this configuration. Nothing changed."""

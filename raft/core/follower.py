@@ -1,7 +1,7 @@
-"""The work of a follower (paper §5.3, §7).
+"""The follower role (paper §5.3, §7).
 
-A follower appends the entries of the leader and acknowledges them. It replaces its log by a
-snapshot when the leader sends one. It forwards proposals and reads to the leader.
+A follower appends and acknowledges the leader's entries, replaces its log when the leader sends a
+snapshot, and forwards proposals and reads to the leader.
 """
 
 from __future__ import annotations
@@ -13,12 +13,12 @@ from esker.raft.core.types import NONE, Entry, Snapshot
 
 
 def forward_proposal(raft: Raft, entries: list[Entry]) -> None:
-    """Send `entries` to the leader. They may be lost on the way, without any notice.
+    """Send `entries` to the leader. They may be lost silently.
 
-    Raises ProposalDropped if this member knows no leader.
+    Raises ProposalDropped if no leader is known.
 
-    The entries may come from another follower. They cannot travel in a circle: a member that
-    forwards them again knows the leader of a later term than the sender did.
+    The entries may come from another follower, but cannot loop: a member that forwards them again
+    knows the leader of a later term than the sender did.
     """
     if raft.leader == NONE:
         raise ProposalDropped("no leader")
@@ -42,7 +42,7 @@ def forward_transfer(raft: Raft, target: int) -> None:
 
 
 def _acknowledge(raft: Raft, to: int, index: int) -> None:
-    """Tell the leader that this member's log equals the leader's log up to `index`."""
+    """Tell the leader that our log matches its log up to `index`."""
     raft.send(
         Message(
             type=MessageType.APPEND_RESPONSE,
@@ -55,16 +55,16 @@ def _acknowledge(raft: Raft, to: int, index: int) -> None:
 
 
 def _restore(raft: Raft, snapshot: Snapshot) -> None:
-    """Replace the log by `snapshot`, unless the log already has everything up to the snapshot.
+    """Replace the log with `snapshot`, unless the log already covers it.
 
-    The configuration in the snapshot may lack this member. In that case the entry that added this
-    member comes after the snapshot.
+    The snapshot's configuration may not include this member, if the entry that added it comes
+    after the snapshot.
     """
     log = raft.log
     if snapshot.index <= log.committed:
         return
     if log.match_term(snapshot.index, snapshot.term):
-        # The log has these entries already. The snapshot only shows that they are committed.
+        # We already have these entries; the snapshot only proves that they are committed.
         log.commit_to(snapshot.index)
         return
     log.restore(snapshot)
@@ -80,13 +80,11 @@ def on_propose(raft: Raft, message: Message) -> None:
 
 
 def on_append(raft: Raft, message: Message) -> None:
-    """Append the leader's entries, or refuse them. A refusal says at which index the two logs
-    may match.
-    """
+    """Append the leader's entries, or reject them with a hint of where the logs may match."""
     raft.follow(message.sender)
     log = raft.log
     if message.index < log.committed:
-        # This append is late: entries after `message.index` are already committed here.
+        # A stale append: entries after `message.index` are already committed here.
         _acknowledge(raft, message.sender, log.committed)
         return
     last = log.maybe_append(message.index, message.log_term, message.entries, message.commit)
@@ -113,9 +111,7 @@ def on_append(raft: Raft, message: Message) -> None:
 
 
 def on_heartbeat(raft: Raft, message: Message) -> None:
-    """Take over the commit index, and send back the number of the read that the heartbeat
-    carries (see `read_queue`).
-    """
+    """Advance the commit index and echo the heartbeat's read position (see `read_queue`)."""
     raft.follow(message.sender)
     raft.log.commit_to(message.commit)
     raft.send(
@@ -131,7 +127,7 @@ def on_heartbeat(raft: Raft, message: Message) -> None:
 
 def on_snapshot(raft: Raft, message: Message) -> None:
     raft.follow(message.sender)
-    assert message.snapshot is not None, "step() lets no SNAPSHOT without snapshot in"
+    assert message.snapshot is not None, "step() rejects a SNAPSHOT without a snapshot"
     _restore(raft, message.snapshot)
     _acknowledge(raft, message.sender, raft.log.committed)
 

@@ -1,12 +1,9 @@
-"""The work of a leader: append, replicate, commit, check its quorum, hand over (paper §5.3,
-§5.4.2).
+"""The leader role: append, replicate, commit, check quorum, transfer leadership (paper §5.3).
 
-proposals ─► log ─► one append for each follower ─► responses ─► match of each follower
-                                                                  └─► commit what a majority has
+    proposals ─► log ─► one append per follower ─► responses ─► each follower's match index
+                                                                  └─► commit what a quorum has
 
-For each peer the leader keeps a Progress (`progress.py`): its record of how much of the log that
-peer has. To probe a peer means to send one append at a time, until a response shows where the two
-logs match.
+The leader tracks each peer's replication state in a Progress (`progress.py`).
 """
 
 from __future__ import annotations
@@ -14,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from esker.raft.core import read_index
-from esker.raft.core.conf_change import ConfChange, decode_conf_change
+from esker.raft.core.conf_change import decode_conf_change
 from esker.raft.core.errors import (
     ConfChangeRejected,
     EntriesCompacted,
@@ -31,9 +28,9 @@ from esker.raft.core.types import NONE, Entry, EntryType, Role
 
 
 def propose_data(raft: Raft, data: Sequence[bytes]) -> None:
-    """Append one entry for each item of `data`.
+    """Append one entry per item of `data`.
 
-    Raises ProposalDropped if this leader accepts no proposals now. Then the log has not changed.
+    Raises ProposalDropped, leaving the log unchanged, if the leader is not accepting proposals.
     """
     _admit(raft, sum(map(len, data)))
     term = raft.term
@@ -43,24 +40,24 @@ def propose_data(raft: Raft, data: Sequence[bytes]) -> None:
 
 
 def propose_entries(raft: Raft, entries: list[Entry]) -> None:
-    """Append proposed entries of any type, and give them their term and index.
+    """Append proposed entries of any type, assigning their term and index.
 
-    While a configuration change is under way, a second change must not enter the log. The leader
-    appends an empty entry in its place. This shows the proposer of the second change that nothing
-    was changed.
+    Only one configuration change may be pending at a time. A second one is replaced with an empty
+    entry.
     """
-    changes = [
-        _decode_or_drop(entry.data) for entry in entries if entry.type == EntryType.CONF_CHANGE
-    ]
+    for entry in entries:
+        if entry.type == EntryType.CONF_CHANGE:
+            _check_decodable(entry.data)
     _admit(raft, sum([len(entry.data) for entry in entries]))
-    leaves = iter([change.leaves_joint() for change in changes])
     appended = []
     for index, entry in enumerate(entries, raft.log.last_index() + 1):
         kind, data = entry.type, entry.data
         if kind == EntryType.CONF_CHANGE:
-            refusal = _refuse_conf_change(raft, leaves_joint=next(leaves))
-            if refusal:
-                raft.note(f"ignored a configuration change at {index}: {refusal}")
+            if raft.pending_conf_index > raft.log.applied:
+                raft.note(
+                    f"ignored a configuration change at {index}: "
+                    f"the one at {raft.pending_conf_index} is not applied"
+                )
                 kind, data = EntryType.NORMAL, b""
             else:
                 raft.pending_conf_index = index
@@ -69,19 +66,18 @@ def propose_entries(raft: Raft, entries: list[Entry]) -> None:
     raft.append_due = True
 
 
-def _decode_or_drop(data: bytes) -> ConfChange:
+def _check_decodable(conf_change: bytes) -> None:
     try:
-        return decode_conf_change(data)
+        decode_conf_change(conf_change)
     except ConfChangeRejected as error:
         raise ProposalDropped(str(error)) from error
 
 
 def _admit(raft: Raft, size: int) -> None:
-    """Add `size` to the uncommitted bytes.
+    """Add `size` to the uncommitted bytes, or raise ProposalDropped.
 
-    Raises ProposalDropped if this leader accepts no proposals now, or if too many bytes are
-    uncommitted. The limit does not apply to a proposal without data, or when no other bytes are
-    uncommitted. Otherwise a single large proposal could never be accepted.
+    The size limit does not apply to empty proposals, or when nothing else is uncommitted.
+    Otherwise a single large proposal could never be accepted.
     """
     if not raft.tracker.is_voter(raft.id):
         raise ProposalDropped("this leader is no voter any more")
@@ -93,48 +89,18 @@ def _admit(raft: Raft, size: int) -> None:
     raft.uncommitted_bytes = total
 
 
-def _refuse_conf_change(raft: Raft, *, leaves_joint: bool) -> str:
-    """The reason why a configuration change must not enter the log now. Empty if the change may
-    enter.
-    """
-    if raft.pending_conf_index > raft.log.applied:
-        return f"the one at {raft.pending_conf_index} is not applied"
-    joint = bool(raft.tracker.conf.voters_outgoing)
-    if joint and not leaves_joint:
-        return "the joint configuration must be left first"
-    if not joint and leaves_joint:
-        return "the configuration is not joint"
-    return ""
-
-
-def maybe_auto_leave(raft: Raft) -> None:
-    """Propose the end of the joint configuration, if the user need not ask for it
-    (`auto_leave`). The change that began the joint configuration must have been applied.
-    """
-    if (
-        raft.role == Role.LEADER
-        and raft.tracker.conf.auto_leave
-        and raft.tracker.is_voter(raft.id)
-        and raft.log.applied >= raft.pending_conf_index
-        and raft.transferee == NONE
-    ):
-        raft.note("leaves the joint configuration")
-        propose_entries(raft, [Entry(0, 0, EntryType.CONF_CHANGE)])
-
-
 # --- sending
 
 
 def flush(raft: Raft, notify: Callable[[int], bool], delay: Callable[[int], bool]) -> None:
-    """Send everything that is new since the last Ready, which is the core's output (`raw_node.py`).
+    """Send everything that is new since the last Ready.
 
-    All new reads share one round of heartbeats. All new proposals, and the new commit index, share
-    one append for each follower. Several appends are sent only if a single append would exceed its
-    size limit.
+    All new reads share one round of heartbeats. All new proposals and the new commit index share
+    one append per follower, split only if it would exceed the size limit.
 
-    If there is no new entry for a follower, `notify(follower)` says whether the new commit index
-    alone is worth an append. If the last quorum did not need a follower, `delay(follower)` says
-    whether its appends may wait for `send_delayed`.
+    `notify(follower)` decides whether a new commit index alone is worth an append.
+    `delay(follower)` decides whether the appends for a spare follower, one that the last quorum
+    did not need, may wait for `send_delayed`.
     """
     read_due, append_due = raft.reads.due, raft.append_due
     if not (read_due or append_due) or raft.role != Role.LEADER:
@@ -150,29 +116,27 @@ def flush(raft: Raft, notify: Callable[[int], bool], delay: Callable[[int], bool
 
 
 def send_delayed(raft: Raft, *, commit: bool) -> None:
-    """Send the entries and the commit index that `flush` has left out. Without `commit`, a commit
-    index is sent only together with entries.
-    """
+    """Send what `flush` held back. Unless `commit` is set, skip appends that have no entries."""
     for peer, progress in raft.tracker.progress.items():
         if peer != raft.id:
             _replicate(raft, peer, progress, lambda follower: commit)
 
 
 def _replicate(raft: Raft, peer: int, progress: Progress, notify: Callable[[int], bool]) -> None:
-    """Send the entries and the commit index that were not sent to `peer` yet."""
+    """Send `peer` the entries and the commit index that it has not been sent yet."""
     last = raft.log.last_index()
     entries = progress.next <= last
     news = progress.can_bump_commit(raft.log.committed) and (entries or notify(peer))
     if (news or entries) and send_append(raft, peer, progress, even_empty=news):
         while progress.next <= last and send_append(raft, peer, progress, even_empty=False):
-            # The loop ends at the end of the log, or when too many appends are unanswered.
+            # Until the end of the log, or until the inflight window is full.
             pass
 
 
 def send_append(raft: Raft, peer: int, progress: Progress, *, even_empty: bool) -> bool:
-    """Send one append, or a snapshot if the log no longer has the entries that `peer` needs.
+    """Send one append, or a snapshot if the entries that `peer` needs are compacted.
 
-    Returns False if nothing was sent. `even_empty` means: send an append even if it has no entries.
+    Returns False if nothing was sent. With `even_empty`, an append without entries is sent too.
     """
     if progress.is_paused():
         return False
@@ -181,9 +145,8 @@ def send_append(raft: Raft, peer: int, progress: Progress, *, even_empty: bool) 
     entries: list[Entry] = []
     try:
         previous_term = log.term(previous)
-        # If too many appends are unanswered, send an append without entries. Some of the earlier
-        # appends may be lost, and they still count as unanswered. The response to the empty append
-        # shows which of them arrived.
+        # If the inflight window is full, send an empty append. Lost appends would otherwise occupy
+        # the window forever; the response to the empty one shows which of them arrived.
         if progress.state != ProgressState.REPLICATE or not progress.inflights_full():
             entries = log.entries(
                 progress.next, log.last_index() + 1, raft.config.max_message_bytes
@@ -209,9 +172,9 @@ def send_append(raft: Raft, peer: int, progress: Progress, *, even_empty: bool) 
 
 
 def _send_snapshot(raft: Raft, peer: int, progress: Progress) -> bool:
-    """Begin to send a snapshot to `peer`. Return False if nothing was sent.
+    """Start sending a snapshot to `peer`. Return False if nothing was sent.
 
-    A peer that does not answer gets no snapshot, because a snapshot costs disk space and time.
+    Snapshots are expensive, so an unresponsive peer does not get one.
     """
     if not progress.recent_active:
         return False
@@ -227,7 +190,6 @@ def _send_snapshot(raft: Raft, peer: int, progress: Progress) -> bool:
 
 
 def broadcast_heartbeat(raft: Raft) -> None:
-    """Send a heartbeat to every peer."""
     raft.reads.due = False
     for peer, progress in raft.tracker.progress.items():
         if peer != raft.id:
@@ -235,10 +197,10 @@ def broadcast_heartbeat(raft: Raft) -> None:
 
 
 def _send_heartbeat(raft: Raft, peer: int, progress: Progress) -> None:
-    """Send a heartbeat with the number of the latest read (see `read_queue`).
+    """Send a heartbeat carrying the latest read position (see `read_queue`).
 
-    The commit index in the heartbeat is not higher than the last entry that the peer has confirmed.
-    Otherwise the peer could commit an entry that differs from the leader's entry.
+    Its commit index is capped at the peer's match index. Otherwise the peer could commit an entry
+    that differs from the leader's.
     """
     commit = min(progress.match, raft.log.committed)
     raft.send(
@@ -257,9 +219,7 @@ def _send_heartbeat(raft: Raft, peer: int, progress: Progress) -> None:
 
 
 def maybe_commit(raft: Raft) -> None:
-    """Commit the entries that a quorum has, if the last of them belongs to the present term
-    (§5.4.2).
-    """
+    """Commit the entries that a quorum has, if the last one is from the current term (§5.4.2)."""
     if raft.log.maybe_commit(raft.tracker.committed(), raft.term):
         raft.append_due = True
         _choose_spare(raft)
@@ -267,23 +227,22 @@ def maybe_commit(raft: Raft) -> None:
 
 
 def _choose_spare(raft: Raft) -> None:
-    """Mark the followers that the last commit did not need.
+    """Mark the followers that the last commit did not need as spare (see `driver/outbox.py`).
 
-    If all followers were faster than the leader's own disk, the commit does not show which of them
-    is the slowest. Then the marks stay as they are.
+    If every follower beat the leader's own disk, the commit does not show which one is slowest, so
+    the marks stay as they are.
     """
     peers, committed = raft.tracker.progress, raft.log.committed
-    behind = [peer for peer in peers if peers[peer].match < committed and peer != raft.id]
-    if behind:
+    lagging = [peer for peer in peers if peers[peer].match < committed and peer != raft.id]
+    if lagging:
         for peer, progress in peers.items():
-            progress.spare = peer in behind
+            progress.spare = peer in lagging
 
 
 def own_entries_durable(raft: Raft, index: int) -> None:
-    """Count the leader's own copy of the entries up to `index`, because it is now on disk.
+    """Count the leader's own copy of the entries up to `index`, now that it is on disk.
 
-    The leader sends entries to the followers before its own disk has them. So it cannot count its
-    own copy earlier.
+    The leader replicates in parallel with its own write, so it must not count itself any earlier.
     """
     progress = raft.tracker.progress.get(raft.id)
     if progress is not None and progress.maybe_update(index):
@@ -291,9 +250,9 @@ def own_entries_durable(raft: Raft, index: int) -> None:
 
 
 def check_quorum(raft: Raft) -> None:
-    """Step down if no quorum has answered since the last check, one election timeout ago.
+    """Step down unless a quorum has responded since the last check, one election timeout ago.
 
-    In that case the other members may have elected a new leader already.
+    The others may already have elected a new leader.
     """
     own = raft.tracker.progress.get(raft.id)
     if own is not None:
@@ -311,10 +270,7 @@ def check_quorum(raft: Raft) -> None:
 
 
 def transfer_leader(raft: Raft, target: int) -> None:
-    """Bring the log of `target` up to date, then tell `target` to campaign.
-
-    The leader refuses proposals until the transfer has ended.
-    """
+    """Bring `target` up to date, then tell it to campaign. Proposals are dropped meanwhile."""
     progress = raft.tracker.progress.get(target)
     if progress is None or raft.tracker.is_learner(target):
         raft.note(f"no transfer to {target}: not a voter")
@@ -335,13 +291,12 @@ def _send_timeout_now(raft: Raft, target: int) -> None:
 
 
 def maybe_depart(raft: Raft) -> None:
-    """Hand over and step down, if this leader was removed or made a learner (a member without a
-    vote).
+    """Transfer leadership and step down if this leader has been removed or demoted.
 
-    The leader waits until a quorum knows that the whole log is committed. A member that does not
-    know this still counts votes by the old configuration, so it may need the vote of the removed
-    leader. Example: a cluster of two members removes its leader. If the leader stopped too early,
-    the other member could never be elected.
+    The leader first waits until a quorum knows that the whole log is committed. A member that does
+    not know this still counts votes against the old configuration, and may need the removed
+    leader's vote. For example, if a two-member cluster removes its leader and the leader stops too
+    early, the remaining member can never be elected.
     """
     if raft.tracker.is_voter(raft.id):
         return
@@ -349,10 +304,9 @@ def maybe_depart(raft: Raft) -> None:
     if raft.tracker.known_committed() < last:
         return
     raft.note("steps down: it is no voter any more")
-    heirs = [
-        voter for voter in raft.tracker.voters() if raft.tracker.progress[voter].commit == last
-    ]
-    _send_timeout_now(raft, heirs[0])
+    tracker = raft.tracker
+    successors = [voter for voter in tracker.conf.voters if tracker.progress[voter].commit == last]
+    _send_timeout_now(raft, successors[0])
     raft.become_follower(raft.term, NONE)
 
 
@@ -388,11 +342,10 @@ def on_append_response(raft: Raft, message: Message) -> None:
 
 
 def _rejected(raft: Raft, message: Message, progress: Progress) -> None:
-    """Send the next append from the index at which the two logs may match.
+    """Retry from the index at which the logs may match.
 
-    A follower refuses an append if its log differs from the leader's. In the refusal it suggests an
-    index and names its term there, so the leader can skip all entries of a term at once. The leader
-    needs about one append for each term in which the logs differ.
+    The rejection includes a hint index and the follower's term there, which lets the leader skip a
+    whole term at a time: about one round trip per term in which the logs differ.
     """
     hint = message.reject_hint
     if message.log_term > 0:
@@ -412,9 +365,8 @@ def _accepted(raft: Raft, message: Message, progress: Progress) -> None:
     elif progress.state == ProgressState.PROBE:
         progress.become_replicate()
     elif progress.match + 1 >= raft.log.first_index():
-        # The peer has installed a snapshot, and the leader's log has the entries that follow. So
-        # the leader can send entries again. The peer may have received a later snapshot than this
-        # leader has sent, from an earlier leader.
+        # The peer has installed a snapshot and we still have the entries after it, so replication
+        # can resume. That snapshot may be a newer one than ours, sent by an earlier leader.
         raft.note(f"{message.sender} is back at {progress.match} after a snapshot")
         progress.become_replicate()
     if progress.match > raft.log.committed:
@@ -431,8 +383,8 @@ def on_heartbeat_response(raft: Raft, message: Message) -> None:
         return
     progress.heard(message.commit)
     progress.paused = False
-    # Earlier appends to this peer may have been lost. The response to another append shows what the
-    # peer has, even if this append has no entries.
+    # Earlier appends may have been lost. The response to another one, even an empty one, shows
+    # what the peer has.
     if progress.match < raft.log.last_index() or progress.state == ProgressState.PROBE:
         send_append(raft, message.sender, progress, even_empty=True)
     read_index.heartbeat_response(raft, message)
@@ -440,28 +392,23 @@ def on_heartbeat_response(raft: Raft, message: Message) -> None:
 
 
 def connected(raft: Raft, peer: int) -> None:
-    """Send a heartbeat to `peer` now. A member that has just started then begins to catch up
-    without waiting for the next tick.
-    """
+    """Send `peer` a heartbeat now, so that it starts catching up before the next tick."""
     progress = raft.tracker.progress.get(peer)
     if progress is not None:
         _send_heartbeat(raft, peer, progress)
 
 
 def unreachable(raft: Raft, peer: int) -> None:
-    """Probe `peer` again, because messages to it were lost. Appends on their way are probably
-    lost, too.
-    """
+    """Fall back to probing: messages to `peer` were lost, probably including inflight appends."""
     progress = raft.tracker.progress.get(peer)
     if progress is not None and progress.state == ProgressState.REPLICATE:
         progress.become_probe()
 
 
 def snapshot_reported(raft: Raft, peer: int, *, ok: bool) -> None:
-    """Record that the transfer of a snapshot to `peer` has ended. `ok` says whether it succeeded.
+    """Record the outcome of a snapshot transfer to `peer`.
 
-    The peer may still be installing the snapshot, so the leader waits for its next message before
-    it sends an append.
+    The peer may still be installing the snapshot, so appends stay paused until it responds.
     """
     progress = raft.tracker.progress.get(peer)
     if progress is None or progress.state != ProgressState.SNAPSHOT:

@@ -1,6 +1,4 @@
-"""RaftLog: the whole log of a member, its durable part and its unstable tail.
-
-The unstable tail holds the entries that are not on this member's disk yet.
+"""RaftLog: a member's whole log, made up of the durable prefix and the unstable tail.
 
 first          applied       applying    committed                last
   ├───────────────┼──────────────┼───────────┼──────────────────────┤
@@ -19,21 +17,21 @@ from esker.raft.core.unstable import Unstable
 
 
 class RaftLog:
-    """The log of one member. Always applied <= applying <= committed <= last.
+    """One member's log. Always applied <= applying <= committed <= last.
 
-    committed  entries up to this index are on a quorum, as far as this member knows
-    applying   entries up to this index were handed out to be applied; they are durable here
-    applied    entries up to this index were reported as applied
+    committed  entries up to here are known to be on a quorum
+    applying   entries up to here have been handed out to be applied; they are durable locally
+    applied    entries up to here have been reported as applied
 
-    These three indexes never decrease.
+    None of the three ever decreases.
     """
 
     def __init__(
         self, storage: MemoryStorage, hard_state: HardState, applied: int, max_apply: int
     ) -> None:
         first, last = storage.first_index(), storage.last_index()
-        # The commit index is written to disk without a sync, so a power cut may lose it. But every
-        # entry that was applied was committed. So `applied` is a lower limit for the commit index.
+        # The commit index is written without an fsync, so a power failure may lose it. Every
+        # applied entry was committed, though, so `applied` is a lower bound.
         self.committed = max(hard_state.commit, applied, first - 1)
         assert self.committed <= last, f"committed {self.committed} is past the last index {last}"
         self.applied = self.applying = max(applied, first - 1)
@@ -55,7 +53,7 @@ class RaftLog:
         return self.unstable.offset + len(self.unstable.entries) - 1
 
     def stable_index(self) -> int:
-        """The last index that is on this member's disk."""
+        """The last index that is durable locally."""
         return self.unstable.offset - 1
 
     def last_term(self) -> int:
@@ -64,7 +62,7 @@ class RaftLog:
     def term(self, index: int) -> int:
         """The term at `index`, for `first_index() - 1 <= index <= last_index()`.
 
-        Raises Compacted if `index` is below that range, and Unavailable if it is above.
+        Raises EntriesCompacted below that range, and Unavailable above it.
         """
         unstable = self.unstable
         position = index - unstable.offset
@@ -80,7 +78,7 @@ class RaftLog:
         return self.storage.term(index)
 
     def match_term(self, index: int, term: int) -> bool:
-        """Whether the log has an entry at `index` and this entry belongs to `term`."""
+        """Whether the log has an entry at `index` with `term`."""
         if index > self.last_index():
             return False
         try:
@@ -89,11 +87,9 @@ class RaftLog:
             return False
 
     def entries(self, lo: int, hi: int, max_bytes: int) -> list[Entry]:
-        """The entries from `lo` to `hi - 1`, as many as fit into `max_bytes`, but at least one
-        entry.
+        """The entries in [lo, hi), as many as fit in `max_bytes` but at least one.
 
-        Raises Compacted if `lo` is before the first entry, and Unavailable if `hi - 1` is after the
-        last.
+        Raises EntriesCompacted or Unavailable if the range extends past either end of the log.
         """
         if lo >= hi:
             return []
@@ -110,23 +106,21 @@ class RaftLog:
         return limit_bytes(stable + self.unstable.entries[: hi - offset], max_bytes)
 
     def snapshot(self) -> Snapshot:
-        """The newest snapshot. This log has all entries that follow it.
+        """The latest snapshot from which this log continues.
 
-        Raises SnapshotTemporarilyUnavailable if there is no such snapshot yet.
+        Raises SnapshotTemporarilyUnavailable if there is none yet.
         """
         return self.unstable.snapshot or self.storage.snapshot()
 
     def is_up_to_date(self, index: int, term: int) -> bool:
-        """Whether a log that ends with (`index`, `term`) is at least as complete as this log
-        (§5.4.1).
-        """
+        """Whether a log ending in (`index`, `term`) is at least as up to date as ours (§5.4.1)."""
         return (term, index) >= (self.last_term(), self.last_index())
 
     def find_conflict_by_term(self, index: int, term: int) -> tuple[int, int]:
-        """The greatest index up to `index` whose term is at most `term`, together with its term.
+        """The highest index <= `index` whose term is at most `term`, and the term there.
 
-        Terms ascend along a log, so a binary search finds this index. If the log no longer has the
-        entry, the result is an index before the first known entry, and term 0, which means unknown.
+        Terms never decrease along a log, so this is a binary search. If that entry is compacted,
+        the result is an index before the first known entry and term 0, meaning unknown.
         """
         low = self.first_index() - 1
         high = min(index, self.last_index())
@@ -138,11 +132,7 @@ class RaftLog:
     # --- writing
 
     def append(self, entries: list[Entry]) -> None:
-        """Append contiguous entries. They replace all entries from the index of their first entry
-        on.
-
-        A committed entry must never be replaced.
-        """
+        """Append contiguous entries, replacing any uncommitted ones from their first index on."""
         if not entries:
             return
         first = entries[0].index
@@ -154,8 +144,7 @@ class RaftLog:
     ) -> int | None:
         """Append the entries that a leader sent after its entry (`previous`, `previous_term`).
 
-        Returns the last index at which this log now equals the leader's log. Returns None if this
-        log does not have the leader's entry at `previous`.
+        Returns the last index at which the logs now match, or None if they differ at `previous`.
         """
         if not self.match_term(previous, previous_term):
             return None
@@ -164,21 +153,21 @@ class RaftLog:
             self.append(entries)
         else:
             known = self._count_known(entries)
-            # Skip the entries that this log has already. Messages may arrive out of order: a late
-            # append must not remove the entries that a later append has brought.
+            # Skip the entries that we already have. Messages may be reordered, and a stale append
+            # must not truncate what a later one added.
             self.append(entries[known:])
         self.commit_to(min(commit, last_new))
         return last_new
 
     def _count_known(self, entries: list[Entry]) -> int:
-        """The number of `entries`, counted from the first, that this log has already."""
+        """How many leading `entries` this log already has."""
         for count, entry in enumerate(entries):
             if not self.match_term(entry.index, entry.term):
                 return count
         return len(entries)
 
     def restore(self, snapshot: Snapshot) -> None:
-        """Replace the log by `snapshot`, which is newer than all entries committed here."""
+        """Replace the log with `snapshot`, which must be ahead of the commit index."""
         assert snapshot.index > self.committed, f"{snapshot.index} <= {self.committed}"
         self.committed = self.applying = snapshot.index
         self.unstable.restore(snapshot)
@@ -186,10 +175,10 @@ class RaftLog:
     # --- commit and apply
 
     def commit_to(self, index: int) -> None:
-        """Raise the commit index to `index`. A lower index changes nothing.
+        """Advance the commit index to `index`; a lower index is ignored.
 
-        The leader never sends a commit index beyond the entries that this member has acknowledged.
-        If `index` is after the end of the log, this member has lost entries, so it must stop.
+        The leader never sends a commit index beyond what this member has acknowledged. If `index`
+        is past the end of the log, the member has lost entries and must stop.
         """
         if index <= self.committed:
             return
@@ -201,13 +190,10 @@ class RaftLog:
         self.committed = index
 
     def maybe_commit(self, index: int, term: int) -> bool:
-        """Commit the entries up to `index`, if the entry at `index` belongs to `term`.
+        """Commit up to `index`, which a quorum has, if that entry is from the leader's own `term`.
 
-        A quorum has these entries, and `term` is the leader's own term. Copies on a quorum are not
-        enough to commit an entry of an older term, because a later leader could still replace that
-        entry (§5.4.2, figure 8).
-
-        Returns whether the commit index has changed.
+        Counting replicas is not enough for an entry of an older term, because a later leader could
+        still overwrite it (§5.4.2, figure 8). Returns whether the commit index advanced.
         """
         if index <= self.committed or self.term(index) != term:
             return False
@@ -223,10 +209,7 @@ class RaftLog:
         )
 
     def take_committed(self) -> list[Entry]:
-        """Hand out the next entries to apply, possibly none.
-
-        These entries are committed, on this member's disk, and within the size limit.
-        """
+        """Hand out the next committed, locally durable entries, up to the size limit."""
         if not self.has_next_committed():
             return []
         hi = min(self.committed, self.stable_index()) + 1

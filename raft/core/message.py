@@ -1,21 +1,20 @@
-"""The messages between members: their types, their fields, and the answer to each.
+"""The messages that members exchange.
 
-| type                 | from > to          | answered by        | when it is sent               |
-| -------------------- | ------------------ | ------------------ | ----------------------------- |
-| PROPOSE              | member > leader    | -                  | at once                       |
-| APPEND               | leader > peer      | APPEND_RESPONSE    | at once, before it is durable |
-| APPEND_RESPONSE      | peer > leader      | -                  | after everything is durable   |
-| HEARTBEAT            | leader > peer      | HEARTBEAT_RESPONSE | at once                       |
-| HEARTBEAT_RESPONSE   | peer > leader      | -                  | at once                       |
-| VOTE, PRE_VOTE       | candidate > voter  | *_RESPONSE         | after everything is durable   |
-| VOTE_RESPONSE, ...   | voter > candidate  | -                  | after everything is durable   |
-| SNAPSHOT             | leader > peer      | APPEND_RESPONSE    | by the snapshot stream        |
-| READ_INDEX           | follower > leader  | READ_INDEX_RESPONSE | at once                       |
-| TRANSFER_LEADER      | follower > leader  | -                  | at once                       |
-| TIMEOUT_NOW          | leader > transferee | -                  | at once                       |
+| type               | from > to           | response            | sent                       |
+| ------------------ | ------------------- | ------------------- | -------------------------- |
+| PROPOSE            | member > leader     | -                   | immediately                |
+| APPEND             | leader > peer       | APPEND_RESPONSE     | before the leader's fsync  |
+| APPEND_RESPONSE    | peer > leader       | -                   | once everything is durable |
+| HEARTBEAT          | leader > peer       | HEARTBEAT_RESPONSE  | immediately                |
+| HEARTBEAT_RESPONSE | peer > leader       | -                   | immediately                |
+| VOTE, PRE_VOTE     | candidate > voter   | *_RESPONSE          | once everything is durable |
+| VOTE_RESPONSE, ... | voter > candidate   | -                   | once everything is durable |
+| SNAPSHOT           | leader > peer       | APPEND_RESPONSE     | on a snapshot stream       |
+| READ_INDEX         | follower > leader   | READ_INDEX_RESPONSE | immediately                |
+| TRANSFER_LEADER    | follower > leader   | -                   | immediately                |
+| TIMEOUT_NOW        | leader > transferee | -                   | immediately                |
 
-"Everything" is the term, the vote and the entries that the sender has accepted before this message.
-The transferee is the member to which a leader hands over.
+"Everything" is the term, the vote and the entries that the sender accepted before this message.
 """
 
 from __future__ import annotations
@@ -28,9 +27,7 @@ from esker.raft.core.types import NONE, Entry, Snapshot
 
 
 class MessageType(IntEnum):
-    """The type of a message. Members of different versions exchange these numbers, so add new
-    numbers at the end, and never reuse a number.
-    """
+    """These numbers are part of the wire format: add new ones at the end, and never reuse one."""
 
     PROPOSE = 1
     APPEND = 2
@@ -49,25 +46,23 @@ class MessageType(IntEnum):
 
 
 class Message(msgspec.Struct, array_like=True, kw_only=True):
-    """One message. A field that a type does not use is 0 or empty.
+    """One message. Fields that a type does not use are 0 or empty.
 
-    term         the term of the sender; 0 on PROPOSE and READ_INDEX, which members forward in any
-                 term; on PRE_VOTE and its grant the next term, which has not begun yet
-    log_term,    APPEND: the entry before `entries`.  VOTE: the last entry of the candidate.
-    index        APPEND_RESPONSE: the index up to which the logs match, or that was refused.
+    term         the sender's term. 0 on PROPOSE and READ_INDEX, which are forwarded in any term.
+                 On PRE_VOTE and its grant: the next term, which has not started yet.
+    log_term,    APPEND: the entry preceding `entries`.  VOTE: the candidate's last entry.
+    index        APPEND_RESPONSE: the index up to which the logs match, or the rejected index.
                  READ_INDEX_RESPONSE: the read index.
-    commit       APPEND, HEARTBEAT: the commit index of the leader.
-                 APPEND_RESPONSE, HEARTBEAT_RESPONSE: the commit index of the responder.
-                 A refused vote or pre-vote: the commit index of the responder, with the term of
-                 that entry in `log_term`.
-    reject_hint  APPEND_RESPONSE that refuses: the greatest index whose term is not above the term
-                 of the refused entry; `log_term` has the term at this index
-    context      HEARTBEAT and its response: the number of the latest read (`read_queue`).
-                 READ_INDEX and its response: the token.  VOTE, PRE_VOTE: 1 when a leader hands
-                 over.  TRANSFER_LEADER: the new leader.
-    eager        APPEND_RESPONSE, HEARTBEAT_RESPONSE: clients of the responder wait for writes of
-                 other clients, so it needs each new commit index at once. The core does not use
-                 this field; the driver does (`raft/driver/outbox.py`).
+    commit       APPEND, HEARTBEAT: the leader's commit index.
+                 APPEND_RESPONSE, HEARTBEAT_RESPONSE: the responder's commit index.
+                 A vote or pre-vote rejection: the responder's commit index; `log_term` is its term.
+    reject_hint  APPEND_RESPONSE with `reject`: the highest index whose term is at most that of the
+                 rejected entry; `log_term` is its term.
+    context      HEARTBEAT and its response: the latest read position (`read_queue`).
+                 READ_INDEX and its response: the token.  VOTE, PRE_VOTE: 1 during a leadership
+                 transfer.  TRANSFER_LEADER: the transferee.
+    eager        APPEND_RESPONSE, HEARTBEAT_RESPONSE: the responder has watchers, so its messages
+                 must not be delayed. Only the driver uses this (`raft/driver/outbox.py`).
     """
 
     type: int

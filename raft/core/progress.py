@@ -1,14 +1,12 @@
-"""Progress: the leader's record of one peer. It says how much of the log the peer has, and how to
-send the rest.
+"""Progress: how much of the leader's log a peer has, and how to send it the rest.
 
-          match       next                 log of the leader
-────────────┴───────────┴──────────►
- confirmed  │ on its way│ not sent
+              match       next                 the leader's log
+    ────────────┴───────────┴──────────►
+   acknowledged │ in flight │ not sent
 
-PROBE      The leader looks for the index at which the two logs match. It sends one append at a
-           time.
-REPLICATE  The logs match. The leader sends appends without waiting for responses, up to a limit.
-SNAPSHOT   The leader sends a snapshot, and no appends until the peer has installed it.
+PROBE      The leader is searching for the index where the logs match, one append at a time.
+REPLICATE  The logs match, and the leader pipelines appends up to the inflight limit.
+SNAPSHOT   The leader is sending a snapshot, and no appends until the peer has installed it.
 """
 
 from __future__ import annotations
@@ -20,7 +18,7 @@ import msgspec
 
 
 class ProgressState(IntEnum):
-    """The way in which a leader sends to a peer."""
+    """How the leader replicates to a peer."""
 
     PROBE = 0
     REPLICATE = 1
@@ -28,18 +26,18 @@ class ProgressState(IntEnum):
 
 
 class Progress(msgspec.Struct, kw_only=True):
-    """The leader's record of one peer. Always match < next.
+    """The leader's view of one peer. Always match < next.
 
-    match             the peer has the leader's log up to this index on its disk
-    next              the index of the first entry in the next append
-    recent_active     the peer answered since the last check of the quorum
+    match             the peer durably has the leader's log up to this index
+    next              the first index of the next append
+    recent_active     the peer has responded since the last quorum check
     paused            the next append waits for a response
-    pending_snapshot  in SNAPSHOT: the index of the snapshot that was sent
-    sent_commit       the greatest commit index in the messages that were sent to the peer
-    commit            the greatest commit index that the peer reported
-    spare             the last commit had its quorum before this peer answered
-    inflights         the last index of each append that is not answered yet, in ascending order
-    max_inflight      the greatest number of such appends
+    pending_snapshot  in SNAPSHOT: the index of the snapshot being sent
+    sent_commit       the highest commit index sent to the peer
+    commit            the highest commit index that the peer has reported
+    spare             the last commit reached its quorum before this peer responded
+    inflights         the last index of each unacknowledged append, ascending
+    max_inflight      the limit on `inflights`
     """
 
     match: int = 0
@@ -55,11 +53,7 @@ class Progress(msgspec.Struct, kw_only=True):
     max_inflight: int
 
     def become_probe(self) -> None:
-        """Look again for the index at which the two logs match.
-
-        After a snapshot, begin with the entry that follows the snapshot. Otherwise begin after
-        `match`.
-        """
+        """Start probing after `match`, or after the pending snapshot if there is one."""
         if self.state == ProgressState.SNAPSHOT:
             following = max(self.match, self.pending_snapshot) + 1
         else:
@@ -88,47 +82,39 @@ class Progress(msgspec.Struct, kw_only=True):
         return self.paused or self.state == ProgressState.SNAPSHOT
 
     def inflights_full(self) -> bool:
-        """Whether the next append must wait for a response."""
         return len(self.inflights) >= self.max_inflight
 
     def free_inflights(self, index: int) -> None:
-        """Remove the appends up to `index`, because the peer has confirmed them."""
+        """Release the appends that the peer has acknowledged, up to `index`."""
         inflights = self.inflights
         while inflights and inflights[0] <= index:
             inflights.popleft()
 
     def sent_entries(self, count: int) -> None:
-        """Record that an append was sent. Its `count` entries (possibly none) began at `next`."""
+        """Record an append of `count` entries (possibly none), starting at `next`."""
         if self.state == ProgressState.REPLICATE:
             if count:
                 self.next += count
                 last = self.next - 1
                 assert not self.inflights_full(), f"append up to {last} sent into a full window"
                 self.inflights.append(last)
-            # When too many appends are unanswered, the leader still sends one append without
-            # entries. Then `paused` is set. Otherwise the leader would send another empty append
-            # whenever it handles a message or a tick.
+            # With a full window the leader still sends one empty append. Pausing keeps it from
+            # sending another one for every message or tick.
             self.paused = self.inflights_full()
         elif count:
             self.paused = True
 
     def heard(self, commit: int) -> None:
-        """Record that the peer answered in the leader's term, and that its commit index is
-        `commit`.
-        """
+        """Record a response in the current term, and the commit index that it reported."""
         self.recent_active = True
         self.commit = max(self.commit, commit)
 
     def can_bump_commit(self, commit: int) -> bool:
-        """Whether another append would tell the peer a higher commit index than all earlier
-        messages.
-        """
+        """Whether another append would advance the peer's commit index."""
         return commit > self.sent_commit and self.sent_commit < self.next - 1
 
     def maybe_update(self, index: int) -> bool:
-        """Record that the peer confirmed `index`. Return False if it had already confirmed this
-        index.
-        """
+        """Record that the peer acknowledged `index`. Return False if that is nothing new."""
         if index <= self.match:
             return False
         self.match = index
@@ -137,11 +123,10 @@ class Progress(msgspec.Struct, kw_only=True):
         return True
 
     def maybe_decrease(self, rejected: int, hint: int) -> bool:
-        """Go back to an earlier index, because the peer refused an append after index `rejected`.
+        """Move `next` back towards `hint` after the peer rejected an append following `rejected`.
 
-        The two logs may match at `hint`. Returns False for a late response, which changes nothing.
-        In REPLICATE a refusal at or below `match` is late, because the peer has confirmed that
-        index meanwhile. In PROBE a refusal is late if it does not answer the latest append.
+        Returns False, changing nothing, if the rejection is stale: in REPLICATE, if the peer has
+        since acknowledged that index; in PROBE, if it is not for the latest append.
         """
         if self.state == ProgressState.REPLICATE:
             if rejected <= self.match:

@@ -1,12 +1,12 @@
-"""Raft: the protocol state of one member, and the transitions between its roles.
+"""Raft: one member's protocol state, and the transitions between its roles.
 
              election timeout        pre-vote won          vote won
     FOLLOWER ───────────► PRE_CANDIDATE ─────► CANDIDATE ─────────► LEADER
         ▲                      │ lost, leader      │ lost, leader      │ no quorum, removed,
         └──────────────────────┴───────────────────┴───────────────────┘ higher term
 
-Only this file assigns role, term and vote. The modules `election`, `leader`, `follower` and
-`read_index` say what each role does with a message; `step` calls them.
+Only this file assigns role, term and vote. `election`, `leader`, `follower` and `read_index` hold
+each role's message handlers, and `step` dispatches to them.
 """
 
 from __future__ import annotations
@@ -23,9 +23,7 @@ from esker.raft.core.tracker import Tracker
 from esker.raft.core.types import NONE, Entry, ReadState, Role, Snapshot
 
 Logger = Callable[[str], None]
-"""A function that takes one line of text about an event in the core. The core does not log each
-message.
-"""
+"""Receives one line per notable event in the core. Individual messages are not logged."""
 
 AFTER_APPEND = (
     MessageType.VOTE,
@@ -34,29 +32,27 @@ AFTER_APPEND = (
     MessageType.PRE_VOTE_RESPONSE,
     MessageType.APPEND_RESPONSE,
 )
-"""Messages that promise something about this member's term, vote or log. They are sent only when
-the promised state is on disk. Otherwise a member could vote, lose its power, forget the vote,
-and vote for a second candidate in the same term.
+"""Messages that make a promise about the sender's term, vote or log, and so must wait until that
+state is on disk. Otherwise a member could vote, lose power, forget the vote, and vote for a second
+candidate in the same term.
 """
 
 
 class Raft:
-    """The state of one member.
+    """One member's state.
 
-    term, vote          part of the hard state, which is on disk; the term only grows, and the vote
-                        changes once per term
-    role, leader        the soft state, which is not on disk; a leader has its own id in `leader`
-    election_elapsed    ticks since this member last heard from a leader; on a leader, ticks since
-                        it last checked that a quorum still answers
+    term, vote          hard state; the term only grows, and the vote is cast at most once per term
+    role, leader        soft state; a leader has its own ID in `leader`
+    election_elapsed    ticks since the leader was last heard from; on a leader, ticks since the
+                        last quorum check
     election_timeout    a random number of ticks in [election_ticks, 2 * election_ticks)
-    transferee          on a leader: the member that shall lead next, or NONE
-    append_due          on a leader: there are new entries, or a new commit index; the next Ready
-                        has the appends for the followers
-    pending_conf_index  on a leader: no further configuration change may enter the log until this
-                        index is applied
-    uncommitted_bytes   on a leader: the size of its own entries that are not committed yet
-    restoring           snapshots that replaced the log and are not applied yet, ascending
-    messages            messages to send at once
+    transferee          leader only: the target of a leadership transfer, or NONE
+    append_due          leader only: there are new entries or a new commit index for the next Ready
+                        to send
+    pending_conf_index  leader only: no configuration change is accepted until this index is applied
+    uncommitted_bytes   leader only: the size of its own uncommitted entries
+    restoring           snapshots that have replaced the log but are not applied yet, ascending
+    messages            messages to send immediately
     after_append        messages to send once everything accepted before them is durable
     """
 
@@ -88,9 +84,9 @@ class Raft:
     # --- views
 
     def committed_in_term(self) -> bool:
-        """Whether an entry of the present term is committed.
+        """Whether an entry of the current term is committed.
 
-        Only from then on does a leader know everything that is committed (§5.4.2, §8).
+        Until then, a leader's commit index may be stale (§5.4.2, §8).
         """
         return self.log.match_term(self.log.committed, self.term)
 
@@ -114,10 +110,10 @@ class Raft:
         self.note("is a follower" + (f" of {leader}" if leader != NONE else ""))
 
     def become_pre_candidate(self) -> None:
-        """Become a pre-candidate. The term and the vote stay as they are.
+        """Become a pre-candidate, keeping the term and vote.
 
-        The member forgets its leader. Otherwise it would refuse the pre-votes of all other
-        candidates, and a cluster of such members would never elect a leader.
+        The member forgets its leader. Otherwise it would reject every other candidate's pre-votes,
+        and a cluster of such members would never elect anyone.
         """
         assert self.role != Role.LEADER, "a leader does not campaign"
         self.tracker.votes.clear()
@@ -133,9 +129,7 @@ class Raft:
         self.note("is a candidate")
 
     def become_leader(self) -> None:
-        """Become the leader, and append an empty entry. Its commit commits all earlier entries
-        (§5.4.2).
-        """
+        """Become leader and append an empty entry, which commits all earlier ones (§5.4.2)."""
         assert self.role == Role.CANDIDATE, f"a {self.role.name} cannot be elected"
         self._reset(self.term)
         self.role = Role.LEADER
@@ -145,9 +139,8 @@ class Raft:
         own.become_replicate()
         own.recent_active = True
         last = self.log.last_index()
-        # The entries that are not applied yet may contain a configuration change. The new leader
-        # does not search them. It waits until all of them are applied before it accepts another
-        # change.
+        # The unapplied entries may include a configuration change. Rather than search them, wait
+        # until all are applied before accepting another change.
         self.pending_conf_index = last
         self.uncommitted_bytes = 0
         self._uncommitted_first = last + 1
@@ -156,9 +149,7 @@ class Raft:
         self.append_due = True
 
     def follow(self, leader: int) -> None:
-        """Accept `leader`, which sent a message in the present term, and restart the election
-        timeout.
-        """
+        """Accept `leader` as the leader of the current term, and reset the election timer."""
         if self.role != Role.FOLLOWER:
             self.become_follower(self.term, leader)
         self.leader = leader
@@ -170,9 +161,7 @@ class Raft:
         self.note(f"votes for {candidate}")
 
     def begin_transfer(self, target: int) -> None:
-        """Record that this leader hands over to `target`. It gives up the transfer after an
-        election timeout.
-        """
+        """Start a leadership transfer to `target`. It is aborted after one election timeout."""
         self.transferee = target
         self.election_elapsed = 0
 
@@ -180,9 +169,7 @@ class Raft:
         self.transferee = NONE
 
     def _reset(self, term: int) -> None:
-        """Enter `term`, and forget everything that belongs to the previous role or to a lower
-        term.
-        """
+        """Enter `term`, discarding all state from the previous role or term."""
         if term != self.term:
             assert term > self.term, f"term {self.term} moves back to {term}"
             self.term = term
@@ -195,8 +182,8 @@ class Raft:
         self.transferee = NONE
         self.append_due = False
         self.reads.clear()
-        # The previous leader has confirmed these reads. But the readers may have given up when that
-        # leader was lost. They ask again.
+        # The previous leader confirmed these reads, but the readers may have abandoned them when it
+        # was lost. They will retry.
         self.read_states = []
         tracker = self.tracker
         tracker.votes.clear()
@@ -206,21 +193,20 @@ class Raft:
     # --- reasons to hold an election sooner
 
     def forget_leader(self) -> None:
-        """Forget the leader, so that this member can grant its vote at once, in the same term.
+        """Forget the leader, so that this member can vote immediately without changing its term.
 
-        Call this when it is known from outside the protocol that the leader is gone.
+        Call this when something outside the protocol shows that the leader is gone.
         """
         if self.role == Role.FOLLOWER and self.leader != NONE:
             self.note(f"forgets its leader {self.leader}")
             self.leader = NONE
 
     def leader_gone(self, member: int) -> None:
-        """Campaign soon if `member` is the leader, because its process has ended.
+        """Campaign soon if `member`, whose process has exited, is the leader.
 
-        A member that campaigns by mistake does no harm. It only asks for pre-votes, and every
-        member that still hears the leader refuses them. The mistaken member follows the leader
-        again as soon as a message of the leader arrives. Reads stay correct, too, because a leader
-        asks a quorum before it answers a read.
+        A false alarm is harmless. The member only asks for pre-votes, which every member that still
+        hears from the leader rejects, and it becomes a follower again on the leader's next message.
+        Reads stay correct too, because a leader confirms each one with a quorum.
         """
         if self.role != Role.FOLLOWER or self.leader != member or member == NONE:
             return
@@ -228,38 +214,34 @@ class Raft:
         self._campaign_soon(without=member)
 
     def _campaign_soon(self, *, without: int) -> None:
-        """Campaign one tick after the voter with the next lower id. The voter `without` does not
-        count.
+        """Campaign one tick after the voter with the next lower ID, not counting `without`.
 
-        All followers get here at about the same time. If all of them campaigned at once, they
-        would split the votes.
+        All followers get here at about the same time, and would split the vote if they all
+        campaigned together.
         """
-        before = sum(1 for voter in self.tracker.voters() if voter < self.id and voter != without)
+        voters = self.tracker.conf.voters
+        before = sum(1 for voter in voters if voter < self.id and voter != without)
         soon = self.election_timeout - 1 - before
         self.election_elapsed = max(self.election_elapsed, soon)
 
     def shorter_log_campaigns(self) -> None:
-        """Campaign at the next tick, because a candidate with a shorter log asked for a vote.
+        """Campaign at the next tick, because a candidate with a shorter log asked for our vote.
 
-        That candidate cannot win while this member refuses its vote. This member has the longer
-        log, so it should be the candidate. It may have campaigned before and lost, because the
-        other member still had a leader at that time.
+        That candidate cannot get our vote, so this member is the better candidate. It may have
+        campaigned already and lost only because the other member still had a leader then.
         """
         if self.leader == NONE and self.role != Role.CANDIDATE:
             self.election_elapsed = max(self.election_elapsed, self.election_timeout - 1)
 
     def hasten_election(self) -> None:
-        """Campaign soon, unless this member knows a leader."""
+        """Campaign soon, unless a leader is known."""
         if self.role == Role.FOLLOWER and self.leader == NONE:
             self._campaign_soon(without=NONE)
 
     # --- bookkeeping
 
     def count_committed(self, entries: list[Entry]) -> None:
-        """Subtract the size of the leader's own entries among `entries` from `uncommitted_bytes`.
-
-        All `entries` are committed now.
-        """
+        """Subtract the leader's own newly committed `entries` from `uncommitted_bytes`."""
         if self.role == Role.LEADER and self.uncommitted_bytes:
             own = entries[max(0, self._uncommitted_first - entries[0].index) :]
             self.uncommitted_bytes -= payload_bytes(own)

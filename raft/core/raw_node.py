@@ -1,8 +1,4 @@
-"""RawNode: the interface of the core, which is the state machine of the protocol (`raft/core`).
-
-The caller is the driver (`raft/driver/driver.py`). The docstring of the package `raft` says what
-the caller must do with each Ready.
-"""
+"""RawNode: the core's interface. The `raft` package docstring explains how to handle a Ready."""
 
 from __future__ import annotations
 
@@ -29,10 +25,10 @@ from esker.raft.core.types import (
 
 
 class AppendMark(msgspec.Struct, frozen=True):
-    """Identifies the state that is durable once a Ready, and every Ready before it, is on disk.
+    """Identifies what is durable once a Ready and all earlier ones are on disk.
 
-    This state is the log up to the entry (index, log_term) as it was in `term`, and the snapshot of
-    `snapshot_index` (0 means that there is no snapshot).
+    That is the log up to (index, log_term) as it was in `term`, and the snapshot at
+    `snapshot_index` (0 for none).
     """
 
     term: int
@@ -42,15 +38,12 @@ class AppendMark(msgspec.Struct, frozen=True):
 
 
 class Ready(msgspec.Struct, frozen=True, gc=False):
-    """The output of the core: work for the caller.
-
-    The same message, entry or read is never handed out twice. The caller may keep and change the
-    lists.
+    """A batch of work for the caller, who owns its lists. Nothing is ever handed out twice.
 
     soft_state, hard_state   None if unchanged
-    entries                  entries to write to disk; contiguous; they may replace earlier entries
-    committed                entries to apply; ascending, and without a gap to the `committed` of
-                             the last Ready (or to the last snapshot)
+    entries                  contiguous entries to persist; they may overwrite earlier ones
+    committed                entries to apply; they continue from the previous Ready's `committed`
+                             or from the last snapshot
     """
 
     soft_state: SoftState | None
@@ -66,19 +59,16 @@ class Ready(msgspec.Struct, frozen=True, gc=False):
 
 
 class RawNode:
-    """The core of one member. Only one thread may use it.
+    """One member's Raft core. Not thread-safe.
 
-    Its methods never block. The only functions of the caller that they call are the logger,
-    `jitter` in the Config, and `notify` and `delay` of `ready`.
+    Its methods never block, and call back only into the logger, `Config.jitter`, and the `notify`
+    and `delay` arguments of `ready`.
     """
 
     def __init__(
         self, config: Config, storage: MemoryStorage, logger: Logger | None = None
     ) -> None:
-        """Continue from the state in `storage` and from `config.applied`.
-
-        Raises ValueError if `config` has a wrong setting.
-        """
+        """Resume from `storage` and `config.applied`. Raises ValueError for an invalid `config`."""
         self.raft = Raft(config, storage, logger)
         self._hard_state, _ = storage.initial_state()
         self._soft_state = SoftState()
@@ -90,18 +80,14 @@ class RawNode:
         step.tick(self.raft)
 
     def step(self, message: Message) -> None:
-        """Process a message of a peer.
-
-        Raises StepRejected or ProposalDropped if the message is refused. Then nothing has changed.
-        """
+        """Process a peer's message. On StepRejected or ProposalDropped, nothing has changed."""
         step.step(self.raft, message)
 
     def propose(self, data: Sequence[bytes]) -> None:
-        """Append one entry for each item of `data`, or forward all items to the leader.
+        """Append one entry per item of `data`, or forward them all to the leader.
 
-        Raises ProposalDropped if no item was appended or forwarded. Then the caller may report that
-        nothing happened. Without an error the items may still be lost, on the way to the leader or
-        together with the leader.
+        ProposalDropped guarantees that nothing was appended or forwarded. Returning normally
+        guarantees nothing: the items may be lost in transit or along with the leader.
         """
         if not data:
             return
@@ -112,11 +98,9 @@ class RawNode:
             follower.forward_proposal(raft, [Entry(0, 0, EntryType.NORMAL, each) for each in data])
 
     def propose_conf_change(self, data: bytes) -> None:
-        """Propose the encoded ConfChange `data`. Raises ProposalDropped in the same cases as
-        `propose`.
+        """Propose an encoded ConfChange. Raises ProposalDropped like `propose`.
 
-        While another change is under way, the leader appends an empty entry in place of this
-        change.
+        If another change is pending, the leader appends an empty entry instead.
         """
         raft = self.raft
         entries = [Entry(0, 0, EntryType.CONF_CHANGE, data)]
@@ -126,24 +110,20 @@ class RawNode:
             follower.forward_proposal(raft, entries)
 
     def conf_change_pending(self) -> bool:
-        """Whether this leader would append an empty entry in place of a change proposed now."""
+        """Whether this leader would replace a change proposed now with an empty entry."""
         return self.raft.pending_conf_index > self.raft.log.applied
 
     def apply_conf_change(self, change: ConfChange) -> ConfState:
-        """Change the configuration. Call this while the entry with `change` is being applied,
-        before any later entry.
+        """Switch configurations. Call this while applying the entry, before any later one.
 
-        Raises ConfChangeRejected if `change` is not possible. Then the configuration stays as it
-        is, and the entry has no effect.
+        Raises ConfChangeRejected if `change` is invalid, in which case the entry has no effect.
         """
         return step.apply_conf_change(self.raft, change)
 
     def read_index(self, token: int) -> None:
-        """Ask for a ReadState with `token`. It says when this member can answer a linearizable
-        read.
+        """Request a ReadState with `token`, which says when a linearizable read may be served.
 
-        The ReadState never comes if the leader changes or a message is lost. Then ask again, with a
-        new token.
+        It never arrives if the leader changes or a message is lost; retry with a new token.
         """
         if self.raft.role == Role.LEADER:
             read_index.read_index(self.raft, self.raft.id, token)
@@ -151,35 +131,31 @@ class RawNode:
             follower.forward_read(self.raft, token)
 
     def send_delayed(self, *, commit: bool = True) -> None:
-        """Send everything that `ready` has left out because of `delay`, and with `commit` also
-        because of `notify`.
-        """
+        """Send what `ready` held back for `delay` and, with `commit`, also for `notify`."""
         if self.raft.role == Role.LEADER:
             leader.send_delayed(self.raft, commit=commit)
 
     def transfer_leader(self, target: int) -> None:
-        """Ask the leader to hand over to `target`. The only sign of success is that `target`
-        becomes leader.
-        """
+        """Request a leadership transfer. It has succeeded once `target` becomes leader."""
         if self.raft.role == Role.LEADER:
             leader.transfer_leader(self.raft, target)
         else:
             follower.forward_transfer(self.raft, target)
 
     def leader_gone(self, member: int) -> None:
-        """Campaign soon if `member` is the leader, because its process has ended."""
+        """Campaign soon if `member`, whose process has exited, is the leader."""
         self.raft.leader_gone(member)
 
     def hasten_election(self) -> None:
-        """Shorten the first election timeout of a member that has just started.
+        """Shorten the first election timeout after startup.
 
-        Call this when the member is connected to a quorum and has not heard from a leader. If
-        there is a leader after all, the members that hear it refuse the pre-vote.
+        Call this once the member is connected to a quorum and has not heard from a leader. If there
+        is a leader after all, its followers reject the pre-vote.
         """
         self.raft.hasten_election()
 
     def campaign(self) -> None:
-        """Begin an election now, as if the election timeout had passed."""
+        """Start an election now, as if the election timeout had expired."""
         election.hup(self.raft)
 
     def report_unreachable(self, peer: int) -> None:
@@ -193,9 +169,7 @@ class RawNode:
             leader.connected(self.raft, peer)
 
     def report_snapshot(self, peer: int, ok: bool) -> None:
-        """Record that the transfer of a snapshot to `peer` has ended. Call this once for every
-        SNAPSHOT message.
-        """
+        """Record the outcome of a snapshot transfer. Call this once per SNAPSHOT message."""
         if self.raft.role == Role.LEADER:
             leader.snapshot_reported(self.raft, peer, ok=ok)
 
@@ -222,13 +196,11 @@ class RawNode:
     ) -> Ready:
         """Return everything that is new since the last Ready.
 
-        A leader asks `notify(follower)` whether that follower needs a new commit index at once. If
-        not, the follower learns the commit index from the next append, or when the caller calls
-        `send_delayed`.
+        If `notify(follower)` is false, the leader does not send that follower an append just for a
+        new commit index. The follower learns it from the next append, or from `send_delayed`.
 
-        A leader asks `delay(follower)` for a follower that its last quorum did not need. If the
-        answer is True, this follower gets no appends now, and the caller must call `send_delayed`
-        soon.
+        If `delay(follower)` is true for a follower that the last quorum did not need, it gets no
+        appends for now, and the caller must call `send_delayed` soon.
         """
         raft = self.raft
         leader.flush(raft, notify, delay)
@@ -272,12 +244,12 @@ class RawNode:
         )
 
     def appended(self, mark: AppendMark) -> None:
-        """Record that the Ready with `mark`, and every Ready before it, is on disk.
+        """Record that the Ready with `mark` and all earlier ones are on disk.
 
-        If the term is still `mark.term`, the entry at `mark.index` is the entry that was written.
-        The reason is that within one term only the leader of that term replaces entries, and it
-        always sends the same entry for the same index. If the term has changed, the mark says
-        nothing about the log. Then the mark of a later Ready is needed.
+        If the term is still `mark.term`, the entry at `mark.index` is the one that was written:
+        within a term only its leader overwrites entries, and it always sends the same entry for an
+        index. If the term has changed, the mark says nothing about the log, and a later Ready's
+        mark is needed.
         """
         raft = self.raft
         if mark.snapshot_index:
@@ -293,19 +265,16 @@ class RawNode:
     def applied(self, index: int) -> None:
         """Record that everything up to `index` is applied.
 
-        `index` belongs to an entry that was handed out as committed, or to a snapshot that was
-        installed. The configuration of such a snapshot takes effect now.
+        `index` is that of a committed entry or of an installed snapshot, whose configuration takes
+        effect now.
         """
         step.applied_to(self.raft, index)
 
     def last_index(self) -> int:
-        """The index of the last entry in this member's log."""
         return self.raft.log.last_index()
 
     def matches(self) -> dict[int, int]:
-        """For each member, the index up to which it has the leader's log on its disk. The result is
-        empty unless this member is the leader.
-        """
+        """Each member's match index. Empty unless this member is the leader."""
         if self.raft.role != Role.LEADER:
             return {}
         return {member: peer.match for member, peer in self.raft.tracker.progress.items()}

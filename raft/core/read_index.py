@@ -1,17 +1,16 @@
-"""Linearizable reads (thesis §6.4): reads that see every write that was finished before they began.
+"""Linearizable reads with a read index (thesis §6.4).
 
-The leader proves that it still leads, and then tells the reader its commit index.
+The leader confirms that it is still the leader, then gives the reader its commit index.
 
     reader ── READ_INDEX(token) ──────────────► leader ── HEARTBEAT(position) ──────────► followers
-    reader ◄─ READ_INDEX_RESPONSE(token, index) leader ◄─ HEARTBEAT_RESPONSE(position) ── a majority
+    reader ◄─ READ_INDEX_RESPONSE(token, index) leader ◄─ HEARTBEAT_RESPONSE(position) ── a quorum
 
-The reader may read its own state as soon as it has applied `index`. Without the round of
-heartbeats, a leader that does not know that it was replaced would answer with old data.
+The reader may read its local state once it has applied `index`. Without the heartbeat round, a
+leader that has been deposed without knowing it would serve stale data.
 
-The position is the number that the leader gives to a read (see `read_queue`). The followers confirm
-positions, not the tokens of the readers. A reader may send the same token again after a pause. If
-the followers confirmed tokens, a late answer to the first request would also confirm the second
-request, which may have come after a change of leader.
+Followers acknowledge positions, which the leader assigns (see `read_queue`), rather than the
+readers' tokens. A reader may resend a token, and a late acknowledgement of the first request would
+then also confirm the second, which may have arrived after a leader change.
 """
 
 from __future__ import annotations
@@ -22,20 +21,20 @@ from esker.raft.core.types import ReadState
 
 
 def read_index(raft: Raft, reader: int, token: int) -> None:
-    """Begin a read on the leader. `reader` is the member that asked, possibly the leader itself."""
+    """Start a read on the leader on behalf of `reader`, which may be the leader itself."""
     if not raft.committed_in_term():
-        # A leader does not know what is committed until it has committed an entry of its own term.
-        # This is also true for the only voter of a cluster: after a restart, its log may have more
-        # committed entries than the commit index that it wrote to disk.
+        # A leader's commit index may be stale until it commits an entry of its own term. That holds
+        # even for a sole voter: after a restart, more entries may be committed than its persisted
+        # commit index says.
         raft.reads.held.append((reader, token))
     elif raft.tracker.is_only_voter(raft.id):
-        answer(raft, reader, token, raft.log.committed)
+        _respond(raft, reader, token, raft.log.committed)
     else:
         raft.reads.add(raft.log.committed, reader, token)
 
 
 def release_held(raft: Raft) -> None:
-    """Begin the reads that had to wait until the first entry of this term was committed."""
+    """Start the reads that were waiting for the first commit of this term."""
     if raft.reads.held and raft.committed_in_term():
         held, raft.reads.held = raft.reads.held, []
         for reader, token in held:
@@ -48,14 +47,12 @@ def heartbeat_response(raft: Raft, message: Message) -> None:
 
 
 def recheck(raft: Raft) -> None:
-    """Answer the reads that are confirmed now. After a configuration change, a smaller quorum
-    may confirm more reads.
-    """
+    """Respond to the reads that are now confirmed, possibly because the quorum has shrunk."""
     for read in raft.reads.take_confirmed(raft.tracker.conf, raft.id):
-        answer(raft, read.reader, read.token, read.index)
+        _respond(raft, read.reader, read.token, read.index)
 
 
-def answer(raft: Raft, reader: int, token: int, index: int) -> None:
+def _respond(raft: Raft, reader: int, token: int, index: int) -> None:
     if reader == raft.id:
         raft.read_states.append(ReadState(index, token))
     else:
@@ -74,10 +71,10 @@ def answer(raft: Raft, reader: int, token: int, index: int) -> None:
 
 
 def on_leader(raft: Raft, message: Message) -> None:
-    """Begin a read for the follower that sent `message`."""
+    """Start a read for the follower that sent `message`."""
     read_index(raft, message.sender, message.context)
 
 
 def on_response(raft: Raft, message: Message) -> None:
-    """Hand out a ReadState: the leader has confirmed a read that this follower asked for."""
+    """Hand out a ReadState: the leader has confirmed one of this follower's reads."""
     raft.read_states.append(ReadState(message.index, message.context))

@@ -1,11 +1,11 @@
-"""ReadQueue: the linearizable reads that wait until a leader has proved that it still leads.
+"""ReadQueue: the linearizable reads that are waiting for the leader to confirm its leadership.
 
     position    1   2   3   4   5          voters 1 (the leader), 2, 3
     pending     r   r   r   r   r          echoed {2: 3, 3: 1}
-                └───────┘                  {1, 2} is a majority: it confirms reads 1 to 3
+                └───────┘                  {1, 2} is a quorum, so reads 1 to 3 are confirmed
 
-The leader numbers its reads. Each heartbeat carries the latest number, and each response sends that
-number back. A read is confirmed when a majority has sent back its number or a later number.
+The leader gives each read a position. Heartbeats carry the latest position, and responses echo it.
+A read is confirmed once a quorum has echoed its position or a later one.
 """
 
 from __future__ import annotations
@@ -14,15 +14,12 @@ from collections import deque
 
 import msgspec
 
-from esker.raft.core.quorum import joint_committed
+from esker.raft.core.quorum import majority_committed
 from esker.raft.core.types import ConfState
 
 
 class PendingRead(msgspec.Struct, frozen=True):
-    """A read that waits for a majority. The member `reader` asked for it with `token`.
-
-    `index` is the leader's commit index at the moment when the read arrived.
-    """
+    """A read awaiting a quorum. `index` was the leader's commit index when the read arrived."""
 
     position: int
     index: int
@@ -31,13 +28,13 @@ class PendingRead(msgspec.Struct, frozen=True):
 
 
 class ReadQueue:
-    """The reads of one leader.
+    """A leader's reads.
 
-    held      (reader, token) of reads that arrived before the first commit of this term
-    pending   reads with a number, ascending
-    position  the number of the newest read; it only grows, also over several terms of this process
-    echoed    for each member the greatest number that it sent back
-    due       there are reads whose number was not in a heartbeat yet
+    held      (reader, token) for reads that arrived before the first commit of this term
+    pending   reads that have a position, ascending
+    position  the latest read's position; it only grows, even across terms
+    echoed    the highest position that each member has echoed
+    due       some reads have not been covered by a heartbeat yet
     """
 
     def __init__(self) -> None:
@@ -48,7 +45,7 @@ class ReadQueue:
         self.due = False
 
     def clear(self) -> None:
-        """Forget all reads, because the leader changed. Their readers have to ask again."""
+        """Drop all reads after a leader change. The readers have to retry."""
         self.held = []
         self.pending.clear()
         self.echoed = {}
@@ -60,25 +57,19 @@ class ReadQueue:
         self.due = True
 
     def echo(self, member: int, position: int) -> bool:
-        """Record that `member` sent back the number `position`.
-
-        Returns False if it had already sent back this number or a greater number.
-        """
+        """Record that `member` echoed `position`. Return False if that is nothing new."""
         if position <= self.echoed.get(member, 0):
             return False
         self.echoed[member] = position
         return True
 
     def take_confirmed(self, conf: ConfState, own: int) -> list[PendingRead]:
-        """Remove and return the reads that a quorum of `conf` has confirmed, in their order.
+        """Remove and return, in order, the reads that a quorum of `conf` has confirmed.
 
-        `own` is the id of the leader. The leader itself confirms every read.
+        `own` is the leader's ID; the leader implicitly confirms every read.
         """
         known = {**self.echoed, own: self.position}
-        confirmed = joint_committed(
-            [known.get(voter, 0) for voter in conf.voters],
-            [known.get(voter, 0) for voter in conf.voters_outgoing],
-        )
+        confirmed = majority_committed([known.get(voter, 0) for voter in conf.voters])
         reads = []
         while self.pending and self.pending[0].position <= confirmed:
             reads.append(self.pending.popleft())

@@ -1,8 +1,7 @@
-"""The inputs of the core: a message, a tick of the clock, an applied entry.
+"""The core's inputs: messages, clock ticks and applied entries.
 
-The core is the state machine of the protocol (`raft/core`). For a message, `step` first compares
-the term of the message with the term of this member (§5.1). This is the same in every role. Then
-`step` calls the function that handles this type of message in the present role.
+`step` first compares a message's term with the member's own (§5.1), which works the same in every
+role, and then dispatches on role and message type.
 """
 
 from __future__ import annotations
@@ -10,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from esker.raft.core import election, follower, leader, read_index
-from esker.raft.core.conf_change import Changer, ConfChange
+from esker.raft.core.conf_change import ConfChange, next_conf_state
 from esker.raft.core.errors import StepRejected
 from esker.raft.core.message import Message, MessageType
 from esker.raft.core.raft import Raft
@@ -55,26 +54,21 @@ HANDLERS: dict[Role, dict[int, Handler]] = {
         MessageType.TRANSFER_LEADER: leader.on_transfer_leader,
     },
 }
-"""For each role, the functions that handle messages of the present term. A message whose type is
-missing here was late or sent by mistake, and the role ignores it.
-"""
+"""Each role's handlers for messages of the current term. Other types are stale, and are ignored."""
 
 
 # --- a message
 
 
 def step(raft: Raft, message: Message) -> None:
-    """Process a message of a peer.
-
-    Raises StepRejected or ProposalDropped if the message is refused. Then nothing has changed.
-    """
+    """Process a peer's message. On StepRejected or ProposalDropped, nothing has changed."""
     check_message(message, raft.id)
     if message.term > raft.term:
         if _ignores_campaign(raft, message):
             return
         _see_higher_term(raft, message)
     elif 0 < message.term < raft.term:
-        _answer_lower_term(raft, message)
+        _handle_lower_term(raft, message)
         return
     if message.type in VOTE_REQUESTS:
         election.on_vote_request(raft, message)
@@ -85,10 +79,10 @@ def step(raft: Raft, message: Message) -> None:
 
 
 def _ignores_campaign(raft: Raft, message: Message) -> bool:
-    """Whether this member ignores a vote request because it has a leader (thesis §4.2.3).
+    """Whether to ignore a vote request because the leader is alive (thesis §4.2.3).
 
-    A member that heard from its leader within an election timeout does not help to depose that
-    leader. The exception is a candidate that the leader itself asked to campaign.
+    A member that has heard from its leader within an election timeout does not help depose it,
+    except during a leadership transfer.
     """
     return (
         message.type in VOTE_REQUESTS
@@ -99,10 +93,9 @@ def _ignores_campaign(raft: Raft, message: Message) -> bool:
 
 
 def _see_higher_term(raft: Raft, message: Message) -> None:
-    """Become a follower in the higher term of `message`.
+    """Become a follower in the message's higher term.
 
-    A pre-vote request and a granted pre-vote change nothing, because they name a term that has not
-    begun yet.
+    Pre-vote requests and grants are exempt, because they name a term that has not started yet.
     """
     if message.type == MessageType.PRE_VOTE:
         return
@@ -111,26 +104,25 @@ def _see_higher_term(raft: Raft, message: Message) -> None:
     raft.become_follower(message.term, message.sender if message.type in FROM_LEADER else NONE)
 
 
-def _answer_lower_term(raft: Raft, message: Message) -> None:
-    """Ignore a message of a lower term, except for two types whose senders would wait for ever.
+def _handle_lower_term(raft: Raft, message: Message) -> None:
+    """Ignore a message from a lower term, except in two cases that would never resolve.
 
-    1. An append or a heartbeat of a leader in a lower term. This member may be alone in its higher
-       term, and it cannot win an election, because the others have a leader. The answer carries the
-       higher term, so that leader steps down and a new election includes this member.
-    2. A pre-vote of a lower term. Without an answer the candidate never learns the higher term.
-       Example: this member has the higher term, and the candidate has the longer log. Then no
-       member could win an election.
+    1. An append or heartbeat. This member may be alone in its higher term and unable to win an
+       election, because the others have a leader. Responding with the higher term makes that leader
+       step down, and the next election includes this member.
+    2. A pre-vote. Without a response the candidate never learns the higher term. If it has the
+       longer log and this member has the higher term, neither could ever win.
     """
     if message.type in (MessageType.APPEND, MessageType.HEARTBEAT):
         raft.send(Message(type=MessageType.APPEND_RESPONSE, to=message.sender, term=raft.term))
     elif message.type == MessageType.PRE_VOTE:
-        raft.send(election.refusal(raft, MessageType.PRE_VOTE_RESPONSE, message.sender))
+        raft.send(election.vote_rejection(raft, MessageType.PRE_VOTE_RESPONSE, message.sender))
 
 
 def check_message(message: Message, own: int) -> None:
-    """Check that a correct peer could send `message` to the member `own`.
+    """Raise StepRejected unless a correct peer could have sent `message` to member `own`.
 
-    Raises StepRejected if this is not so. The code that runs later relies on these checks.
+    The handlers rely on these checks.
     """
     kind = message.type
     if message.to != own:
@@ -163,9 +155,7 @@ def check_message(message: Message, own: int) -> None:
 
 
 def tick(raft: Raft) -> None:
-    """Count one tick. Send heartbeats, check the quorum, or begin an election, if the time for
-    it has come.
-    """
+    """Advance the clock: send heartbeats, check the quorum or start an election when due."""
     raft.election_elapsed += 1
     if raft.role == Role.LEADER:
         _tick_leader(raft)
@@ -184,7 +174,6 @@ def _tick_leader(raft: Raft) -> None:
         if raft.transferee != NONE:
             raft.note(f"gives up the transfer to {raft.transferee}")
             raft.end_transfer()
-            leader.maybe_auto_leave(raft)
     if raft.heartbeat_elapsed >= raft.config.heartbeat_ticks:
         raft.heartbeat_elapsed = 0
         leader.broadcast_heartbeat(raft)
@@ -194,25 +183,22 @@ def _tick_leader(raft: Raft) -> None:
 
 
 def apply_conf_change(raft: Raft, change: ConfChange) -> ConfState:
-    """Switch to the configuration that results from `change`. The entry with `change` is being
-    applied.
+    """Switch to the configuration that results from `change`, whose entry is being applied.
 
-    Raises ConfChangeRejected if `change` is not possible. Then nothing has changed.
+    Raises ConfChangeRejected, changing nothing, if `change` is invalid.
     """
     tracker = raft.tracker
-    conf, progress = Changer(tracker, raft.log.last_index()).change(change)
-    tracker.conf, tracker.progress = conf, progress
-    raft.note(
-        f"has voters {conf.voters}, outgoing {conf.voters_outgoing}, learners {conf.learners}"
-    )
+    conf = next_conf_state(tracker.conf, change)
+    tracker.reconfigure(conf, raft.log.last_index())
+    raft.note(f"has voters {conf.voters}, learners {conf.learners}")
     if raft.role != Role.LEADER:
         return conf
     if raft.transferee != NONE and not tracker.is_voter(raft.transferee):
         raft.end_transfer()
-    for peer in progress.values():
+    for peer in tracker.progress.values():
         peer.spare = False  # The new quorum may need any follower.
-    # A new member needs the whole log. After a removal the quorum may be smaller, so that more
-    # entries are committed and more reads are confirmed.
+    # A new member needs the log. A removal may shrink the quorum, which can commit more entries and
+    # confirm more reads.
     raft.append_due = True
     leader.maybe_commit(raft)
     read_index.recheck(raft)
@@ -223,12 +209,11 @@ def apply_conf_change(raft: Raft, change: ConfChange) -> ConfState:
 def applied_to(raft: Raft, index: int) -> None:
     """Record that everything up to `index` is applied.
 
-    The configuration of a snapshot takes effect here, not when the snapshot is received. Until then
-    entries from before the snapshot may still be applied, and they change the old configuration.
+    A snapshot's configuration takes effect here rather than on receipt. Until now, entries from
+    before the snapshot could still be applied, and those modify the old configuration.
     """
     raft.log.applied_to(index)
     while raft.restoring and raft.restoring[0].index <= index:
         assert raft.role == Role.FOLLOWER, f"a {raft.role.name} restores a snapshot"
         conf = raft.restoring.popleft().conf_state
         raft.tracker.restore(conf, raft.log.last_index() + 1)
-    leader.maybe_auto_leave(raft)

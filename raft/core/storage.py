@@ -1,10 +1,10 @@
-"""MemoryStorage: the log in memory, from which the core reads. It keeps the entries in a list.
+"""MemoryStorage: the in-memory log that the core reads from.
 
-list      [ dead │ first ............ last ]
-index       start  first              last
+    list      [ dead │ first ............ last ]
+    index       start  first              last
 
-Dead entries were removed from the log and are still in the list. To delete the head of a list,
-Python copies the rest. So dead entries stay until they are half of the list.
+Deleting the head of a Python list copies the rest, so compacted ("dead") entries stay in the list
+until they make up half of it.
 """
 
 from __future__ import annotations
@@ -15,16 +15,16 @@ from esker.raft.core.errors import EntriesCompacted, SnapshotTemporarilyUnavaila
 from esker.raft.core.types import ConfState, Entry, HardState, Snapshot
 
 ENTRY_OVERHEAD = 16
-"""About how many bytes an entry takes in addition to its data, in a message and on disk."""
+"""The approximate per-entry overhead in bytes, on the wire and on disk."""
 
 
 def entries_bytes(entries: Sequence[Entry]) -> int:
-    """The size of `entries` in a message: their data, and ENTRY_OVERHEAD for each entry."""
+    """The size of `entries`, including ENTRY_OVERHEAD for each."""
     return payload_bytes(entries) + ENTRY_OVERHEAD * len(entries)
 
 
 def payload_bytes(entries: Sequence[Entry]) -> int:
-    """The size of the data alone, without any overhead."""
+    """The size of the entries' data alone."""
     size = 0
     for entry in entries:
         size += len(entry.data)
@@ -32,7 +32,7 @@ def payload_bytes(entries: Sequence[Entry]) -> int:
 
 
 def limit_bytes(entries: list[Entry], max_bytes: int) -> list[Entry]:
-    """The first `entries`, as many as fit into `max_bytes`, but at least one entry."""
+    """The longest prefix of `entries` that fits in `max_bytes`, but at least one entry."""
     if len(entries) < 2 or entries_bytes(entries) <= max_bytes:
         return entries
     total = 0
@@ -44,11 +44,10 @@ def limit_bytes(entries: list[Entry], max_bytes: int) -> list[Entry]:
 
 
 class MemoryStorage:
-    """The part of the log that the core has handed out to its caller. The caller appends the
-    entries of each Ready when it takes that Ready.
+    """The entries that the core has handed out. The caller appends them as it takes each Ready.
 
-    The entry at `first_index() - 1` is no longer in the log, but its term is still known.
-    `size_bytes` is the size of the entries that are not dead, with their overhead.
+    The entry at `first_index() - 1` is compacted, but its term is still known. `size_bytes` is the
+    size of the live entries, including overhead.
     """
 
     def __init__(self) -> None:
@@ -56,12 +55,12 @@ class MemoryStorage:
         self._snapshot = Snapshot()
         self._entries: list[Entry] = []
         self._start = 1  # index of _entries[0]
-        self._first = 1  # index of the first entry that is not dead; _start <= _first <= last + 1
+        self._first = 1  # index of the first live entry; _start <= _first <= last + 1
         self._previous_term = 0  # term of the entry before _first
         self.size_bytes = 0
 
     def initial_state(self) -> tuple[HardState, ConfState]:
-        """The hard state saved before the start, and the configuration of the newest snapshot."""
+        """The persisted hard state and the latest snapshot's configuration."""
         return self._hard_state, self._snapshot.conf_state
 
     def first_index(self) -> int:
@@ -73,7 +72,7 @@ class MemoryStorage:
     def term(self, index: int) -> int:
         """The term at `index`, for `first_index() - 1 <= index <= last_index()`.
 
-        Raises EntriesCompacted if `index` is below that range, and Unavailable if it is above.
+        Raises EntriesCompacted below that range, and Unavailable above it.
         """
         if index < self._first - 1:
             raise EntriesCompacted(f"term of {index}, first index is {self._first}")
@@ -84,11 +83,9 @@ class MemoryStorage:
         return self._entries[index - self._start].term
 
     def entries(self, lo: int, hi: int, max_bytes: int) -> list[Entry]:
-        """The entries from `lo` to `hi - 1`, as many as fit into `max_bytes`, but at least one
-        entry.
+        """The entries in [lo, hi), as many as fit in `max_bytes` but at least one.
 
-        Raises EntriesCompacted if `lo` is before the first entry, and Unavailable if `hi - 1` is
-        after the last.
+        Raises EntriesCompacted or Unavailable if the range extends past either end of the log.
         """
         if lo < self._first:
             raise EntriesCompacted(f"entries from {lo}, first index is {self._first}")
@@ -97,9 +94,9 @@ class MemoryStorage:
         return limit_bytes(self._entries[lo - self._start : hi - self._start], max_bytes)
 
     def snapshot(self) -> Snapshot:
-        """The newest snapshot. This storage has all entries that follow it.
+        """The latest snapshot from which the stored log continues.
 
-        Raises SnapshotTemporarilyUnavailable if there is no such snapshot yet.
+        Raises SnapshotTemporarilyUnavailable if there is none yet.
         """
         if self._snapshot.index == 0 or self._snapshot.index < self._first - 1:
             raise SnapshotTemporarilyUnavailable(
@@ -111,10 +108,7 @@ class MemoryStorage:
         self._hard_state = hard_state
 
     def append(self, entries: Sequence[Entry]) -> None:
-        """Add contiguous entries. They replace all entries from the index of their first entry on.
-
-        There must be no gap between the log and the new entries.
-        """
+        """Append contiguous entries without a gap, replacing any from their first index on."""
         if entries and entries[0].index < self._first:
             entries = entries[self._first - entries[0].index :]
         if not entries:
@@ -128,9 +122,7 @@ class MemoryStorage:
         self.size_bytes += entries_bytes(entries)
 
     def apply_snapshot(self, snapshot: Snapshot) -> None:
-        """Replace the log by `snapshot`. A snapshot with index 0 contains only the first
-        configuration.
-        """
+        """Replace the log with `snapshot`. At index 0 it holds only the initial configuration."""
         assert snapshot.index >= self._snapshot.index, f"snapshot {snapshot.index} is too old"
         self._snapshot = snapshot
         self._entries = []
@@ -139,9 +131,9 @@ class MemoryStorage:
         self.size_bytes = 0
 
     def create_snapshot(self, index: int, conf_state: ConfState) -> Snapshot:
-        """Record that there is a snapshot of the state at `index`, and return the newest snapshot.
+        """Record a snapshot at the applied `index`, and return the latest snapshot.
 
-        The entries up to `index` must have been applied. The log stays as it is.
+        This does not compact the log.
         """
         if index > self._snapshot.index or conf_state != self._snapshot.conf_state:
             assert index >= self._snapshot.index, f"snapshot {index} is older than the newest"
@@ -149,10 +141,9 @@ class MemoryStorage:
         return self._snapshot
 
     def compact(self, index: int) -> None:
-        """Remove the entries up to and including `index`. The term of the entry at `index` stays
-        known.
+        """Discard the entries up to and including `index`, keeping the term at `index`.
 
-        Raises Compacted if the entry at `index` was removed before.
+        Raises EntriesCompacted if they are already gone.
         """
         if index < self._first:
             raise EntriesCompacted(f"compact {index}, first index is {self._first}")

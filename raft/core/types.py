@@ -1,7 +1,4 @@
-"""The basic values of the replicated log: entries, durable state, configuration.
-
-They have a file of their own because all parts of `raft` use them.
-"""
+"""The value types shared by all of `raft`: entries, durable state and configurations."""
 
 from __future__ import annotations
 
@@ -11,7 +8,7 @@ from typing import NamedTuple
 import msgspec
 
 NONE = 0
-"""The member id 0, which stands for "no member": for example no vote, or no known leader."""
+"""The member ID that means "nobody", as in no vote or no known leader."""
 
 
 class EntryType(IntEnum):
@@ -31,10 +28,9 @@ class Role(IntEnum):
 
 
 class Entry(msgspec.Struct, array_like=True, gc=False):
-    """One entry of the log. The first entry of a new leader has no `data`.
+    """One log entry. A new leader's first entry has no `data`.
 
-    `gc=False` excludes entries from the garbage collector. Entries cannot be part of a reference
-    cycle, and a log has very many of them.
+    `gc=False` because a log holds very many entries, and none can be part of a reference cycle.
     """
 
     term: int
@@ -44,11 +40,7 @@ class Entry(msgspec.Struct, array_like=True, gc=False):
 
 
 class HardState(NamedTuple):
-    """The state that a member writes to disk before it sends a message that depends on it.
-
-    It consists of the term, the vote in that term, and the highest index that the member knows to
-    be committed.
-    """
+    """The state that must be on disk before a message that depends on it is sent."""
 
     term: int = 0
     vote: int = NONE
@@ -56,35 +48,25 @@ class HardState(NamedTuple):
 
 
 class SoftState(NamedTuple):
-    """The state that is never written to disk: the leader that this member knows, and its own
-    role.
-    """
+    """Volatile state: the known leader and this member's role."""
 
     leader: int = NONE
     role: Role = Role.FOLLOWER
 
 
 class ConfState(msgspec.Struct, array_like=True, frozen=True):
-    """A configuration. All ids are in ascending order.
+    """A cluster configuration, with IDs in ascending order.
 
-    voters           members that elect the leader; an entry is committed when a majority has it
-    learners         members that receive the log and do not vote
-    voters_outgoing  the voters of the old half, while the configuration is joint
-    learners_next    voters of the old half that become learners when the joint configuration ends
-    auto_leave       whether the leader ends the joint configuration by itself
+    Data written by earlier versions has three more fields, which were reserved for joint consensus
+    and always empty. The decoder skips them, so their positions must not be reused.
     """
 
     voters: tuple[int, ...] = ()
     learners: tuple[int, ...] = ()
-    voters_outgoing: tuple[int, ...] = ()
-    learners_next: tuple[int, ...] = ()
-    auto_leave: bool = False
 
 
 class Snapshot(msgspec.Struct, array_like=True, frozen=True):
-    """Identifies a snapshot: the state after the entry at `index`. The core does not hold the
-    bytes of that state.
-    """
+    """Metadata for the state as of the entry at `index`. The core never sees the state itself."""
 
     index: int = 0
     term: int = 0
@@ -92,9 +74,7 @@ class Snapshot(msgspec.Struct, array_like=True, frozen=True):
 
 
 class ReadState(NamedTuple):
-    """The answer to a read request with `token`. The read may begin once this member has applied
-    `index`.
-    """
+    """The response to a read request: the read may be served once `index` is applied locally."""
 
-    index: int  # type: ignore[assignment]  # The field hides tuple.index(), which has no use here.
+    index: int  # type: ignore[assignment]  # Shadows tuple.index(), which is not needed here.
     token: int

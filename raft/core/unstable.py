@@ -1,4 +1,4 @@
-"""Unstable: the tail of the log that this member has accepted but not yet written to its disk.
+"""Unstable: the tail of the log that has been accepted but is not yet on disk.
 
 storage │ offset ...... taken │ ........ end
         │ being written       │ not handed out yet
@@ -10,12 +10,12 @@ from esker.raft.core.types import Entry, Snapshot
 
 
 class Unstable:
-    """The end of the log. Always offset <= taken <= offset + len(entries).
+    """The log's tail. Always offset <= taken <= offset + len(entries).
 
-    offset          index of entries[0]; every entry below it is durable (or part of `snapshot`)
-    taken           entries below this index were handed out to be written
-    snapshot        a received snapshot that replaces everything before offset; None when durable
-    snapshot_taken  the snapshot was handed out to be written
+    offset          the index of entries[0]; everything below is durable or covered by `snapshot`
+    taken           entries below this index have been handed out to be written
+    snapshot        a received snapshot that replaces everything before offset; None once durable
+    snapshot_taken  the snapshot has been handed out to be written
     """
 
     __slots__ = ("entries", "offset", "snapshot", "snapshot_taken", "taken")
@@ -28,18 +28,14 @@ class Unstable:
         self.snapshot_taken = False
 
     def append(self, entries: list[Entry]) -> None:
-        """Add contiguous entries. They replace all entries from the index of their first entry on.
-
-        There must be no gap between the log and the new entries.
-        """
+        """Append contiguous entries without a gap, replacing any from their first index on."""
         first = entries[0].index
         end = self.offset + len(self.entries)
         assert first <= end, f"hole between {end} and {first}"
         if first == end:
             self.entries.extend(entries)
         elif first <= self.offset:
-            # The new entries also replace entries on disk. So everything from `first` on must be
-            # written again.
+            # This also overwrites entries on disk, so everything from `first` on must be rewritten.
             self.offset = self.taken = first
             self.entries = list(entries)
         else:
@@ -48,7 +44,7 @@ class Unstable:
             self.taken = min(self.taken, first)
 
     def restore(self, snapshot: Snapshot) -> None:
-        """Replace the whole log by `snapshot`."""
+        """Replace the whole log with `snapshot`."""
         self.offset = self.taken = snapshot.index + 1
         self.entries = []
         self.snapshot = snapshot
@@ -60,9 +56,7 @@ class Unstable:
         )
 
     def take(self) -> tuple[Snapshot | None, list[Entry]]:
-        """Hand out the snapshot and the entries that must be written now and were not handed out
-        before.
-        """
+        """Hand out the snapshot and entries that have not been handed out for writing yet."""
         snapshot = None if self.snapshot_taken else self.snapshot
         self.snapshot_taken = self.snapshot is not None
         entries = self.entries[self.taken - self.offset :]
@@ -70,11 +64,10 @@ class Unstable:
         return snapshot, entries
 
     def stable_to(self, index: int, term: int) -> None:
-        """Record that the entries up to `index` are durable, if the entry at `index` still belongs
-        to `term`.
+        """Mark the entries up to `index` as durable, if the entry there still has `term`.
 
-        While a batch was being written, a new leader may have replaced its entries. Then the entry
-        at `index` has another term. The report is ignored, because the disk holds the old entries.
+        A new leader may have overwritten the entries while they were being written. The disk then
+        holds the old ones, so the report is ignored.
         """
         position = index - self.offset
         if position < 0 or position >= len(self.entries) or self.entries[position].term != term:
@@ -84,9 +77,7 @@ class Unstable:
         self.offset = index + 1
 
     def stable_snapshot(self, index: int) -> None:
-        """Record that the snapshot of `index` is durable. Do nothing if a later snapshot has
-        replaced it.
-        """
+        """Mark the snapshot at `index` as durable, unless a later one has replaced it."""
         if self.snapshot is not None and self.snapshot.index == index:
             self.snapshot = None
             self.snapshot_taken = False

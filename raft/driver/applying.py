@@ -82,7 +82,7 @@ class Applying:
                 return machine.decode(data) if data else None
             if entry.type == EntryType.CONF_CHANGE:
                 change = decode_conf_change(data)
-                return change, machine.decode_change(change.context) if change.context else None
+                return change, machine.decode_change(change.context)
             raise ValueError(f"unknown entry type {entry.type}")
         except (ValueError, RecursionError, ConfChangeRejected) as error:
             raise StepRejected(f"this version cannot decode entry {index}: {error}") from error

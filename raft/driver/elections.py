@@ -47,8 +47,8 @@ class Elections:
 
     def start(self) -> None:
         """Campaign at once if this member is the only voter, because no other member can lead."""
-        conf = self._checkpoints.conf_state
-        if conf.voters == (self._member,) and not conf.voters_outgoing:
+
+        if self._checkpoints.conf_state.voters == (self._member,):
             self._node.campaign()
 
     def tick(self) -> None:

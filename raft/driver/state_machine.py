@@ -61,8 +61,8 @@ class StateMachine(Protocol):
     ) -> None:
         """Execute a configuration change.
 
-        `entry.request` is the result of `decode_change`, or None if raft itself ends a joint
-        configuration. To accept the change, call `configure(True)`: it gives raft the new
+        `entry.request` is the result of `decode_change`.
+        To accept the change, call `configure(True)`: it gives raft the new
         configuration and returns it. If it raises ConfChangeRejected, nothing has changed. To
         refuse the change, call `configure(False)`: it returns the present configuration.
         """

@@ -22,9 +22,7 @@ from esker.node.apply.requests import KINDS
 from esker.raft.codec import encode_message
 from esker.raft.core.conf_change import (
     ConfChange,
-    ConfChangeSingle,
     ConfChangeType,
-    Transition,
     encode_conf_change,
 )
 from esker.raft.core.message import Message, MessageType
@@ -50,7 +48,6 @@ __all__ = [
     "UPDATE",
     "Answer",
     "ConfChange",
-    "ConfChangeSingle",
     "ConfChangeType",
     "Entry",
     "EntryType",
@@ -59,7 +56,6 @@ __all__ = [
     "MessageType",
     "Recorder",
     "StreamKind",
-    "Transition",
     "Verdict",
     "conf_change",
     "connect",
@@ -103,14 +99,9 @@ def request(kind: int, request_id: int, body: Any) -> bytes:
     return struct.pack(">BQ", kind, request_id) + msgspec.msgpack.encode(body)
 
 
-def conf_change(
-    *changes: tuple[ConfChangeType, int],
-    context: bytes = b"",
-    transition: Transition = Transition.AUTO,
-) -> Entry:
+def conf_change(kind: ConfChangeType, member: int, *, context: bytes) -> Entry:
     """A membership change as a proposal."""
-    singles = [ConfChangeSingle(kind, member) for kind, member in changes]
-    change = ConfChange(singles, transition, context)
+    change = ConfChange(kind, member, context)
     return Entry(0, 0, EntryType.CONF_CHANGE, encode_conf_change(change))
 
 

@@ -194,9 +194,13 @@ def undecodable_entries() -> dict[str, list[Entry]]:
     entries["an unknown entry type"] = [Entry(0, 0, 7, b"x")]
     entries["no change"] = [Entry(0, 0, EntryType.CONF_CHANGE, b"\xff\xff\xff")]
     of_no_kind = msgspec.msgpack.encode({"request_id": 1, "kind": 9, "member": {}})
-    for name, context in (("garbage", os.urandom(32)), ("of no kind", of_no_kind)):
+    for name, context in (
+        ("missing", b""),
+        ("garbage", os.urandom(32)),
+        ("of no kind", of_no_kind),
+    ):
         change = (ConfChangeType.ADD_LEARNER, 99)
-        entries[f"a change with context {name}"] = [conf_change(change, context=context)]
+        entries[f"a change with context {name}"] = [conf_change(*change, context=context)]
     return entries
 
 

@@ -12,9 +12,7 @@ from random import Random
 
 from esker.raft.core.conf_change import (
     ConfChange,
-    ConfChangeSingle,
     ConfChangeType,
-    Transition,
     decode_conf_change,
     encode_conf_change,
 )
@@ -317,7 +315,7 @@ class World:
                 self.judge.asks(token)
                 member.core.read_index(token)
             elif kind == "change":
-                member.core.propose_conf_change(encode_conf_change(self.change()))
+                self.propose_change(member)
         except ProposalDropped:
             return
         if kind == "transfer":
@@ -330,13 +328,9 @@ class World:
         elif kind == "checkpoint":
             member.checkpoint(self.random.choice([0, 5]))
 
-    def change(self) -> ConfChange:
-        count = self.random.choice([0, 1, 1, 1, 2, 3])
-        parts = [
-            ConfChangeSingle(self.random.choice(list(ConfChangeType)), self.random.randint(1, 5))
-            for _ in range(count)
-        ]
-        return ConfChange(parts, self.random.choice(list(Transition)) if count else Transition.AUTO)
+    def propose_change(self, member: Member) -> None:
+        change = ConfChange(self.random.choice(list(ConfChangeType)), self.random.randint(1, 5))
+        member.core.propose_conf_change(encode_conf_change(change))
 
     def fault(self, member: Member) -> None:
         kind = self.random.choice(["crash", "cut", "depose", "heal"])

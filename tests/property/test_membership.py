@@ -27,7 +27,6 @@ from esker.node.apply.schema import FIRST as LOWEST
 from esker.node.membership.reconfigure import Voter, check_adding, check_promoting, check_quorum
 from esker.raft.core.conf_change import (
     ConfChange,
-    ConfChangeSingle,
     ConfChangeType,
     decode_conf_change,
     encode_conf_change,
@@ -114,7 +113,7 @@ class Replica(Member):
 
     def _apply_change(self, entry: Entry) -> None:
         change = decode_conf_change(entry.data)
-        asked = decode_change(change.context) if change.context else None
+        asked = decode_change(change.context)
         applier: Any = SimpleNamespace(
             members=self.table, alarms=Alarms(MemoryBackend()), _hit=lambda name: None
         )
@@ -127,8 +126,7 @@ class Replica(Member):
         except ConfChangeRejected as error:
             result = error
         self.conf = self.table.conf_state
-        if asked is not None:
-            self.world.changed(asked, result)
+        self.world.changed(asked, result)
 
     def _apply_request(self, data: bytes) -> None:
         _, request = decode(data)
@@ -170,9 +168,8 @@ class Town(World):
         for number in range(4, MEMBERS_MAX + 1):
             self.members[number] = Replica(number, self, Snapshot())
 
-    def change(self) -> ConfChange:
-        """Return no change: `ask` makes all changes here."""
-        return ConfChange([])
+    def propose_change(self, member: Member) -> None:
+        """Do nothing: `ask` proposes all changes here."""
 
     def ask(self, member: Member) -> None:
         kind = self.random.choice(["world", "change", "change", "publish", "update"])
@@ -220,7 +217,8 @@ class Town(World):
             self._check(kind, number, member.table, reachable)
             self.standing[self.requests] = reachable
         change = ConfChange(
-            [ConfChangeSingle(raft_kind, number)],
+            raft_kind,
+            number,
             context=encode_change(MemberChange(self.requests, kind, row)),
         )
         member.core.propose_conf_change(encode_conf_change(change))

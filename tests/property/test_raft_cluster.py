@@ -35,8 +35,6 @@ def converge(world: World) -> None:
         if leader is None:
             continue
         status = status_of(leader.core)
-        if status.conf_state.voters_outgoing and not status.conf_state.auto_leave:
-            continue
         members = (*status.conf_state.voters, *status.conf_state.learners)
         applied = [world.members[member].applied for member in members]
         if min(applied) == status.last_index and not status.lead_transferee:

@@ -183,8 +183,8 @@ RAFT = (
         "learners count in the quorum that commits",
         (
             "raft.core.tracker:Tracker.committed",
-            "[progress[voter].match for voter in self.conf.voters],",
-            "[progress[voter].match for voter in (*self.conf.voters, *self.conf.learners)],",
+            "for voter in self.conf.voters",
+            "for voter in members_of(self.conf)",
         ),
         seed=34,
         within=200,
@@ -196,7 +196,7 @@ RAFT = (
             "raft.core.leader:propose_entries",
             "raft.pending_conf_index = index",
             "raft.pending_conf_index = index\n"
-            "                from raft.core import step\n"
+            "                from esker.raft.core import step\n"
             "                step.apply_conf_change(raft, decode_conf_change(data))",
         ),
         seed=12,

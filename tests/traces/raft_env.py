@@ -1,7 +1,7 @@
 """A cluster of raft cores for traces. The network delivers, and the disks write, only on command.
 
 Each printed line is a fact: a note of a core, the contents of a Ready, or a delivered message.
-Entries are printed as term/index and data, and configuration changes by their parts: v4 for a
+Entries are printed as term/index and data, and configuration changes as v4 for a
 voter, l4 for a learner, r4 for a removal. The word `quiet` suppresses the output of a command.
 """
 
@@ -12,9 +12,7 @@ from dataclasses import replace
 
 from esker.raft.core.conf_change import (
     ConfChange,
-    ConfChangeSingle,
     ConfChangeType,
-    Transition,
     decode_conf_change,
     encode_conf_change,
 )
@@ -31,11 +29,6 @@ CHANGE_LETTERS = {
     "v": ConfChangeType.ADD_VOTER,
     "l": ConfChangeType.ADD_LEARNER,
     "r": ConfChangeType.REMOVE,
-}
-TRANSITIONS = {
-    "auto": Transition.AUTO,
-    "implicit": Transition.JOINT_IMPLICIT,
-    "explicit": Transition.JOINT_EXPLICIT,
 }
 
 
@@ -154,12 +147,9 @@ class RaftEnv:
         self._core(command).propose([word.encode() * repeat for word in command.words[1:]])
 
     def do_propose_conf(self, command: Command) -> None:
-        """propose-conf 1 v4 l5 r2 [way=auto|implicit|explicit]; without parts: leave joint"""
-        parts = command.words[1:]
-        change = ConfChange(
-            [ConfChangeSingle(CHANGE_LETTERS[part[0]], int(part[1:])) for part in parts],
-            TRANSITIONS[command.options.get("way", "auto")],
-        )
+        """propose-conf 1 v4 (or l4, or r4)"""
+        _, word = command.words
+        change = ConfChange(CHANGE_LETTERS[word[0]], int(word[1:]))
         self._core(command).propose_conf_change(encode_conf_change(change))
 
     def do_read(self, command: Command) -> None:
@@ -394,13 +384,9 @@ def describe_ready(ready: Ready) -> list[str]:
 
 def describe_conf(conf: ConfState) -> str:
     text = "(" + " ".join(map(str, conf.voters)) + ")"
-    if conf.voters_outgoing:
-        text += "&(" + " ".join(map(str, conf.voters_outgoing)) + ")"
     if conf.learners:
         text += " learners (" + " ".join(map(str, conf.learners)) + ")"
-    if conf.learners_next:
-        text += " next learners (" + " ".join(map(str, conf.learners_next)) + ")"
-    return text + (" auto" if conf.auto_leave else "")
+    return text
 
 
 def describe_entry(entry: Entry) -> str:
@@ -408,8 +394,7 @@ def describe_entry(entry: Entry) -> str:
     if entry.type == EntryType.CONF_CHANGE:
         change = decode_conf_change(entry.data)
         letters = {kind: letter for letter, kind in CHANGE_LETTERS.items()}
-        parts = [f"{letters[single.type]}{single.member}" for single in change.changes]
-        return f"{where} {'+'.join(parts) or 'leave'}"
+        return f"{where} {letters[change.type]}{change.member}"
     data = entry.data.decode()
     return f"{where} {data if len(data) <= 12 else f'{data[0]}*{len(data)}'}".rstrip()
 

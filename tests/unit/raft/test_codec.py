@@ -21,7 +21,9 @@ SNAPSHOTS = st.builds(
     Snapshot,
     index=UINT64,
     term=UINT64,
-    conf_state=st.builds(ConfState, voters=st.lists(UINT64).map(tuple), auto_leave=st.booleans()),
+    conf_state=st.builds(
+        ConfState, voters=st.lists(UINT64).map(tuple), learners=st.lists(UINT64).map(tuple)
+    ),
 )
 
 
@@ -122,3 +124,8 @@ def test_fields_are_positional_and_later_ones_optional() -> None:
     # An older version wrote entries with fewer fields. They can still be decoded.
     old = msgspec.msgpack.encode([[5, 1], [5, 2, 1]])
     assert codec.decode_entries(old) == [Entry(5, 1), Entry(5, 2, 1)]
+
+
+def test_a_configuration_with_the_former_joint_fields_is_readable() -> None:
+    stored = b"\x93\x07\x02\x95\x92\x01\x02\x91\x03\x90\x90\xc2"
+    assert codec.decode_snapshot(stored) == Snapshot(7, 2, ConfState((1, 2), (3,)))

@@ -358,18 +358,11 @@ def test_a_refused_change_reaches_raft_as_one_that_changes_nothing(machine: Mach
     assert len(machine.members.list()) == 2
 
 
-def test_leaving_a_joint_configuration_keeps_only_the_configuration(machine: Machine) -> None:
-    moved = ConfState(voters=(1, 2))
-    assert machine.applier.apply_conf_change(None, lambda accepted: moved) is None
-    machine.members.restore()
-    assert machine.members.conf_state == moved
-
-
 def test_a_change_that_raft_refuses_leaves_the_rows_as_they_were(machine: Machine) -> None:
     _, second = a_cluster(machine)
 
     def advance(accepted: bool) -> ConfState:
-        raise ConfChangeRejected("a joint configuration is not left yet")
+        raise ConfChangeRejected("no voter would be left")
 
     change = MemberChange(1, ChangeKind.REMOVE, second)
     with pytest.raises(ConfChangeRejected):

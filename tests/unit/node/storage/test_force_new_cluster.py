@@ -22,7 +22,6 @@ from esker.node.storage.bootstrap import (
 )
 from esker.raft.core.conf_change import (
     ConfChange,
-    ConfChangeSingle,
     ConfChangeType,
     encode_conf_change,
 )
@@ -62,8 +61,9 @@ def close(member: Opened) -> None:
 
 def adding(index: int, number: int) -> Entry:
     change = MemberChange(index, ChangeKind.ADD, Member(number, peerURLs=["http://d:1"]))
-    single = ConfChangeSingle(ConfChangeType.ADD_VOTER, number)
-    data = encode_conf_change(ConfChange([single], context=encode_change(change)))
+    data = encode_conf_change(
+        ConfChange(ConfChangeType.ADD_VOTER, number, context=encode_change(change))
+    )
     return Entry(1, index, EntryType.CONF_CHANGE, data)
 
 

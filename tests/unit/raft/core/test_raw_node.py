@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
+import msgspec
 import pytest
 
 from esker.raft.core.conf_change import (
     ConfChange,
-    ConfChangeSingle,
     ConfChangeType,
-    Transition,
     decode_conf_change,
     encode_conf_change,
 )
@@ -182,55 +181,50 @@ def test_a_dropped_proposal_leaves_no_trace() -> None:
     assert status_of(core.node) == before
 
 
-def test_a_change_of_configuration_round_trips() -> None:
-    change = ConfChange(
-        [ConfChangeSingle(ConfChangeType.ADD_LEARNER, 4)], Transition.JOINT_EXPLICIT, b"who"
-    )
-    assert decode_conf_change(encode_conf_change(change)) == change
-    assert decode_conf_change(b"") == ConfChange()
-    with pytest.raises(ConfChangeRejected):
-        decode_conf_change(b"\x93\x91\x92\x09\x04\x00\xa0")
-
-
 V, L, R = ConfChangeType.ADD_VOTER, ConfChangeType.ADD_LEARNER, ConfChangeType.REMOVE
 
 
+def test_a_conf_change_keeps_its_stored_layout() -> None:
+    stored = b"\x93\x91\x92\x01\x04\x00\xc4\x03who"
+    assert encode_conf_change(ConfChange(L, 4, b"who")) == stored
+    assert decode_conf_change(stored) == ConfChange(L, 4, b"who")
+
+
 @pytest.mark.parametrize(
-    ("parts", "way", "expected"),
+    "fields",
+    [[[], 0, b""], [[[V, 4], [R, 3]], 0, b""], [[[V, 4]], 2, b""], [[[9, 4]], 0, b""], []],
+)
+def test_joint_and_malformed_conf_changes_are_rejected(fields: list[object]) -> None:
+    with pytest.raises(ConfChangeRejected):
+        decode_conf_change(msgspec.msgpack.encode(fields))
+
+
+@pytest.mark.parametrize(
+    ("change", "expected"),
     [
-        ([(V, 4)], Transition.AUTO, ConfState((1, 2, 3, 4))),
-        ([(L, 4)], Transition.AUTO, ConfState((1, 2, 3), (4,))),
-        ([(L, 3)], Transition.AUTO, ConfState((1, 2), (3,))),
-        ([(R, 3)], Transition.AUTO, ConfState((1, 2))),
-        ([(R, 9)], Transition.AUTO, ConfState((1, 2, 3))),
-        ([(V, 4), (R, 3)], Transition.AUTO, ConfState((1, 2, 4), (), (1, 2, 3), (), True)),
-        ([(L, 3)], Transition.JOINT_EXPLICIT, ConfState((1, 2), (), (1, 2, 3), (3,), False)),
-        ([(L, 3), (V, 3)], Transition.AUTO, ConfState((1, 2, 3), (), (1, 2, 3), (), True)),
+        (ConfChange(V, 4), ConfState((1, 2, 3, 4))),
+        (ConfChange(V, 3), ConfState((1, 2, 3))),
+        (ConfChange(L, 4), ConfState((1, 2, 3), (4,))),
+        (ConfChange(L, 3), ConfState((1, 2), (3,))),
+        (ConfChange(R, 3), ConfState((1, 2))),
+        (ConfChange(R, 9), ConfState((1, 2, 3))),
     ],
 )
-def test_configurations(
-    parts: list[tuple[ConfChangeType, int]], way: Transition, expected: ConfState
-) -> None:
+def test_configurations(change: ConfChange, expected: ConfState) -> None:
     core = Core()
-    changes = [ConfChangeSingle(kind, member) for kind, member in parts]
-    assert core.node.apply_conf_change(ConfChange(changes, way)) == expected
+    assert core.node.apply_conf_change(change) == expected
     core.node.check_invariants()
     assert status_of(core.node).conf_state == expected
 
 
-@pytest.mark.parametrize(
-    "change",
-    [
-        ConfChange(),
-        ConfChange([ConfChangeSingle(V, 0)]),
-        ConfChange([ConfChangeSingle(R, member) for member in (1, 2, 3)]),
-    ],
-)
-def test_a_refused_change_leaves_the_configuration(change: ConfChange) -> None:
+@pytest.mark.parametrize("change", [ConfChange(V, 0), ConfChange(R, 1), ConfChange(L, 1)])
+def test_a_rejected_change_leaves_the_configuration_unchanged(change: ConfChange) -> None:
     core = Core()
+    for member in (2, 3):
+        core.node.apply_conf_change(ConfChange(R, member))
     with pytest.raises(ConfChangeRejected):
         core.node.apply_conf_change(change)
-    assert status_of(core.node).conf_state == ConfState((1, 2, 3))
+    assert status_of(core.node).conf_state == ConfState((1,))
     core.node.check_invariants()
 
 

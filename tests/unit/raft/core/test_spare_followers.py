@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from esker.raft.core.conf_change import ConfChange, ConfChangeSingle, ConfChangeType
+from esker.raft.core.conf_change import ConfChange, ConfChangeType
 from esker.raft.core.message import MessageType
 from tests.raft_status import status_of
 from tests.unit.raft.core_fixture import Core
@@ -53,7 +53,7 @@ def test_a_spare_follower_gets_one_append_and_replaces_a_silent_follower() -> No
 
 def test_the_only_follower_that_is_left_is_not_spare() -> None:
     core = leader(2, 3)
-    core.node.apply_conf_change(ConfChange([ConfChangeSingle(ConfChangeType.REMOVE, 2)]))
+    core.node.apply_conf_change(ConfChange(ConfChangeType.REMOVE, 2))
     core.node.propose([b"a"])
     assert served_at_once(core) == [3]
 

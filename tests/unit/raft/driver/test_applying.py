@@ -6,7 +6,6 @@ import pytest
 
 from esker.raft.core.conf_change import (
     ConfChange,
-    ConfChangeSingle,
     ConfChangeType,
     encode_conf_change,
 )
@@ -16,7 +15,7 @@ from esker.raft.driver.applying import Applying
 from tests.unit.raft.driver_fixture import Machine
 
 BEFORE, AFTER = ConfState((1, 2)), ConfState((1, 2, 3))
-CHANGE = ConfChange([ConfChangeSingle(ConfChangeType.ADD_VOTER, 3)], context=b"context")
+CHANGE = ConfChange(ConfChangeType.ADD_VOTER, 3, context=b"context")
 
 
 def line(index: int, data: bytes = b"line", term: int = 1) -> Entry:

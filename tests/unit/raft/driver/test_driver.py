@@ -9,7 +9,6 @@ import pytest
 
 from esker.raft.core.conf_change import (
     ConfChange,
-    ConfChangeSingle,
     ConfChangeType,
     encode_conf_change,
 )
@@ -312,7 +311,7 @@ async def test_without_a_leader_proposals_are_dropped_at_once(start_node: StartN
     with pytest.raises(ProposalDropped):
         node.driver.propose(b"line", 1)
     with pytest.raises(ProposalDropped):
-        node.driver.propose_conf_change(ConfChange())
+        node.driver.propose_conf_change(ConfChange(ConfChangeType.ADD_VOTER, 4))
 
 
 async def test_the_ids_of_refused_proposals_are_reported(start_node: StartNode) -> None:
@@ -338,9 +337,7 @@ async def test_forwarded_batches_fit_into_a_message(start_node: StartNode) -> No
     assert types(node.transport) == [MessageType.PROPOSE] * 4
 
 
-UNREADABLE_CHANGE = ConfChange(
-    [ConfChangeSingle(ConfChangeType.ADD_VOTER, 4)], context=b"unreadable"
-)
+UNREADABLE_CHANGE = ConfChange(ConfChangeType.ADD_VOTER, 4, context=b"unreadable")
 
 
 @pytest.mark.parametrize(
@@ -399,8 +396,8 @@ async def test_blocked_machine_gets_entries_after_resume(start_node: StartNode) 
 
 async def test_configuration_changes_are_applied_alone(start_node: StartNode) -> None:
     node = await start_node(1, tick_seconds=NEVER)
-    change = encode_conf_change(ConfChange([ConfChangeSingle(ConfChangeType.ADD_LEARNER, 4)]))
-    bad = encode_conf_change(ConfChange([ConfChangeSingle(ConfChangeType.REMOVE, 0)]))
+    change = encode_conf_change(ConfChange(ConfChangeType.ADD_LEARNER, 4))
+    bad = encode_conf_change(ConfChange(ConfChangeType.REMOVE, 0))
     entries = [
         line(1),
         Entry(1, 2, EntryType.CONF_CHANGE, change),
@@ -419,7 +416,7 @@ async def test_configuration_changes_are_applied_alone(start_node: StartNode) ->
 async def test_a_configuration_waits_until_its_commit_is_durable(start_node: StartNode) -> None:
     """In all other cases a commit index alone is not written."""
     node = await start_node(1, tick_seconds=NEVER)
-    change = encode_conf_change(ConfChange([ConfChangeSingle(ConfChangeType.REMOVE, 3)]))
+    change = encode_conf_change(ConfChange(ConfChangeType.REMOVE, 3))
     node.receive(append(line(1), Entry(1, 2, EntryType.CONF_CHANGE, change), line(3)))
     await turn()
     node.wal.write()
@@ -647,7 +644,7 @@ async def test_checkpoints_mark_and_truncate(start_node: StartNode) -> None:
 
 async def test_marker_has_the_configuration_of_its_index(start_node: StartNode) -> None:
     node = await start_node(1, tick_seconds=NEVER, snapshot_count=1)
-    change = encode_conf_change(ConfChange([ConfChangeSingle(ConfChangeType.ADD_LEARNER, 4)]))
+    change = encode_conf_change(ConfChange(ConfChangeType.ADD_LEARNER, 4))
     await apply_lines(node, 1, 2)
     node.receive(append(Entry(1, 3, EntryType.CONF_CHANGE, change), commit=3))
     await turn()

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from esker.raft.core.conf_change import ConfChange, ConfChangeSingle, ConfChangeType
+from esker.raft.core.conf_change import ConfChange, ConfChangeType
 from esker.raft.core.types import Role
 from tests.unit.raft.driver_fixture import Machine, StartNode, eventually
 
@@ -145,7 +145,7 @@ async def test_member_is_added_and_catches_up(start_node: StartNode, tmp_path: P
     await eventually(lambda: one.leads)
     await one.propose(b"line")
     two = await start_node(2, (1,), path=tmp_path / "2")
-    one.driver.propose_conf_change(ConfChange([ConfChangeSingle(ConfChangeType.ADD_VOTER, 2)]))
+    one.driver.propose_conf_change(ConfChange(ConfChangeType.ADD_VOTER, 2))
     await eventually(lambda: two.machine.lines == [b"line"])
     await eventually(lambda: two.driver.conf_state.voters == (1, 2))
     await two.propose(b"by two")

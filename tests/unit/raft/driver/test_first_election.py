@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from esker.raft.core.conf_change import ConfChange, ConfChangeSingle, ConfChangeType
+from esker.raft.core.conf_change import ConfChange, ConfChangeType
 from esker.raft.core.errors import ProposalDropped
 from esker.raft.core.message import MessageType
 from esker.raft.core.raw_node import RawNode
@@ -78,7 +78,7 @@ async def test_a_leader_takes_one_change_of_the_configuration_at_a_time(
     """The second change would become an empty entry, and its proposer would wait for ever."""
     node = await start_node(1, (1,), path=tmp_path / "1")
     await eventually(lambda: node.leads and not node.machine.index < 1)
-    change = ConfChange([ConfChangeSingle(ConfChangeType.ADD_LEARNER, 2)])
+    change = ConfChange(ConfChangeType.ADD_LEARNER, 2)
     node.driver.propose_conf_change(change)
     with pytest.raises(ProposalDropped, match="not applied yet"):
         node.driver.propose_conf_change(change)
