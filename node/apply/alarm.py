@@ -1,19 +1,15 @@
-"""Alarms: protect the cluster when a member has no space left or has damaged data.
+"""Alarms protect the cluster when a member is out of space or has corrupt data.
 
-An alarm has a member and a type. A member proposes an alarm when its database is full
-(`node/space/alarm.py`), and the leader when the data of the members differ
-(`node/maintenance/corruption_check.py`). An alarm is raised and cleared by entries of the log, so
-all members have the same alarms. Each alarm is one row in the database.
+An alarm is a (member, type) pair, stored as one row. A member proposes NOSPACE when its database is
+full (`node/space/alarm.py`), and the leader proposes CORRUPT when members' data differs
+(`node/maintenance/corruption_check.py`). Alarms are raised and cleared through the log.
 
-- While a NOSPACE alarm is raised, requests that make the store grow are refused: puts, transactions
-  with a put in either branch, and lease grants. Deletes and compactions, which free space, are
-  executed.
-- While a CORRUPT alarm is raised, every change of keys and leases is refused, until an operator has
-  looked at the data.
+- NOSPACE rejects requests that grow the store: puts, transactions with a put in either branch, and
+  lease grants. Deletes and compactions still work.
+- CORRUPT rejects every change to keys and leases until an operator clears it.
 
-Whether the apply module refuses a request depends only on these rows. If it depended on the size of
-the database file, which differs between the members, some members would execute the request and
-others would not.
+Apply decides based on these rows alone. File sizes differ between members, so deciding on those
+would make some members execute a request that others reject.
 """
 
 from __future__ import annotations
@@ -34,7 +30,7 @@ from esker.node.api.messages import (
 from esker.node.apply.requests import Request
 from esker.node.apply.schema import ALARM, END, FIRST, alarm_key, alarm_of
 
-_REFUSED_BY_CORRUPT = (
+_REJECTED_WHEN_CORRUPT = (
     PutRequest,
     DeleteRangeRequest,
     TxnRequest,
@@ -46,10 +42,10 @@ _REFUSED_BY_CORRUPT = (
 
 
 class Alarms:
-    """The raised alarms.
+    """The active alarms.
 
-    `nospace` and `corrupt` say whether any member has an alarm of that type. They are plain
-    attributes, because they are read for every entry. They change together with the rows.
+    `nospace` and `corrupt` say whether any member has an alarm of that type. They mirror the rows
+    as plain attributes because they are read for every entry.
     """
 
     def __init__(self, backend: Backend) -> None:
@@ -59,15 +55,13 @@ class Alarms:
         self.corrupt = False
 
     def restore(self) -> None:
-        """Load the rows. An alarm stays raised after a restart and after a change of the quota."""
+        """Load the rows. Alarms survive restarts and quota changes."""
         rows = self._backend.range(ALARM, FIRST, END, 0)
         self._raised = {AlarmMember(*alarm_of(key)) for key, _ in rows}
         self._refresh()
 
     def get(self, alarm: int = AlarmType.NONE) -> list[AlarmMember]:
-        """Return the raised alarms of one type, or all alarms for NONE, ascending by member and
-        type.
-        """
+        """The active alarms of one type, or of all types for NONE, sorted by member and type."""
         raised = sorted(self._raised)
         return [each for each in raised if alarm in (AlarmType.NONE, each.alarm)]
 
@@ -75,9 +69,7 @@ class Alarms:
         return AlarmMember(member, alarm) in self._raised
 
     def activate(self, member: int, alarm: int) -> list[AlarmMember]:
-        """Raise an alarm and return it, even if it was raised already. If `alarm` is NONE, raise no
-        alarm and return an empty list.
-        """
+        """Raise an alarm and return it, even if it was already active. NONE is a no-op."""
         if alarm == AlarmType.NONE:
             return []
         each = AlarmMember(member, alarm)
@@ -88,7 +80,7 @@ class Alarms:
         return [each]
 
     def deactivate(self, member: int, alarm: int) -> list[AlarmMember]:
-        """Clear one alarm, and return it if it was raised."""
+        """Clear an alarm, and return it if it was active."""
         each = AlarmMember(member, alarm)
         if each not in self._raised:
             return []
@@ -98,8 +90,8 @@ class Alarms:
         return [each]
 
     def check(self, request: Request) -> None:
-        """Raise Corrupt or NoSpace if an alarm forbids `request`. Corrupt comes first."""
-        if self.corrupt and isinstance(request, _REFUSED_BY_CORRUPT):
+        """Raise Corrupt or NoSpace, in that order of precedence, if an alarm forbids `request`."""
+        if self.corrupt and isinstance(request, _REJECTED_WHEN_CORRUPT):
             raise Corrupt
         if self.nospace and grows(request):
             raise NoSpace
@@ -116,16 +108,14 @@ class Alarms:
 
 
 def grows(request: Request) -> bool:
-    """Return whether a NOSPACE alarm forbids `request`: a put, a lease grant, or a transaction
-    with a put.
-    """
+    """Whether `request` is a put, a lease grant, or a transaction with a put."""
     if isinstance(request, TxnRequest):
         return puts_something(request)
     return isinstance(request, PutRequest | LeaseGrantRequest)
 
 
 def puts_something(request: TxnRequest) -> bool:
-    """Return whether any branch has a put, including the branches of nested transactions."""
+    """Whether any branch, at any depth, contains a put."""
     return any(
         op.request_put is not None
         or (op.request_txn is not None and puts_something(op.request_txn))

@@ -1,19 +1,17 @@
-"""Applier: executes one committed entry and returns its result. Only this class changes the store.
+"""Applier: executes committed entries. Nothing else changes the store.
 
-An entry is one request in raft's log. Its result depends only on the log, and not on a clock, on
-the settings or on the file size of this member. So all members return the same result and store the
-same rows.
+An entry's result depends only on the log, never on a clock, settings or the local file size, so all
+members return the same result and store the same rows.
 
-Each entry is executed exactly once. The caller skips the entries that `backend.applied()` already
-includes. After each group of entries it calls `backend.end_entries`, which stores the effects
-together with their index.
+Each entry is applied exactly once. The caller skips those that `backend.applied()` already covers,
+and calls `backend.end_entries` after each batch to store its effects together with its index.
 
-A refused request counts as applied, and its result is an exception object. Any other exception
-means that this member no longer does the same as the others. It is raised by `apply_*` and stops
-the member. The next start of the member executes the entry again.
+A rejected request counts as applied, and its result is an exception object. Any other exception
+means that this member may have diverged. It propagates and stops the member, which applies the
+entry again on restart.
 
-A request may concern a million keys. Such an entry is executed in slices (mvcc/steps.py), one in
-each turn of the event loop. It is still one entry with one revision:
+A request may touch a million keys. Such an entry is applied in slices (`mvcc/steps.py`), one per
+loop iteration, but still gets a single revision:
 
     apply_normal(7)  UNFINISHED     reads see the state of entry 6, and nothing else is applied
     apply_normal(7)  UNFINISHED
@@ -77,7 +75,6 @@ from esker.node.apply.responses import AuthTokenResponse, MembersResponse
 from esker.node.apply.txn import (
     check_kept,
     check_lease,
-    conditional_put,
     delete_steps,
     end_steps,
     execute_put,
@@ -99,15 +96,13 @@ Response = (
     | AuthTokenResponse
 )
 Result = Response | ApplyError | Compacted | FutureRevision
-"""The response to a request, or the error for which the request was refused."""
+"""A request's response, or the error that it was rejected with."""
 
-_REFUSED = (ApplyError, Compacted, FutureRevision)
+_REJECTIONS = (ApplyError, Compacted, FutureRevision)
 
 
 class Unfinished(Enum):
-    """The type of UNFINISHED, which is the result of an entry while only a part of it is
-    executed.
-    """
+    """The type of UNFINISHED, the result of a partially applied entry."""
 
     UNFINISHED = auto()
 
@@ -116,22 +111,21 @@ UNFINISHED = Unfinished.UNFINISHED
 
 
 class _Entry(msgspec.Struct, gc=False):
-    """A log entry. `asked`: whether a client of this member waits for its result."""
+    """A log entry. `needs_result`: a local client is waiting for its result."""
 
     index: int
     term: int
     data: bytes
-    asked: bool
+    needs_result: bool
 
 
 class Applier:
-    """Executes entries. The store, the lessor (leases), the alarms, the members and the users all
-    write to the same backend.
+    """Applies entries to the store, leases, alarms, members and users, which share one backend.
 
-    - `compaction_observers`: functions that are called with the job of each accepted compaction.
-      The backend must be committed before the first step of the job.
-    - `_entry`: the entry that is being executed.
-    - `_unfinished`: the rest of the current entry, while it is executed in slices.
+    - `compaction_observers`: called with the job for each accepted compaction. The backend must be
+      committed before the job's first step.
+    - `_entry`: the entry being applied.
+    - `_unfinished`: the rest of that entry, while it is applied in slices.
     """
 
     def __init__(
@@ -155,7 +149,7 @@ class Applier:
         self.quota = ClusterQuota(backend, hit)
         self.compaction_observers: list[Callable[[Compaction], None]] = []
         self._hit = hit
-        self._entry = _Entry(0, 0, b"", asked=True)
+        self._entry = _Entry(0, 0, b"", needs_result=True)
         self._unfinished: LongWork[Response] | None = None
         self._steps: dict[type[Any], Callable[[Any], Steps[Response]]] = {
             DeleteRangeRequest: self._delete_range,
@@ -164,7 +158,7 @@ class Applier:
             LeaseExpireRequest: self._expire,
             **dict.fromkeys(auth.long_operations, self._long_auth),
         }
-        """The requests that may concern very many keys or users."""
+        """The requests that may touch very many keys or users."""
         self._execute: dict[type[Any], Callable[[Any], Response]] = {
             PutRequest: self._put,
             CompactionRequest: partial(self._compact, always_hash=hash_all_compactions),
@@ -180,7 +174,7 @@ class Applier:
         }
 
     def restore(self, store: Store) -> None:
-        """Use this restored store after a start or a snapshot, and load the other tables."""
+        """Adopt `store` after a restart or a snapshot, and reload the other tables."""
         store.counts, self.store = self.store.counts, store
         self.alarms.restore()
         self.members.restore()
@@ -196,20 +190,18 @@ class Applier:
         data: bytes,
         request: Request | None = None,
         *,
-        asked: bool = True,
+        needs_result: bool = True,
     ) -> Result | Unfinished | None:
-        """Execute one entry, or a slice of it. After UNFINISHED the next call must be for the same
-        entry, and continues it.
+        """Apply an entry, or one slice of it. After UNFINISHED, call again with the same entry.
 
-        - `request`: the decoded entry, if the caller has it already.
-        - `asked`: whether a client of this member waits for the result. If not, data that are
-          needed only for the result are not read.
+        - `request`: the decoded entry, if the caller already has it.
+        - `needs_result`: a local client is waiting for the result. If not, data that is needed only
+          for the result is not read.
 
-        The result is None for an entry without data. Each new leader begins its term with such an
-        entry.
+        Returns None for an empty entry, such as a new leader's first.
 
-        Raises ValueError if this version cannot decode the entry. The member must not guess how the
-        other members have executed it.
+        Raises ValueError if this version cannot decode the entry, rather than guess how the other
+        members applied it.
         """
         if not data:
             return None
@@ -219,13 +211,11 @@ class Applier:
                 if request is None:
                     request = _decode(index, data)
                 self._hit("apply.before_entry")
-                self._entry = _Entry(index, term, data, asked)
+                self._entry = _Entry(index, term, data, needs_result)
                 if self.auth.enabled:
                     self.auth.check(identity_of(data), request)
                 if self.alarms.nospace or self.alarms.corrupt:
                     self.alarms.check(request)
-                if type(request) is TxnRequest and (put := conditional_put(self.store, request)):
-                    return self._put_as_txn(put)
                 steps = self._steps.get(type(request))
                 if steps is None:
                     return self._execute[type(request)](request)
@@ -235,9 +225,9 @@ class Applier:
                 return UNFINISHED
             self._unfinished = None
             return work.result
-        except _REFUSED as refusal:
+        except _REJECTIONS as rejection:
             self._unfinished = None
-            return refusal
+            return rejection
         except Exception as error:
             error.add_note(f"while applying entry {index} of term {term}: {type(request).__name__}")
             raise
@@ -245,23 +235,21 @@ class Applier:
     def apply_conf_change(
         self, change: MemberChange, advance: Callable[[bool], ConfState]
     ) -> MembersResponse | ApplyError:
-        """Execute a configuration change. First `advance(accepted)` changes raft's configuration,
-        then the rows are written.
+        """Apply a membership change: `advance(accepted)` updates Raft's configuration, and then the
+        rows are written.
 
-        If the membership forbids the change, `advance(False)` is called, and raft's configuration
-        stays the same.
-
-        If `advance` raises an error, the rows stay unchanged.
+        An invalid change calls `advance(False)`, which leaves the configuration as it is. If
+        `advance` raises, the rows are unchanged.
         """
         self._hit("apply.before_entry")
         try:
             self.members.check(change)
-        except ApplyError as refusal:
+        except ApplyError as rejection:
             self.members.put_conf_state(advance(False))
-            return refusal
+            return rejection
         self.members.put_conf_state(advance(True))
         if change.kind == ChangeKind.REMOVE:
-            # Only the member itself would clear this alarm, and it is gone.
+            # Only the member itself would have cleared this alarm.
             self.alarms.deactivate(change.member.ID, AlarmType.NOSPACE)
         return self.members.apply(change)
 
@@ -277,23 +265,22 @@ class Applier:
             self.lessor.follow(writing.lease_changes)
         return PutResponse(writing.end(), prev_kv if request.prev_kv else None)
 
-    def _put_as_txn(self, request: PutRequest) -> TxnResponse:
-        response = self._put(request)
-        self.store.counts.txns += 1
-        return TxnResponse(response.revision, True, [response])
-
     def _delete_range(self, request: DeleteRangeRequest) -> Steps[DeleteRangeResponse]:
         writing = self.store.write()
-        response = yield from delete_steps(writing, self.store, request, asked=self._entry.asked)
+        response = yield from delete_steps(
+            writing, self.store, request, needs_result=self._entry.needs_result
+        )
         yield from end_steps(writing, self.lessor)
         return response
 
     def _txn(self, request: TxnRequest) -> Steps[TxnResponse]:
-        return txn_steps(self.store, self.lessor, request, self._hit, asked=self._entry.asked)
+        return txn_steps(
+            self.store, self.lessor, request, self._hit, needs_result=self._entry.needs_result
+        )
 
     def _compact(self, request: CompactionRequest, *, always_hash: bool) -> CompactionResponse:
-        # Hashing reads every row. A client may compare the hashes before and after its own
-        # compaction, but automatic ones can be frequent and only the corruption check needs theirs.
+        # Hashing reads every row. A client may compare hashes around its own compaction, but
+        # automatic ones can be frequent, and only the corruption check needs their hashes.
         hashed = always_hash or identity_of(self._entry.data) != CLUSTER
         job = self.store.compact(request.revision, hashed=hashed)
         for accepted in self.compaction_observers:
@@ -305,9 +292,7 @@ class Applier:
         return LeaseGrantResponse(self.store.current_rev, lease.ID, lease.TTL)
 
     def _revoke(self, request: LeaseRevokeRequest) -> Steps[LeaseRevokeResponse]:
-        """Delete the keys of a lease in ascending order, with one revision. The row of the lease
-        is deleted in the same commit.
-        """
+        """Delete a lease's keys in ascending order, in one revision and in the lease's commit."""
         keys = yield from sorted_steps(self.lessor.attached(request.ID), key=bytes)
         writing = self.store.write()
         for start in range(0, len(keys), keys_in_slice()):
@@ -330,11 +315,10 @@ class Applier:
         return RevisionResponse(self.store.current_rev)
 
     def _check_term(self, term: int) -> None:
-        """Raise NotLeader unless the leader of `term` has appended this entry itself.
+        """Raise NotLeader unless the leader of `term` appended this entry itself.
 
-        Only the leader measures how long a lease still lasts. Suppose that a leader proposes to end
-        a lease, and another leader is elected before the proposal is appended. The proposal is then
-        forwarded to the new leader, which may have renewed the lease. So it must be refused.
+        Only the leader tracks lease expiry. If it proposes to expire a lease and is then deposed,
+        the proposal is forwarded to the new leader, which may have renewed the lease meanwhile.
         """
         if term != self._entry.term:
             raise NotLeader
@@ -372,9 +356,7 @@ class Applier:
 
 
 def _decode(index: int, data: bytes) -> Request:
-    """Return the request in an entry. The text of the error is for operators, who see it when they
-    start an older version with the log of a newer one.
-    """
+    """Decode an entry. Operators see the error when they run an old version on a newer log."""
     try:
         return decode(data)[1]
     except ValueError as error:

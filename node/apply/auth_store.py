@@ -1,18 +1,14 @@
-"""AuthStore: the users, roles and permissions, which are the same on every member.
+"""AuthStore: the replicated users, roles and permissions.
 
     auth        state    AuthState: enabled, revision
-    auth_users  alice    User: password's hash, roles ascending
-    auth_roles  editor   Role: permissions ascending by key
+    auth_users  alice    User: password hash, sorted roles
+    auth_roles  editor   Role: permissions sorted by key
 
-A member identifies the user of each request before it proposes the request. The entry in the log
-has the name of the user, and the auth revision at that time. The auth revision is a number that
-grows with each change of users, roles or permissions.
+A member authenticates each request before proposing it, and records the user name and the current
+auth revision in the entry. The authoritative permission check happens here, when the entry is
+applied; the same check before the proposal only fails early.
 
-When the entry is applied, this module decides whether the user may make the request. The same check
-before the proposal only saves the time for a request that would be refused.
-
-A password is known only to the member that receives it from the client. The log has the hash of the
-password.
+Only the member that receives a password ever sees it. The log holds its hash.
 """
 
 from __future__ import annotations
@@ -68,31 +64,27 @@ from esker.node.apply.requests import Caller, Request
 from esker.node.apply.schema import AUTH, AUTH_ROLES, AUTH_STATE, AUTH_USERS, END, FIRST
 
 ROOT = "root"
-"""The user that must exist while authentication is on. Also the role whose users may do
-everything.
+"""The user that must exist while authentication is enabled, and the role that permits everything.
 """
 EVERYTHING = Permission(PermissionType.READWRITE, b"", b"\0")
-"""The permission that is shown for the role root. It does not matter which permissions were
-granted to that role.
-"""
+"""The permission shown for the root role, regardless of what was granted to it."""
 
 FIRST_REVISION = 1
 
 PERMISSIONS_MAX = 25_000
-"""A grant is refused if a user would then have more permissions than this through all roles. After
-each change of users or roles, the next request of a user joins that user's permissions
-(`PermissionSet`), and holds the event loop meanwhile. For so many permissions this takes up to 20
-ms.
+"""The maximum number of permissions per user, across all roles. After any auth change, a user's
+next request rebuilds their `PermissionSet`, which blocks the event loop for up to 20 ms at this
+size.
 """
 
 
 class AuthState(msgspec.Struct, omit_defaults=True, frozen=True):
-    """Whether authentication is on.
+    """Whether authentication is enabled.
 
-    - `revision`: the auth revision. It grows with every change of users, roles and permissions, and
-      when authentication is switched off.
-    - `logins_from`: the auth revision at which authentication was last switched off. Older logins
-      are no longer valid.
+    - `revision`: the auth revision. It increases with every change to users, roles or permissions,
+      and when authentication is disabled.
+    - `logins_from`: the auth revision at which authentication was last disabled. Older logins are
+      invalid.
     """
 
     enabled: bool = False
@@ -103,9 +95,8 @@ class AuthState(msgspec.Struct, omit_defaults=True, frozen=True):
 class User(msgspec.Struct, omit_defaults=True, frozen=True):
     """One user.
 
-    - `hashed_password`: empty for a user without a password, who is identified by a certificate.
-    - `logins_from`: the auth revision at which this password was set. Older logins are no longer
-      valid.
+    - `hashed_password`: empty for a user who authenticates with a certificate.
+    - `logins_from`: the auth revision at which the password was set. Older logins are invalid.
     """
 
     hashed_password: bytes = b""
@@ -114,7 +105,7 @@ class User(msgspec.Struct, omit_defaults=True, frozen=True):
 
 
 class AuthRole(msgspec.Struct, omit_defaults=True, frozen=True):
-    """One role. It has at most one permission for the same range of keys."""
+    """One role, with at most one permission per key range."""
 
     permissions: tuple[Permission, ...] = ()
 
@@ -125,11 +116,10 @@ _ENCODE = msgspec.msgpack.Encoder().encode
 class AuthStore:
     """All users and roles.
 
-    - `enabled`, `revision`: the same as in AuthState. They are plain attributes, because they are
-      read for every entry. They change together with the row.
-    - `token_observers`: functions that are called with (name, digest, index) for every login. They
-      are not called when a login becomes invalid, because a snapshot may skip the entry that causes
-      this. Call `is_login_valid` to find out.
+    - `enabled`, `revision`: mirror AuthState as plain attributes, because they are read for every
+      entry.
+    - `token_observers`: called with (name, digest, index) for every login. There is no callback
+      when a login becomes invalid, because a snapshot may skip that entry; use `is_login_valid`.
     """
 
     def __init__(self, backend: Backend, lessor: Lessor) -> None:
@@ -147,22 +137,20 @@ class AuthStore:
             AuthRoleAddRequest: self._role_add,
             AuthRoleRevokePermissionRequest: self._role_revoke,
         }
-        """The methods for the requests that change users, roles and the state. If a method raises a
-        RequestError, nothing has changed.
-        """
+        """The handlers for auth requests. If one raises a RequestError, nothing has changed."""
         self.long_operations: Mapping[type[Any], Callable[[Any], Steps[None]]] = {
             AuthRoleDeleteRequest: self._role_delete,
             AuthRoleGrantPermissionRequest: self._role_grant,
         }
-        """The methods for the requests that look at every user, and so work in steps."""
-        self._take(AuthState(), {}, {})
+        """The handlers that visit every user, and therefore run in steps."""
+        self._set_state(AuthState(), {}, {})
 
     def restore(self) -> None:
-        """Load the rows, and drop all results that were computed from earlier rows."""
+        """Load the rows and drop the cached permissions."""
         users = msgspec.msgpack.Decoder(User).decode
         roles = msgspec.msgpack.Decoder(AuthRole).decode
         state = self._backend.get(AUTH, AUTH_STATE)
-        self._take(
+        self._set_state(
             AuthState() if state is None else msgspec.msgpack.decode(state, type=AuthState),
             {key.decode(): users(row) for key, row in self._rows(AUTH_USERS)},
             {key.decode(): roles(row) for key, row in self._rows(AUTH_ROLES)},
@@ -171,12 +159,10 @@ class AuthStore:
     # -- Permissions
 
     def check(self, caller: Caller, request: Request | RangeRequest) -> None:
-        """Raise UserEmpty, AuthOldRevision or PermissionDenied unless `caller` may make this
-        request now. `caller` is the user of the request (see requests.py). While authentication is
-        off, every client may make every request.
+        """Raise UserEmpty, AuthOldRevision or PermissionDenied unless `caller` may make `request`.
 
-        A read does not enter the log. The member calls this before the read. Afterwards it may send
-        the answer only if `revision` is still the same.
+        Everything is allowed while authentication is disabled. Reads bypass the log, so the member
+        calls this before a read, and may respond only if `revision` is still the same afterwards.
         """
         if not self.enabled:
             return
@@ -186,26 +172,25 @@ class AuthStore:
             return
         if caller.revision < self.revision:
             raise AuthOldRevision
-        rights = self.permission_set_of(caller.user)
-        if caller.user not in self._users or not permits(rights, request, self._lessor):
+        permissions = self.permission_set_of(caller.user)
+        if caller.user not in self._users or not permits(permissions, request, self._lessor):
             raise PermissionDenied
 
     def permission_set_of(self, user: str) -> PermissionSet:
-        """Return the current permissions of a user. An unknown user has none."""
-        rights = self._rights.get(user)
-        if rights is None:
-            rights = NO_PERMISSIONS
+        """A user's current permissions. An unknown user has none."""
+        permissions = self._permission_sets.get(user)
+        if permissions is None:
+            permissions = NO_PERMISSIONS
             if user in self._users:
-                rights = self._rights[user] = self._sum_up(self._users[user])
-        return rights
+                permissions = self._permission_sets[user] = self._merge_roles(self._users[user])
+        return permissions
 
     def is_root(self, user: str) -> bool:
         return self.permission_set_of(user).root
 
     def is_login_valid(self, user: str, revision: int) -> bool:
-        """Return whether a login of `user` at this auth revision is still valid. It is valid if,
-        since then, the user was not deleted, the password was not changed, and authentication
-        was not switched off.
+        """Whether a login at this auth revision is still valid: since then, the user has not been
+        deleted, the password has not changed, and authentication has not been disabled.
         """
         known = self._users.get(user)
         return (
@@ -217,45 +202,36 @@ class AuthStore:
     # -- Users and roles
 
     def users(self) -> list[str]:
-        """Return the names of all users, ascending."""
+        """All user names, sorted."""
         return sorted(self._users)
 
     def roles(self) -> list[str]:
-        """Return the names of all roles, ascending."""
+        """All role names, sorted."""
         return sorted(self._roles)
 
     def has_user(self, name: str) -> bool:
         return name in self._users
 
     def roles_of(self, user: str) -> list[str]:
-        """Return the names of the user's roles, ascending. The list may have the name `root`
-        although no such role was added.
-
-        Raises UserNotFound if the user does not exist.
-        """
+        """The user's roles, sorted; `root` need not be a defined role. Raises UserNotFound."""
         return list(self._user(user).roles)
 
     def permissions_of(self, role: str) -> list[Permission]:
-        """Return the permissions of a role, ascending by key. Raises RoleNotFound if the role
-        does not exist.
-        """
+        """A role's permissions, sorted by key. Raises RoleNotFound."""
         permissions = self._role(role).permissions
         return [EVERYTHING] if role == ROOT else list(permissions)
 
     def hashed_password_of(self, user: str) -> bytes:
-        """Return the hash of the user's password. It is empty for a user without a password.
-        Raises UserNotFound if the user does not exist.
-        """
+        """The user's password hash, or b"" if there is no password. Raises UserNotFound."""
         return self._user(user).hashed_password
 
     # -- Requests from the log
 
     def record_login(self, request: AuthTokenRequest, index: int) -> None:
-        """Log a user in: pass the digest of the new token to the observers.
+        """Log a user in by passing the new token's digest to the observers.
 
-        Raises AuthNotEnabled if authentication is off. Raises AuthOldRevision if users or roles
-        have changed since the password was checked. Raises AuthFailed if the user does not exist or
-        has no password.
+        Raises AuthNotEnabled, AuthOldRevision if users or roles have changed since the password was
+        verified, or AuthFailed if the user does not exist or has no password.
         """
         if not self.enabled:
             raise AuthNotEnabled
@@ -264,11 +240,11 @@ class AuthStore:
         user = self._users.get(request.name)
         if user is None or not user.hashed_password:
             raise AuthFailed
-        for logged_in in self.token_observers:
-            logged_in(request.name, request.digest, index)
+        for observer in self.token_observers:
+            observer(request.name, request.digest, index)
 
     def _enable(self, request: AuthEnableRequest) -> None:
-        """Switch authentication on. If it is on already, nothing changes."""
+        """Enable authentication. Idempotent."""
         if self.enabled:
             return
         root = self._users.get(ROOT)
@@ -300,7 +276,7 @@ class AuthStore:
         self._backend.delete(AUTH_USERS, request.name.encode())
 
     def _user_change_password(self, request: UserChangePasswordRequest) -> None:
-        """Change the password of a user. A user without a password still has none afterwards."""
+        """Change a user's password. A passwordless user stays passwordless."""
         user = self._user(request.name)
         self._changed()
         hashed = request.hashed_password if user.hashed_password else b""
@@ -309,9 +285,7 @@ class AuthStore:
         )
 
     def _user_grant_role(self, request: AuthUserGrantRoleRequest) -> None:
-        """Grant a role to a user. If the user has the role already, nothing changes. The role
-        root need not exist.
-        """
+        """Grant a role to a user. Idempotent. The root role need not be defined."""
         user = self._user(request.user)
         if request.role != ROOT:
             self._role(request.role)
@@ -339,8 +313,8 @@ class AuthStore:
         self._put_role(request.name, AuthRole())
 
     def _role_delete(self, request: AuthRoleDeleteRequest) -> Steps[None]:
-        """Delete a role in steps, and remove it from its users. Until the last step, the users and
-        roles in memory stay as they were, because other requests need them.
+        """Delete a role and remove it from its users, in steps. The in-memory state changes only in
+        the last step, because other requests read it in between.
         """
         if self.enabled and request.role == ROOT:
             raise InvalidAuthManagement
@@ -358,19 +332,19 @@ class AuthStore:
         self._backend.delete(AUTH_ROLES, request.role.encode())
 
     def _role_grant(self, request: AuthRoleGrantPermissionRequest) -> Steps[None]:
-        """Grant a permission to a role. It replaces the role's permission for exactly the same
-        range. The steps only check the users of the role, and nothing changes before the last one.
+        """Grant a permission to a role, replacing any for exactly the same range. The steps only
+        check the role's users; nothing changes until the last one.
         """
         granted = request.perm
         if granted is None:
             raise PermissionMissing
         if not granted.key or granted.key >= end_of(granted.key, granted.range_end):
             raise InvalidAuthManagement
-        # On the member that proposed the request, the type may be an enum. On the others it is a
-        # number. All members must write the same row.
+        # The type may be an enum on the proposing member and an int on the others, but all must
+        # write the same row.
         granted = Permission(int(granted.permType), granted.key, granted.range_end)
         permissions = list(self._role(request.name).permissions)
-        at = _place(permissions, granted.key, granted.range_end)
+        at = _position(permissions, granted.key, granted.range_end)
         if at is None:
             yield from self._check_users(request.name)
             at = bisect_right(permissions, granted.key, key=lambda each: each.key)
@@ -382,7 +356,7 @@ class AuthStore:
 
     def _role_revoke(self, request: AuthRoleRevokePermissionRequest) -> None:
         permissions = list(self._role(request.role).permissions)
-        at = _place(permissions, request.key, request.range_end)
+        at = _position(permissions, request.key, request.range_end)
         if at is None:
             raise PermissionNotGranted
         del permissions[at]
@@ -403,13 +377,15 @@ class AuthStore:
         if self.enabled:
             assert ROOT in self._users[ROOT].roles, "no user could administer this cluster"
 
-    def _take(self, state: AuthState, users: dict[str, User], roles: dict[str, AuthRole]) -> None:
+    def _set_state(
+        self, state: AuthState, users: dict[str, User], roles: dict[str, AuthRole]
+    ) -> None:
         self._state = state
         self.enabled = state.enabled
         self.revision = state.revision
         self._users = users
         self._roles = roles
-        self._rights: dict[str, PermissionSet] = {}
+        self._permission_sets: dict[str, PermissionSet] = {}
 
     def _rows(self, table: str) -> list[tuple[bytes, bytes]]:
         return self._backend.range(table, FIRST, END, 0)
@@ -427,7 +403,7 @@ class AuthStore:
         return role
 
     def _check_users(self, role: str) -> Steps[None]:
-        """Raise InvalidArgument if one more permission of `role` is too many for a user."""
+        """Raise InvalidArgument if one more permission on `role` exceeds a user's limit."""
         if sum([len(each.permissions) for each in self._roles.values()]) < PERMISSIONS_MAX:
             return
         for name in self.users():  # Sorted, so that all members name the same user in the error.
@@ -437,8 +413,8 @@ class AuthStore:
             yield Work(PAIR_BYTES * (1 + len(roles)))
 
     def _check_count(self, user: str, roles: tuple[str, ...], *, more: int) -> None:
-        """Raise InvalidArgument if the permissions of `roles`, and `more`, are too many for one
-        user. A user with the role root has no limit, because `_sum_up` joins nothing for that user.
+        """Raise InvalidArgument if the permissions of `roles`, plus `more`, exceed the limit. Users
+        with the root role are exempt, because `_merge_roles` has nothing to merge for them.
         """
         if ROOT in roles:
             return
@@ -449,7 +425,7 @@ class AuthStore:
                 " grant a prefix instead of many keys"
             )
 
-    def _sum_up(self, user: User) -> PermissionSet:
+    def _merge_roles(self, user: User) -> PermissionSet:
         if ROOT in user.roles:
             return PermissionSet(root=True)
         return PermissionSet(
@@ -457,13 +433,11 @@ class AuthStore:
         )
 
     def _changed(self) -> None:
-        """Increase the auth revision, because something will change now. This also drops the
-        permissions that were computed for each user.
-        """
+        """Increment the auth revision ahead of a change, which also drops cached permissions."""
         self._put_state(replace(self._state, revision=self.revision + 1))
 
     def _put_state(self, state: AuthState) -> None:
-        self._take(state, self._users, self._roles)
+        self._set_state(state, self._users, self._roles)
         self._backend.put(AUTH, AUTH_STATE, _ENCODE(state))
 
     def _put_user(self, name: str, user: User) -> None:
@@ -479,10 +453,8 @@ def _without(user: User, role: str) -> User:
     return replace(user, roles=tuple([each for each in user.roles if each != role]))
 
 
-def _place(permissions: list[Permission], key: bytes, range_end: bytes) -> int | None:
-    """Return the position of the permission for exactly this range, or None. `permissions` are
-    ascending by key.
-    """
+def _position(permissions: list[Permission], key: bytes, range_end: bytes) -> int | None:
+    """The position of the permission for exactly this range in the sorted list, or None."""
     first = bisect_left(permissions, key, key=lambda each: each.key)
     last = bisect_right(permissions, key, first, key=lambda each: each.key)
     for at in range(first, last):

@@ -1,10 +1,8 @@
-"""ClusterQuota: the quota that an operator has set for all members while they run.
+"""ClusterQuota: the cluster-wide storage quota that an operator can set at runtime.
 
-The quota limits how many bytes of data each member may have. It is set by an entry of the log, and
-is stored in one row. While this row exists, the members ignore their flag `--quota-backend-bytes`.
-
-The apply module does not check the quota. The member that receives a request does so before it
-proposes the request (`node/replication/admission.py`).
+It is set through the log and stored in one row. While that row exists, it overrides each member's
+`--quota-backend-bytes`. The quota is enforced before a request is proposed
+(`node/replication/admission.py`), not during apply.
 """
 
 from __future__ import annotations
@@ -17,10 +15,7 @@ from esker.node.apply.schema import CLUSTER, QUOTA
 
 
 class ClusterQuota:
-    """The quota of all members. `bytes` is 0 if no quota is set. Then each member uses its flag.
-
-    `observers` are functions that are called after each change.
-    """
+    """`bytes` is 0 if no cluster-wide quota is set. `observers` are called after each change."""
 
     def __init__(self, backend: Backend, hit: Callable[[str], None]) -> None:
         self._backend = backend
@@ -32,7 +27,7 @@ class ClusterQuota:
         self.bytes = int(self._backend.get(CLUSTER, QUOTA) or 0)
 
     def apply(self, request: QuotaRequest) -> None:
-        """Change the quota. The action GET changes nothing."""
+        """Set or reset the quota. GET is a no-op."""
         if request.action == QuotaAction.GET:
             return
         self._hit("quota.before_change")

@@ -1,9 +1,7 @@
-"""Downgrade: the release to which an operator wants to downgrade the cluster. It is stored in one
-row.
+"""Downgrade: the release that an operator intends to downgrade the cluster to, stored in one row.
 
-An announced downgrade does not change how the members work, because all releases of this major
-version read the same data. The members only show it in their status until it is cancelled. This
-helps the operator, who replaces the members one by one.
+It has no effect on behavior, because all releases of this major version read the same data. Members
+just report it in their status until it is canceled, while the operator replaces them one by one.
 """
 
 from __future__ import annotations
@@ -15,9 +13,7 @@ from esker.node.apply.schema import CLUSTER, DOWNGRADE
 
 
 class Downgrade:
-    """The announced downgrade. `target` is a release such as 3.5.0, or empty if no downgrade is
-    announced.
-    """
+    """`target` is a release such as 3.5.0, or empty if no downgrade is in progress."""
 
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
@@ -27,18 +23,14 @@ class Downgrade:
         self.target = (self._backend.get(CLUSTER, DOWNGRADE) or b"").decode()
 
     def check(self, action: int) -> None:
-        """Raise DowngradeInProgress if a downgrade is announced already, or NoDowngrade if there
-        is none to cancel.
-        """
+        """Raise DowngradeInProgress if one is already enabled, or NoDowngrade if none to cancel."""
         if action == DowngradeAction.CANCEL and not self.target:
             raise NoDowngrade
         if action != DowngradeAction.CANCEL and self.target:
             raise DowngradeInProgress
 
     def apply(self, request: DowngradeRequest) -> None:
-        """Announce or cancel a downgrade, if `check` allows it. The action VALIDATE only makes
-        the check.
-        """
+        """Enable or cancel a downgrade if `check` allows it. VALIDATE only runs the check."""
         self.check(request.action)
         if request.action == DowngradeAction.ENABLE:
             self.target = request.version

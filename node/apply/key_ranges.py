@@ -1,8 +1,7 @@
-"""KeyRanges: a union of half-open key ranges. A user's permissions are such a union, and so are the
-keys that a transaction deletes.
+"""KeyRanges: a union of half-open key ranges, used for permissions and for a txn's deletes.
 
-    add [a, c)   add [c, e)   add [x, no end)      ->   [a, e) [x, no end)
-    covers [b, d)   not [b, f)   not [e, x)
+add [a, c)   add [c, e)   add [x, no end)      ->   [a, e) [x, no end)
+covers [b, d)   not [b, f)   not [e, x)
 """
 
 from __future__ import annotations
@@ -15,7 +14,7 @@ from esker.node.api.messages import Permission
 
 
 class _NoEnd(bytes):
-    """An upper bound above every key. It is greater than any bytes."""
+    """An upper bound that compares greater than any key."""
 
     def __lt__(self, other: bytes) -> bool:
         return False
@@ -34,27 +33,22 @@ NO_END = _NoEnd()
 
 
 def end_of(key: bytes, range_end: bytes) -> bytes:
-    """Return the end of the half-open range that `key` and `range_end` mean in a request or in a
-    permission.
-
-    If `range_end` is empty, the range has only the one key. If `range_end` is a zero byte, the
-    range has no upper bound.
-    """
+    """A range's exclusive end. An empty `range_end` means one key; a zero byte, no bound."""
     if not range_end:
         return key + b"\0"
     return NO_END if range_end == b"\0" else range_end
 
 
 class KeyRanges:
-    """A union of ranges, whose parts neither overlap nor touch.
+    """A union of ranges, stored as intervals that neither overlap nor touch.
 
-    `_bounds` has the start and the end of each part, and so is ascending. A key is in the union if
-    an odd number of bounds is less than or equal to the key.
+    `_bounds` lists each interval's start and end in ascending order. A key is in the union if an
+    odd number of bounds are <= the key.
     """
 
     def __init__(self, permissions: Iterable[Permission] = ()) -> None:
-        """Join the ranges of `permissions`, which the caller must sort by key. This takes about
-        8 ms for 25,000 permissions. A call of `add` for each of them would take much longer.
+        """Merge the ranges of `permissions`, which must be sorted by key. This takes about 8 ms for
+        25,000 permissions, much less than calling `add` for each.
         """
         self._bounds = bounds = list[bytes]()
         for each in permissions:
@@ -67,25 +61,21 @@ class KeyRanges:
                 bounds[-1] = end
 
     def add(self, start: bytes, end: bytes) -> None:
-        """Add a range, and join it with the ranges that it touches. Finding them takes O(log n).
-        An empty range is ignored.
-        """
+        """Add a range, merging it with those it touches. An empty range is ignored."""
         if start >= end:
             return
         bounds = self._bounds
         low, high = bisect_left(bounds, start), bisect_right(bounds, end)
-        if low % 2:  # The range starts in a part, or at the end of a part.
+        if low % 2:  # The range starts inside an interval or at its end.
             low -= 1
             start = bounds[low]
-        if high % 2:  # The range ends in a part, or at the start of a part.
+        if high % 2:  # The range ends inside an interval or at its start.
             end = bounds[high]
             high += 1
         bounds[low:high] = start, end
 
     def update(self, other: KeyRanges) -> None:
-        """Add another union. This may exchange the contents of the two objects, to add the
-        smaller union to the larger one. So the caller must not use `other` afterwards.
-        """
+        """Add another union, merging the smaller into the larger. Consumes `other`."""
         if len(other._bounds) > len(self._bounds):
             self._bounds, other._bounds = other._bounds, self._bounds
         for start, end in other._parts():
@@ -95,9 +85,7 @@ class KeyRanges:
         return bisect_right(self._bounds, key) % 2 == 1
 
     def meets(self, keys: Sequence[bytes]) -> bool:
-        """Return whether the union contains any of these keys, which must be ascending. This
-        searches in the longer of the two lists for each item of the shorter one.
-        """
+        """Whether the union contains any of the sorted `keys`. Iterates over the shorter list."""
         if len(keys) <= len(self._bounds) // 2:
             return any(key in self for key in keys)
         return any(
@@ -105,16 +93,13 @@ class KeyRanges:
         )
 
     def covers(self, start: bytes, end: bytes) -> bool:
-        """Return whether the union contains all of [start, end). If that range is empty, return
-        whether the union contains `start`.
-        """
+        """Whether the union contains all of [start, end), or `start` if that range is empty."""
         at = bisect_right(self._bounds, start)
         return at % 2 == 1 and end <= self._bounds[at]
 
     def contains_all(self, keys: Collection[bytes]) -> bool:
-        """Return whether the union contains all of these keys. A lease may have 100,000 keys, so
-        the searches look only at the bounds between the smallest and the largest key. Usually one
-        range contains all keys, and there is no such bound.
+        """Whether the union contains every key. A lease may have 100,000, so only the bounds
+        between the smallest and the largest key are searched; usually there are none.
         """
         if not keys:
             return True

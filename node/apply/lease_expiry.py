@@ -1,22 +1,19 @@
-"""LeaseExpiry: finds the leases that have expired, and the checkpoints that must be written.
+"""LeaseExpiry: finds the leases that have expired and the checkpoints that are due.
 
-A lease deletes its keys when its time (TTL) is over, unless the client renews it. Only the leader
-measures this time. It begins when the first entry of its term is applied. On all other members this
-table is empty, and a lease exists until the log revokes it.
+Only the leader tracks TTLs, starting when the first entry of its term is applied. On other members
+this table is empty, and a lease exists until the log revokes it.
 
-A checkpoint is an entry in the log with the remaining time of a long lease. With it, a new leader
-does not have to begin with the whole TTL again.
+A checkpoint is a log entry that records a long lease's remaining TTL, so that a new leader does not
+restart it from the full TTL.
 
-The caller passes the current time `now` to every call, in whole milliseconds of a clock that never
-goes back:
+Callers pass `now` in whole milliseconds of a monotonic clock:
 
     clocks         17 -> ends at 9_500, 4 -> ends at 8_000      a renewal changes one time
-    due            (8_000, 4), (9_500, 17)                      read from the left
-    checkpoints    (300_000, 17)                                when to write lease 17 to the log
+    due            (8_000, 4), (9_500, 17)                      consumed from the left
+    checkpoints    (300_000, 17)                                when to checkpoint lease 17
 
-A lease that was returned as expired stays expired, unless another leader is elected.
-
-A new leader enters the leases in steps (mvcc/steps.py), because there may be very many.
+Once reported as expired, a lease stays expired unless another leader is elected. There may be very
+many leases, so a new leader loads them in steps (`mvcc/steps.py`).
 """
 
 from __future__ import annotations
@@ -36,27 +33,24 @@ SECOND = 1000
 
 
 class Standing(Enum):
-    """The state of a lease according to the leader's clock."""
+    """A lease's state according to the leader's clock."""
 
     UNKNOWN = auto()
     LIVE = auto()
     CHECKPOINTED = auto()
-    """The lease has not expired, but a checkpoint in the log says that less than its TTL
-    remains. Before the leader renews the lease, it must cancel the checkpoint with another
-    entry.
+    """Live, but a checkpoint in the log says that less than the full TTL remains. The leader must
+    clear that checkpoint with another entry before it renews the lease.
     """
     EXPIRED = auto()
 
 
 class _Clock(msgspec.Struct, gc=False):
-    """The times of one lease.
+    """One lease's timers.
 
-    - `expiry`: the time at which the lease expires.
-    - `due`: the time at which `expired` returns the lease. This is first the expiry. After that it
-      is the time for the next attempt to revoke the lease.
-    - `checkpoint_at`: the time of the next checkpoint; 0 for a short lease.
-    - `written`: the number of checkpoints written so far. `cleared`: the number of these that were
-      cancelled by a later entry.
+    - `expiry`: when the lease expires.
+    - `due`: when `expired` next returns it: first at `expiry`, then at each revoke retry.
+    - `checkpoint_at`: when the next checkpoint is due; 0 for a short lease.
+    - `written`, `cleared`: how many checkpoints were written, and how many of those were cleared.
     """
 
     ttl: int
@@ -82,20 +76,16 @@ def _free(
 
 
 class LeaseExpiry:
-    """The times of all leases while this member is the leader (`leading`). On other members the
-    table is empty.
+    """The timers of all leases while this member is the leader (`leading`); otherwise empty.
 
-    `_revoked` has the ids of the leases that were revoked while a new leader enters the leases. At
-    all other times it is None.
+    `_revoked` collects the leases revoked while a new leader is still loading; otherwise None.
     """
 
     def __init__(self, *, checkpoint_ms: int, burst_max: int = 750) -> None:
         """Create an empty table.
 
-        - `checkpoint_ms`: the time between two checkpoints of a lease. Shorter leases get none.
-          With 0, no lease gets one.
-        - `burst_max`: the maximum number of leases that expire within any second, after this member
-          has become the leader.
+        - `checkpoint_ms`: the checkpoint interval. Shorter leases get none, and 0 disables them.
+        - `burst_max`: the maximum number of inherited leases that expire in any one second.
         """
         self.leading = False
         self._checkpoint_ms = checkpoint_ms
@@ -108,14 +98,13 @@ class LeaseExpiry:
     def __len__(self) -> int:
         return len(self._clocks)
 
-    # -- Changes of the leader
+    # -- Leadership changes
 
     def promote(self, leases: Iterable[Lease], now: int, extend: int) -> Steps[None]:
-        """Begin to measure the time in steps, because this member has become the leader. After the
-        last step, `leading` is True.
+        """Start the timers, in steps, on becoming leader. `leading` is set after the last step.
 
-        Each lease gets its remaining time and `extend` ms more, because its client could not renew
-        it during the election.
+        Each lease gets its remaining TTL plus `extend` ms, because its client could not renew it
+        during the election.
         """
         assert not self.leading, "promoted twice"
         revoked = self._revoked = set[int]()
@@ -128,7 +117,7 @@ class LeaseExpiry:
                 expiry = max(expiry, expiries[place - burst] + SECOND)
             expiries.append(expiry)
             if lease.ID not in revoked:
-                # No more than `burst` checkpoints fall due in the same second, either.
+                # Spread the checkpoints too, at most `burst` per second.
                 self._enter(lease, expiry, now + place // burst * SECOND)
             yield Work(PAIR_BYTES)
         self._revoked = None
@@ -143,8 +132,8 @@ class LeaseExpiry:
             self._checkpoints.add((checkpoint_at, lease.ID))
 
     def demote(self) -> Iterator[None]:
-        """Delete all times, because another member is the leader. The returned steps free their
-        memory. To free that of 100,000 leases at once would take 60 ms.
+        """Drop all timers on losing leadership. The returned steps free their memory, which would
+        take 60 ms for 100,000 leases if done in one go.
         """
         self.leading = False
         self._revoked = None
@@ -152,7 +141,7 @@ class LeaseExpiry:
         self._clocks, self._due, self._checkpoints = {}, SortedList(), SortedList()
         return _free(*old)
 
-    # -- Changes by the log
+    # -- Changes from the log
 
     def granted(self, lease: Lease, now: int) -> None:
         if self.leading or self._revoked is not None:
@@ -167,7 +156,7 @@ class LeaseExpiry:
             if clock.checkpoint_at:
                 self._checkpoints.remove((clock.checkpoint_at, number))
 
-    # -- Requests of clients
+    # -- Client requests
 
     def standing(self, number: int, now: int) -> Standing:
         clock = self._clocks.get(number)
@@ -178,9 +167,7 @@ class LeaseExpiry:
         return Standing.CHECKPOINTED if clock.written > clock.cleared else Standing.LIVE
 
     def renew(self, number: int, now: int) -> int | None:
-        """Give a lease its whole TTL again, and return the TTL. Return None if the lease is not
-        in the state LIVE.
-        """
+        """Reset a lease to its full TTL and return that TTL, or None unless the lease is LIVE."""
         if self.standing(number, now) is not Standing.LIVE:
             return None
         clock = self._clocks[number]
@@ -190,11 +177,11 @@ class LeaseExpiry:
         return clock.ttl
 
     def remaining(self, number: int, now: int) -> int:
-        """Return how many whole seconds remain; 0 for a lease that has expired."""
+        """The whole seconds remaining; 0 for an expired lease."""
         return max(0, self._clocks[number].expiry - now) // SECOND
 
     def soonest_first(self) -> Steps[list[int]]:
-        """Return the ids of all leases in steps, in the order in which they expire."""
+        """All lease IDs in order of expiry, computed in steps."""
         clocks = self._clocks
 
         def place(number: int) -> tuple[int, int]:
@@ -203,11 +190,11 @@ class LeaseExpiry:
 
         return (yield from sorted_steps(list(clocks), key=place))
 
-    # -- Work that depends on the time
+    # -- Timed work
 
     def expired(self, now: int, limit: int, retry: int) -> list[int]:
-        """Return at most `limit` leases to revoke, beginning with the lease that has waited
-        longest. A lease that still exists after `retry` ms is returned again.
+        """Up to `limit` leases to revoke, most overdue first. One that still exists after `retry`
+        ms is returned again.
         """
         found: list[int] = []
         while self._due and len(found) < limit and self._due[0][0] <= now:
@@ -218,7 +205,7 @@ class LeaseExpiry:
         return found
 
     def checkpoints(self, now: int, limit: int) -> list[LeaseCheckpoint]:
-        """Return at most `limit` checkpoints to write to the log."""
+        """Up to `limit` checkpoints to propose."""
         found: list[LeaseCheckpoint] = []
         for _ in range(limit):
             if not self._checkpoints or self._checkpoints[0][0] > now:
@@ -234,22 +221,18 @@ class LeaseExpiry:
         return found
 
     def written(self, number: int) -> int:
-        """Return the number of checkpoints that were written for a lease. Pass this number to
-        `cleared` later.
-        """
+        """How many checkpoints have been written for a lease. Pass this to `cleared` later."""
         clock = self._clocks.get(number)
         return 0 if clock is None else clock.written
 
     def cleared(self, number: int, written: int) -> None:
-        """Record that an entry in the log has cancelled the first `written` checkpoints of a
-        lease.
-        """
+        """Record that a log entry has cleared the lease's first `written` checkpoints."""
         clock = self._clocks.get(number)
         if clock is not None:
             clock.cleared = max(clock.cleared, written)
 
     def check_invariants(self, numbers: Iterable[int]) -> None:
-        """Assert that the lists match the times. `numbers` are the ids of all existing leases."""
+        """Assert that the queues match the timers. `numbers` are the IDs of all existing leases."""
         clocks = self._clocks.items()
         if self._revoked is None:
             assert self._clocks.keys() == (set(numbers) if self.leading else set()), self._clocks
@@ -258,7 +241,5 @@ class LeaseExpiry:
         assert list(self._checkpoints) == checkpoints, (self._checkpoints, checkpoints)
 
     def _next_checkpoint(self, ttl: int, now: int) -> int:
-        """Return the time of the next checkpoint of a lease. Return 0 for a short lease, which
-        needs none: the next leader may give it the whole TTL again.
-        """
+        """When the next checkpoint is due, or 0 for a lease short enough to restart in full."""
         return now + self._checkpoint_ms if 0 < self._checkpoint_ms < ttl * SECOND else 0

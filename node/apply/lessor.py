@@ -1,17 +1,15 @@
-"""Lessor: the leases and their keys, which are the same on every member.
+"""Lessor: the replicated leases and their keys.
 
-A lease deletes its keys when it ends. The store has the lease of each key. The lessor has the keys
-of each lease, so that they can be found when the lease ends. It is updated after each write of the
-store:
+The store maps each key to its lease. The lessor holds the reverse mapping, so that a revoke can
+find the keys to delete, and is updated after every write:
 
     lessor    7 -> Lease(ID=7, TTL=30, keys={b"a", b"b"})
     store     b"a" -> 7, b"b" -> 7
 
-The rows on disk have only the times of the leases. When a member starts, it finds the keys of each
-lease in the newest record of each key.
+Only the TTLs are persisted. On startup, the keys are reattached from each key's latest record.
 
-The lessor has no clock. The leader decides when a lease has expired (`node.lease.expiry`), and adds
-a revoke to the log.
+The lessor has no clock. The leader decides when a lease has expired (`node.lease.expiry`) and
+proposes a revoke.
 """
 
 from __future__ import annotations
@@ -27,24 +25,24 @@ from esker.node.api.errors import LeaseExists, LeaseNotFound
 from esker.node.apply.schema import END, FIRST, LEASE, id_key, lease_id_of
 
 TTL_MAX = 9_000_000_000
-"""The maximum TTL in seconds. In nanoseconds it still fits into 64 bits."""
+"""The maximum TTL in seconds; it still fits in 64 bits as nanoseconds."""
 
 NO_LEASE = 0
 
 
 class LeaseRecord(msgspec.Struct, omit_defaults=True):
-    """The row of a lease. `Lease` explains the fields."""
+    """A lease's row. See `Lease` for the fields."""
 
     TTL: int
     remaining_ttl: int = 0
 
 
 class Lease(msgspec.Struct):
-    """One lease, with times in seconds. Only the lessor changes it.
+    """One lease, with times in seconds. Only the lessor modifies it.
 
-    - `remaining_ttl`: the remaining time that a leader last wrote to the log. 0 means the whole
-      TTL, because no leader has written it, or because the lease was renewed since then.
-    - `keys`: the keys that are deleted with the lease.
+    - `remaining_ttl`: the last checkpoint. 0 means the full TTL: there has been no checkpoint, or
+      the lease has been renewed since.
+    - `keys`: the attached keys, which are deleted with the lease.
     """
 
     ID: int
@@ -54,17 +52,16 @@ class Lease(msgspec.Struct):
 
 
 def logged_order(lease: Lease) -> tuple[int, int]:
-    """Return the remaining seconds that the log last named, and the id, as a key for sorting."""
+    """A sort key: the remaining seconds according to the log, then the ID."""
     return lease.remaining_ttl or lease.TTL, lease.ID
 
 
 class Lessor:
-    """All leases. Each of them exists until it is revoked.
+    """All leases. A lease exists until it is revoked.
 
-    - `changes`: a counter that grows whenever a key is attached to a lease or detached. A caller
-      may keep results that depend on the keys of leases until this number changes.
-    - `grant_observers`: functions that are called with each new lease.
-    - `revoke_observers`: functions that are called with the id of each revoked lease.
+    - `changes`: incremented whenever a key is attached or detached, for cache invalidation.
+    - `grant_observers`: called with each new lease.
+    - `revoke_observers`: called with the ID of each revoked lease.
     """
 
     def __init__(self, backend: Backend) -> None:
@@ -76,9 +73,7 @@ class Lessor:
         self.granted_total = self.revoked_total = 0
 
     def restore(self, attachments: Iterable[tuple[bytes, int]]) -> None:
-        """Load the leases, then attach their keys. `attachments` has pairs of a key and a lease
-        id, from the newest record of each key. Ids of leases that do not exist are ignored.
-        """
+        """Load the leases and attach the (key, lease ID) pairs. Unknown leases are ignored."""
         decode = msgspec.msgpack.Decoder(LeaseRecord).decode
         self._leases = {}
         self.changes += 1
@@ -91,11 +86,7 @@ class Lessor:
                 self._leases[number].keys.add(key)
 
     def grant(self, number: int, ttl: int) -> Lease:
-        """Add a lease of `ttl` seconds. Both values come from the log, so they are the same on
-        every member.
-
-        Raises LeaseExists if the id is in use.
-        """
+        """Add a lease of `ttl` seconds. Raises LeaseExists if the ID is in use."""
         if number in self._leases:
             raise LeaseExists
         lease = self._leases[number] = Lease(number, ttl)
@@ -115,9 +106,7 @@ class Lessor:
             revoked(number)
 
     def checkpoint(self, number: int, remaining_ttl: int) -> None:
-        """Store the remaining time of a lease according to the leader, or 0 after a renewal. A
-        lease that does not exist is ignored.
-        """
+        """Store a lease's remaining TTL, or 0 after a renewal. An unknown lease is ignored."""
         lease = self._leases.get(number)
         if lease is not None:
             lease.remaining_ttl = min(remaining_ttl, lease.TTL)
@@ -131,15 +120,11 @@ class Lessor:
         return self._leases.values()
 
     def attached(self, number: int) -> list[bytes]:
-        """Return the keys of a lease. Their order differs between members. Raises LeaseNotFound
-        if the lease does not exist.
-        """
+        """A lease's keys, in an order that differs between members. Raises LeaseNotFound."""
         return list(self.get(number).keys)
 
     def follow(self, changes: Iterable[LeaseChange]) -> None:
-        """Attach and detach keys according to a write of the store. All leases in `changes` must
-        exist.
-        """
+        """Attach and detach keys after a write. Every lease in `changes` must exist."""
         for key, before, after in changes:
             self.changes += 1
             if before != NO_LEASE:
@@ -148,19 +133,19 @@ class Lessor:
                 self._leases[after].keys.add(key)
 
     def soonest_first(self) -> Steps[list[int]]:
-        """Return the ids of all leases in steps, ascending by the remaining time that the log last
-        named. Renewals since then are not counted, because only the leader knows them.
+        """All lease IDs, sorted in steps by the remaining TTL according to the log. Later renewals
+        are not reflected, because only the leader knows about them.
         """
         leases = yield from sorted_steps(list(self._leases.values()), key=logged_order)
         return [lease.ID for lease in leases]
 
     def check_invariants(self, lease_of: Mapping[bytes, int]) -> None:
-        """Assert that the store and the lessor have the same pairs of key and lease."""
+        """Assert that the store and the lessor agree on every key's lease."""
         pairs = {(key, lease.ID) for lease in self._leases.values() for key in lease.keys}
         assert pairs == set(lease_of.items()), (pairs, lease_of)
 
     def get(self, number: int) -> Lease:
-        """Return a lease. Raises LeaseNotFound if it does not exist."""
+        """Raises LeaseNotFound if there is no such lease."""
         lease = self._leases.get(number)
         if lease is None:
             raise LeaseNotFound

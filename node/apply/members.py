@@ -1,10 +1,10 @@
-"""Members: the members of the cluster with their URLs, and the ids of removed members.
+"""Members: the cluster's members and their URLs, and the IDs of removed members.
 
-The membership is stored only in these rows, together with raft's configuration. They are written in
-the same commit as the entry that changes them.
+These rows and Raft's configuration are the only record of the membership, and are committed
+together with the entry that changes them.
 
-Whether a change is allowed depends only on these rows, so all members decide in the same way. Other
-checks, for example whether enough members can be reached, are made before the change is proposed.
+Whether a change is valid depends only on these rows, so all members agree. Other checks, such as
+whether enough members are reachable, run before the change is proposed.
 """
 
 from __future__ import annotations
@@ -46,9 +46,7 @@ from esker.raft.core.types import ConfState
 
 
 class ChangeKind(IntEnum):
-    """The kind of a membership change. The numbers are stored in the log, so they must never
-    change.
-    """
+    """These numbers are stored in the log, and must never change."""
 
     ADD = 0
     REMOVE = 1
@@ -56,9 +54,7 @@ class ChangeKind(IntEnum):
 
 
 class MemberChange(msgspec.Struct, omit_defaults=True):
-    """A membership change, as it is stored in the log. For REMOVE and PROMOTE only the ID of
-    `member` is used.
-    """
+    """A membership change as stored in the log. REMOVE and PROMOTE use only the member's ID."""
 
     request_id: int
     kind: ChangeKind
@@ -70,7 +66,7 @@ def encode_change(change: MemberChange) -> bytes:
 
 
 def decode_change(context: bytes) -> MemberChange:
-    """Decode a change from the log. Raises ValueError if the bytes are not a change."""
+    """Raises ValueError if `context` is not an encoded change."""
     try:
         return _DECODE_CHANGE(context)
     except (msgspec.DecodeError, RecursionError) as error:
@@ -78,13 +74,11 @@ def decode_change(context: bytes) -> MemberChange:
 
 
 def new_id(peer_urls: Iterable[str], token: str, salt: str = "") -> int:
-    """Return a new id for a member: the first 8 bytes of the BLAKE2b hash of its sorted URLs, the
-    token and the salt, as a big-endian number that is never 0.
+    """A nonzero member ID: an 8-byte BLAKE2b hash of the sorted URLs, the token and the salt.
 
-    Each part ends in a zero byte, so that different lists never have the same bytes. The first
-    members have no salt, because each of them must compute the same ids from the same flags. For a
-    member that is added later, the salt is the time. So it gets a new id even if its URL was used
-    before.
+    Each part is zero-terminated, so different lists never hash the same bytes. The initial members
+    use no salt, because each must derive the same IDs from the same flags. Later members are salted
+    with the time, so a reused URL gets a new ID.
     """
     digest = hashlib.blake2b(digest_size=8)
     for part in (*sorted(peer_urls), "", token, salt):
@@ -93,18 +87,16 @@ def new_id(peer_urls: Iterable[str], token: str, salt: str = "") -> int:
 
 
 def new_cluster_id(members: Iterable[Member], token: str, source: str = "") -> int:
-    """Return the id of a new cluster. It is computed like a member's id, from the ids of the
-    first members (ascending, in hex) and the token. If the cluster is restored from a snapshot,
-    `source` is the digest of the snapshot.
+    """A new cluster's ID, derived like a member ID from the initial members' IDs and the token.
+    For a cluster restored from a snapshot, `source` is the snapshot's digest.
     """
     return new_id((f"{member.ID:016x}" for member in members), token, f"cluster{source}")
 
 
 def first_members(initial_cluster: Mapping[str, Sequence[str]], token: str) -> list[Member]:
-    """Return the voters of a new cluster, ascending by ID. `initial_cluster` has the peer URLs for
-    each name.
+    """A new cluster's voters, sorted by ID. `initial_cluster` maps names to peer URLs.
 
-    The members have no names yet. Each member publishes its name when it starts.
+    The members have no names yet; each publishes its own when it starts.
     """
     members = [
         Member(new_id(urls, token), peerURLs=sorted(urls)) for urls in initial_cluster.values()
@@ -113,17 +105,17 @@ def first_members(initial_cluster: Mapping[str, Sequence[str]], token: str) -> l
 
 
 class Members:
-    """The membership after the last applied entry.
+    """The membership as of the last applied entry.
 
-    - `cluster_id`: a hash of the first members' URLs and the token. If a cluster is created again
-      with the same settings, it has the same id as the old one, whose members may still run.
-    - `origin`: a random number that distinguishes these two clusters. Members with different
-      origins refuse each other. Otherwise a member of the old cluster with a longer log could win
-      an election, and writes that the new cluster has confirmed would be lost. The number comes
-      from the first member that publishes its name. Until then it is 0.
-    - `conf_state`: raft's configuration. It has exactly the current members.
+    - `cluster_id`: a hash of the initial members' URLs and the token. A cluster recreated with the
+      same settings gets the same ID as the old one, whose members may still be running.
+    - `origin`: a random number that tells those two clusters apart; members with different origins
+      reject each other. Otherwise an old member with a longer log could win an election, and writes
+      that the new cluster has acknowledged would be lost. It is 0 until the first member publishes
+      its name.
+    - `conf_state`: Raft's configuration, which lists exactly the current members.
 
-    The id of a removed member is never used again, and two members never have the same URL.
+    A removed member's ID is never reused, and no two members share a URL.
     """
 
     def __init__(self, backend: Backend) -> None:
@@ -136,7 +128,7 @@ class Members:
         self._observers: list[Callable[[], None]] = []
 
     def observe(self, changed: Callable[[], None]) -> None:
-        """Call `changed` after each later change, also when a snapshot has replaced all rows."""
+        """Call `changed` after every later change, including a snapshot installation."""
         self._observers.append(changed)
 
     def _changed(self) -> None:
@@ -160,7 +152,7 @@ class Members:
         self._changed()
 
     def bootstrap(self, members: Iterable[Member], token: str, source: str = "") -> None:
-        """Write the first configuration of a new cluster. All first members write the same rows."""
+        """Write a new cluster's initial configuration, identically on every initial member."""
         first = sorted(members, key=lambda member: member.ID)
         assert not self._members and not self._removed, "bootstrap of a store that has members"
         assert len({member.ID for member in first}) == len(first), "two first members of one id"
@@ -176,9 +168,7 @@ class Members:
         )
 
     def keep_only(self, number: int) -> None:
-        """Make `number` the only member, after the majority of the members was lost. All others
-        become removed members, and the cluster gets a new origin.
-        """
+        """Recover from quorum loss: remove every member but `number`, and reset the origin."""
         for member in self.list():
             if number != member.ID:
                 self._remove(member.ID)
@@ -191,7 +181,7 @@ class Members:
         return self._members.get(number)
 
     def list(self) -> builtins.list[Member]:
-        """Return all members, ascending by ID."""
+        """All members, sorted by ID."""
         return [self._members[number] for number in sorted(self._members)]
 
     def is_removed(self, number: int) -> bool:
@@ -206,63 +196,56 @@ class Members:
         return member is not None and not member.isLearner
 
     def check(self, change: MemberChange) -> None:
-        """Raise an error if the membership forbids `change`:
+        """Raise an error if `change` is invalid:
 
-        - MemberExists: the id belongs to a current or a removed member.
-        - PeerUrlExists: a URL is used twice, or by another member.
+        - MemberExists: the ID belongs to a current or removed member.
+        - PeerUrlExists: a URL is listed twice or belongs to another member.
         - MemberUrlsInvalid: there is no URL.
-        - InvalidArgument: the id is out of range.
-        - MemberNotFound: the member to change does not exist.
-        - NotLearner, LearnerNotReady: the member to promote is not a learner, or has not started
-          yet.
+        - InvalidArgument: the ID is out of range.
+        - MemberNotFound: the member does not exist.
+        - NotLearner, LearnerNotReady: the member to promote is not a learner, or has never started.
         """
         member = change.member
         if change.kind == ChangeKind.ADD:
             if not 0 < member.ID <= UINT64_MAX:
-                raise InvalidArgument(f"member id {member.ID} does not fit 64 bits without a sign")
+                raise InvalidArgument(f"member ID {member.ID} is not a nonzero 64-bit number")
             if member.ID in self._members or member.ID in self._removed:
                 raise MemberExists
             self._check_urls(member.ID, member.peerURLs)
             return
-        present = self._present(member.ID)
+        current = self._require(member.ID)
         if change.kind == ChangeKind.PROMOTE:
-            if not present.isLearner:
+            if not current.isLearner:
                 raise NotLearner
-            if not present.name:
+            if not current.name:
                 raise LearnerNotReady
 
     def apply(self, change: MemberChange) -> MembersResponse:
-        """Execute a change that `check` has allowed at the same position of the log."""
+        """Apply a change that `check` has accepted at the same log position."""
         member = change.member
         if change.kind == ChangeKind.ADD:
             self._write(member)
         elif change.kind == ChangeKind.REMOVE:
             self._remove(member.ID)
         else:
-            present = self._members[member.ID]
-            self._write(msgspec.structs.replace(present, isLearner=False))
+            current = self._members[member.ID]
+            self._write(msgspec.structs.replace(current, isLearner=False))
         self._changed()
         return MembersResponse(self.list(), member if change.kind == ChangeKind.ADD else None)
 
     def update(self, request: MemberUpdateRequest) -> MembersResponse:
-        """Replace the peer URLs of a member.
-
-        Raises MemberNotFound if there is no such member, MemberUrlsInvalid if there is no URL, and
-        PeerUrlExists if a URL is used twice or by another member.
-        """
-        present = self._present(request.ID)
+        """Replace a member's peer URLs. Raises MemberNotFound, MemberUrlsInvalid, PeerUrlExists."""
+        current = self._require(request.ID)
         self._check_urls(request.ID, request.peerURLs)
-        self._write(msgspec.structs.replace(present, peerURLs=request.peerURLs))
+        self._write(msgspec.structs.replace(current, peerURLs=request.peerURLs))
         self._changed()
         return MembersResponse(self.list())
 
     def publish(self, request: MemberAttributesRequest) -> MembersResponse:
-        """Store the name and the client URLs of a member that has started. Raises MemberNotFound
-        if the member was removed since then.
-        """
-        present = self._present(request.ID)
+        """Store a started member's name and client URLs. Raises MemberNotFound."""
+        current = self._require(request.ID)
         self._write(
-            msgspec.structs.replace(present, name=request.name, clientURLs=request.clientURLs)
+            msgspec.structs.replace(current, name=request.name, clientURLs=request.clientURLs)
         )
         if request.origin and not self.origin:
             self.origin = request.origin
@@ -271,7 +254,7 @@ class Members:
         return MembersResponse(self.list())
 
     def put_conf_state(self, conf_state: ConfState) -> None:
-        """Store raft's configuration after the current entry."""
+        """Store Raft's configuration as of the current entry."""
         self.conf_state = conf_state
         self._backend.put(META, CONF_STATE, msgspec.msgpack.encode(conf_state))
 
@@ -280,7 +263,7 @@ class Members:
         urls = [url for member in self._members.values() for url in member.peerURLs]
         assert len(urls) == len(set(urls)), urls
 
-    def _present(self, number: int) -> Member:
+    def _require(self, number: int) -> Member:
         member = self._members.get(number)
         if member is None:
             raise MemberNotFound

@@ -1,11 +1,11 @@
-"""The permissions that each request needs, and the check whether a user has them.
+"""The permissions that each request requires, and the check against a user's permissions.
 
-`RULES` has one rule for each type of request. A request without a rule is refused for every user,
-even with the role root. So each new type of request needs a rule here.
+`RULES` has one rule per request type. A request without a rule is denied even to root, so every new
+type needs one.
 
-A transaction needs the permissions for all its operations, in both branches and in all nested
-transactions. Otherwise a user could find out the result of a compare, without permission to read
-the keys, by looking at which branch was executed.
+A transaction requires the permissions for all of its operations, in both branches and at every
+depth. Otherwise a user could learn the result of a compare on keys that they cannot read by
+observing which branch ran.
 """
 
 from __future__ import annotations
@@ -57,20 +57,19 @@ _READ, _WRITE = PermissionType.READ, PermissionType.WRITE
 
 
 class PermissionSet:
-    """The permissions of one user, from all roles of that user. They never change.
+    """A user's permissions, merged from all of their roles. Immutable.
 
     - `root`: the user may do everything.
     - `read`, `write`: the keys that the user may read and write.
-    - `_judged`: stored results of `may_end_lease` by lease id, because a transaction may name a
-      lease with many keys many times. They are valid as long as `_lessor.changes` is equal to
-      `_changes`.
+    - `_lease_cache`: results of `may_end_lease` by lease ID, because a transaction may name a
+      large lease many times. Valid as long as `_lessor.changes` equals `_changes`.
     """
 
-    __slots__ = ("_changes", "_judged", "_lessor", "read", "root", "write")
+    __slots__ = ("_changes", "_lease_cache", "_lessor", "read", "root", "write")
 
     def __init__(self, permissions: Iterable[Permission] = (), *, root: bool = False) -> None:
         self.root = root
-        self._judged: dict[int, bool] = {}
+        self._lease_cache: dict[int, bool] = {}
         self._lessor: Lessor | None = None
         self._changes = 0
         ordered = sorted(permissions, key=attrgetter("key"))
@@ -89,86 +88,84 @@ class PermissionSet:
         return self.write.covers(key, end_of(key, range_end))
 
     def may_end_lease(self, lease: int, lessor: Lessor) -> bool:
-        """Return whether the user may write every key of `lease`.
+        """Whether the user may write every key attached to `lease`; true for an unknown lease.
 
-        A user needs this permission to revoke the lease, because that deletes its keys. A user also
-        needs it to attach a key to the lease, as in etcd. Otherwise this user could add a key that
-        the lease's owner may not write, and the owner could no longer revoke the lease. A lease
-        that does not exist has no keys.
+        Revoking a lease requires this, because it deletes the keys. As in etcd, so does attaching a
+        key. Otherwise a user could attach one that the lease's owner may not write, and the
+        owner could no longer revoke the lease.
         """
         if self.root or lease == NO_LEASE or not lessor.exists(lease):
             return True
         if self._lessor is not lessor or self._changes != lessor.changes:
-            self._lessor, self._changes, self._judged = lessor, lessor.changes, {}
-        may = self._judged.get(lease)
-        if may is None:
-            may = self._judged[lease] = self.write.contains_all(lessor.attached(lease))
-        return may
+            self._lessor, self._changes, self._lease_cache = lessor, lessor.changes, {}
+        allowed = self._lease_cache.get(lease)
+        if allowed is None:
+            allowed = self._lease_cache[lease] = self.write.contains_all(lessor.attached(lease))
+        return allowed
 
 
 NO_PERMISSIONS = PermissionSet()
 
 
-def permits(rights: PermissionSet, request: Request | RangeRequest, lessor: Lessor) -> bool:
-    """Return whether `rights` are enough for `request`."""
+def permits(user: PermissionSet, request: Request | RangeRequest, lessor: Lessor) -> bool:
     rule = RULES.get(type(request))
-    return rule is not None and rule(rights, request, lessor)
+    return rule is not None and rule(user, request, lessor)
 
 
-def _put(rights: PermissionSet, request: PutRequest, lessor: Lessor) -> bool:
+def _put(user: PermissionSet, request: PutRequest, lessor: Lessor) -> bool:
     return (
-        request.key in rights.write
-        and (not request.prev_kv or request.key in rights.read)
-        and rights.may_end_lease(request.lease, lessor)
+        request.key in user.write
+        and (not request.prev_kv or request.key in user.read)
+        and user.may_end_lease(request.lease, lessor)
     )
 
 
-def _range(rights: PermissionSet, request: RangeRequest | Compare, lessor: Lessor) -> bool:
-    return rights.may_read(request.key, request.range_end)
+def _range(user: PermissionSet, request: RangeRequest | Compare, lessor: Lessor) -> bool:
+    return user.may_read(request.key, request.range_end)
 
 
-def _delete_range(rights: PermissionSet, request: DeleteRangeRequest, lessor: Lessor) -> bool:
-    return rights.may_write(request.key, request.range_end) and (
-        not request.prev_kv or rights.may_read(request.key, request.range_end)
+def _delete_range(user: PermissionSet, request: DeleteRangeRequest, lessor: Lessor) -> bool:
+    return user.may_write(request.key, request.range_end) and (
+        not request.prev_kv or user.may_read(request.key, request.range_end)
     )
 
 
-def _txn(rights: PermissionSet, request: TxnRequest, lessor: Lessor) -> bool:
-    return all(_range(rights, compare, lessor) for compare in request.compare) and all(
-        _op(rights, op, lessor) for branch in (request.success, request.failure) for op in branch
+def _txn(user: PermissionSet, request: TxnRequest, lessor: Lessor) -> bool:
+    return all(_range(user, compare, lessor) for compare in request.compare) and all(
+        _op(user, op, lessor) for branch in (request.success, request.failure) for op in branch
     )
 
 
-def _op(rights: PermissionSet, op: RequestOp, lessor: Lessor) -> bool:
-    """Check every request that `op` contains. A client can set several of its fields in JSON. Only
-    one of these requests is executed, but this module does not decide which one.
+def _op(user: PermissionSet, op: RequestOp, lessor: Lessor) -> bool:
+    """Check every request in `op`. A JSON client can set several, and although only one of them
+    runs, this module does not decide which.
     """
     put, range_, delete = op.request_put, op.request_range, op.request_delete_range
     return (
-        (put is None or _put(rights, put, lessor))
-        and (range_ is None or _range(rights, range_, lessor))
-        and (delete is None or _delete_range(rights, delete, lessor))
-        and (op.request_txn is None or _txn(rights, op.request_txn, lessor))
+        (put is None or _put(user, put, lessor))
+        and (range_ is None or _range(user, range_, lessor))
+        and (delete is None or _delete_range(user, delete, lessor))
+        and (op.request_txn is None or _txn(user, op.request_txn, lessor))
     )
 
 
-def _revoke(rights: PermissionSet, request: LeaseRevokeRequest, lessor: Lessor) -> bool:
-    return rights.may_end_lease(request.ID, lessor)
+def _revoke(user: PermissionSet, request: LeaseRevokeRequest, lessor: Lessor) -> bool:
+    return user.may_end_lease(request.ID, lessor)
 
 
-def _alarm(rights: PermissionSet, request: AlarmRequest, lessor: Lessor) -> bool:
-    return rights.root or request.action == AlarmAction.GET
+def _alarm(user: PermissionSet, request: AlarmRequest, lessor: Lessor) -> bool:
+    return user.root or request.action == AlarmAction.GET
 
 
-def _any_user(rights: PermissionSet, request: Request, lessor: Lessor) -> bool:
+def _any_user(user: PermissionSet, request: Request, lessor: Lessor) -> bool:
     return True
 
 
-def _root(rights: PermissionSet, request: Request, lessor: Lessor) -> bool:
-    return rights.root
+def _root(user: PermissionSet, request: Request, lessor: Lessor) -> bool:
+    return user.root
 
 
-def _members_only(rights: PermissionSet, request: Request, lessor: Lessor) -> bool:
+def _members_only(user: PermissionSet, request: Request, lessor: Lessor) -> bool:
     return False
 
 
@@ -189,8 +186,8 @@ RULES: dict[type[Any], Callable[[PermissionSet, Any, Lessor], bool]] = {
     MemberUpdateRequest: _root,
     AuthEnableRequest: _root,
     AuthDisableRequest: _root,
-    # A member proposes an AuthTokenRequest after it has checked a password. A client that could
-    # make this request itself would get a token without a password.
+    # A member proposes this after verifying a password. A client that could send it directly would
+    # get a token without one.
     AuthTokenRequest: _members_only,
     UserAddRequest: _root,
     AuthUserDeleteRequest: _root,
@@ -202,6 +199,4 @@ RULES: dict[type[Any], Callable[[PermissionSet, Any, Lessor], bool]] = {
     AuthRoleGrantPermissionRequest: _root,
     AuthRoleRevokePermissionRequest: _root,
 }
-"""The rule for each type of request in the log, and the rule for reads, which do not enter the
-log.
-"""
+"""The rule for each request type in the log, and for reads, which bypass it."""

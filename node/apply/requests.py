@@ -1,16 +1,14 @@
-"""The format of a request in raft's log, where each entry is one request.
+"""The encoding of a request as a Raft log entry.
 
-The API and the log use the same message classes (`node.codec`). A request is decoded once when it
-arrives, and stays the same object until it is applied.
+The API and the log use the same message classes (`node.api`), so a request is decoded once on
+arrival and stays the same object until it is applied.
 
-In the log, a request consists of one byte for its kind, eight bytes for its id, and its fields as a
-msgpack map. Fields with default values are left out. If an older entry does not have a new field,
-the field gets its default value. An unknown field is skipped.
+An entry is a one-byte kind, an eight-byte request ID, and the fields as a msgpack map. Defaults are
+omitted, missing fields get their defaults, and unknown fields are skipped.
 
-While authentication is on, the highest bit of the kind is set, and the user of the request comes
-before the fields:
+While authentication is enabled, the kind's high bit is set and the user precedes the fields:
 
-    kind | 0x80, id | auth revision (8 bytes), length of the user's name (1 byte), the name | fields
+    kind | 0x80, ID | auth revision (8 bytes), user name length (1 byte), user name | fields
 """
 
 from __future__ import annotations
@@ -52,19 +50,17 @@ from esker.node.api.messages import (
 
 
 class Identity(NamedTuple):
-    """The user of a request, and the auth revision when a member identified that user. The auth
-    revision grows with each change of users, roles or permissions.
-    """
+    """A request's user, and the auth revision at which they were authenticated."""
 
     user: str
     revision: int
 
 
 Caller = Identity | None
-"""The user of a request, or None if the request has no user because authentication is off."""
+"""A request's user, or None while authentication is disabled."""
 
 CLUSTER = Identity("", 0)
-"""The identity for requests that the members make themselves. They need no permission."""
+"""The identity of the members' own internal requests, which need no permissions."""
 
 
 AuthRequest = (
@@ -126,13 +122,13 @@ KINDS: dict[int, type[Any]] = {
     24: DowngradeRequest,
     25: QuotaRequest,
 }
-"""The number of each type of request. The numbers are stored in the log: a new type gets a new
-number, and no number is used again. The highest possible number is 127.
+"""The kind of each request type. These numbers are stored in the log: give a new type a new number,
+at most 127, and never reuse one.
 """
 
 NAME_BYTES_MAX = 255
-"""The maximum length of the name of a user or a role. The length must fit into one byte, and the
-name into a key of the backend.
+"""The maximum length of a user or role name. The length must fit in one byte, and the name in a
+backend key.
 """
 
 _HEAD = struct.Struct(">BQ")
@@ -144,7 +140,7 @@ _ENCODE = msgspec.msgpack.Encoder().encode
 
 
 def encode(request_id: int, request: Request, identity: Identity | None = None) -> bytes:
-    """Return the bytes of one log entry. Pass `identity` while authentication is on."""
+    """Encode one log entry. Pass `identity` while authentication is enabled."""
     kind = _KIND_OF[type(request)]
     if identity is None:
         return _HEAD.pack(kind, request_id) + _ENCODE(request)
@@ -160,14 +156,12 @@ def encode(request_id: int, request: Request, identity: Identity | None = None) 
 
 
 def request_id_of(data: bytes) -> int:
-    """Return the request id without decoding the request. Return 0 if the entry is too short."""
+    """The request ID, without decoding the request; 0 if the entry is too short."""
     return _HEAD.unpack_from(data)[1] if len(data) >= _HEAD.size else 0
 
 
 def identity_of(data: bytes) -> Identity | None:
-    """Return the user of an entry, or None for an entry without a user. `decode` must accept the
-    entry.
-    """
+    """The entry's user, or None. The entry must be one that `decode` accepts."""
     if not data[0] & _SIGNED:
         return None
     revision, length = _IDENTITY.unpack_from(data, _HEAD.size)
@@ -176,7 +170,7 @@ def identity_of(data: bytes) -> Identity | None:
 
 
 def decode(data: bytes) -> tuple[int, Request]:
-    """Return the request id and the request. Raises ValueError if the bytes are not a request."""
+    """The request ID and the request. Raises ValueError for malformed data."""
     fields = fields_of(data)
     kind, request_id = _HEAD.unpack_from(data)
     kind &= ~_SIGNED
@@ -190,18 +184,14 @@ def decode(data: bytes) -> tuple[int, Request]:
 
 
 def fields_of(data: bytes) -> memoryview:
-    """Return the fields of an entry, still encoded as msgpack. Raises ValueError if the bytes
-    before the fields are incomplete.
-    """
+    """The entry's fields, still encoded. Raises ValueError if the header is truncated."""
     if len(data) < _HEAD.size:
         raise ValueError("entry shorter than its head")
     return memoryview(data)[_end_of_identity(data) if data[0] & _SIGNED else _HEAD.size :]
 
 
 def _end_of_identity(data: bytes) -> int:
-    """Return the position at which the fields begin. Raises ValueError if the identity is
-    incomplete or its name is not valid text.
-    """
+    """The offset of the fields. Raises ValueError if the identity is truncated or not UTF-8."""
     start = _HEAD.size + _IDENTITY.size
     if len(data) < start:
         raise ValueError("entry shorter than its identity")

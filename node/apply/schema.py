@@ -1,17 +1,16 @@
-"""The tables and keys of the apply module, and the format of ids in keys.
+"""The backend's tables and keys, and the encoding of IDs in keys.
 
-All rows of the apply module are listed here. There is one exception: the index of the last applied
-entry. The backend, which is the database of the member, writes it with every commit.
+This lists every row that apply writes. The backend itself adds the applied index to each commit.
 
     table             key                     value (msgpack)
-    lease             lease id                LeaseRecord: TTL and remaining TTL, seconds
-    alarm             member id, alarm type   empty
-    members           member id               Member
-    members_removed   member id               empty; the row stays for ever, since no id is reused
-    cluster           clusterID               the cluster's id
-    cluster           origin                  a random number of this cluster: see members.py
-    cluster           downgrade               the release of an announced downgrade, in plain text
-    cluster           quota                   the quota that was set for all members, in plain text
+    lease             lease ID                LeaseRecord: TTL and remaining TTL, seconds
+    alarm             member ID, alarm type   empty
+    members           member ID               Member
+    members_removed   member ID               empty; kept forever, since IDs are never reused
+    cluster           clusterID               the cluster ID
+    cluster           origin                  this cluster's random number; see members.py
+    cluster           downgrade               the downgrade target, as plain text
+    cluster           quota                   the cluster-wide quota, as plain text
     meta              confState               ConfState
     auth              state                   AuthState
     auth_users        name, UTF-8             User
@@ -55,10 +54,10 @@ QUOTA = b"quota"
 AUTH_STATE = b"state"
 
 FIRST = b""
-"""A lower bound for reading a whole table. No key is below it."""
+"""The lower bound for scanning a whole table."""
 END = b"\xff" * 24
-"""An upper bound for reading a whole table. All keys of the apply module are below it: ids have
-at most 12 bytes, and names are UTF-8, which never contains the byte 0xff.
+"""The upper bound for scanning a whole table: IDs take at most 12 bytes, and names are UTF-8, which
+never contains 0xff.
 """
 
 INT64_MAX = 2**63 - 1
@@ -69,7 +68,7 @@ _ALARM = struct.Struct(">QI")
 
 
 def id_key(number: int) -> bytes:
-    """Return the eight bytes of a member id (unsigned) or of a lease id (signed)."""
+    """The eight-byte key for a member ID (unsigned) or a lease ID (signed)."""
     return _ID.pack(number & UINT64_MAX)
 
 
@@ -83,7 +82,7 @@ def lease_id_of(key: bytes) -> int:
 
 
 def alarm_key(member: int, alarm: int) -> bytes:
-    """Return the key of an alarm: the member's id and the alarm's type, 12 bytes."""
+    """An alarm's 12-byte key: the member ID, then the alarm type."""
     return _ALARM.pack(member, alarm)
 
 

@@ -1,13 +1,13 @@
-"""The execution of a transaction (txn): compare, check, write, always in this order.
+"""Transactions (txns), executed in three phases: compare, check, write.
 
-1. `plan_steps` evaluates the compares, also those of nested txns, against the state before the txn.
-   The result is a plan: the operations that will run, in their order. Each operation comes with the
-   list to which its response is appended.
-2. `check_steps` checks each planned operation against the store: does its lease exist, can its
-   revision be read, is there a value to keep?
-3. Only then the writing begins, and no operation may fail any more. So a txn is either refused or
-   executed as a whole, and all members do the same. An error in this part is a fault of the
-   program. It stops the member before the entry counts as applied.
+1. `plan_steps` evaluates the compares, including nested ones, against the state before the txn. The
+   result is a plan: the operations that will run, in order, each paired with the list that receives
+   its response.
+2. `check_steps` validates each planned operation against the store: the lease exists, the revision
+   is readable, there is a value to keep.
+3. Only then does writing start, and nothing may fail any more. A txn is therefore rejected or
+   executed as a whole, identically on every member. An error in this phase is a bug, and stops the
+   member before the entry counts as applied.
 
     txn  if a exists: [put b, txn if c exists: [delete d] else [], range e]
 
@@ -17,11 +17,9 @@
            range e         > responses
            txn ends
 
-Operations see earlier writes of the same txn, but compares never do.
+Operations see the txn's earlier writes; compares never do.
 
-Each part may take long, because a compare or a delete may concern all keys of the store. So all
-parts run in steps (mvcc/steps.py). Only the shortest and most common txn, one true compare and one
-put, is executed without a plan, like a plain put (`conditional_put`).
+A compare or delete may cover the whole keyspace, so every phase runs in steps (`mvcc/steps.py`).
 """
 
 from __future__ import annotations
@@ -69,20 +67,18 @@ _COMPARED_FIELDS: dict[int, str] = {
     CompareTarget.VALUE: "value",
     CompareTarget.LEASE: "lease",
 }
-"""For each target of a compare, the name of the field in the stored pair and in the compare."""
+"""For each compare target, the field's name in both KeyValue and Compare."""
 
 
 Planned = tuple[PutRequest | RangeRequest | DeleteRangeRequest | TxnResponse, list[Response]]
-"""An operation that will run, and the list to which its response is appended. A TxnResponse
-instead of a request marks the end of that txn.
-"""
+"""An operation and the list that receives its response. A TxnResponse marks the end of that txn."""
 
 
-# -- Reads, which need no entry in the log
+# -- Reads, which bypass the log
 
 
 def is_read_only(request: TxnRequest) -> bool:
-    """Return whether `request` needs no entry in the log: both branches have only ranges."""
+    """Whether both branches contain only ranges, so that `request` can bypass the log."""
     for op in request.success + request.failure:  # noqa: SIM110 (`all` is several times slower)
         if op.request_range is None:
             return False
@@ -90,53 +86,35 @@ def is_read_only(request: TxnRequest) -> bool:
 
 
 def is_serializable(request: TxnRequest) -> bool:
-    """Return whether a read-only txn may be answered from the state of this member alone. This is
-    true if all its ranges are serializable.
+    """Whether a read-only txn may be served from local state: all its ranges are serializable.
 
-    A txn without ranges has only compares, and a compare has no such option. So the result is
-    False.
+    Compares have no such option, so a txn without ranges is not serializable.
     """
     ranges = [op.request_range for op in request.success + request.failure]
     return bool(ranges) and all(each is not None and each.serializable for each in ranges)
 
 
 def read_key(store: Store, request: RangeRequest) -> RangeResponse:
-    """Execute a range of a single key. Raises Compacted or FutureRevision if the requested revision
-    cannot be read.
+    """Execute a single-key range. Raises Compacted or FutureRevision.
+
+    `range_steps` returns the same, but running a get in slices costs about 40% more CPU per RPC.
     """
-    if (
-        request.revision
-        or request.keys_only
-        or request.count_only
-        or request.min_mod_revision
-        or request.max_mod_revision
-        or request.min_create_revision
-        or request.max_create_revision
-    ):
-        return range_response(store.range(request.key, b"", options_of(request)))
-    # Most reads want the current pair. A limit and a sort order do not matter for a single key.
-    kv = store.view().get(request.key)
-    if kv is None:
-        return RangeResponse(store.current_rev)
-    return RangeResponse(store.current_rev, [kv], False, 1)
+    return range_response(store.view().range(request.key, b"", options_of(request)))
 
 
 def range_steps(view: ReadTxn, request: RangeRequest) -> Steps[RangeResponse]:
-    """Execute a range at the revision of `view`. Raises Compacted or FutureRevision if the
-    requested revision cannot be read.
-    """
+    """Execute a range against `view`. Raises Compacted or FutureRevision."""
     found = yield from view.range_steps(request.key, request.range_end, options_of(request))
     return range_response(found)
 
 
 def read_txn_steps(store: Store, request: TxnRequest) -> Steps[TxnResponse]:
-    """Execute a read-only txn. All its reads see the revision of the first step, unless a range
-    names another one.
+    """Execute a read-only txn. Raises Compacted or FutureRevision.
 
-    Raises Compacted or FutureRevision if a revision cannot be read.
+    Every read sees the revision of the first step, unless it specifies another.
     """
     view = store.view()
-    *plan, (response, _) = yield from plan_steps(view, request)
+    *plan, (response, _) = yield from plan_steps(view, request, [], [])
     assert isinstance(response, TxnResponse), "a plan without an end"
     response.revision = view.revision
     ranges = [each for each, _ in plan if isinstance(each, RangeRequest)]
@@ -152,38 +130,25 @@ def read_txn_steps(store: Store, request: TxnRequest) -> Steps[TxnResponse]:
 # -- Transactions in the log
 
 
-def conditional_put(store: Store, request: TxnRequest) -> PutRequest | None:
-    """Return the put of a txn that has one true compare of a single key, and only this put to
-    execute. Return None for all other txns; `txn_steps` executes those.
-
-    Kubernetes creates and updates its objects in this way. Such a txn is short, so it needs no
-    plan and no steps.
-    """
-    if len(request.compare) != 1 or len(request.success) != 1:
-        return None
-    compare, put = request.compare[0], request.success[0].request_put
-    if put is None or put.ignore_value or put.ignore_lease or compare.range_end:
-        return None
-    kv = store.view().get(compare.key, needs_value=compare.target == CompareTarget.VALUE)
-    holds = _missing_satisfies(compare) if kv is None else _satisfies(kv, compare)
-    return put if holds else None
-
-
 def txn_steps(
-    store: Store, lessor: Lessor, request: TxnRequest, hit: Callable[[str], None], *, asked: bool
+    store: Store,
+    lessor: Lessor,
+    request: TxnRequest,
+    hit: Callable[[str], None],
+    *,
+    needs_result: bool,
 ) -> Steps[TxnResponse]:
-    """Execute one txn of the log. If it is refused (RequestError, Compacted, FutureRevision),
-    nothing has changed.
+    """Execute a committed txn. On RequestError, Compacted or FutureRevision, nothing has changed.
 
-    `asked` says whether a client of this member waits for the response. If not, ranges and previous
-    pairs are not read. A hundred ranges over all keys may need more memory than there is. If every
-    member read them, all members would crash, and crash again when they replay the entry.
+    Ranges and previous values are read only if a local client is waiting for the response
+    (`needs_result`). A hundred ranges over the whole keyspace may exhaust memory. If every member
+    read them, all would crash, and crash again on replay.
     """
-    plan = yield from plan_steps(store.view(), request)
+    plan = yield from plan_steps(store.view(), request, [], [])
     yield from check_steps(store, lessor, plan)
     writing = store.write()
     try:
-        yield from _write_steps(writing, store, plan, hit, asked=asked)
+        yield from _write_steps(writing, store, plan, hit, needs_result=needs_result)
         yield from end_steps(writing, lessor)
     except (ApplyError, Compacted, FutureRevision) as error:
         raise AssertionError(f"a checked txn failed while it was written: {error!r}") from error
@@ -193,31 +158,33 @@ def txn_steps(
     return response
 
 
-def plan_steps(view: ReadTxn, request: TxnRequest) -> Steps[list[Planned]]:
-    """Part 1: return the operations that will run. The last item marks the end of `request`
-    itself.
-    """
-    plan: list[Planned] = []
-    yield from _plan(view, request, plan, [])
-    return plan
-
-
 def the_request(
     op: RequestOp,
 ) -> RangeRequest | PutRequest | DeleteRangeRequest | TxnRequest | None:
-    """Return the request that `op` contains, or None if it contains none."""
+    """The request that `op` contains, or None."""
     return op.request_put or op.request_range or op.request_delete_range or op.request_txn
 
 
-def _plan(
+def plan_steps(
     view: ReadTxn, request: TxnRequest, plan: list[Planned], responses: list[Response]
-) -> Steps[None]:
+) -> Steps[list[Planned]]:
+    """Phase 1: extend `plan` with the operations that will run, then with the end of `request`,
+    whose own response goes to `responses`. Return `plan`.
+
+    Raises Compacted if the revision of `view` is compacted between steps.
+    """
     succeeded = True
     for compare in request.compare:
-        if not compare.range_end:
-            succeeded = yield from holds_for_key(view, compare)
+        if compare.range_end:
+            succeeded = yield from _holds_for_range(view, compare)
         else:
-            succeeded = yield from holds_steps(view, compare)
+            view.check_revision(view.revision)
+            kv = view.get(compare.key, needs_value=compare.target == CompareTarget.VALUE)
+            if kv is None:
+                succeeded = _missing_satisfies(compare)
+            else:
+                succeeded = _satisfies(kv, compare)
+                yield Work(PAIR_BYTES + len(kv.value))
         if not succeeded:
             break
     response = TxnResponse(0, succeeded, [])
@@ -225,29 +192,17 @@ def _plan(
         each = the_request(op)
         assert each is not None, "an operation without a request"
         if isinstance(each, TxnRequest):
-            yield from _plan(view, each, plan, response.responses)
+            yield from plan_steps(view, each, plan, response.responses)
         else:
             plan.append((each, response.responses))
     plan.append((response, responses))
     if len(plan) % keys_in_slice() == 0:
         yield Work(SLICE_BYTES)
+    return plan
 
 
-def holds_for_key(view: ReadTxn, compare: Compare) -> Steps[bool]:
-    """Return whether the key of a compare satisfies it. The compare must not have a range.
-
-    Raises Compacted if the revision of `view` was compacted since the last step.
-    """
-    view.check_revision(view.revision)
-    kv = view.get(compare.key, needs_value=compare.target == CompareTarget.VALUE)
-    if kv is None:
-        return _missing_satisfies(compare)
-    yield Work(bytes_of([kv]))
-    return _satisfies(kv, compare)
-
-
-def holds_steps(view: ReadTxn, compare: Compare) -> Steps[bool]:
-    """Return whether every key in the range of a compare satisfies it."""
+def _holds_for_range(view: ReadTxn, compare: Compare) -> Steps[bool]:
+    """Whether every key in the compare's range satisfies it."""
     found = False
     span, by_value = Span(compare.key, compare.range_end), compare.target == CompareTarget.VALUE
     for _, kvs in view.parts(span, view.revision, keys_only=not by_value):
@@ -259,25 +214,21 @@ def holds_steps(view: ReadTxn, compare: Compare) -> Steps[bool]:
 
 
 def _missing_satisfies(compare: Compare) -> bool:
-    """Return whether a compare is true for a key that does not exist. All numbers of such a key
-    are 0, and a compare of its value is never true.
-    """
+    """Evaluate a compare on a missing key: its numbers are all 0, and a value compare is false."""
     return compare.target != CompareTarget.VALUE and _satisfies(_MISSING, compare)
 
 
 def _satisfies(kv: KeyValue, compare: Compare) -> bool:
-    """Return whether the stored pair is equal to, above, below or different from the operand of
-    the compare. Any other kind of compare is refused before the txn is proposed.
-    """
+    """Evaluate a compare on `kv`. Unknown targets and relations were rejected before proposal."""
     field = _COMPARED_FIELDS[compare.target]
     return _RELATIONS[compare.result](getattr(kv, field), getattr(compare, field))
 
 
 def check_steps(store: Store, lessor: Lessor, plan: list[Planned]) -> Steps[None]:
-    """Part 2: raise an error if an operation cannot be executed in the state before the txn.
+    """Phase 2: raise an error if an operation cannot run against the state before the txn.
 
-    The revisions are checked last, as in etcd. So a txn with an unknown lease and a compacted
-    revision gets the error for the lease.
+    Revisions are checked last, as in etcd, so an unknown lease takes precedence over a compacted
+    revision.
     """
     ranges, in_slice = [], keys_in_slice()
     for count, (request, _) in enumerate(plan, 1):
@@ -295,8 +246,8 @@ def check_steps(store: Store, lessor: Lessor, plan: list[Planned]) -> Steps[None
 def check_revision(store: Store, revision: int) -> None:
     """Raise Compacted or FutureRevision if a range in a txn cannot read `revision`.
 
-    Outside of a txn, a negative revision means the current one. In a txn it is first compared with
-    the compacted revision, which is -1 before the first compaction, and refused if it is lower.
+    Outside a txn, any negative revision means the current one. Inside, it is first compared with
+    the compacted revision (-1 before the first compaction), and rejected if it is lower.
     """
     if revision < 0 and revision < store.compact_rev:
         raise Compacted(revision, store.compact_rev)
@@ -304,13 +255,13 @@ def check_revision(store: Store, revision: int) -> None:
 
 
 def check_kept(store: Store, request: PutRequest) -> None:
-    """Raise KeyNotFound if a put keeps the value or the lease of a key that does not exist."""
+    """Raise KeyNotFound for `ignore_value` or `ignore_lease` on a missing key."""
     if (request.ignore_value or request.ignore_lease) and store.index.get(request.key) is None:
         raise KeyNotFound
 
 
 def check_lease(lessor: Lessor, request: PutRequest) -> None:
-    """Raise LeaseNotFound if a put has a lease that does not exist."""
+    """Raise LeaseNotFound if the put's lease does not exist."""
     if request.lease != NO_LEASE and not lessor.exists(request.lease):
         raise LeaseNotFound
 
@@ -321,9 +272,9 @@ def _write_steps(
     plan: list[Planned],
     hit: Callable[[str], None],
     *,
-    asked: bool,
+    needs_result: bool,
 ) -> Steps[None]:
-    """Part 3: execute the plan. Each response has the revision at the time of its operation."""
+    """Phase 3: execute the plan. Each response carries the revision as of its operation."""
     response: Response
     in_slice = keys_in_slice()
     for count, (request, responses) in enumerate(plan, 1):
@@ -334,11 +285,11 @@ def _write_steps(
             if before is not None:
                 yield Work(bytes_of([before]))
         elif type(request) is DeleteRangeRequest:
-            response = yield from delete_steps(writing, store, request, asked=asked)
+            response = yield from delete_steps(writing, store, request, needs_result=needs_result)
         elif type(request) is TxnResponse:
             response = request
             response.revision = writing.revision
-        elif type(request) is RangeRequest and asked:
+        elif type(request) is RangeRequest and needs_result:
             store.counts.ranges += 1
             response = yield from range_steps(writing, request)
         else:
@@ -349,9 +300,7 @@ def _write_steps(
 
 
 def end_steps(writing: WriteTxn, lessor: Lessor) -> Steps[int]:
-    """End a write transaction and return its revision. First the revision becomes the current
-    one. Then the lessor, which has the keys of each lease, is updated.
-    """
+    """Publish the txn's revision, then update the lessor's keys. Return the revision."""
     revision, changes = writing.end(), writing.lease_changes
     if not changes:
         return revision
@@ -366,9 +315,7 @@ def end_steps(writing: WriteTxn, lessor: Lessor) -> Steps[int]:
 
 
 def execute_put(writing: WriteTxn, store: Store, request: PutRequest) -> KeyValue | None:
-    """Execute one checked put. Return the previous pair if it had to be read and the key
-    existed.
-    """
+    """Execute a validated put. Return the previous pair, if it existed and had to be read."""
     key = request.key
     value = request.value
     lease = request.lease
@@ -387,12 +334,10 @@ def execute_put(writing: WriteTxn, store: Store, request: PutRequest) -> KeyValu
 
 
 def delete_steps(
-    writing: WriteTxn, store: Store, request: DeleteRangeRequest, *, asked: bool
+    writing: WriteTxn, store: Store, request: DeleteRangeRequest, *, needs_result: bool
 ) -> Steps[DeleteRangeResponse]:
-    """Delete a range. The previous pairs are read only if a client of this member waits for them
-    (`asked`).
-    """
-    prev_kv = request.prev_kv and asked
+    """Delete a range. Previous pairs are read only with `needs_result`."""
+    prev_kv = request.prev_kv and needs_result
     deleted = yield from writing.delete_steps(request.key, request.range_end, prev_kv=prev_kv)
     store.counts.deletes += 1
     return DeleteRangeResponse(writing.revision, *deleted)

@@ -1,18 +1,17 @@
-"""Admission: the checks that a member makes before it proposes a client's request to the cluster.
+"""Admission: the checks that a member makes before proposing a client's request.
 
-    fields    each field has a value that the apply module can handle
-    size      a transaction has a limited number of operations, and writes no key twice
-    reach     the compares and ranges of a transaction do not read the same keys too often
+    fields    every field has a value that apply can handle
+    size      a transaction has a bounded number of operations, and writes no key twice
+    reach     a transaction's compares and ranges do not scan the same keys too often
     quota     this member's database has room for the request
 
-Only the member that receives a request can reject it, because members may have different settings
-and file sizes. Once the request is in the log, every member must execute it the same way. A member
-that such a write takes over its quota raises the NOSPACE alarm, which rejects later writes
+Only the receiving member can reject a request on these grounds, because members may differ in
+settings and file size. Once a request is in the log, every member must execute it the same way. A
+member that such a write pushes over its quota raises the NOSPACE alarm, which rejects later writes
 everywhere.
 
-The reach of a transaction is the number of keys that its compares and ranges look at. A key counts
-twice if two of them look at it. The reach is limited to SCANS_MAX times the number of keys in the
-store, plus REPEATED_KEYS_MAX.
+A transaction's reach is the number of keys that its compares and ranges scan, counting repeats. It
+is limited to SCANS_MAX times the number of keys in the store, plus REPEATED_KEYS_MAX.
 """
 
 from __future__ import annotations
@@ -40,26 +39,21 @@ from esker.node.replication.validate import check, check_range
 from esker.node.replication.validate_txn import check_txn
 
 PUT_OVERHEAD_BYTES = 256
-"""The bytes that a put takes in the database besides its key and its value: the other fields of
-its record, its revision, and its entry in the index.
-"""
+"""The database space that a put takes beyond its key and value: metadata, revision and index."""
 GRANT_BYTES = 64
 
 SCANS_MAX = 8
 REPEATED_KEYS_MAX = 10_000
-"""A transaction may scan the whole store SCANS_MAX times, and REPEATED_KEYS_MAX keys more, which
-takes 30 ms. Ordinary transactions compare a prefix a few times and then read it.
+"""A transaction may scan the whole store SCANS_MAX times, plus REPEATED_KEYS_MAX keys (30 ms).
+Ordinary transactions compare a prefix a few times and then read it.
 
-A request of 300 KB can hold thousands of compares, and each of them can cover all keys. Other
-writes wait until the transaction is executed.
+Without a limit, a 300 KB request could hold thousands of compares that each cover every key, and
+all other writes would wait behind it.
 """
 
 
 class Admission:
-    """Checks requests, and returns the reason for a refusal.
-
-    `full_observers` are functions that are called when this member runs out of quota.
-    """
+    """Validates requests. `full_observers` are called when this member runs out of quota."""
 
     def __init__(self, replica: Replica, quota: Quota, *, txn_ops_max: int) -> None:
         self.full_observers: list[Callable[[], None]] = []
@@ -70,10 +64,10 @@ class Admission:
         replica.index_observers.append(self._check_applied)
 
     def refusal(self, request: Request | RangeRequest) -> RequestError | NoSpace | None:
-        """Return the error for the client, or None if the request may be executed."""
+        """The error to return to the client, or None if the request is admitted."""
         try:
             if type(request) is RangeRequest:
-                # A read adds no bytes, and is the most common request. So it returns at once.
+                # Reads add no data, so they skip the quota check.
                 check_range(request)
                 return None
             if type(request) is TxnRequest:
@@ -85,8 +79,8 @@ class Admission:
             return error
         added = added_bytes(request)
         if added and added >= self._room():
-            for refused in self.full_observers:
-                refused()
+            for observer in self.full_observers:
+                observer()
             return NoSpace()
         return None
 
@@ -97,8 +91,8 @@ class Admission:
     def _check_applied(self, _index: int) -> None:
         """Report a full quota if the entries just applied have added data.
 
-        The check waits while a compaction is freeing space. Otherwise a member that replays the log
-        faster than it compacts would stop the writes of the whole cluster.
+        The check is postponed while a compaction is freeing space. Otherwise a member that replays
+        the log faster than it compacts would block writes on the whole cluster.
         """
         applier = self._replica.applier
         writes = applier.store.counts.puts + applier.lessor.granted_total
@@ -118,9 +112,7 @@ class Admission:
 
 
 def added_bytes(request: Request | RangeRequest) -> int:
-    """Return how many bytes a request may add to the database file. For a transaction, count its
-    larger branch. A request that only reads or deletes adds 0 bytes.
-    """
+    """How many bytes a request may add to the database; for a transaction, its larger branch."""
     if type(request) is PutRequest:
         return PUT_OVERHEAD_BYTES + len(request.key) + len(request.value)
     if type(request) is TxnRequest:
@@ -142,17 +134,15 @@ def _added_by(ops: list[RequestOp]) -> int:
 
 
 def check_reach(store: Store, request: TxnRequest) -> None:
-    """Raise TooManyOps if the reach of `request` is too great."""
+    """Raise TooManyOps if `request` scans too many keys."""
     if _reach(store, request) > SCANS_MAX * store.index.known_total + REPEATED_KEYS_MAX:
         raise TooManyOps
 
 
 def _reach(store: Store, request: TxnRequest) -> int:
-    """Return how many keys the compares and ranges look at. Only one branch of a transaction is
-    executed, so count the branch that looks at more keys.
+    """How many keys the compares and the costlier branch scan.
 
-    A compare or a range of a single key is not counted. The limit on the number of operations is
-    enough for these.
+    Single-key compares and ranges do not count, because the operation limit already bounds them.
     """
     compared = 0
     for compare in request.compare:
@@ -172,13 +162,11 @@ def _reach_of(store: Store, ops: list[RequestOp]) -> int:
 
 
 def _read_by(store: Store, request: RangeRequest) -> int:
-    """Return how many keys a range request looks at.
+    """How many keys a range request scans.
 
-    - A read of an older revision looks at every key of the range.
-    - A request that only counts keys looks at none of them, because the index knows how many there
-      are at the newest revision.
-    - If the keys are returned in the order of the index and without a filter, the read ends when
-      `limit` keys are found.
+    - A read at an older revision scans the whole range.
+    - A count at the current revision scans nothing, because the index knows the answer.
+    - An unfiltered read in key order stops after `limit` keys.
     """
     known = _known(store, request.key, request.range_end)
     if request.revision > 0:
@@ -192,7 +180,5 @@ def _read_by(store: Store, request: RangeRequest) -> int:
 
 
 def _known(store: Store, key: bytes, range_end: bytes) -> int:
-    """Return the number of keys in the range. This includes deleted keys that are still in the
-    index.
-    """
+    """The number of keys in the range, including deleted ones that are still in the index."""
     return store.index.known(Span(key, range_end))

@@ -1,17 +1,12 @@
-"""Consensus: the interface through which the services of a member use the replicated log.
+"""Consensus: the services' interface to the replicated log.
 
-    propose(request, done)    the request goes through the log; `done` gets the response when this
-                              member has applied the entry
-    linearizable(done)        `done(None)` when a read of this member's own state is linearizable
+    propose(request, done)    replicate the request; `done` gets the response once this member has
+                              applied it
+    linearizable(done)        `done(None)` once a read of the local state is linearizable
 
-An entry is one record of the log, usually a request. A read is linearizable if it shows every write
-that was acknowledged before the read began. A caller is the user who sent a request; None while
-authentication is off.
-
-`done` is a callback: a function that receives the result, or an exception. Both methods return at
-once, and call `done` exactly once. The apply module often calls `done` directly, so that a request
-needs neither a task nor a future. A caller that has a task anyway can use `await ask(request,
-caller)`.
+Both return immediately and call `done` exactly once, with the result or an exception. `done` is
+usually called straight from apply, so a request needs neither a task nor a future. Code that runs
+in a task anyway can use `await ask(request, caller)`.
 """
 
 from __future__ import annotations
@@ -35,19 +30,17 @@ from esker.raft.core.types import NONE
 from esker.raft.driver.driver import RaftDriver
 
 _UNAPPLIED_MAX = 5000
-"""The largest number of entries that may be committed but not applied by this member. Above it,
-this member refuses new proposals.
-"""
+"""New proposals are rejected while more committed entries than this are waiting to be applied."""
 _SILENT_ELECTIONS = 3
 """`leaderless` becomes true after this many election timeouts without a leader."""
 
 
 class Consensus:
-    """Proposals, linearizable reads and the present leader, for the services of one member.
+    """Proposals, linearizable reads and the current leader, for one member's services.
 
     - `request_timeout`: in seconds.
-    - `leaderless`: whether this member has known no leader for several election timeouts.
-    - `reads`: the linearizable reads that wait.
+    - `leaderless`: no leader has been known for several election timeouts.
+    - `reads`: the pending linearizable reads.
     """
 
     def __init__(
@@ -61,17 +54,15 @@ class Consensus:
         admission: Admission,
         first_token: int,
     ) -> None:
-        """`first_token` is the number of the first linearizable read. It must be different after
-        each start of the member. Otherwise this process could receive a late answer from the
-        leader to a read of the process before the restart, and mistake it for the answer to its
-        own read.
+        """`first_token` numbers the first read index request, and must differ on every start.
+        Otherwise a late response to a request from before a restart could confirm a new read.
         """
         self._loop = loop = asyncio.get_running_loop()
         self.member_id = member_id
         self.request_timeout = config.request_timeout
         self.leaderless = False
         self.reads = LinearizableReads(
-            ask=driver.read_index,
+            request_index=driver.read_index,
             applied=lambda: replica.applied_index,
             call_soon=loop.call_soon,
             now=loop.time,
@@ -90,14 +81,13 @@ class Consensus:
         self._stopping = False
         replica.index_observers.append(self.reads.applied)
         replica.read_observers.append(self.reads.ready)
-        replica.leader_observers.append(self.reads.leader_changed)
-        replica.leader_observers.append(self._submit_held)
+        replica.role_observers.append(self._role_changed)
 
     # -- the cluster as this member knows it
 
     @property
     def leader(self) -> int:
-        """The leader's member id, or 0 when this member knows no leader."""
+        """The leader's member ID, or 0 if none is known."""
         return self._driver.leader
 
     @property
@@ -107,14 +97,11 @@ class Consensus:
 
     @property
     def is_leader(self) -> bool:
-        """Whether this member believes that it is the leader. The cluster may have elected
-        another leader since.
-        """
+        """Whether this member believes that it is the leader. It may already have been deposed."""
         return self._driver.is_leader
 
     @property
     def is_learner(self) -> bool:
-        """Whether this member is a learner: it receives the log, but has no vote."""
         return self._members.is_learner(self.member_id)
 
     @property
@@ -132,19 +119,18 @@ class Consensus:
     # -- proposals and reads
 
     def propose(self, request: Request, done: Done, caller: Caller = None) -> Cancel | None:
-        """Put a request through the log. `done` gets the response or an error.
+        """Replicate and apply a request. `done` gets the response or an error.
 
-        Without a leader the request is held until there is one, or until it times out. The returned
-        function withdraws it while it is held.
+        Without a leader, the request is held until there is one or it times out. The returned
+        function withdraws a held request.
 
-        After OutcomeUnknown the request may still be applied. After any other error nothing has
-        changed. A learner proposes only the requests that members make themselves, for example to
-        publish their URLs. It refuses the requests of clients before they come here
-        (`node/services/table.py`).
+        After OutcomeUnknown the request may still be applied; after any other error, nothing has
+        changed. A learner proposes only internal requests, such as publishing its URLs. It rejects
+        client requests before they get here (`node/services/table.py`).
         """
-        refusal = self._refusal() or self._admission.refusal(request)
-        if refusal is not None:
-            done(refusal)
+        error = self._unavailable() or self._admission.refusal(request)
+        if error is not None:
+            done(error)
             return None
         request_id = self._proposals.next_id()
         data = encode(request_id, request, caller)
@@ -152,7 +138,7 @@ class Consensus:
             done(errors.RequestTooLarge(len(data), self._request_bytes_max))
             return None
         if caller is not None and caller.user:
-            done = self._repeating(request, done, caller)
+            done = self._retry_on_auth_change(request, done, caller)
         self._register(request_id, request, done)
         if self._proposals.holding:
             # Keep the order: a stale lease checkpoint must not follow the renewal that clears it.
@@ -169,6 +155,11 @@ class Consensus:
             self._proposals.hold(request_id, data)
             return False
         return True
+
+    def _role_changed(self, _leads: bool, _term: int) -> None:
+        if self.leader != NONE:
+            self.reads.leader_changed()
+            self._submit_held()
 
     def _submit_held(self) -> None:
         if self.leader != NONE:
@@ -190,9 +181,7 @@ class Consensus:
                 withdraw()
 
     def linearizable(self, done: Done) -> None:
-        """Call `done(None)` when a read of this member's state is linearizable, or
-        `done(error)`.
-        """
+        """Call `done(None)` once a local read is linearizable, or `done(error)`."""
         if self._stopping:
             done(errors.Stopped())
         elif self.is_learner:
@@ -201,10 +190,9 @@ class Consensus:
             self.reads.wait(done)
 
     def after_election(self, done: Done) -> None:
-        """Call `done` as `linearizable` does. But call it with NoLeader if this member has no
-        new leader one election timeout after it has lost the last one.
+        """Like `linearizable`, but fail with NoLeader one election timeout after losing the leader,
+        unless a new one has been elected.
         """
-
         waiting = [done]
 
         def once(result: object) -> None:
@@ -219,16 +207,14 @@ class Consensus:
         self.linearizable(once)
 
     def request_id(self) -> int:
-        """Return a new id. No other request of the cluster has the same id."""
+        """A new request ID, unique across the cluster."""
         return self._proposals.next_id()
 
     def propose_change(self, change: Callable[[int], ConfChange], done: Done) -> None:
-        """Put a change of the membership into the log. `done` gets its result. The function
-        `change` receives the id of the request and returns the change.
+        """Propose the membership change `change(request_id)`. `done` gets its result.
 
-        Raises Stopped or NotLeader if nothing was proposed. A leader that has not yet applied an
-        earlier change also raises NotLeader, because the caller handles both cases alike: it tries
-        again.
+        Raises Stopped or NotLeader if nothing was proposed. A leader with an unapplied earlier
+        change raises NotLeader too, because the caller retries in both cases.
         """
         if self._stopping:
             raise errors.Stopped
@@ -240,10 +226,9 @@ class Consensus:
         self._register(request_id, None, done)
 
     async def transfer_leadership(self, target: int) -> None:
-        """Make the voter `target` the leader, and return when it is the leader.
+        """Transfer leadership to the voter `target`, and wait until it is the leader.
 
-        Raises NotLeader if this member is not the leader, BadLeaderTransferee if `target` has no
-        vote, and TransferTimedOut.
+        Raises NotLeader, BadLeaderTransferee if `target` is not a voter, or TransferTimedOut.
         """
         if not self.is_leader:
             raise errors.NotLeader
@@ -255,7 +240,7 @@ class Consensus:
         if not await wait_until_true(lambda: self.leader == target, self.request_timeout):
             raise errors.TransferTimedOut
 
-    def _refusal(self) -> errors.ApplyError | None:
+    def _unavailable(self) -> errors.ApplyError | None:
         if self._stopping:
             return errors.Stopped()
         if self._driver.commit_index - self._replica.applied_index > _UNAPPLIED_MAX:
@@ -266,14 +251,12 @@ class Consensus:
         deadline = self._loop.time() + self.request_timeout
         self._proposals.register(request_id, request, done, deadline)
 
-    def _repeating(self, request: Request, done: Done, caller: Identity) -> Done:
-        """Return a callback for a request of a user. It passes the result on to `done`, except
-        in one case: the apply module refuses a request if users or roles have changed since it
-        was proposed. Then the callback proposes the request again, with the user's present
-        permissions.
+    def _retry_on_auth_change(self, request: Request, done: Done, caller: Identity) -> Done:
+        """Wrap `done` so that the request is proposed again, with the user's current auth revision,
+        if apply rejects it because users or roles have changed since it was proposed.
         """
 
-        def answered(result: object) -> None:
+        def on_result(result: object) -> None:
             if isinstance(result, errors.AuthOldRevision):
                 try:
                     now = self._access.current(caller)
@@ -281,19 +264,18 @@ class Consensus:
                     result = error
                 else:
                     if now is not caller:
-                        # The apply module calls this function while it executes entries. It must
-                        # finish them before a new proposal, so propose in the next turn of the
-                        # event loop.
+                        # We are being called from apply, which must finish its batch before
+                        # anything new is proposed.
                         self._loop.call_soon(self.propose, request, done, now)
                         return
             done(result)
 
-        return answered
+        return on_result
 
     # -- deadlines and stopping
 
     def sweep(self) -> None:
-        """Answer the requests whose deadline has passed with an error. Call this every 50 ms."""
+        """Fail the requests whose deadline has passed. Call this every 50 ms."""
         now = self._loop.time()
         self._proposals.expire(now)
         # A leader also drops proposals, for example during a transfer that may be abandoned.
@@ -304,9 +286,7 @@ class Consensus:
         self.leaderless = now - self._led_at > _SILENT_ELECTIONS * self._election_seconds
 
     def stop(self) -> None:
-        """Refuse new requests, and answer the waiting requests with an error, because the member
-        stops.
-        """
+        """Reject new requests and fail the pending ones, because the member is shutting down."""
         self._stopping = True
         for done in self._proposals.take_all():
             done(errors.StoppedWaiting())

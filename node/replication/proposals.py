@@ -1,6 +1,4 @@
-"""Proposals: the requests that this member has proposed, and that wait until their log entry is
-applied. When the entry is applied, the member finds the client's callback here.
-"""
+"""Proposals: this member's requests that are waiting to be applied, and their callbacks."""
 
 from __future__ import annotations
 
@@ -15,20 +13,19 @@ COUNTER_BITS = 48
 
 
 class Proposals:
-    """The proposals of this member that are not applied yet, the oldest first.
+    """This member's unapplied proposals, oldest first.
 
-    An id consists of 16 bits of the member's id and a counter of 48 bits. After each start, the
-    counter begins at a random number of 47 bits. So an entry that was proposed before a restart
-    never has the id of a proposal that was made after the restart, and the counter never overflows.
+    A request ID is 16 bits of the member ID followed by a 48-bit counter. The counter starts at a
+    random 47-bit number, so it never overflows, and in practice never repeats an ID from before a
+    restart.
 
-    `_held` has the encoded entries of the waiting proposals that Raft has not accepted yet, usually
-    because there is no leader. They are in no log, so it is safe to propose them later.
+    `_held` has the encoded proposals that Raft has not accepted yet, usually because there is no
+    leader. They are not in any log, so it is safe to propose them later.
 
-    `_forwarded` lists the proposals that this member had sent to a leader when that leader's
-    process ended. The new leader may still commit them, so they wait a little longer before they
-    fail.
+    `_forwarded` lists the proposals that had been sent to the leader when its process exited. The
+    new leader may still commit them, so they are not failed right away.
 
-    Invariants: the deadlines of the waiting proposals ascend, and a held proposal is waiting.
+    Invariants: deadlines are ascending, and every held proposal is also waiting.
     """
 
     def __init__(self, member_id: int, *, first_id: int) -> None:
@@ -42,19 +39,15 @@ class Proposals:
         return len(self._waiting)
 
     def next_id(self) -> int:
-        """Return an id that no other request has."""
         return next(self._ids)
 
     def register(self, request_id: int, request: Any, done: Done, deadline: float) -> None:
-        """Add a proposal, which waits for the entry with `request_id`. Its deadline must not be
-        earlier than the deadline of the previous proposal, because `expire` stops at the first
-        deadline that has not passed.
-        """
+        """Add a proposal. Deadlines must not decrease: `expire` stops at the first future one."""
         assert request_id not in self._waiting, f"request id {request_id:x} registered twice"
         self._waiting[request_id] = (request, done, deadline)
 
     def hold(self, request_id: int, data: bytes) -> None:
-        """Keep the entry of a proposal that Raft has dropped, unless it has stopped waiting."""
+        """Keep a proposal that Raft has dropped, if it is still waiting."""
         if request_id in self._waiting:
             self._held[request_id] = data
 
@@ -64,7 +57,7 @@ class Proposals:
         return bool(self._held)
 
     def release_held(self) -> dict[int, bytes]:
-        """Return the held entries by request id, and stop holding them."""
+        """Remove and return the held entries, by request ID."""
         held, self._held = self._held, {}
         return held
 
@@ -74,18 +67,16 @@ class Proposals:
             self.fail([request_id], errors.NoLeader)
 
     def request(self, request_id: int) -> Any:
-        """Return the request of a waiting proposal. Return None for any other id."""
+        """The request of a waiting proposal, or None."""
         waiting = self._waiting.get(request_id)
         return None if waiting is None else waiting[0]
 
     def take(self, request_id: int) -> tuple[Any, Done, float] | None:
-        """Remove a proposal, and return its (request, done, deadline). Return None if this
-        member has no such proposal, for instance because another member has proposed the entry.
-        """
+        """Remove a proposal and return (request, done, deadline), or None if it is not waiting."""
         return self._waiting.pop(request_id, None)
 
     def fail(self, ids: Iterable[int], error: type[errors.ApplyError]) -> None:
-        """Remove the proposals with these ids that still wait, and answer them with `error`."""
+        """Fail those of these proposals that are still waiting."""
         for request_id in ids:
             waiting = self.take(request_id)
             if waiting is not None:
@@ -94,24 +85,19 @@ class Proposals:
                 waiting[1](error())
 
     def expire(self, now: float) -> None:
-        """Answer the proposals whose deadline has passed with an error. These proposals may still
-        be applied.
-        """
+        """Fail the proposals whose deadline has passed. They may still be applied."""
         due = takewhile(lambda request_id: self._waiting[request_id][2] <= now, self._waiting)
         self.fail(list(due), errors.RequestTimedOut)
 
     def leader_gone(self) -> None:
-        """Record that the process of the leader has ended. This member had sent it all waiting
-        proposals, except the held ones.
-        """
+        """The leader's process has exited; all but the held proposals had been sent to it."""
         self._forwarded = [each for each in self._waiting if each not in self._held]
 
     def fail_lost(self) -> None:
-        """Answer the proposals that waited when `leader_gone` was called, and that still wait. So
-        their clients need not wait for their timeout.
+        """Fail the proposals still waiting since `leader_gone`, instead of letting them time out.
 
-        The error says that the outcome is unknown. The old leader may only have lost its
-        connections, and may still send such a proposal to the others.
+        The error says that the outcome is unknown: the old leader may only have lost its
+        connections, and could still replicate them.
         """
         forwarded, self._forwarded = self._forwarded, []
         self.fail(forwarded, errors.LeaderFailed)

@@ -1,7 +1,7 @@
-"""Quota: the number of bytes that the data of this member may take.
+"""Quota: how many bytes of data this member may store.
 
-An operator can set it for all members while they run, with `eskerctl quota`. Otherwise it is the
-member's flag `--quota-backend-bytes`. The flag has no effect while the cluster has a quota.
+This is the cluster-wide quota set with `eskerctl quota` if there is one, and the member's own
+`--quota-backend-bytes` otherwise.
 """
 
 from __future__ import annotations
@@ -14,10 +14,11 @@ log = logging.getLogger("esker.quota")
 
 
 class Quota:
-    """
-    - `replicated`: whether the quota was set for all members.
-    - `bytes`: the quota that counts now.
-    - `observers`: functions that are called when the quota of all members was changed.
+    """The effective quota.
+
+    - `replicated`: whether a cluster-wide quota is set.
+    - `bytes`: the quota in effect.
+    - `observers`: called when the cluster-wide quota changes.
     """
 
     def __init__(self, flag_bytes: int, cluster: ClusterQuota) -> None:
@@ -27,7 +28,7 @@ class Quota:
         self.observers.append(self._changed)
         if self.replicated and self.bytes != flag_bytes:
             log.info(
-                "the quota of the cluster counts, and --quota-backend-bytes has no effect",
+                "the cluster-wide quota overrides --quota-backend-bytes",
                 extra={"quota": self.bytes, "flag": flag_bytes},
             )
 
@@ -40,4 +41,4 @@ class Quota:
         return self._cluster.bytes or self._flag_bytes
 
     def _changed(self) -> None:
-        log.info("the quota was changed", extra={"quota": self.bytes})
+        log.info("quota changed", extra={"quota": self.bytes})

@@ -1,15 +1,13 @@
-"""Linearizable reads, in rounds: all reads that wait share one question to the leader, so that many
-reads cost no more messages than one read.
+"""Linearizable reads, batched into rounds that each share one read index request.
 
-    reads gather ──► a round asks the leader for its commit index ──► this member applies that index
-                                                                          └──► the reads may begin
+    reads queue up ──► a round requests the read index ──► this member applies up to that index
+                                                                           └──► the reads proceed
 
-The leader confirms that it is still the leader. So its commit index covers every write that was
-acknowledged before the round began.
+The leader confirms its leadership before responding, so the index covers every write that was
+acknowledged before the round started. Reads that arrive later must wait for the next round.
 
-Reads that arrive while a round waits for the leader belong to the next round. A round asks again
-when it gets no answer, or when the leader changes. Each question has its own number, its token. So
-a late answer of an earlier leader is recognised and ignored.
+A round retries if it gets no response or the leader changes. Each request has its own token, so a
+late response from an earlier leader is recognized and ignored.
 """
 
 from __future__ import annotations
@@ -22,9 +20,7 @@ _RETRY_SECONDS = 0.5
 
 
 class _Round:
-    """The reads that share one question. `deadline` is the earliest of their deadlines.
-    `index` is the answer of the leader, once it has come.
-    """
+    """The reads that share a read index. `deadline` is the earliest of their deadlines."""
 
     __slots__ = ("deadline", "index", "readers", "retry_at", "tokens")
 
@@ -35,33 +31,32 @@ class _Round:
         self.tokens: set[int] = set()
         self.index = 0
 
-    def answer(self, result: Exception | None) -> None:
+    def finish(self, result: Exception | None) -> None:
         for done in self.readers:
             done(result)
 
 
 class LinearizableReads:
-    """The linearizable reads of one member.
+    """One member's pending linearizable reads.
 
-    - `_gathering`: the reads of the next round.
-    - `_asking`: the round that waits for the leader's answer.
-    - `_applying`: the rounds that have the leader's answer, and wait until this member has applied
-      that index.
-    - `slow_total`: how many questions were asked again after a timeout.
-    - `failed_total`: how many rounds have failed.
+    - `_gathering`: the reads for the next round.
+    - `_inflight`: the round that is waiting for the leader.
+    - `_applying`: the rounds that have their index and are waiting for it to be applied.
+    - `slow_total`: the number of requests retried after a timeout.
+    - `failed_total`: the number of failed rounds.
     """
 
     def __init__(
         self,
         *,
-        ask: Callable[[int], None],
+        request_index: Callable[[int], None],
         applied: Callable[[], int],
         call_soon: Callable[[Callable[[], None]], object],
         now: Callable[[], float],
         timeout_seconds: float,
         first_token: int,
     ) -> None:
-        self._ask = ask
+        self._request_index = request_index
         self._applied = applied
         self._call_soon = call_soon
         self._now = now
@@ -70,94 +65,86 @@ class LinearizableReads:
         self._gathering: list[Done] = []
         self._gathering_since = 0.0
         self._scheduled = False
-        self._asking: _Round | None = None
+        self._inflight: _Round | None = None
         self._applying: list[_Round] = []
         self.slow_total = 0
         self.failed_total = 0
 
     def wait(self, done: Done) -> None:
-        """Call `done(None)` when a read of this member's state is linearizable, or
-        `done(error)`.
-        """
+        """Call `done(None)` once a local read is linearizable, or `done(error)`."""
         if not self._gathering:
             self._gathering_since = self._now()
         self._gathering.append(done)
-        if self._asking is None and not self._scheduled:
+        if self._inflight is None and not self._scheduled:
             self._scheduled = True
             self._call_soon(self._begin)
 
     def _begin(self) -> None:
         self._scheduled = False
-        if self._asking is not None or not self._gathering:
+        if self._inflight is not None or not self._gathering:
             return
         readers, self._gathering = self._gathering, []
-        self._asking = _Round(readers, self._gathering_since + self._timeout)
-        self._try(self._asking)
+        self._inflight = _Round(readers, self._gathering_since + self._timeout)
+        self._send(self._inflight)
 
-    def _try(self, asking: _Round) -> None:
+    def _send(self, current: _Round) -> None:
         self._token += 1
-        asking.tokens.add(self._token)
-        asking.retry_at = self._now() + _RETRY_SECONDS
-        self._ask(self._token)
+        current.tokens.add(self._token)
+        current.retry_at = self._now() + _RETRY_SECONDS
+        self._request_index(self._token)
 
     def ready(self, token: int, index: int) -> None:
-        """Take the leader's answer to the question `token`: its commit index."""
-        asking = self._asking
-        if asking is None or token not in asking.tokens:
+        """Handle the leader's response to the request with `token`."""
+        current = self._inflight
+        if current is None or token not in current.tokens:
             return
-        self._asking = None
-        asking.index = index
+        self._inflight = None
+        current.index = index
         if index <= self._applied():
-            asking.answer(None)
+            current.finish(None)
         else:
-            self._applying.append(asking)
+            self._applying.append(current)
         if self._gathering and not self._scheduled:
             self._begin()
 
     def applied(self, index: int) -> None:
-        """Answer the reads that waited for `index`, because this member has applied all entries
-        up to it.
-        """
+        """Release the reads that were waiting for `index` to be applied."""
         if self._applying:
             due = [r for r in self._applying if r.index <= index]
             if due:
                 self._applying = [r for r in self._applying if r not in due]
                 for waiting in due:
-                    waiting.answer(None)
+                    waiting.finish(None)
 
     def leader_changed(self) -> None:
-        """Ask the new leader, with a new token. An answer of the earlier leader is ignored from
-        now on.
-        """
-        if self._asking is not None:
-            self._asking.tokens.clear()
-            self._try(self._asking)
+        """Retry with the new leader, and ignore any response from the old one."""
+        if self._inflight is not None:
+            self._inflight.tokens.clear()
+            self._send(self._inflight)
 
     def sweep(self, now: float, error: Callable[[], Exception]) -> None:
-        """Ask again if the leader has not answered for a while. Answer the rounds whose deadline
-        has passed with `error()`.
-        """
-        if self._asking is not None:
-            if self._asking.deadline <= now:
-                late, self._asking = self._asking, None
+        """Retry an overdue request, and fail the rounds past their deadline with `error()`."""
+        if self._inflight is not None:
+            if self._inflight.deadline <= now:
+                late, self._inflight = self._inflight, None
                 self.failed_total += 1
-                late.answer(error())
+                late.finish(error())
                 self._begin()
-            elif self._asking.retry_at <= now:
+            elif self._inflight.retry_at <= now:
                 self.slow_total += 1
-                self._try(self._asking)
+                self._send(self._inflight)
         late_rounds = [r for r in self._applying if r.deadline <= now]
         self._applying = [r for r in self._applying if r.deadline > now]
         for late in late_rounds:
             self.failed_total += 1
-            late.answer(error())
+            late.finish(error())
 
     def fail_all(self, error: Exception) -> None:
-        """Answer all reads with `error`, because the member stops."""
+        """Fail all reads, because the member is shutting down."""
         readers, self._gathering = self._gathering, []
-        if self._asking is not None:
-            readers = self._asking.readers + readers
-            self._asking = None
+        if self._inflight is not None:
+            readers = self._inflight.readers + readers
+            self._inflight = None
         for waiting in self._applying:
             readers += waiting.readers
         self._applying = []

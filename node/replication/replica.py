@@ -1,11 +1,9 @@
-"""Replica: one member's copy of the replicated state. It is the state machine that raft drives
-(`raft.driver.state_machine`): raft decides the order of the entries, and the replica executes them.
+"""Replica: one member's copy of the replicated state, and the state machine that Raft drives.
 
-    committed entries ──► apply module ──► store, leases, users, members
-                              └──► responses to the requests that wait here
+    committed entries ──► applier ──► store, leases, users, members
+                             └──► responses to the requests waiting on this member
 
-If a member needs entries that the log no longer has, raft replaces the member's whole state by a
-snapshot.
+If the member needs entries that the leader has compacted, a snapshot replaces its whole state.
 """
 
 from __future__ import annotations
@@ -31,35 +29,31 @@ from esker.raft.net.transport import SnapshotSource
 log = logging.getLogger("esker.replica")
 
 TURN_SECONDS = 0.02
-"""How long `Replica.apply` may execute entries before it returns. Many clients may each delete a
-thousand keys at the same time. Together these entries would stop the event loop for a second.
+"""The time budget of one `Replica.apply` call. Without it, many clients each deleting a thousand
+keys would together block the event loop for a second.
 """
 SLOW_APPLY_SECONDS = 0.1
-"""/metrics shows how many batches of entries took longer than this. All clients of this member
-wait for such a batch.
-"""
+"""Batches that take longer than this, stalling every local client, are counted in /metrics."""
 
 
 class Replica:
-    """The state of one member, as far as it has applied the log.
+    """A member's state as of its applied index.
 
-    `store` is replaced when a snapshot is installed. `installing` is true during the installation.
-    Then no entry is applied, and no read may begin.
+    Installing a snapshot replaces `store`. While `installing` is set, no entry is applied and no
+    read may start.
 
-    Other parts of the member have to react to changes of the replica. Their constructors append
-    functions to these lists:
+    Components that are built on top of the replica subscribe to it in their constructors:
 
-    - `role_observers`: (this member leads, term), when the role or the leader changes.
-    - `leader_observers`: called without arguments, when there is a new leader.
-    - `term_observers`: (term), when the first entries of a term are applied.
-    - `index_observers`: (index), when all entries up to an index are applied.
-    - `read_observers`: (token, index), the answers to the driver's `read_index`.
+    - `role_observers`: (is leader, term), when the role or the known leader changes.
+    - `term_observers`: (term), when the first entries of a term have been applied.
+    - `index_observers`: (index), when the applied index advances.
+    - `read_observers`: (token, index), the responses to the driver's `read_index`.
     - `store_observers`: (store), when a snapshot has replaced the store.
 
-    `_lost_term` is the newest term whose leader's process has ended.
+    `_lost_term` is the latest term whose leader's process is known to have exited.
 
-    Invariants, except during an installation: the applier writes to `store`, and the database names
-    no entry that is not applied.
+    Except during an installation, the applier writes to `store`, and the database's applied index
+    never exceeds `applied_index`.
     """
 
     def __init__(
@@ -78,7 +72,6 @@ class Replica:
         self.proposals = proposals
         self.compactor = compactor
         self.role_observers: list[Callable[[bool, int], None]] = []
-        self.leader_observers: list[Callable[[], None]] = []
         self.term_observers: list[Callable[[int], None]] = []
         self.index_observers: list[Callable[[int], None]] = []
         self.read_observers: list[Callable[[int, int], None]] = []
@@ -97,38 +90,30 @@ class Replica:
         self._resume_compaction()
 
     def _resume_compaction(self) -> None:
-        """Continue a compaction that a crash or a snapshot has interrupted."""
+        """Resume a compaction that a crash or a snapshot interrupted."""
         pending = self.store.pending_compaction()
         if pending is not None:
-            log.info("going on with a compaction", extra={"rev": pending.revision})
+            log.info("resuming compaction", extra={"rev": pending.revision})
             self.compactor.submit(pending)
 
     def decode(self, data: bytes) -> object:
-        """Return the request that an entry contains. If this member has proposed it, the request
-        is still in memory and need not be decoded. Raises ValueError if the bytes contain no
-        request of this version.
-        """
+        """Decode an entry's request, or reuse it if it was proposed here. Raises ValueError."""
         waiting = self.proposals.request(request_id_of(data))
         return decode(data)[1] if waiting is None else waiting
 
     def decode_change(self, context: bytes) -> object:
-        """Return the change of the membership that a configuration change contains. Raises
-        ValueError as `decode` does.
-        """
+        """Decode the membership change in a configuration change. Raises ValueError."""
         return decode_change(context)
 
     def apply(self, entries: Sequence[CommittedEntry]) -> int:
-        """Execute committed entries in order, and answer the clients that wait for them. Return how
-        many entries are finished.
+        """Apply entries in order and respond to waiting clients. Return how many completed.
 
-        If some entries are not finished, then this call has taken long enough, or the first of them
-        is a long entry, and only a part of it is executed. Raft calls `apply` again with the first
-        of them alone, in the next turn of the event loop. Until it is finished, the backend commits
-        nothing of it.
+        The call stops early if it runs out of time or reaches an entry that needs more slices. Raft
+        then passes the first incomplete entry again, on its own, in the next loop iteration. The
+        backend commits nothing of an entry until it completes.
         """
         started = self._loop.time()
-        # If an error interrupts an entry, `end_entries` is not called, so none of its rows reaches
-        # the disk.
+        # If an entry raises, `end_entries` is never called, so none of its rows reach the disk.
         self.backend.begin_entries()
         done = self._execute(entries, started + TURN_SECONDS)
         if done == len(entries):
@@ -144,14 +129,14 @@ class Replica:
         for done, entry in enumerate(entries):
             data = entry.data
             if not data:
-                continue  # The first entry of a new leader is empty.
+                continue  # A new leader's first entry is empty.
             request_id = request_id_of(data)
             own = proposals.request(request_id)
-            request, asked = own or entry.request, own is not None
-            result = execute(entry.index, entry.term, data, request, asked=asked)
+            request, needs_result = own or entry.request, own is not None
+            result = execute(entry.index, entry.term, data, request, needs_result=needs_result)
             if result is UNFINISHED:
                 return done
-            waiting = proposals.take(request_id) if asked else None
+            waiting = proposals.take(request_id) if needs_result else None
             if waiting is not None:
                 waiting[1](result)
             if now() >= until:
@@ -159,7 +144,7 @@ class Replica:
         return len(entries)
 
     def _applied(self, last: CommittedEntry) -> None:
-        """Tell the observers that all entries up to `last` are executed."""
+        """Advance the applied index to `last`, and notify the observers."""
         self.applied_index = last.index
         if last.term != self._applied_term:
             self._applied_term = last.term
@@ -171,9 +156,8 @@ class Replica:
             applied(last.index)
 
     def leader_gone(self, term: int) -> None:
-        """Note the waiting proposals, because the process that led in `term` has ended. A
-        proposal that was sent to this process is lost, unless it is in the log before the first
-        entry of the next leader.
+        """The leader of `term` has exited. A proposal sent to it is lost, unless it precedes the
+        next leader's first entry in the log.
         """
         self._lost_term = term
         self.proposals.leader_gone()
@@ -185,15 +169,10 @@ class Replica:
         return self.backend.durable_index
 
     def role_changed(self, soft: SoftState, term: int) -> None:
-        """Tell the observers that there is another leader, or none, or that this member has
-        another role.
-        """
         if soft.leader != self._known_leader:
             self._known_leader = soft.leader
             if soft.leader != NONE:
                 self.leader_changes += 1
-                for leader_changed in self.leader_observers:
-                    leader_changed()
         log.info(
             "role changed",
             extra={"role": soft.role.name, "term": term, "leader": f"{soft.leader:x}"},
@@ -211,13 +190,11 @@ class Replica:
             self.proposals.hold(request_id, data)
 
     async def open_snapshot(self) -> SnapshotSource:
-        """Return a copy of the database as of its newest commit. Raft sends it to a peer that
-        needs entries which the log no longer has.
-        """
+        """A copy of the database as of its last commit, for Raft to send to a lagging peer."""
         return await self._loop.run_in_executor(None, self._copy_state, self.backend)
 
     async def install_snapshot(self, snapshot: Snapshot, path: str) -> None:
-        """Replace the state by a received database. Raft applies no entry meanwhile."""
+        """Replace the state with a received database. Raft applies no entries in the meantime."""
         self.installing = True
         self.compactor.reset()
         await wait_for_result(lambda done: self.backend.install(path, done))
@@ -241,7 +218,7 @@ class Replica:
     def apply_conf_change(
         self, entry: CommittedEntry, configure: Callable[[bool], ConfState]
     ) -> None:
-        """Change the membership, and raft's configuration with it."""
+        """Change the membership together with Raft's configuration."""
         change = entry.request
         result: object
         self.backend.begin_entries()
@@ -252,8 +229,8 @@ class Replica:
         self.backend.end_entries(entry.index, entry.term)
         waiting = self.proposals.take(change.request_id)
         if waiting is not None:
-            # Answer the client in the next turn of the event loop. Until then raft does not know
-            # that this change is applied, and would refuse the client's next change.
+            # Respond in the next loop iteration. Until then Raft does not know that this change is
+            # applied, and would reject the client's next one.
             self._loop.call_soon(waiting[1], result)
         self._applied(entry)
 

@@ -1,10 +1,7 @@
-"""Checks of the fields of a request. They use only the request itself, not the store.
+"""Validation of a request's fields, independent of the store.
 
-A member checks each request before it proposes it (`node/replication/admission.py`). The apply
-module, which executes the committed requests, relies on these checks and does not repeat them.
-
-The codecs (`node/codec`) accept only numbers that fit the types of their fields, so no check here
-looks at that.
+A member validates each request before proposing it (`admission.py`). Apply relies on these checks
+and does not repeat them. The codecs have already checked that numbers fit their field types.
 """
 
 from __future__ import annotations
@@ -55,30 +52,25 @@ from esker.node.apply.lessor import NO_LEASE, TTL_MAX
 from esker.node.apply.requests import NAME_BYTES_MAX, AuthRequest, Request
 
 TXN_DEPTH_MAX = 128
-"""The maximum depth of nested transactions. The apply module executes them by recursion, so this
-limit does not depend on --max-txn-ops.
-
-With its default settings, etcd allows the same depth.
+"""The maximum nesting depth of transactions. Apply executes them recursively, so this limit is
+independent of --max-txn-ops. etcd allows the same depth by default.
 """
 _SORT_ORDERS, _SORT_TARGETS = tuple(SortOrder), tuple(SortTarget)
 _COMPARE_RESULTS, _COMPARE_TARGETS = tuple(CompareResult), tuple(CompareTarget)
 _RELEASE = re.compile(r"\d{1,9}\.\d{1,9}\.\d{1,9}", re.ASCII)
 
 QUOTA_BYTES_MIN = 1 << 20
-"""The smallest quota that can be set while the members run. An empty database needs less. A smaller
-number is probably a mistake: the operator has left out the unit, and means MiB or GiB.
-"""
+"""The minimum cluster-wide quota. A smaller number probably lacks its unit."""
 QUOTA_BYTES_MAX = 32 << 30
-"""The largest quota that can be set while the members run. The database of each member may grow to
-at least 128 GiB (`node/member/build.py`), so there is room for the data and for free pages.
+"""The maximum cluster-wide quota. Every member's database can grow to at least 128 GiB
+(`node/member/build.py`), which leaves room for both the data and free pages.
 """
 
 
 def check(request: Request | RangeRequest) -> None:
-    """Raise a RequestError if a field has a value that the apply module cannot handle.
+    """Raise a RequestError if a field has a value that apply cannot handle.
 
-    `request` must not be a transaction. `node.replication.validate_txn.check_txn` checks
-    transactions.
+    For transactions, use `validate_txn.check_txn` instead.
     """
     check_fields = _CHECKS.get(type(request))
     if check_fields is not None:
@@ -147,8 +139,8 @@ def _check_quota(request: QuotaRequest) -> None:
 
 
 def _check_names(request: AuthRequest) -> None:
-    """Check the length of each name of a user or a role that the request has. Some requests allow
-    an empty name and others do not, so that is checked where the request is executed.
+    """Check the length of user and role names. Only some requests allow an empty name, so apply
+    checks for that.
     """
     for field in ("name", "user", "role"):
         if len(getattr(request, field, "").encode()) > NAME_BYTES_MAX:
@@ -180,4 +172,4 @@ _CHECKS: dict[type[Any], Callable[[Any], None]] = {
     AuthRoleGrantPermissionRequest: _check_permission,
     AuthRoleRevokePermissionRequest: _check_names,
 }
-"""The check for each type of request that has fields with a limited range of values."""
+"""The check for each request type that has constrained fields."""

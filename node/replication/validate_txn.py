@@ -1,8 +1,7 @@
-"""Checks of a transaction before it is proposed: its size, its fields, and keys that it writes
-twice.
+"""Validation of a transaction before it is proposed: its size, its fields, and duplicate keys.
 
-Only the member that receives the request makes these checks, because the members may have different
-limits. The apply module executes every transaction that is in the log, without these checks.
+Only the receiving member makes these checks, because members may have different limits. Apply
+executes whatever is in the log.
 """
 
 from __future__ import annotations
@@ -18,9 +17,7 @@ from esker.node.replication.validate import TXN_DEPTH_MAX, check, check_compare
 
 
 def check_txn(request: TxnRequest, ops_max: int) -> None:
-    """Raise a RequestError for a transaction that has too many operations, that has a field
-    which the apply module cannot handle, or that writes a key twice.
-    """
+    """Raise a RequestError for too many operations, an invalid field or a key written twice."""
     _check_shape(request, ops_max, depth=1)
     for ops in (request.success, request.failure):
         # Most branches have a single plain operation, which cannot write a key twice.
@@ -29,11 +26,10 @@ def check_txn(request: TxnRequest, ops_max: int) -> None:
 
 
 def _check_shape(request: TxnRequest, ops_left: int, depth: int) -> None:
-    """Check the number of operations and the fields, also of nested transactions.
+    """Check the operation count and the fields, recursively.
 
-    A transaction has three lists: the compares, and the operations of each branch. The longest list
-    must not have more than `ops_left` items. A nested transaction may have as many operations as
-    `ops_left` minus this length.
+    The longest of a transaction's three lists (compares, success, failure) may have at most
+    `ops_left` items. Nested transactions get what remains.
     """
     if depth > TXN_DEPTH_MAX:
         raise TooManyOps
@@ -58,18 +54,16 @@ def _check_op(op: RequestOp, ops_left: int, depth: int) -> None:
 
 
 def _written_keys(ops: list[RequestOp]) -> tuple[list[bytes], KeyRanges]:
-    """Return the keys that `ops` put, ascending, and the ranges that they delete. Both include the
-    nested transactions. Raises DuplicateKey when the same key is put twice, or put and deleted.
+    """The sorted keys that `ops` put and the ranges that they delete, including nested txns.
 
-    Two deletes may overlap. The two branches of a nested transaction may write the same keys,
-    because only one branch is executed.
+    Raises DuplicateKey if a key is put twice, or both put and deleted. Deletes may overlap, and so
+    may the two branches of a nested transaction, since only one of them runs.
 
-    Two rules are the same as in etcd. A delete without an upper bound (its end is a zero byte) is
-    treated as empty. And a nested transaction may delete a key that an earlier operation beside it
-    puts. The apply module executes both in order.
+    Two quirks match etcd: an open-ended delete (its end is a zero byte) counts as empty, and a
+    nested transaction may delete a key that an earlier sibling puts. Apply runs both in order.
 
-    The smaller list is always merged into the larger list. Otherwise a transaction with a hundred
-    nested levels above thirty thousand puts would take three million steps.
+    The smaller list is always merged into the larger. Otherwise thirty thousand puts nested a
+    hundred levels deep would take three million steps.
     """
     deleted = KeyRanges()
     puts: list[bytes] = []
@@ -91,9 +85,7 @@ def _written_keys(ops: list[RequestOp]) -> tuple[list[bytes], KeyRanges]:
 
 
 def _joined(puts: list[bytes], more: list[bytes], deleted: KeyRanges) -> list[bytes]:
-    """Return both lists as one list, ascending. Raises DuplicateKey when a key of `more` is in
-    `puts` or in `deleted`.
-    """
+    """Merge two sorted lists. Raises DuplicateKey if a key in `more` is in `puts` or `deleted`."""
     joined = len(puts) + len(more)
     if deleted.meets(more):
         raise DuplicateKey
@@ -104,9 +96,7 @@ def _joined(puts: list[bytes], more: list[bytes], deleted: KeyRanges) -> list[by
 
 
 def _union(one: list[bytes], other: list[bytes]) -> list[bytes]:
-    """Return both lists as one list, ascending, with each key once. The caller must not use
-    `one` and `other` afterwards.
-    """
+    """The sorted union of two sorted lists. Consumes both arguments."""
     small, large = sorted((one, other), key=len)
     for key in small:
         at = bisect_left(large, key)

@@ -1,9 +1,8 @@
-"""Applying: the committed entries and snapshots that the state machine has not executed yet.
+"""Applying: the queue of committed entries and snapshots that the state machine has yet to apply.
 
     index  ... applied │ waiting: entries, a configuration change, entries, a snapshot, ... commit │
 
-The state machine is the code that gives the entries their meaning (`raft/driver/state_machine.py`).
-This module uses no clock and no event loop.
+This module uses neither a clock nor the event loop.
 """
 
 from __future__ import annotations
@@ -23,17 +22,16 @@ _NOT_READ = (None, None)
 
 
 class Applying:
-    """Hands committed entries to the state machine, each once, in the order of the log.
+    """Feeds committed entries to the state machine, exactly once and in log order.
 
-    `applied` is the index of the last entry that the state machine has executed completely.
-    `commit` is the last index that this member knows to be committed:
+        the state machine's durable index <= applied <= commit
 
-        durable index of the state machine <= applied <= commit
-
-    `_waiting` has the entries and snapshots to execute, oldest first. `_requests` has the entries
-    above `applied` that another member sent: the bytes of each entry, and the request that was
-    decoded from them. `_begun` is set while the state machine has executed only a part of the first
-    waiting entry. `installing` is the snapshot that is replacing the state at the moment, or None.
+    applied      the last entry that is completely applied
+    commit       the last index known to be committed
+    installing   the snapshot being installed, or None
+    _waiting     the entries and snapshots to apply, oldest first
+    _requests    (data, decoded request) for the entries above `applied` that came from a peer
+    _begun       the first waiting entry is partially applied
     """
 
     def __init__(
@@ -44,12 +42,11 @@ class Applying:
         resume: Callable[[], None],
         configure: Callable[[int, ConfChange | None], ConfState],
     ) -> None:
-        """Begin after the entry at `applied`.
+        """Start after the entry at `applied`.
 
-        `resume()` asks the caller to call `run` again in the next turn of the loop.
-        `configure(index, change)` changes the configuration of the core as the entry at `index`
-        demands, and returns the new configuration. If `change` is None, it returns the present
-        configuration.
+        `resume()` asks the caller to call `run` again in the next loop iteration.
+        `configure(index, change)` applies `change`, unless it is None, to the core, and returns the
+        resulting configuration.
         """
         self.applied = applied
         self.commit = wal.durable_commit
@@ -65,11 +62,10 @@ class Applying:
     # -- arrival
 
     def read(self, entries: Sequence[Entry], first: int) -> None:
-        """Decode entries that another member sent, and that may enter the log from index `first`
-        on.
+        """Decode entries from a peer that may enter the log starting at index `first`.
 
-        Raises StepRejected if this version of the program cannot decode an entry. Such an entry
-        must not enter the log: this member could not apply it, and would fail at each start.
+        Raises StepRejected if this version cannot decode one. Such an entry must stay out of the
+        log: the member could not apply it, and would crash on every restart.
         """
         for index, entry in enumerate(entries, first):
             if index > self.applied:
@@ -88,10 +84,10 @@ class Applying:
             raise StepRejected(f"this version cannot decode entry {index}: {error}") from error
 
     def _request_of(self, entry: Entry) -> Any:
-        """The request that was decoded when `entry` arrived from another member, or None.
+        """The request that was decoded when `entry` arrived from a peer, or None.
 
-        A different entry may have arrived for the same index. So the stored request is used only if
-        it was decoded from the very bytes of this entry.
+        A different entry may have arrived for the same index, so the cached request is used only if
+        it was decoded from this very bytes object.
         """
         data, request = self._requests.pop(entry.index, _NOT_READ)
         return request if data is entry.data else None
@@ -103,16 +99,11 @@ class Applying:
         self.commit = max(self.commit, index)
 
     def add(self, entries: Sequence[Entry]) -> None:
-        """Add entries to execute. They are committed, on this member's disk, and follow the
-        entries added before.
-        """
+        """Queue the next committed, locally durable entries."""
         self._waiting.append(entries)
 
     def replace(self, snapshot: Snapshot) -> None:
-        """Add a snapshot that is on this member's disk. It replaces the entries that still wait.
-
-        An entry that the state machine has begun to execute stays.
-        """
+        """Queue a durable snapshot in place of the waiting entries, except a half-applied one."""
         begun = self._waiting[0] if self._begun else ()
         self._waiting.clear()
         if begun:
@@ -123,11 +114,10 @@ class Applying:
     # -- execution
 
     def run(self) -> Snapshot | None:
-        """Execute the waiting entries, oldest first, until none is left or the state machine is
-        busy.
+        """Apply the waiting entries until none is left or the state machine is busy.
 
-        If a snapshot is next, return it. The caller must install it and then call `installed`.
-        Nothing is executed in the meantime.
+        If a snapshot is next, return it. The caller installs it and then calls `installed`; nothing
+        is applied in between.
         """
         while self._waiting and not self.installing:
             if not self._begun and self._machine.blocked(self._resume):
@@ -152,9 +142,7 @@ class Applying:
         return None
 
     def _apply(self, entries: Sequence[Entry]) -> int:
-        """Execute the entries before the next configuration change. Return how many are
-        complete.
-        """
+        """Apply the entries up to the next configuration change. Return how many completed."""
         batch = []
         for entry in entries[:1] if self._begun else entries:
             if entry.type == _CONF_CHANGE:
@@ -170,12 +158,10 @@ class Applying:
         return done
 
     def _apply_conf_change(self, entry: Entry) -> int:
-        """Execute a configuration change, once its commit is durable here. Return 0 if it must
-        wait, else 1.
+        """Apply a configuration change once its commit is durable. Return 1, or 0 if it must wait.
 
-        A removed member learns of its removal from the members that have applied it, and stops for
-        ever. If such a member had forgotten the change in a crash, it would still need the vote of
-        the removed member.
+        A removed member shuts down for good when a member that has applied the removal tells it so.
+        If that member then forgot the change in a crash, it would need the removed member's vote.
         """
         index = entry.index
         if not self._wal.ensure_commit_durable(index):

@@ -1,12 +1,11 @@
-"""Limits the length of the write-ahead log (WAL) and of the log in memory.
+"""Keeps the WAL and the in-memory log from growing without bound.
 
-WAL      [ removed | marker ................. last ]      a restart replays from the marker
-memory   [ removed | first .. marker ........ last ]      slow followers are served from here
+    WAL      [ removed | marker ................. last ]      a restart replays from the marker
+    memory   [ removed | first .. marker ........ last ]      slow followers are served from here
 
-A marker is a record in the WAL. It says: "the state machine has all entries up to this index on
-disk". It also has the term of this index and the configuration that was valid there. So this module
-records which configuration was valid at which index. Between `first` and the marker, the log in
-memory keeps `catch_up_entries` entries, for followers that are a little behind.
+A snapshot marker is a WAL record saying that the state machine is durable up to its index. It also
+holds the term and the configuration at that index, which is why this module tracks configurations.
+The in-memory log keeps `catch_up_entries` entries before the marker for slightly lagging followers.
 """
 
 from __future__ import annotations
@@ -19,25 +18,24 @@ from esker.raft.driver.config import DriverConfig
 from esker.raft.driver.wal_queue import WalQueue
 
 PAUSE_SECONDS = 30.0
-"""For how long no entries are removed from memory after a snapshot was sent. The receiver needs
-the entries that follow the snapshot. Without them it would need another snapshot at once.
+"""How long log compaction stays paused after a snapshot is sent. The receiver needs the entries
+that follow the snapshot, or it would immediately need another one.
 """
 SENDING_MAX = 16
-"""The greatest number of snapshots that this member sends at the same time. Each snapshot needs
-disk space until it is sent, because the database keeps the old pages that the snapshot contains.
+"""The maximum number of concurrent outgoing snapshots. Each one pins old database pages, and thus
+disk space, until it is sent.
 """
 
 
 class Checkpoints:
-    """Decides when to write a marker to the WAL, and when to remove entries from the log in memory.
+    """Decides when to write a snapshot marker and when to compact the in-memory log.
 
-        marker <= durable index of the state machine <= applied index <= last index
+        marker <= the state machine's durable index <= applied index <= last index
 
-    _marker         the index of the newest marker in the WAL
-    _conf_states    configurations, each with the index at which it was applied, ascending. The
-                    first configuration was valid at the marker.
-    _sending        the members to which a snapshot is being sent
-    _paused_until   the time until which no entries are removed from memory
+    _marker         the index of the latest marker in the WAL
+    _conf_states    (index, configuration) pairs, ascending; the first was in effect at the marker
+    _sending        the members that are being sent a snapshot
+    _paused_until   the in-memory log is not compacted before this time
     """
 
     def __init__(
@@ -48,10 +46,7 @@ class Checkpoints:
         applied: int,
         now: Callable[[], float],
     ) -> None:
-        """Begin with the log in `storage`, which continues after the newest marker.
-
-        `storage` has the configuration at index `applied`.
-        """
+        """`storage` starts after the latest marker, and has the configuration as of `applied`."""
         self._storage = storage
         self._wal = wal
         self._marker = storage.first_index() - 1
@@ -65,26 +60,25 @@ class Checkpoints:
 
     @property
     def conf_state(self) -> ConfState:
-        """The configuration that was applied last."""
+        """The most recently applied configuration."""
         return self._conf_states[-1][1]
 
     def reconfigured(self, index: int, conf_state: ConfState) -> None:
-        """Record that `conf_state` is the configuration since the change at `index`."""
+        """Record that `conf_state` took effect at `index`."""
         self._conf_states.append((index, conf_state))
 
     def installed(self, snapshot: Snapshot) -> None:
-        """Start again after a received snapshot, which has replaced the state and both logs."""
+        """Start over from a received snapshot, which has replaced the state and both logs."""
         self._marker = snapshot.index
         self._conf_states = [(snapshot.index, snapshot.conf_state)]
         self._wal.release(snapshot.index + 1)
 
-    # -- snapshots on their way
+    # -- outgoing snapshots
 
     def begin_sending(self, member: int) -> bool:
-        """Ask for permission to send a snapshot to `member`, and return whether it is given.
+        """Return whether a snapshot may be sent to `member` now.
 
-        After True, no entries are removed from memory until `ended_sending` is called, and for
-        PAUSE_SECONDS after it.
+        If so, log compaction is paused until PAUSE_SECONDS after `ended_sending`.
         """
         if member in self._sending or len(self._sending) >= SENDING_MAX:
             return False
@@ -92,7 +86,7 @@ class Checkpoints:
         return True
 
     def ended_sending(self, member: int) -> None:
-        """Record that the snapshot for `member` has arrived or failed."""
+        """Record that the snapshot transfer to `member` has succeeded or failed."""
         self._sending.discard(member)
         self._paused_until = self._now() + PAUSE_SECONDS
 
@@ -103,10 +97,9 @@ class Checkpoints:
     # -- length
 
     def shorten(self, durable_index: int) -> None:
-        """Write a marker to the WAL if enough entries follow the last marker. Remove old entries
-        from memory if there are too many.
+        """Write a snapshot marker if one is due, and compact the in-memory log.
 
-        The state machine has the effects of all entries up to `durable_index` on disk.
+        The state machine is durable up to `durable_index`.
         """
         if self._marker_due(durable_index):
             while len(self._conf_states) > 1 and self._conf_states[1][0] <= durable_index:
@@ -119,18 +112,16 @@ class Checkpoints:
 
     def _marker_due(self, durable_index: int) -> bool:
         if durable_index < self._storage.first_index():
-            # The state machine still installs a received snapshot. Until then it has no state on
-            # disk that a marker could name.
+            # A received snapshot is still being installed, so there is no durable state to mark.
             return False
         if durable_index - self._marker >= self._config.snapshot_count:
             return True
         return durable_index > self._marker and self._too_long() and self._may_truncate
 
     def _truncate(self) -> None:
-        """Remove the entries from memory that are far enough before the marker.
+        """Compact the in-memory log, keeping `catch_up_entries` entries before the marker.
 
-        The log normally keeps `catch_up_entries` entries before the marker. If the log has more
-        than `log_bytes_max` bytes, it keeps fewer: at most half as many as it has now.
+        If the log exceeds `log_bytes_max`, keep at most half as many entries as it has now.
         """
         first = self._storage.first_index()
         keep = self._config.catch_up_entries

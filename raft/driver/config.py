@@ -1,8 +1,4 @@
-"""DriverConfig has the settings of the driver (`driver.py`).
-
-WAL means write-ahead log. A marker is a record in the WAL that names a snapshot. A restart replays
-only the entries after the newest marker.
-"""
+"""The driver's settings."""
 
 from __future__ import annotations
 
@@ -13,25 +9,23 @@ from esker.raft.core.config import Config
 
 @dataclass(frozen=True, kw_only=True)
 class DriverConfig:
-    """The settings of the driver. `core` has the settings of the core; the driver itself sets
-    `core.applied`.
-    """
+    """The driver's settings, including the core's. The driver sets `core.applied` itself."""
 
     core: Config
     tick_seconds: float = 0.1
     snapshot_count: int = 10_000
-    """The number of entries between two markers in the WAL. A restart may have to replay as many
-    entries. The default is that of etcd.
+    """The number of entries between snapshot markers, which a restart may have to replay. The
+    default is etcd's.
     """
     catch_up_entries: int = 5_000
-    """The number of entries before the marker that stay in memory. A follower that only lacks
-    these entries needs no snapshot. The default is that of etcd.
+    """The number of entries before the marker that stay in memory, so that a slightly lagging
+    follower needs no snapshot. The default is etcd's.
     """
     hasten_first_election: bool = True
-    """Whether the first election after a start may begin earlier. If the member reaches a quorum
-    and hears no leader, it waits only a few ticks instead of the election timeout.
+    """After startup, campaign within a few ticks if a quorum is reachable and there is no leader,
+    instead of waiting for the election timeout.
     """
     log_bytes_max: int = 256 * 1024 * 1024
-    """The greatest normal size of the log in memory. Above it, a marker is written earlier, and
-    fewer entries before the marker stay in memory.
+    """A soft limit on the in-memory log. Above it, markers are written sooner and fewer catch-up
+    entries are kept.
     """

@@ -1,19 +1,13 @@
-"""RaftDriver: connects the core with a clock, a disk, a network and a state machine.
+"""RaftDriver: connects the core to a clock, a disk, a network and a state machine.
 
-    client's request ─► propose ─┐
+    client request ─► propose ───┐
     transport ─► Inbox ──────────┼─► core ─► ReadyHandler ─┬─► Outbox ─► transport
-    Ticker ──────────────────────┘                         ├─► WalQueue ─► thread of the log
+    Ticker ──────────────────────┘                         ├─► WalQueue ─► WAL thread
                                                            └─► Applying ─► state machine
 
-The core (`raft/core`) is the protocol without any input or output. The state machine
-(`raft/driver/state_machine.py`) executes the committed entries. The log is the write-ahead log
-(WAL, `raft/wal`). A marker in the log means that the state machine has stored the effects of all
-entries up to this place. So a restart needs only the entries after the newest marker.
-
-The driver makes the parts in the drawing and connects them. The log has its own thread, and
-snapshots are sent, received and installed in background tasks. Everything else happens in plain
-calls on the thread of the event loop. An error that no part expects ends the driver: it stops all
-work at once and calls `on_fatal`.
+The WAL has its own thread, and snapshots are sent, received and installed in background tasks.
+Everything else runs as plain calls on the event loop. Any unexpected error is fatal: the driver
+stops all work immediately and calls `on_fatal`.
 """
 
 from __future__ import annotations
@@ -48,9 +42,9 @@ log = logging.getLogger("esker.raft")
 
 
 class RaftDriver:
-    """The driver of one member. It cannot be used any more after it has called `on_fatal`.
+    """One member's driver. It is unusable once it has called `on_fatal`.
 
-    late_ticks   the number of ticks since the start that came too late
+    `late_ticks` counts the ticks that fired late.
     """
 
     def __init__(
@@ -70,25 +64,23 @@ class RaftDriver:
         hit: Callable[[str], None] = lambda name: None,
         observe_marker: Callable[[float], None] = lambda seconds: None,
     ) -> None:
-        """Make the parts and connect them.
+        """`state` is the replayed WAL. The state machine is durable up to `applied`, and
+        `conf_state` is the configuration at that index.
 
-        `state` is the content of the WAL. The state machine has the effects of all entries up to
-        `applied` on disk, and `conf_state` is the configuration at that index.
+        - `serve` handles RPCs from peers.
+        - `clients_watch` returns whether this member has watchers. If so, the leader does not delay
+          its messages to this member (`raft/driver/outbox.py`).
+        - `hit` is called at each failpoint.
+        - `observe_marker` receives the duration of each snapshot marker write, in seconds.
 
-        - `serve` answers the calls of other members.
-        - `clients_watch` returns whether clients of this member watch for changes. If so, the
-          leader tells this member of each commit without delay (`raft/driver/outbox.py`).
-        - `hit` is called with the name of each failpoint, a place where a test can end the process.
-        - `observe_marker` gets the seconds that it took to write a marker to the WAL.
-
-        Raises ValueError if the state machine is behind the WAL's marker or ahead of its last
-        entry. In both cases entries are missing.
+        Raises ValueError if `applied` is before the WAL's marker or after its last entry. Either
+        way, entries are missing.
         """
         storage = _storage_of(state, applied, conf_state)
         commit = max(state.hard_state.commit, applied)
         self._machine, self._snapshots, self._transport = state_machine, snapshots, transport
         self.late_ticks = 0
-        self._runner = runner = Runner(self._turn, on_fatal)
+        self._runner = runner = Runner(self._process, on_fatal)
         self._node = node = RawNode(replace(config.core, applied=applied), storage, log.debug)
         self._wal = queue = WalQueue(wal, runner, state.hard_state, commit, observe_marker)
         self._checkpoints = checkpoints = Checkpoints(storage, queue, config, applied, runner.now)
@@ -123,7 +115,7 @@ class RaftDriver:
     # -- start and stop
 
     async def start(self) -> None:
-        """Listen for the peers, start the clock, and take part in the protocol."""
+        """Listen for peers, start the clock, and join the protocol."""
         self._runner.start()
         await self._transport.start(self._inbox)
         self._ticker.start()
@@ -131,10 +123,7 @@ class RaftDriver:
         self._runner.wake()
 
     async def stop(self) -> None:
-        """Stop all work, and wait until everything that was handed to the WAL is written.
-
-        The caller closes the WAL afterwards.
-        """
+        """Stop all work and flush pending WAL writes. The caller closes the WAL afterwards."""
         self._ticker.stop()
         await self._runner.stop()
         await self._transport.stop()
@@ -142,15 +131,15 @@ class RaftDriver:
             await self._wal.flush()
 
     def fail(self, error: BaseException) -> None:
-        """End the driver because of an unexpected error."""
+        """Stop the driver because of an unexpected error."""
         self._wal.abandon()
         self._runner.fail(error)
 
-    # -- questions and requests
+    # -- status and requests
 
     @property
     def leader(self) -> int:
-        """The leader that this member knows, or NONE."""
+        """The known leader, or NONE."""
         return self._handler.leader
 
     @property
@@ -159,25 +148,20 @@ class RaftDriver:
 
     @property
     def is_leader(self) -> bool:
-        """Whether this member is the leader, as far as it knows. There may be a newer leader
-        already.
-        """
+        """Whether this member believes that it is the leader. It may already have been deposed."""
         return self._handler.role == Role.LEADER
 
     @property
     def commit_index(self) -> int:
-        """The index of the last entry that this member knows to be committed."""
         return self._applying.commit
 
     @property
     def conf_state(self) -> ConfState:
-        """The present configuration, which results from the last change that was applied."""
+        """The configuration as of the last applied change."""
         return self._checkpoints.conf_state
 
     def matches(self) -> dict[int, int]:
-        """For each member, the index up to which it has the leader's log on its disk. The result is
-        empty unless this member is the leader.
-        """
+        """Each member's match index. Empty unless this member is the leader."""
         return self._node.matches()
 
     def check_invariants(self) -> None:
@@ -185,27 +169,25 @@ class RaftDriver:
             part.check_invariants()
 
     def successor(self) -> int:
-        """The voter to which this member should hand leadership, or NONE if it is connected to
-        no other voter.
-        """
+        """The best target for a leadership transfer, or NONE if no other voter is connected."""
         return self._elections.successor()
 
     def propose(self, data: bytes, request_id: int) -> None:
-        """Propose `data`, together with the other proposals of this turn of the loop.
+        """Propose `data`, batched with the other proposals of this loop iteration.
 
-        Raises ProposalDropped if no leader is known. If the core refuses the proposal later, the
-        driver calls `dropped` of the state machine. If the leader is another member, the proposal
-        can be lost on the way, and this member does not learn of it.
+        Raises ProposalDropped if no leader is known. If the core drops the proposal later, the
+        state machine's `dropped` is called. A proposal forwarded to the leader may be lost
+        silently.
         """
         if self._handler.leader == NONE or not self._runner.running:
             raise ProposalDropped("no leader is known")
         self._handler.propose(data, request_id)
 
     def propose_conf_change(self, change: ConfChange) -> None:
-        """Propose a change of the configuration.
+        """Propose a configuration change.
 
-        Raises ProposalDropped if no leader is known, or if this member leads and another change is
-        under way.
+        Raises ProposalDropped if no leader is known, or if this member is the leader and another
+        change is pending.
         """
         if self._handler.leader == NONE or not self._runner.running:
             raise ProposalDropped("no leader is known")
@@ -215,38 +197,28 @@ class RaftDriver:
         self._runner.wake()
 
     def read_index(self, token: int) -> None:
-        """Ask for the index up to which entries must be applied before a linearizable read.
-
-        If an answer comes, the driver passes it to `read_ready` of the state machine.
-        """
+        """Request a read index. If one arrives, it goes to the state machine's `read_ready`."""
         self._node.read_index(token)
         self._runner.wake()
 
     def transfer_leader(self, target: int) -> None:
-        """Hand leadership to the voter `target`. The leader gives up the transfer after an
-        election timeout.
-        """
+        """Transfer leadership to the voter `target`. Aborted after one election timeout."""
         self._node.transfer_leader(target)
         self._runner.wake()
 
-    # -- called by the parts
+    # -- callbacks
 
-    def _turn(self) -> None:
-        """Do the work that has come up in this turn of the loop."""
+    def _process(self) -> None:
         self._handler.run()
 
     def _configure(self, index: int, change: ConfChange | None) -> ConfState:
-        """Pass the configuration change of the entry at `index` to the core. Return the present
-        configuration.
-
-        If `change` is None, the configuration stays as it is.
-        """
+        """Apply `change`, unless it is None, to the core. Return the resulting configuration."""
         if change is not None:
             self._checkpoints.reconfigured(index, self._node.apply_conf_change(change))
         return self.conf_state
 
     async def _install(self, snapshot: Snapshot) -> None:
-        """Replace the state by a received snapshot."""
+        """Replace the state with a received snapshot."""
         log.info("installing a snapshot of index %d", snapshot.index)
         await self._machine.install_snapshot(snapshot, self._snapshots.path(snapshot))
         await asyncio.to_thread(self._snapshots.purge, snapshot.index)
@@ -272,10 +244,7 @@ class RaftDriver:
 
 
 def _storage_of(state: WalState, applied: int, conf_state: ConfState) -> MemoryStorage:
-    """The log in memory with which the driver starts.
-
-    Raises ValueError if the state machine and the WAL do not fit together.
-    """
+    """The initial in-memory log. Raises ValueError if the WAL does not cover `applied`."""
     marker = state.snapshot
     last = state.entries[-1].index if state.entries else marker.index
     if not marker.index <= applied <= last:
@@ -283,8 +252,8 @@ def _storage_of(state: WalState, applied: int, conf_state: ConfState) -> MemoryS
             f"the state machine is at index {applied}, but the log has {marker.index} to {last}"
         )
     storage = MemoryStorage()
-    # The configuration comes from the state machine. It is newer than the configuration in the
-    # marker if a change after the marker was applied.
+    # Use the state machine's configuration, which is newer than the marker's if a change has been
+    # applied since.
     storage.apply_snapshot(Snapshot(marker.index, marker.term, conf_state))
     storage.append(state.entries)
     storage.set_hard_state(state.hard_state)

@@ -1,8 +1,7 @@
-"""Starts elections for reasons that the core (`raft/core`) cannot know, because the core has
-neither connections nor a disk.
+"""Election triggers that the core cannot see, because it has neither connections nor a disk.
 
-- A cluster starts faster if the first election begins as soon as enough members are connected.
-- A leader whose disk does not answer must hand its leadership to another member.
+- A cluster starts faster if the first election begins as soon as a quorum is connected.
+- A leader whose disk has stalled must transfer leadership.
 """
 
 from __future__ import annotations
@@ -21,10 +20,10 @@ log = logging.getLogger("esker.raft")
 
 
 class Elections:
-    """Begins the first election early, and makes a leader hand over when its disk does not answer.
+    """Starts the first election early, and transfers leadership when the disk stalls.
 
-    _hastens          True until the first election has begun or a leader is known
-    _next_stall_at    the time before which a disk that does not answer is not logged again
+    _hastens          True until the first election has started or a leader is known
+    _next_stall_at    the earliest time to react to a stalled disk again
     """
 
     def __init__(
@@ -46,23 +45,20 @@ class Elections:
         self._next_stall_at = 0.0
 
     def start(self) -> None:
-        """Campaign at once if this member is the only voter, because no other member can lead."""
-
+        """Campaign immediately if this member is the only voter."""
         if self._checkpoints.conf_state.voters == (self._member,):
             self._node.campaign()
 
     def tick(self) -> None:
-        """Check the connections and the disk. Call this at each tick of the clock."""
+        """Check the connections and the disk. Call this on every tick."""
         if self._hastens:
             self._hasten()
         self._watch_wal()
 
     def successor(self) -> int:
-        """The voter to which this member should hand leadership, or NONE if no stream to a voter is
-        open.
+        """The best target for a leadership transfer, or NONE if no other voter is connected.
 
-        This is the voter whose stream has been open for the longest time. A member that has just
-        connected may have to catch up first.
+        This is the longest-connected voter; one that has just connected may still be catching up.
         """
         since = [
             (started, voter)
@@ -73,9 +69,7 @@ class Elections:
         return min(since)[1] if since else NONE
 
     def _hasten(self) -> None:
-        """Begin the first election as soon as this member is connected to a majority of the voters,
-        instead of after the election timeout. Do nothing if a leader is known by then.
-        """
+        """Skip the first election timeout once a quorum is connected, unless there is a leader."""
         voters = self._checkpoints.conf_state.voters
         active_since = self._transport.active_since
         reached = sum(voter == self._member or active_since(voter) is not None for voter in voters)
@@ -84,18 +78,18 @@ class Elections:
             self._node.hasten_election()
 
     def _watch_wal(self) -> None:
-        """Hand over leadership if the disk has not answered for as long as an election timeout.
+        """Transfer leadership if a WAL write has been pending for a whole election timeout.
 
-        A leader that cannot write cannot acknowledge any proposal.
+        A leader that cannot write cannot acknowledge proposals.
         """
         waiting = self._wal.waiting_seconds()
         now = self._now()
         if waiting < self._timeout_seconds or now < self._next_stall_at:
             return
         self._next_stall_at = now + self._timeout_seconds
-        log.warning("the WAL has not answered for %.1f s", waiting)
+        log.warning("WAL write stalled for %.1f s", waiting)
         leads = self._node.raft.leader == self._member
         target = self.successor() if leads else NONE
         if target != NONE:
-            log.warning("handing leadership to member %x", target)
+            log.warning("transferring leadership to member %x", target)
             self._node.transfer_leader(target)

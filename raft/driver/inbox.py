@@ -1,4 +1,4 @@
-"""Inbox: handles everything that the transport receives from the other members."""
+"""Inbox: handles everything that the transport receives from peers."""
 
 from __future__ import annotations
 
@@ -22,16 +22,15 @@ from esker.raft.wal.snapshotter import Snapshotter
 log = logging.getLogger("esker.raft")
 
 TERM_LEAP_MAX = 1 << 32
-"""The greatest allowed distance from this member's term to the term of a message. Terms count
-elections, so no cluster gets that far while a member is away. Damaged bytes could bring a term
-near the largest number of 64 bits. Then the cluster could not begin another term.
+"""How far ahead of ours a message's term may be. No real cluster holds that many elections while a
+member is down, but a corrupt term close to 2**64 would leave the cluster unable to start another.
 """
 Serve = Callable[[int, int, bytes], Coroutine[Any, Any, bytes]]
-"""A function that answers a call of a peer. Its parameters are (sender, kind, body)."""
+"""Handles a peer's RPC, given (sender, kind, body)."""
 
 
 class Inbox:
-    """The `Receiver` of the transport. After the driver has stopped, it ignores everything."""
+    """The transport's `Receiver`. It ignores everything once the driver has stopped."""
 
     def __init__(
         self,
@@ -60,9 +59,7 @@ class Inbox:
         self._warnings = ThrottledWarnings(log, runner.now)
 
     def receive(self, message: Message) -> None:
-        """Pass a message to the core. A message that this version cannot process is refused
-        and logged.
-        """
+        """Pass a message to the core. Invalid ones are logged and dropped."""
         if not self._runner.running:
             return
         kind = message.type
@@ -72,7 +69,7 @@ class Inbox:
             if kind == MessageType.APPEND:
                 self._applying.read(message.entries, message.index + 1)
             elif kind in (MessageType.APPEND_RESPONSE, MessageType.HEARTBEAT_RESPONSE):
-                self._outbox.answered_by(message.sender, eager=message.eager)
+                self._outbox.response_from(message.sender, eager=message.eager)
             elif kind == MessageType.PROPOSE:
                 self._applying.read(message.entries, self._node.last_index() + 1)
                 self._outbox.forwarded_by(message.sender)
@@ -82,9 +79,9 @@ class Inbox:
                 self._hit("install.after_receive")
             self._node.step(message)
         except StepRejected as error:
-            self._warnings.warn(f"refused a message of member {message.sender:x}: {error}")
+            self._warnings.warn(f"rejected a message from member {message.sender:x}: {error}")
         except ProposalDropped:
-            return  # The member that has forwarded the proposals gets no response.
+            return  # Forwarded proposals get no response.
         except Exception as error:
             self._runner.fail(error)
         else:
@@ -103,9 +100,7 @@ class Inbox:
             self._runner.wake()
 
     def gone(self, member: int) -> None:
-        """Tell the core that the process of `member` seems to have ended. If it was the leader,
-        tell the state machine, too.
-        """
+        """The process of `member` seems to have exited. If it led, tell the state machine too."""
         if not self._runner.running:
             return
         if member == self._handler.leader:
@@ -115,7 +110,7 @@ class Inbox:
         self._runner.wake()
 
     def begin_snapshot(self, message: Message, size: int) -> SnapshotSink:
-        """Open a file for the snapshot that belongs to `message` and has `size` bytes."""
+        """Open a file to receive the `size` bytes of the snapshot that `message` announces."""
         snapshot, sender = message.snapshot, message.sender
         assert snapshot is not None, "a SNAPSHOT message without its snapshot"
         text = "receiving a snapshot of index %d (%d bytes) from member %x"
@@ -130,7 +125,7 @@ class Inbox:
         self._runner.fail(error)
 
     async def serve(self, sender: int, kind: int, body: bytes) -> bytes:
-        """Answer a call of a peer. Raises CallFailed if the driver is not running."""
+        """Handle a peer's RPC. Raises CallFailed if the driver is not running."""
         if not self._runner.running:
             raise CallFailed("not serving")
         return await self._serve(sender, kind, body)

@@ -1,26 +1,29 @@
-"""Outbox: sends the core's messages through the transport, and delays the messages for which no
-client waits.
+"""Outbox: sends the core's messages, and delays those that no client is waiting for.
 
-A leader tells its followers of every commit. Under load the next append carries the new commit
-index. With a single writer, a follower would wake up twice for each entry: once to store the entry,
-and once to learn that it is committed. So an append without entries waits for a moment. Usually the
-next append is sent in this time and makes it needless:
+Raft is safe under any message delay. Two delays are worth their complexity:
+
+Commit notices. With a single writer, a follower would wake up twice per entry: once to store it,
+and once to learn that it is committed. So an append without entries is held briefly, and the next
+append usually makes it redundant. Without this, sequential puts need twice the messages and about
+20% more CPU.
 
     append 7 ─► responses ─► 7 is committed ─► wait ─► append 8 with commit index 7
 
-A commit needs only a quorum. So while writes follow each other closely, only the followers of the
-last quorum get each append at once. The spare followers get the entries of WAIT_SECONDS in one
-append, which costs them one sync:
+Spare followers. A commit needs only a quorum, so while writes arrive in quick succession only the
+followers of the last quorum get each append immediately. The others get WAIT_SECONDS' worth of
+entries in one append, and fsync once. Without this, sequential puts need 10 to 17% more CPU at 200
+puts/s; the fsyncs and messages saved grow with the rate.
 
     follower A   7   8   9   10  11  12
     follower B   7           8 to 10
 
-If A stops answering, a client waits for at most WAIT_SECONDS longer. Then B completes the quorum,
-and A is the spare follower. Raft is safe with any delay of messages. The heartbeats for
-linearizable reads are never delayed: they cost no sync, and a read needs only the faster follower.
+If A stops responding, a client waits at most WAIT_SECONDS longer; then B completes the quorum and A
+becomes the spare. Heartbeats for linearizable reads are never delayed: they cost no fsync, and a
+read needs only the faster follower.
 
-Nothing is delayed for a follower whose own clients wait. There are two such cases: the follower has
-just forwarded a request, or its answers say that its clients watch for changes.
+Nothing is delayed for an "eager" follower, one whose own clients would notice: it has recently
+forwarded a request, or its responses say that it has watchers (`Message.eager`). Otherwise every
+watch event and forwarded write on a follower could be WAIT_SECONDS late.
 """
 
 from __future__ import annotations
@@ -35,27 +38,20 @@ from esker.raft.driver.snapshot_sender import SnapshotSender
 from esker.raft.net.transport import Transport
 
 WAIT_SECONDS = 0.01
-"""How long a message may wait. This is longer than the usual time between two writes of a busy
-client.
-"""
+"""How long a message may be delayed: longer than the usual gap between a busy client's writes."""
 EAGER_SECONDS = 0.1
-"""After a member has forwarded a request, it is told of each commit at once for this long. It is
-likely to forward another request within this time.
-"""
+"""How long a member stays eager after forwarding a request; it will likely forward another."""
 
-_ANSWERS = (MessageType.APPEND_RESPONSE, MessageType.HEARTBEAT_RESPONSE)
-_REQUESTS = (MessageType.PROPOSE, MessageType.READ_INDEX)
+_RESPONSES = (MessageType.APPEND_RESPONSE, MessageType.HEARTBEAT_RESPONSE)
 
 
 class Outbox:
-    """Sends messages, and decides which followers get them at once.
+    """Sends messages, and decides which followers get theirs immediately.
 
-    _waiting       whether a call of `_announce` is scheduled, which sends the delayed messages
-    _committed_at  the time of the last commit that a follower was not told at once
-    _eager_until   for each member that forwarded a request: the time until which it learns of
-                   commits at once
-    _eager         the members whose clients watch for changes
-    _asking_until  the time until which this member counts as one that has just forwarded a request
+    _waiting       `_announce`, which sends the delayed messages, is scheduled
+    _committed_at  when a commit notice was last held back
+    _eager_until   for each member that has forwarded a request: until when it is eager
+    _eager         the members that have watchers
     """
 
     def __init__(
@@ -66,9 +62,7 @@ class Outbox:
         runner: Runner,
         clients_watch: Callable[[], bool],
     ) -> None:
-        """Connect the parts. `clients_watch` returns whether clients of this member wait for
-        writes of other clients.
-        """
+        """`clients_watch` returns whether this member has watchers."""
         self._node = node
         self._transport = transport
         self._snapshots = snapshots
@@ -79,34 +73,25 @@ class Outbox:
         self._committed_at = 0.0
         self._eager_until: dict[int, float] = {}
         self._eager: set[int] = set()
-        self._asking_until = 0.0
 
     def send(self, messages: list[Message]) -> None:
-        """Send `messages` in their order. Each snapshot is sent on a connection of its own."""
+        """Send `messages` in order. Each snapshot gets its own connection."""
         watched = self._clients_watch()
         small = []
         for message in messages:
             if message.snapshot is not None:
                 self._snapshots.send(message)
                 continue
-            if message.type in _ANSWERS:
+            if message.type in _RESPONSES:
                 message.eager = watched
-            elif message.type in _REQUESTS:
-                self._asking_until = self._loop.time() + EAGER_SECONDS
             small.append(message)
         if small:
             self._transport.send(small)
 
-    def clients_wait(self) -> bool:
-        """Whether clients of this follower probably wait for the next committed entries."""
-        return self._clients_watch() or self._loop.time() < self._asking_until
-
     # -- delays
 
     def notify(self, member: int) -> bool:
-        """Whether to tell `member` of a new commit now, by an append without entries. If not, it
-        learns of the commit soon.
-        """
+        """Whether to send `member` a commit notice now. If not, one is scheduled."""
         if self._is_eager(member):
             return True
         self._committed_at = self._loop.time()
@@ -114,9 +99,7 @@ class Outbox:
         return False
 
     def delay(self, member: int) -> bool:
-        """Whether the appends for `member`, which the last quorum did not need, may wait. The
-        first message after a pause never waits.
-        """
+        """Whether appends to the spare `member` may wait. The first after a pause never does."""
         if self._is_eager(member):
             return False
         busy = self._waiting
@@ -134,7 +117,7 @@ class Outbox:
     def _announce(self) -> None:
         self._waiting = False
         if self._runner.running:
-            # Directly after a commit, the client's next write will probably carry the commit index.
+            # Right after a commit, the client's next write will probably carry the commit index.
             writing = self._loop.time() - self._committed_at < WAIT_SECONDS / 2
             if writing:
                 self._wait()
@@ -142,14 +125,14 @@ class Outbox:
             self._runner.wake()
 
     def forwarded_by(self, member: int) -> None:
-        """Record that `member` has forwarded a request, so that it learns of commits at once."""
+        """Record that `member` has forwarded a request, which makes it eager for a while."""
         now = self._loop.time()
         if self._waiting and self._eager_until.get(member, 0.0) < now:
             self._node.send_delayed()
         self._eager_until[member] = now + EAGER_SECONDS
 
-    def answered_by(self, member: int, *, eager: bool) -> None:
-        """Record that `member` has answered. `eager` says whether its clients watch for changes."""
+    def response_from(self, member: int, *, eager: bool) -> None:
+        """Record whether the latest response from `member` says that it has watchers."""
         if eager:
             self._eager.add(member)
         else:

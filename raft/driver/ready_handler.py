@@ -1,15 +1,11 @@
-"""ReadyHandler: does the work that the core (`raft/core`) hands out. A Ready is one portion of this
-work.
+"""ReadyHandler: carries out each Ready, in the order that the `raft` package docstring specifies.
 
-    Ready ─┬─► log in memory
-           ├─► messages ──────────────────────────────────────► outbox
-           ├─► WAL: one write and one sync for all waiting jobs
-           │       └─► durable: messages after append ────────► outbox
-           │                    core: appended ─► next Ready
-           └─► committed entries ─► applying ─► state machine
-
-The WAL is the write-ahead log. The docstring of the package `raft` says what must be done with each
-Ready, and in which order.
+Ready ─┬─► in-memory log
+       ├─► messages ──────────────────────────────────────► outbox
+       ├─► WAL: one write and one fsync for all queued jobs
+       │       └─► durable: messages after append ────────► outbox
+       │                    core: appended ─► next Ready
+       └─► committed entries ─► applying ─► state machine
 """
 
 from __future__ import annotations
@@ -30,11 +26,11 @@ from esker.raft.wal.wal import WalJob
 
 
 class ReadyHandler:
-    """Takes each Ready of the core, once for everything that happens in a turn of the loop.
+    """Drains the core's Readies, once for everything that happened in a loop iteration.
 
-    leader, role, term   the values from the last Ready
-    _proposals           the proposals of this turn, which the core has not received yet
-    _ids                 the request id of each of these proposals
+    leader, role, term   as of the last Ready
+    _proposals           this iteration's proposals, not yet passed to the core
+    _ids                 their request IDs
     """
 
     def __init__(
@@ -49,8 +45,8 @@ class ReadyHandler:
         outbox: Outbox,
         install: Callable[[Snapshot], Coroutine[Any, Any, None]],
     ) -> None:
-        """Connect the parts. `install` runs in the background. It must replace the state by a
-        snapshot, and then call `applying.installed`.
+        """`install` runs in the background. It must replace the state with the snapshot and then
+        call `applying.installed`.
         """
         self.leader, self.role = NONE, Role.FOLLOWER
         self.term = storage.initial_state()[0].term
@@ -66,34 +62,22 @@ class ReadyHandler:
         self._ids: list[int] = []
 
     def propose(self, data: bytes, request_id: int) -> None:
-        """Propose `data` at the end of this turn of the loop, together with the other proposals
-        of the turn.
-        """
+        """Queue `data`, to be proposed in one batch at the end of this loop iteration."""
         self._proposals.append(data)
         self._ids.append(request_id)
         self._runner.wake()
 
     def run(self) -> None:
-        """Pass the proposals of this turn to the core, and do the work that the core hands out.
-
-        An append usually brings a follower a new entry and the commit of the entry before. If the
-        follower applied that older entry now, it would hold the interpreter's lock. That would
-        delay the thread of the log, and so the answer to the leader's client. So the follower
-        applies after the write (`_written`), unless its own clients wait. If the write is slow, the
-        next call of this method applies the entry, at the next tick at the latest.
-        """
+        """Pass the queued proposals to the core, and carry out the resulting work."""
         if self._proposals:
             self._propose()
-        was_idle = not self._wal.busy
         self._collect()
-        began_to_write = was_idle and self._wal.busy
-        if not began_to_write or self.role == Role.LEADER or self._outbox.clients_wait():
-            self._apply()
+        self._apply()
 
     def _propose(self) -> None:
         proposals, self._proposals = self._proposals, []
         ids, self._ids = self._ids, []
-        for start, end in portions(proposals, self._node.raft.config.max_message_bytes):
+        for start, end in batches(proposals, self._node.raft.config.max_message_bytes):
             try:
                 self._node.propose(proposals[start:end])
             except ProposalDropped:
@@ -133,8 +117,8 @@ class ReadyHandler:
             if not self._wal.busy:
                 self._durable(ready)
                 return
-        # A Ready without anything to write must also wait until the earlier jobs are written. Its
-        # messages may depend on entries in these jobs.
+        # Even a Ready with nothing to write must wait for earlier jobs, because its messages may
+        # depend on their entries.
         job = WalJob(ready.hard_state, ready.entries, ready.snapshot)
         self._wal.submit(job, lambda: self._written(ready), sync=ready.must_sync)
 
@@ -143,19 +127,15 @@ class ReadyHandler:
             return
         self._durable(ready)
         if self._wal.busy:
-            # Other jobs are not done yet, and some of them may end in this same turn of the loop.
-            # Take the next Ready at the end of the turn, so that it covers all of them.
+            # More jobs may complete in this loop iteration. Take the next Ready at its end, so that
+            # it covers all of them.
             self._runner.wake()
         else:
             self._collect()
             self._apply()
 
     def _durable(self, ready: Ready) -> None:
-        """Send the messages that had to wait for the disk, and tell the core that this Ready is
-        durable.
-
-        The writes of this Ready, and of every Ready before it, are on disk now.
-        """
+        """`ready` and all earlier Readies are on disk: release its messages and tell the core."""
         if ready.messages_after_append:
             self._outbox.send(ready.messages_after_append)
         if ready.snapshot is not None:
@@ -163,7 +143,6 @@ class ReadyHandler:
         self._node.appended(ready.mark)
 
     def _apply(self) -> None:
-        """Let the state machine execute the committed entries."""
         applying = self._applying
         before = applying.applied
         snapshot = applying.run()
@@ -172,15 +151,13 @@ class ReadyHandler:
         if applying.applied != before:
             self._node.applied(applying.applied)
             if self._node.has_ready():
-                # The core can hand out more entries now. Take them in the next turn of the loop, so
-                # that other tasks can run in between.
+                # The core has more entries to apply. Take them in the next loop iteration, so that
+                # other tasks can run in between.
                 self._runner.wake()
 
 
-def portions(proposals: list[bytes], bytes_max: int) -> Iterator[tuple[int, int]]:
-    """Cut `proposals` into portions that fit into a message of `bytes_max` bytes. Yield the start
-    and the end of each portion. A proposal that is too long for this is a portion of its own.
-    """
+def batches(proposals: list[bytes], bytes_max: int) -> Iterator[tuple[int, int]]:
+    """Yield (start, end) for batches of at most `bytes_max`. An oversized proposal goes alone."""
     start = size = 0
     for at, data in enumerate(proposals):
         if size + len(data) > bytes_max and at > start:

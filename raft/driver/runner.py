@@ -1,6 +1,4 @@
-"""Runner: runs the work of the driver on the event loop, from the start to a stop or the first
-error.
-"""
+"""Runner: schedules the driver's work on the event loop until it stops or fails."""
 
 from __future__ import annotations
 
@@ -15,19 +13,20 @@ log = logging.getLogger("esker.raft")
 
 
 class Runner:
-    """Calls `turn` once for everything that happens in a turn of the loop, and runs background
-    tasks.
+    """Calls `process` once for all the events of a loop iteration, and owns the background tasks.
 
-    running   False before `start`, and after a stop or an error; then the driver does nothing
-    failed    whether an error has ended the driver
-    _due      whether a call of `turn` is scheduled
-    _tasks    the background tasks, in the order of their start
+    running   False before `start` and after a stop or failure; the driver then does nothing
+    failed    an error has stopped the driver
+    _due      a call to `process` is scheduled
+    _tasks    the background tasks, in start order
     """
 
-    def __init__(self, turn: Callable[[], None], on_fatal: Callable[[BaseException], None]) -> None:
+    def __init__(
+        self, process: Callable[[], None], on_fatal: Callable[[BaseException], None]
+    ) -> None:
         self.running = False
         self.failed = False
-        self._turn = turn
+        self._process = process
         self._on_fatal = on_fatal
         self._due = False
         self._tasks: dict[asyncio.Task[None], None] = {}
@@ -40,7 +39,7 @@ class Runner:
         self.running = True
 
     async def stop(self) -> None:
-        """Stop the driver, cancel the background tasks, and wait until they have ended."""
+        """Stop the driver, then cancel and await the background tasks."""
         self.running = False
         tasks = list(self._tasks)
         for task in tasks:
@@ -53,16 +52,13 @@ class Runner:
             return
         self.failed = True
         self.running = False
-        # Log a traceback for a failed assertion, but not for an error of the disk, where it does
-        # not help.
-        of_the_disk = isinstance(error, OSError | WalError)
-        log.critical("raft stops: %s", error, exc_info=None if of_the_disk else error)
+        # A traceback helps with a failed assertion, but not with a disk error.
+        disk_error = isinstance(error, OSError | WalError)
+        log.critical("raft stops: %s", error, exc_info=None if disk_error else error)
         self._on_fatal(error)
 
     def wake(self) -> None:
-        """Schedule a call of `turn`, because there is work to do. Several calls of `wake` lead
-        to one call of `turn`.
-        """
+        """Schedule a call to `process`. Repeated calls are coalesced."""
         if not self._due:
             self._due = True
             self._loop.call_soon(self._run)
@@ -71,12 +67,12 @@ class Runner:
         self._due = False
         if self.running:
             try:
-                self._turn()
+                self._process()
             except Exception as error:
                 self.fail(error)
 
     def spawn(self, coroutine: Coroutine[Any, Any, None]) -> None:
-        """Run a coroutine in the background. An error in it ends the driver."""
+        """Run a coroutine in the background. If it raises, the driver fails."""
         task = self._loop.create_task(coroutine)
         self._tasks[task] = None
         task.add_done_callback(self._task_ended)

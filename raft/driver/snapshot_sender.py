@@ -1,6 +1,4 @@
-"""SnapshotSender: sends a copy of the state to a follower that needs entries which the log no
-longer has.
-"""
+"""SnapshotSender: sends a snapshot to a follower that needs entries which have been compacted."""
 
 from __future__ import annotations
 
@@ -21,10 +19,9 @@ log = logging.getLogger("esker.raft")
 
 
 class SnapshotSender:
-    """Opens a copy of the state for each SNAPSHOT message, and hands both to the transport.
+    """Opens a snapshot of the state for each SNAPSHOT message, and hands both to the transport.
 
-    The copy is newer than the snapshot that the core has named in the message. So the message is
-    changed to name the copy.
+    That snapshot is newer than the one the core named, so the message is updated to match.
     """
 
     def __init__(
@@ -42,18 +39,15 @@ class SnapshotSender:
         self._runner = runner
 
     def send(self, message: Message) -> None:
-        """Open a copy of the state in the background, and send it with `message`."""
+        """Open a snapshot in the background and send it with `message`."""
         self._runner.spawn(self._send(message))
 
     def ended(self, member: int, ok: bool) -> None:
-        """Record that the transport has sent a snapshot to `member` (`ok`), or has failed to send
-        it.
-        """
+        """Record the outcome of the transfer to `member`."""
         self._checkpoints.ended_sending(member)
         self._report(member, ok)
 
     def _report(self, member: int, ok: bool) -> None:
-        """Tell the core whether the snapshot for `member` was sent."""
         if self._runner.running:
             self._node.report_snapshot(member, ok)
             self._runner.wake()

@@ -1,8 +1,4 @@
-"""StateMachine: the interface through which the driver (`driver.py`) has entries executed.
-
-The state machine executes the committed entries. `raft` knows only this interface, so it does not
-depend on the code behind it.
-"""
+"""StateMachine: the interface through which the driver applies committed entries."""
 
 from __future__ import annotations
 
@@ -16,10 +12,9 @@ from esker.raft.net.transport import SnapshotSource
 
 
 class CommittedEntry(msgspec.Struct, gc=False):
-    """A committed entry to execute.
+    """A committed entry to apply. `data` is empty in a new leader's first entry.
 
-    `request` is the request in `data`, if it was decoded when the entry arrived from another
-    member. Otherwise it is None. In the first entry of a new leader, `data` is empty.
+    `request` is the decoded `data` if the entry arrived from a peer, and None otherwise.
     """
 
     index: int
@@ -29,78 +24,62 @@ class CommittedEntry(msgspec.Struct, gc=False):
 
 
 class StateMachine(Protocol):
-    """The state machine that executes committed entries. The driver calls it on the loop's thread.
-
-    All methods are plain calls, except the two that copy or replace the whole state.
-    """
+    """Applies committed entries. The driver calls it on the event loop's thread."""
 
     def decode(self, data: bytes) -> object:
-        """Decode the request in the bytes of an entry that another member has sent.
+        """Decode the request in an entry received from a peer.
 
-        Raises ValueError if this version cannot decode the bytes. Then the entry is refused before
-        it enters the log.
+        Raises ValueError if this version cannot, in which case the entry never enters the log.
         """
 
     def decode_change(self, context: bytes) -> object:
-        """Decode the `context` of a configuration change, which raft does not read. Otherwise
-        like `decode`.
-        """
+        """Like `decode`, for the `context` of a configuration change."""
 
     def apply(self, entries: Sequence[CommittedEntry]) -> int:
-        """Execute committed entries in ascending order, each once. Return how many of them are
-        complete.
+        """Apply committed entries in order, and return how many completed.
 
-        A long entry, or a long list of entries, may need several turns of the loop. The driver
-        passes the first incomplete entry again, alone, in the next turn. Until that entry is
-        complete, the state machine gets no other entry, no configuration change and no snapshot.
-        Only a stop can leave an entry half done.
+        A long entry or batch may take several loop iterations. The driver passes the first
+        incomplete entry again, on its own, in the next iteration, and delivers no other entry,
+        configuration change or snapshot until it completes. Only shutdown can leave an entry half
+        applied.
         """
 
     def apply_conf_change(
         self, entry: CommittedEntry, configure: Callable[[bool], ConfState]
     ) -> None:
-        """Execute a configuration change.
+        """Apply a configuration change. `entry.request` is the result of `decode_change`.
 
-        `entry.request` is the result of `decode_change`.
-        To accept the change, call `configure(True)`: it gives raft the new
-        configuration and returns it. If it raises ConfChangeRejected, nothing has changed. To
-        refuse the change, call `configure(False)`: it returns the present configuration.
+        Call `configure(True)` to accept the change or `configure(False)` to reject it; both return
+        the resulting configuration. If that raises ConfChangeRejected, nothing has changed.
         """
 
     def blocked(self, resume: Callable[[], None]) -> bool:
-        """Whether entries have to wait. If so, the state machine calls `resume()` when it can
-        execute entries again.
-        """
+        """Whether entries must wait. If so, call `resume()` once they can be applied again."""
 
     def durable_index(self) -> int:
-        """The last index whose effects are on disk. After a restart, the entries after it are
-        executed again.
-        """
+        """The last index whose effects are on disk. A restart reapplies the entries after it."""
 
     def role_changed(self, soft: SoftState, term: int) -> None:
-        """Record that the known leader or the role of this member has changed."""
+        """The known leader or this member's role has changed."""
 
     def leader_gone(self, term: int) -> None:
-        """Record that the process that led in `term` has ended.
+        """The process of the leader of `term` has exited.
 
-        This matters for a proposal that was forwarded to that leader. If it is not applied before
-        the first entry of a later term, it is almost certainly lost.
+        A proposal forwarded to it is almost certainly lost, unless it is applied before the first
+        entry of a later term.
         """
 
     def read_ready(self, token: int, index: int) -> None:
-        """Record that the read with `token` may begin once `index` is applied. Then it is
-        linearizable.
-        """
+        """The read with `token` is linearizable once `index` is applied."""
 
     def dropped(self, ids: Sequence[int], entries: Sequence[bytes]) -> None:
-        """Take back proposals that did not enter the log. They may be proposed again."""
+        """These proposals did not enter the log, so they are safe to retry."""
 
     async def open_snapshot(self) -> SnapshotSource:
-        """Open a frozen copy of the state, at an index that is durable here. The transport closes
-        the copy.
+        """Open a point-in-time copy of the state at a durable index. The transport closes it.
 
-        Raises OSError if no copy can be made now. The driver tries again later.
+        Raises OSError if that is not possible now; the driver retries later.
         """
 
     async def install_snapshot(self, snapshot: Snapshot, path: str) -> None:
-        """Replace the state by the file at `path`. No entry is applied in the meantime."""
+        """Replace the state with the file at `path`. No entries are applied in the meantime."""

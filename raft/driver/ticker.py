@@ -1,6 +1,4 @@
-"""Ticker: the clock of the core. The core (`raft/core`) has no clock of its own; it counts
-ticks.
-"""
+"""Ticker: the clock that drives the core."""
 
 from __future__ import annotations
 
@@ -9,14 +7,11 @@ from collections.abc import Callable
 
 
 class Ticker:
-    """Calls `tick(count)` once per interval. `count` is 1, or 2 if the loop was late by another
-    interval.
+    """Calls `tick(count)` once per interval. `count` is 1, or 2 if a whole interval was missed.
 
-    `count` is never greater, however late the loop was. The leader's messages from that time are
-    still unread in the sockets. A member that was only busy must not campaign before it has read
+    It is never higher, however long the loop stalled. The leader's messages from that period are
+    still unread in the sockets, and a member that was merely busy must not campaign before reading
     them.
-
-    _due   the time of the next tick
     """
 
     def __init__(self, interval: float, tick: Callable[[int], None]) -> None:
@@ -27,12 +22,12 @@ class Ticker:
         self._handle: asyncio.TimerHandle | None = None
 
     def start(self) -> None:
-        """Start the ticks. The first tick comes after one interval."""
+        """Start ticking after one interval."""
         self._due = self._loop.time() + self._interval
         self._handle = self._loop.call_at(self._due, self._fire)
 
     def stop(self) -> None:
-        """Stop the ticks. A second call does nothing."""
+        """Stop ticking. Idempotent."""
         if self._handle is not None:
             self._handle.cancel()
 

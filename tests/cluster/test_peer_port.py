@@ -223,7 +223,7 @@ def test_undecodable_proposals_never_enter_the_log(
     assert cluster.wait_leader() is leader
     check_unharmed(cluster, survivors)
     refused = "\n".join(member.log() for member in survivors)
-    assert "refused a message of member" in refused
+    assert "rejected a message from member" in refused
     restart_all(cluster)
 
 

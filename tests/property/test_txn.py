@@ -138,7 +138,7 @@ def test_requests_agree_with_the_model(requests: list[Request], decoded: bool) -
         PutRequest(b"c", lease=0, ignore_lease=True),
     ],
 )
-def test_a_conditional_put_has_the_effects_of_the_general_way(target: int, put: PutRequest) -> None:
+def test_repeating_a_compare_does_not_change_a_txn(target: int, put: PutRequest) -> None:
     """The key a has the numbers and the value of the compare, b has others, and c is missing."""
 
     def effects(compares: list[Compare]) -> tuple[object, ...]:
@@ -152,13 +152,12 @@ def test_a_conditional_put_has_the_effects_of_the_general_way(target: int, put: 
 
     for relation, key, end in product(range(4), (b"a", b"b", b"c"), (b"", b"\0")):
         compare = Compare(relation, target, key, 1, 2, 2, b"1", 7, end)
-        # With the same compare twice, the txn means the same but takes the general way.
         assert effects([compare]) == effects([compare, compare]), compare
 
 
 @pytest.mark.parametrize("option", RangeRequest.__struct_fields__[2:])
 def test_a_key_is_read_at_once_as_in_steps(option: str) -> None:
-    """`read_key` has a shorter way for requests whose options do not matter."""
+    """`read_key` and `range_steps` agree for every option."""
     machine = Machine()
     for each in (PutRequest(b"a", b"1"), PutRequest(b"b"), PutRequest(b"a", b"2")):
         machine.apply(each)

@@ -131,7 +131,7 @@ class History:
             return apply(entries)
 
         def apply_normal(
-            index: int, term: int, data: bytes, request: Any = None, *, asked: bool = True
+            index: int, term: int, data: bytes, request: Any = None, *, needs_result: bool = True
         ) -> Any:
             # Ask for the result of every entry, so that the results of all members can be compared.
             nonlocal effects

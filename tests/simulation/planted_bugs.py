@@ -267,8 +267,8 @@ READS = (
         "an answer to an earlier round of reads confirms the present round",
         (
             "node.replication.read_index:LinearizableReads.ready",
-            "if asking is None or token not in asking.tokens:",
-            "if asking is None:",
+            "if current is None or token not in current.tokens:",
+            "if current is None:",
         ),
         seed=118,
         within=500,
@@ -289,8 +289,9 @@ READS = (
         "a read that arrives during a round is confirmed by that round",
         (
             "node.replication.read_index:LinearizableReads.ready",
-            "asking.index = index",
-            "asking.index = index\n    asking.readers += self._gathering\n    self._gathering = []",
+            "current.index = index",
+            "current.index = index\n"
+            "    current.readers += self._gathering\n    self._gathering = []",
         ),
         seed=20,
         within=200,
@@ -348,8 +349,8 @@ APPLY = (
         "the compares of a txn miss the last write before it",
         (
             "node.apply.txn:txn_steps",
-            "plan_steps(store.view(), request)",
-            "plan_steps(ReadTxn(store, max(store.compact_rev, store.current_rev - 1)), request)",
+            "store.view()",
+            "ReadTxn(store, max(store.compact_rev, store.current_rev - 1))",
         ),
         seed=0,
         within=50,
@@ -404,8 +405,8 @@ APPLY = (
         "the promotion of a learner is not stored",
         (
             "node.apply.members:Members.apply",
-            "self._write(msgspec.structs.replace(present, isLearner=False))",
-            "self._members[member.ID] = msgspec.structs.replace(present, isLearner=False)",
+            "self._write(msgspec.structs.replace(current, isLearner=False))",
+            "self._members[member.ID] = msgspec.structs.replace(current, isLearner=False)",
         ),
         seed=7,
         within=200,

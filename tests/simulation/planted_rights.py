@@ -27,7 +27,7 @@ _RIGHTS = (
         "a user's cached permissions stay in use after a change of its roles",
         (
             "node.apply.auth_store:AuthStore._put_state",
-            "self._take(state, self._users, self._roles)",
+            "self._set_state(state, self._users, self._roles)",
             "self._state, self.enabled, self.revision = state, state.enabled, state.revision",
         ),
         seed=7,

@@ -59,7 +59,7 @@ def test_a_delete_of_another_members_client_reads_no_values(in_txn: bool, machin
     deletion = DeleteRangeRequest(b"a", b"\0", prev_kv=True)
     request = TxnRequest(success=[RequestOp(request_delete_range=deletion)])
     data = encode(1, request if in_txn else deletion)
-    response = machine.applier.apply_normal(9, 1, data, asked=False)
+    response = machine.applier.apply_normal(9, 1, data, needs_result=False)
     if isinstance(response, TxnResponse):
         (response,) = response.responses
     assert response == DeleteRangeResponse(4, 2, [])

@@ -14,7 +14,7 @@ class Bench:
         self.index = 0
         self.time = 0.0
         self.reads = LinearizableReads(
-            ask=self.asked.append,
+            request_index=self.asked.append,
             applied=lambda: self.index,
             call_soon=self.soon.append,
             now=lambda: self.time,

@@ -12,11 +12,13 @@ from esker.node.api.messages import (
     DeleteRangeRequest,
     LeaseGrantRequest,
     LeaseRevokeRequest,
+    Member,
     PutRequest,
     RangeRequest,
     RequestOp,
     TxnRequest,
 )
+from esker.node.apply.members import ChangeKind, MemberChange
 from esker.node.apply.requests import encode
 from esker.raft.core.types import ConfState
 from esker.raft.driver.state_machine import CommittedEntry
@@ -105,8 +107,8 @@ async def test_a_change_of_the_configuration_is_committed_without_a_later_entry(
     """Hashes, copies and compactions wait for such a commit, also when no client writes."""
     member = LoneMember()
     replica, committed = member.parts.replica, list[int]()
-    entry = CommittedEntry(1, 2, b"", None)
-    replica.apply_conf_change(entry, lambda accepted: ConfState(voters=(5,)))
+    entry = CommittedEntry(1, 2, b"", MemberChange(1, ChangeKind.ADD, Member(6, peerURLs=["u"])))
+    replica.apply_conf_change(entry, lambda accepted: ConfState(voters=(5, 6)))
     replica.backend.force_commit(lambda: committed.append(replica.backend.durable_index))
     assert committed == [1]
 

@@ -74,4 +74,4 @@ async def test_a_start_says_that_the_flag_has_no_effect(
     await quota(member, action="SET", quota=str(GIB))
     caplog.clear()
     Quota(4096, member.parts.replica.applier.quota)
-    assert ["--quota-backend-bytes has no effect" in line for line in caplog.messages] == [True]
+    assert ["overrides --quota-backend-bytes" in line for line in caplog.messages] == [True]

@@ -133,45 +133,13 @@ async def follower_of_a_lone_writer(start_node: StartNode) -> Node:
     return node
 
 
-async def test_a_follower_applies_after_it_has_written_the_next_entry(
+async def test_a_follower_applies_before_it_has_written_the_next_entry(
     start_node: StartNode,
 ) -> None:
     node = await follower_of_a_lone_writer(start_node)
     node.receive(append(line(2), commit=1))
     await turn()
-    assert node.machine.batches == []
-    node.wal.write()
-    assert types(node.transport) == [MessageType.APPEND_RESPONSE]
-    assert node.machine.batches == [[1]]
-
-
-async def test_a_follower_with_a_stalled_disk_applies_at_its_next_tick(
-    start_node: StartNode,
-) -> None:
-    node = await follower_of_a_lone_writer(start_node)
-    node.receive(append(line(2), commit=1))
-    await turn()
-    node.tick()
-    await turn()
-    assert node.machine.batches == [[1]]
-
-
-@pytest.mark.parametrize("client", ["watches", "writes", "reads"])
-async def test_a_follower_whose_client_waits_applies_at_once(
-    start_node: StartNode, monkeypatch: pytest.MonkeyPatch, client: str
-) -> None:
-    monkeypatch.setattr("esker.raft.driver.outbox.EAGER_SECONDS", NEVER)
-    node = await follower_of_a_lone_writer(start_node)
-    if client == "writes":
-        node.driver.propose(b"line", 7)
-    elif client == "reads":
-        node.driver.read_index(7)
-    else:
-        node.machine.watched = True
-    await turn()
-    node.receive(append(line(2), commit=1))
-    await turn()
-    assert node.machine.batches == [[1]]
+    assert (node.machine.batches, len(node.wal.waiting)) == ([[1]], 1)
 
 
 async def test_responses_keep_the_order_of_the_writes(start_node: StartNode) -> None:
@@ -370,7 +338,7 @@ async def test_impossible_messages_are_refused_and_logged_once(
     node = await start_node(1, tick_seconds=NEVER)
     for _ in range(3):
         node.receive(Message(type=MessageType.APPEND, to=9, sender=2))
-    assert caplog.text.count("refused a message of member 2") == 1
+    assert caplog.text.count("rejected a message from member 2") == 1
 
 
 # -- applying
@@ -568,7 +536,7 @@ async def test_stop_does_not_wait_for_a_dead_disk(
     monkeypatch.setattr("esker.raft.driver.wal_queue.FLUSH_SECONDS", 0.01)
     node = await lead(start_node)
     await node.driver.stop()
-    assert "not waiting for it" in caplog.text
+    assert "shutting down without it" in caplog.text
 
 
 @pytest.mark.parametrize("applied", [4, 8])

@@ -47,7 +47,7 @@ async def test_the_last_of_many_commits_is_announced() -> None:
 
 async def test_only_messages_that_closely_follow_another_are_delayed() -> None:
     leader = Leader()
-    leader.outbox.answered_by(2, eager=True)
+    leader.outbox.response_from(2, eager=True)
     assert [leader.outbox.delay(member) for member in (3, 3, 2)] == [False, True, False]
     await eventually(lambda: leader.announced)
     assert not leader.outbox.delay(3)
@@ -55,9 +55,9 @@ async def test_only_messages_that_closely_follow_another_are_delayed() -> None:
 
 async def test_members_with_watching_clients_hear_of_commits_at_once() -> None:
     leader = Leader()
-    leader.outbox.answered_by(2, eager=True)
+    leader.outbox.response_from(2, eager=True)
     assert [leader.outbox.notify(member) for member in (2, 3)] == [True, False]
-    leader.outbox.answered_by(2, eager=False)
+    leader.outbox.response_from(2, eager=False)
     assert not leader.outbox.notify(2)
 
 

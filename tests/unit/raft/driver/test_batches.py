@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from esker.raft.driver.ready_handler import portions
+from esker.raft.driver.ready_handler import batches
 
 
 @pytest.mark.parametrize(
@@ -21,4 +21,4 @@ from esker.raft.driver.ready_handler import portions
 )
 def test_portions_fit_into_a_message(sizes: list[int], expected: list[list[int]]) -> None:
     proposals = [bytes(size) for size in sizes]
-    assert [sizes[start:end] for start, end in portions(proposals, 100)] == expected
+    assert [sizes[start:end] for start, end in batches(proposals, 100)] == expected
