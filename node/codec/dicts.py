@@ -6,7 +6,7 @@ in how they represent scalars.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Any
 
 from esker.node.api.fields import Field, FieldKind, fields_of
@@ -24,11 +24,16 @@ class DictConverters:
     """Builds and caches the message-to-dict converters of one format.
 
     `scalar(field)` returns the converter for a scalar field, or None if the value is used as is.
+    `overrides` has ready-made converters for particular message types.
     """
 
-    def __init__(self, scalar: Callable[[Field], Convert | None]) -> None:
+    def __init__(
+        self,
+        scalar: Callable[[Field], Convert | None],
+        overrides: Mapping[type, Convert] | None = None,
+    ) -> None:
         self._scalar = scalar
-        self._cache: dict[type, Callable[..., dict[str, Any]]] = {}
+        self._cache: dict[type, Callable[..., dict[str, Any]]] = dict(overrides or {})
 
     def get(self, message_type: type) -> Callable[..., dict[str, Any]]:
         """Return `to_dict(message, header=None)`. A response's header is included only if given."""

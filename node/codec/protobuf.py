@@ -9,8 +9,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
+import msgspec
 from google.protobuf.message import DecodeError
 
+from esker.mvcc.kv import KeyValue
 from esker.node.api.fields import Field, FieldKind, fields_of
 from esker.node.api.status import MalformedMessage
 from esker.node.codec.descriptors import protobuf_class
@@ -24,19 +26,24 @@ FIELDS_MAX = 50_000
 FIELDS_PER_TXN_OP = 50
 """The limit grows with `--max-txn-ops`. This covers a compare and one operation in each branch."""
 
-dicts = DictConverters(lambda field: str.encode if field.kind is FieldKind.STRING else None)
+_dicts = DictConverters(
+    lambda field: str.encode if field.kind is FieldKind.STRING else None,
+    # Lists of key-values are a fifth faster this way. upb omits the default values itself.
+    {KeyValue: msgspec.structs.asdict},
+)
 
-_writers: dict[type, Callable[..., bytes]] = {}
+_writers: dict[type, Callable[[Any], bytes]] = {}
 _copiers: dict[type, Convert] = {}
 
 
-def writer(message_type: type) -> Callable[..., bytes]:
-    """Return `write(message, header=None)`. `header` is a ResponseHeader converted by `dicts`."""
+def writer(message_type: type) -> Callable[[Any], bytes]:
+    """Return a function that encodes this message type. It leaves out the header of a response."""
     if message_type not in _writers:
-        new, to_dict = protobuf_class(message_type), dicts.get(message_type)
+        new, to_dict = protobuf_class(message_type), _dicts.get(message_type)
 
-        def write(message: Any, header: dict[str, Any] | None = None) -> Any:
-            return new(**to_dict(message, header)).SerializeToString()
+        def write(message: Any) -> Any:
+            fields = to_dict(message)
+            return new(**fields).SerializeToString() if fields else b""
 
         _writers[message_type] = write
     return _writers[message_type]

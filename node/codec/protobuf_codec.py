@@ -8,7 +8,6 @@ of one type merges them, which appends their repeated fields.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from functools import lru_cache
 from typing import Any
 
 from esker.mvcc import kv
@@ -24,6 +23,7 @@ from esker.node.api.messages import (
     TxnResponse,
     WatchResponse,
 )
+from esker.node.codec.descriptors import protobuf_class
 from esker.node.codec.dicts import nested_header
 from esker.node.codec.events import EventEncoder, shared_framer
 from esker.node.codec.long_responses import (
@@ -36,7 +36,6 @@ from esker.node.codec.long_responses import (
 from esker.node.codec.protobuf import (
     FIELDS_MAX,
     FIELDS_PER_TXN_OP,
-    dicts,
     reader,
     write_varint,
     writer,
@@ -60,13 +59,11 @@ class ProtobufCodec:
     ) -> None:
         self._fields_max = max(FIELDS_MAX, FIELDS_PER_TXN_OP * txn_ops_max)
         self._term = term
-
-        # Consecutive reads and watch responses usually have the same header.
-        @lru_cache(maxsize=1)
-        def header(revision: int, term: int) -> bytes:
-            return _encode_header(ResponseHeader(cluster_id, member_id, revision, term))
-
-        self._header = header
+        # Updating one message in place is several times faster than building one per response.
+        self._envelope = protobuf_class(RevisionResponse)(
+            header={"cluster_id": cluster_id, "member_id": member_id}
+        )
+        self._header_fields = self._envelope.header
 
     def decoder(self, request: type) -> Callable[[bytes], Any]:
         """Return a function that decodes this request type or raises MalformedMessage."""
@@ -75,10 +72,10 @@ class ProtobufCodec:
     def encoder(self, response: type) -> Callable[[Any], bytes]:
         if response is kv.WatchMessage:
             return self._encode_watch
-        write, header, term = writer(response), self._header, self._term
+        write, header = writer(response), self._header
         if not has_header(response):
             return write
-        return lambda message: header(message.revision, term()) + write(message)
+        return lambda message: header(message.revision) + write(message)
 
     def framer(self, response: type) -> Callable[[Any], bytes]:
         """Like `encoder`, but with the prefix that each message of a stream needs."""
@@ -104,23 +101,23 @@ class ProtobufCodec:
         else:
             return None
         return lambda message: (
-            chunks(message, self._header(message.revision, self._term()))
-            if needs_slices(message)
-            else None
+            chunks(message, self._header(message.revision)) if needs_slices(message) else None
         )
 
     def encode_ahead(self, notice: kv.Notice) -> bool:
         """Encode the next slice of a notice's events. Return True once all are encoded."""
         return _events.encode_slice(notice)
 
+    def _header(self, revision: int) -> bytes:
+        """Encode the `header` field, which is the first field of every response."""
+        self._header_fields.revision = revision
+        self._header_fields.raft_term = self._term()
+        encoded: bytes = self._envelope.SerializeToString()
+        return encoded
+
     def _encode_watch(self, response: kv.WatchMessage) -> bytes:
-        head = self._header(response.revision, self._term()) + writer(WatchResponse)(response)
+        head = self._header(response.revision) + writer(WatchResponse)(response)
         return head if response.notice is None else head + _events.encoded(response.notice)
-
-
-def _encode_header(header: ResponseHeader) -> bytes:
-    """Encode the `header` field, which is the first field of every response."""
-    return writer(RevisionResponse)(None, dicts.get(ResponseHeader)(header))
 
 
 def _encode_events(events: Sequence[kv.Event]) -> bytes:
@@ -141,7 +138,8 @@ def _chunks(response: Any, header: bytes) -> Steps[list[bytes]]:
             ops, response.responses = response.responses, []
             chunks = [header + write(response)]
             for op in ops:
-                inner = yield from _chunks(op, _encode_header(nested_header(op)))
+                op_header = _as_field(1, [writer(ResponseHeader)(nested_header(op))])
+                inner = yield from _chunks(op, b"".join(op_header))
                 chunks += _as_field(_RESPONSES_NUMBER, _as_field(_OP_NUMBERS[type(op)], inner))
         case RangeResponse():
             kvs, response.kvs = response.kvs, []

@@ -8,7 +8,7 @@ from typing import Any
 from esker.node.api import errors
 from esker.node.api.messages import EmptyMessage
 from esker.node.apply.members import Members
-from esker.node.net.peer_rpc import Response, PeerMethod, PeerRpc
+from esker.node.net.peer_rpc import PeerMethod, PeerRpc, Response
 from esker.raft.net.transport import CallFailed, PeerUnavailable
 
 
