@@ -78,7 +78,7 @@ class Reader:
             serializable = request.serializable
         else:
             serializable = is_serializable(request)
-        refusal = self._admission.refusal(request)
+        refusal = self._admission.rejection(request)
         if refusal is not None:
             done(refusal)
         elif not serializable:

@@ -63,7 +63,7 @@ class Admission:
         self._writes_checked = 0
         replica.index_observers.append(self._check_applied)
 
-    def refusal(self, request: Request | RangeRequest) -> RequestError | NoSpace | None:
+    def rejection(self, request: Request | RangeRequest) -> RequestError | NoSpace | None:
         """The error to return to the client, or None if the request is admitted."""
         try:
             if type(request) is RangeRequest:

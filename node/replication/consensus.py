@@ -128,7 +128,7 @@ class Consensus:
         changed. A learner proposes only internal requests, such as publishing its URLs. It rejects
         client requests before they get here (`node/services/table.py`).
         """
-        error = self._unavailable() or self._admission.refusal(request)
+        error = self._unavailable() or self._admission.rejection(request)
         if error is not None:
             done(error)
             return None

@@ -1,4 +1,4 @@
-"""Accepts the connections of other members, up to the end of the handshake."""
+"""Accepts connections from peers and takes them through the handshake."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ from esker.raft.net.handshake import (
     CONFIRMED,
     HELLO_BYTES,
     OLD_RESPONSE,
-    Answer,
     Hello,
+    HelloReply,
     NotAPeer,
     PeerIdentity,
     StreamKind,
@@ -28,23 +28,21 @@ from esker.raft.net.throttle import ThrottledWarnings
 log = logging.getLogger("esker.peer")
 
 HANDSHAKES_MAX = 64
-"""The greatest number of connections whose handshake is not complete. A further connection
-closes the oldest of them. Members can still connect, because they complete their handshake at
-once.
+"""The maximum number of unfinished handshakes; one more evicts the oldest. Real members still get
+through, because they complete theirs right away.
 """
 
 
 class Acceptor:
-    """The connections that other members have opened to this member.
+    """The connections that peers have opened to this member.
 
-    `_handshakes` has the connections whose handshake is not complete, oldest first. `_open` has at
-    most one connection for each member and kind. A newer stream of messages replaces the older
-    stream, which is broken or soon will be.
+    `_handshakes` holds those still in their handshake, oldest first. `_open` holds at most one per
+    member and kind: a new message stream replaces the old one, which is or soon will be broken.
 
-    After each handshake, `accepted(transport, hello, rest)` is called. It must set the protocol of
-    the transport. `rest` has the bytes that came after the handshake.
+    After each handshake, `accepted(transport, hello, rest)` must set the transport's protocol.
+    `rest` is the data that followed the handshake.
 
-    Invariant: each connection in `_open` belongs to a known member, or is being closed.
+    Invariant: every connection in `_open` belongs to a known member or is closing.
     """
 
     def __init__(
@@ -57,27 +55,23 @@ class Acceptor:
         self._open: dict[tuple[int, int], Any] = {}
 
     def begin(self, handshake: IncomingHandshake) -> None:
-        """Add a connection whose handshake begins. If there are too many, close the oldest."""
+        """Track a new handshake, evicting the oldest if there are too many."""
         self._handshakes[handshake] = None
         if len(self._handshakes) > HANDSHAKES_MAX:
-            next(iter(self._handshakes)).refuse("too many connections in their handshake")
+            next(iter(self._handshakes)).reject("too many connections in their handshake")
 
     def end(self, handshake: IncomingHandshake) -> None:
-        """Remove a connection from the handshakes, because its handshake is complete or the
-        connection is lost.
-        """
+        """Stop tracking a handshake that has completed or lost its connection."""
         self._handshakes.pop(handshake, None)
 
     def verdict(self, hello: Hello) -> Verdict:
-        """Decide whether to accept a Hello. A second snapshot from the same member has to wait."""
+        """Decide whether to accept a Hello. A member may send only one snapshot at a time."""
         if hello.kind == StreamKind.SNAPSHOT and (hello.sender, hello.kind) in self._open:
             return judge(self.identity, hello) or Verdict.BUSY
         return judge(self.identity, hello)
 
     def accept(self, transport: Any, hello: Hello, rest: bytes) -> None:
-        """Take over a connection whose handshake is complete. It replaces an older connection of
-        the same kind.
-        """
+        """Adopt a connection after its handshake, replacing an older one of the same kind."""
         key = hello.sender, hello.kind
         if key in self._open:
             self._open[key].abort()
@@ -85,22 +79,22 @@ class Acceptor:
         self._accepted(transport, hello, rest)
 
     def closed(self, transport: Any, hello: Hello) -> None:
-        """Remove a connection that is lost or no longer needed."""
+        """Forget a connection that is lost or no longer needed."""
         key = hello.sender, hello.kind
         if self._open.get(key) is transport:
             del self._open[key]
 
     def has_stream_of(self, member: int) -> bool:
-        """Whether `member` has a stream of messages open to this member."""
+        """Whether `member` has a message stream open to this member."""
         return (member, StreamKind.MESSAGES) in self._open
 
     def streams(self) -> list[Any]:
-        """The transports of the open streams of messages."""
+        """The transports of the open message streams."""
         kind = StreamKind.MESSAGES
         return [transport for key, transport in self._open.items() if key[1] == kind]
 
     def follow(self) -> None:
-        """Close the connections of members that are no longer in the membership."""
+        """Close the connections of members that have left the cluster."""
         for (member, _), transport in list(self._open.items()):
             if not self.identity.membership.knows(member):
                 transport.abort()
@@ -119,10 +113,10 @@ class Acceptor:
 
 
 class IncomingHandshake(asyncio.Protocol):
-    """The first protocol of an accepted connection. It carries out the handshake.
+    """An accepted connection's initial protocol, which performs the handshake.
 
-    `_received` begins with the next message of the handshake. This is the Hello while `_answer` is
-    None, and then the Confirmation.
+    `_received` starts with the next handshake message: the Hello while `_reply` is None, and then
+    the Confirmation.
     """
 
     def __init__(self, acceptor: Acceptor) -> None:
@@ -131,8 +125,8 @@ class IncomingHandshake(asyncio.Protocol):
         self._transport: Any = None
         self._received = b""
         self._hello = Hello(0, 0)
-        self._answer: Answer | None = None
-        self._deadline = loop.call_later(HANDSHAKE_SECONDS, self.refuse, "is too slow")
+        self._reply: HelloReply | None = None
+        self._deadline = loop.call_later(HANDSHAKE_SECONDS, self.reject, "is too slow")
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = transport
@@ -151,49 +145,49 @@ class IncomingHandshake(asyncio.Protocol):
             return
         self._received += data
         try:
-            if self._answer is None:
+            if self._reply is None:
                 self._read_hello()
-            if self._answer is not None:
-                self._read_confirmation(self._answer)
+            if self._reply is not None:
+                self._read_confirmation(self._reply)
         except ValueError as error:
-            self.refuse(str(error))
+            self.reject(str(error))
 
     def _read_hello(self) -> None:
         hello = read_hello(self._received)
         if hello is None:
             return
         verdict = self._acceptor.verdict(hello)
-        answer = Answer.new(self._acceptor.identity, hello, verdict)
-        self._transport.write(answer.pack())
+        reply = HelloReply.new(self._acceptor.identity, hello, verdict)
+        self._transport.write(reply.pack())
         if verdict != Verdict.ACCEPTED:
             self._warn(explain(self._acceptor.identity, hello, verdict))
         if hello.kind == StreamKind.DISCOVER or verdict not in CONFIRMED:
             self._transport.close()
         else:
             self._received = self._received[HELLO_BYTES:]
-            self._hello, self._answer = hello, answer
+            self._hello, self._reply = hello, reply
 
-    def _read_confirmation(self, answer: Answer) -> None:
+    def _read_confirmation(self, reply: HelloReply) -> None:
         found = read_confirmation(self._received)
         if found is None:
             return
         confirmation, rest = found
-        if confirmation.response != answer.challenge:
+        if confirmation.response != reply.challenge:
             raise NotAPeer(OLD_RESPONSE)
         hello = self._hello
         self._acceptor.identity.membership.learn(hello.sender, confirmation.description)
-        # Check the Hello again, because the membership may have changed since the Answer.
-        if answer.verdict == self._acceptor.verdict(hello) == Verdict.ACCEPTED:
+        # Check the Hello again, because the membership may have changed since our reply.
+        if reply.verdict == self._acceptor.verdict(hello) == Verdict.ACCEPTED:
             self._end()
             self._acceptor.accept(self._transport, hello, rest)
         else:
             self._transport.close()
 
-    def refuse(self, why: str) -> None:
-        """Close the connection, and log the reason.
+    def reject(self, why: str) -> None:
+        """Close the connection and log the reason.
 
-        The connection may be closing already. It is aborted anyway, because TLS waits for a reply
-        of the other side before it closes, and that reply may never come.
+        Abort even if it is already closing: a TLS shutdown waits for the other side, which may
+        never respond.
         """
         if not self._transport.is_closing():
             self._warn(why)
@@ -205,7 +199,6 @@ class IncomingHandshake(asyncio.Protocol):
 
     def _warn(self, why: str) -> None:
         address = self._transport.get_extra_info("peername")
-        # Leave out the port, which differs for each connection. Then the log can leave out repeated
-        # lines.
+        # Omit the port, which differs per connection, so that repeated warnings are throttled.
         host = address[0] if address else "at an unknown address"
         self._acceptor.warnings.warn(f"peer {host} {why}")

@@ -1,4 +1,4 @@
-"""Connects to another member: from the URL to the end of the handshake."""
+"""Connects to a peer and takes the connection through the handshake."""
 
 from __future__ import annotations
 
@@ -9,40 +9,35 @@ from typing import Any
 from esker.raft.net.handshake import (
     CONFIRMED,
     OLD_RESPONSE,
-    Answer,
     Confirmation,
     Hello,
+    HelloReply,
     NotAPeer,
     PeerIdentity,
     StreamKind,
     Verdict,
     explain,
-    read_response,
+    read_hello_reply,
 )
 from esker.raft.net.sockets import PeerUrl, Sockets, enable_keepalive
 
 HANDSHAKE_SECONDS = 5.0
-"""The time limit for TCP, TLS and the handshake together. They need several round trips, which
-may go around the world.
-"""
+"""The timeout for TCP, TLS and our handshake together: several round trips, possibly over a WAN."""
 UNACKNOWLEDGED_MS = 5000
-"""A connection is closed when its bytes are not acknowledged for this time. After a partition
-the kernel would wait up to two minutes before it sends them again. A new connection is faster.
+"""Close a connection whose data stays unacknowledged for this long. After a partition, the kernel
+could back off for up to two minutes before retransmitting; reconnecting is faster.
 """
 
 
-class Refused(Exception):
-    """Raised when the other side cannot be used as the wanted peer. The text gives the reason."""
+class HandshakeRejected(Exception):
+    """The other side is not the expected peer, or has rejected us. The message says why."""
 
 
 class _Greeting(asyncio.Protocol):
-    """Sends a Hello and waits for the Answer.
-
-    The other side sends nothing more until it has received the Confirmation.
-    """
+    """Sends a Hello and waits for the reply. Nothing more arrives until we have confirmed it."""
 
     def __init__(self, hello: Hello) -> None:
-        self.answer: asyncio.Future[Answer] = asyncio.get_running_loop().create_future()
+        self.reply: asyncio.Future[HelloReply] = asyncio.get_running_loop().create_future()
         self._hello = hello
         self._received = b""
 
@@ -51,71 +46,72 @@ class _Greeting(asyncio.Protocol):
         transport.write(self._hello.pack())
 
     def data_received(self, data: bytes) -> None:
-        if self.answer.done():
+        if self.reply.done():
             return
         self._received += data
         try:
-            answer = read_response(self._received)
+            reply = read_hello_reply(self._received)
         except NotAPeer as error:
-            self.answer.set_exception(Refused(str(error)))
+            self.reply.set_exception(HandshakeRejected(str(error)))
         else:
-            if answer is not None:
-                self.answer.set_result(answer)
+            if reply is not None:
+                self.reply.set_result(reply)
 
     def connection_lost(self, error: Exception | None) -> None:
-        if not self.answer.done():
-            self.answer.set_exception(error or ConnectionResetError("closed during the handshake"))
-            # Avoid a warning of asyncio: the caller may have stopped waiting for the answer.
-            self.answer.exception()
+        if not self.reply.done():
+            self.reply.set_exception(error or ConnectionResetError("closed during the handshake"))
+            # Mark it as retrieved, or asyncio warns if the caller has stopped waiting.
+            self.reply.exception()
 
 
-async def greet(sockets: Sockets, url: PeerUrl, hello: Hello) -> tuple[asyncio.Transport, Answer]:
-    """Connect to `url` and send `hello`. Return the connection, which is still open, and the
-    Answer.
+async def greet(
+    sockets: Sockets, url: PeerUrl, hello: Hello
+) -> tuple[asyncio.Transport, HelloReply]:
+    """Connect to `url` and send `hello`. Return the open connection and the reply.
 
-    Raises OSError if the connection fails, and Refused if the other side is not a usable peer.
+    Raises OSError or HandshakeRejected.
     """
     greeting = _Greeting(hello)
     async with asyncio.timeout(HANDSHAKE_SECONDS):
         transport = await sockets.connect(url, lambda: greeting)
         try:
-            answer = await greeting.answer
-            if answer.version == hello.version and answer.response != hello.challenge:
-                raise Refused(OLD_RESPONSE)
+            reply = await greeting.reply
+            if reply.version == hello.version and reply.response != hello.challenge:
+                raise HandshakeRejected(OLD_RESPONSE)
         except BaseException:
             transport.abort()
             raise
-    return transport, answer
+    return transport, reply
 
 
 async def dial(
     sockets: Sockets, url: PeerUrl, identity: PeerIdentity, kind: StreamKind, member: int
 ) -> asyncio.Transport:
-    """Open a connection of `kind` to `member`. The caller must set its protocol at once.
+    """Open a connection of `kind` to `member`. The caller must set its protocol immediately.
 
-    Raises OSError if the connection fails, and Refused if the other side is not the wanted peer.
+    Raises OSError or HandshakeRejected.
     """
-    transport, answer = await greet(sockets, url, Hello.new(identity, kind, member))
+    transport, reply = await greet(sockets, url, Hello.new(identity, kind, member))
     membership = identity.membership
-    if answer.verdict in CONFIRMED:
+    if reply.verdict in CONFIRMED:
         try:
-            membership.learn(member, answer.description)
+            membership.learn(member, reply.description)
         except ValueError as error:
             transport.abort()
-            raise Refused(str(error)) from error
-        transport.write(Confirmation(answer.challenge, membership.describe()).pack())
-    if answer.verdict == Verdict.REMOVED_SENDER:
+            raise HandshakeRejected(str(error)) from error
+        transport.write(Confirmation(reply.challenge, membership.describe()).pack())
+    if reply.verdict == Verdict.REMOVED_SENDER:
         membership.was_removed()
-    if answer.verdict != Verdict.ACCEPTED:
+    if reply.verdict != Verdict.ACCEPTED:
         transport.close()  # This still sends the Confirmation.
-        raise Refused(explain(identity, answer, answer.verdict))
+        raise HandshakeRejected(explain(identity, reply, reply.verdict))
     if transport.is_closing():
         raise ConnectionResetError("closed after the handshake")
     return transport
 
 
 def tune_socket(transport: asyncio.BaseTransport) -> None:
-    """Send small messages at once, and notice within seconds when the peer's machine is gone."""
+    """Disable Nagle's algorithm, and detect a dead peer host within seconds."""
     sock = transport.get_extra_info("socket")
     if sock is None or sock.family not in (socket.AF_INET, socket.AF_INET6):
         return

@@ -1,9 +1,8 @@
-"""Frames: the units in which the bytes on a peer connection are sent.
+"""The framing of peer connections.
 
-| 00 00 00 06 | 02 | body, 5 bytes |
+    | 00 00 00 06 | 02 | body, 5 bytes |
 
-A frame begins with the length of the rest (u32, big-endian). Then come one byte of type and the
-body.
+A frame is the length of the rest (u32, big-endian), a one-byte type, and the body.
 """
 
 from __future__ import annotations
@@ -14,9 +13,8 @@ from enum import IntEnum
 
 
 class FrameType(IntEnum):
-    """The type of a frame, as it is sent. The side that connects sends the odd numbers, the
-    other side the even numbers. Both sides send DESCRIPTION: a description of the cluster, when
-    the membership has changed.
+    """Frame types on the wire. The dialing side sends the odd ones and the accepting side the even
+    ones, except that both send DESCRIPTION when the membership changes.
     """
 
     MESSAGE = 1
@@ -32,15 +30,13 @@ class FrameType(IntEnum):
 
 
 FRAME_BYTES_MAX = 64 * 1024 * 1024
-"""The greatest length of a frame. The longest message is an append with one large entry. Its
-size follows from `--max-request-bytes`, which is much smaller than this limit.
+"""The maximum frame length. The largest message is an append with one entry of
+`--max-request-bytes`, which is well below this.
 """
 
 
 class FrameError(Exception):
-    """Raised when the bytes of a peer are not frames, or not the expected frames. The connection
-    must be closed.
-    """
+    """A peer sent a malformed or unexpected frame. The connection must be closed."""
 
 
 _HEAD = struct.Struct(">IB")
@@ -49,15 +45,11 @@ _LENGTH_BYTES = 4
 
 
 def pack_frame(kind: int, body: bytes) -> bytes:
-    """Return one frame, ready to be sent."""
     return _HEAD.pack(len(body) + 1, kind) + body
 
 
 def unpack_head(head: bytes, frame_bytes_max: int) -> tuple[int, int]:
-    """Return (type, length of the body) from the first HEAD_BYTES bytes of a frame.
-
-    Raises FrameError if the length is not allowed.
-    """
+    """(type, body length) from a frame's first HEAD_BYTES. Raises FrameError for a bad length."""
     length, kind = _HEAD.unpack(head)
     if not 1 <= length <= frame_bytes_max:
         raise FrameError(f"a frame of {length} bytes, at most {frame_bytes_max} are allowed")
@@ -65,11 +57,10 @@ def unpack_head(head: bytes, frame_bytes_max: int) -> tuple[int, int]:
 
 
 class FrameParser:
-    """Cuts a stream of bytes into frames.
+    """Splits a byte stream into frames.
 
-    `_pending` has the pieces of an incomplete frame, and `_held` is their total size. The pieces
-    are joined when `_held` has reached `_needed`. So the pieces of a long frame are joined once,
-    and not again for each new piece.
+    `_pending` holds the pieces of an incomplete frame, `_held` bytes in total. They are joined only
+    once `_held` reaches `_needed`, so a long frame is copied once rather than once per piece.
     """
 
     __slots__ = ("_frame_bytes_max", "_held", "_needed", "_pending")
@@ -83,8 +74,7 @@ class FrameParser:
     def feed(self, data: bytes) -> Iterator[tuple[int, bytes]]:
         """Yield the (type, body) of every frame that `data` completes, in order.
 
-        Raises FrameError at the first length that is not allowed. The caller must iterate to the
-        end before it calls `feed` again.
+        Raises FrameError at the first invalid length. Exhaust the iterator before feeding more.
         """
         if self._held:
             self._pending.append(data)

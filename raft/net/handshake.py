@@ -1,31 +1,26 @@
-"""The handshake with which every connection between members begins.
+"""The handshake that starts every connection between members.
 
     Hello         "ESKR" | version u16 | kind u8 | 0 | cluster u64 | sender u64 | receiver u64
                   | challenge 16 bytes
-    Answer        "ESKR" | version u16 | verdict u8 | 0 | cluster u64 | member u64
+    HelloReply    "ESKR" | version u16 | verdict u8 | 0 | cluster u64 | member u64
                   | response 16 bytes | challenge 16 bytes | description
     Confirmation  response 16 bytes | description
 
-    description   length u32, and as many bytes
+    description   length u32, then that many bytes
 
-All numbers are big-endian. The side that connects sends the Hello. The other side sends its verdict
-in the Answer, and the first side confirms.
+All numbers are big-endian. The dialing side sends the Hello, the accepting side replies with its
+verdict, and the dialing side confirms.
 
-A challenge is a random number, and the right response to it is the same number. So each side knows
-that the other side is there at this moment. An attacker may record a connection and send its bytes
-again. These bytes have the response to an old challenge, so the connection is refused. Without this
-check, writes that were forwarded on the recorded connection would be committed a second time and
-would put old values over newer values.
+A challenge is a nonce that the other side must echo, which proves that it is live. A replayed
+recording echoes an old nonce, and is rejected. Otherwise the writes forwarded on the recorded
+connection would be committed again, overwriting newer values with old ones. This does not stop an
+attacker who can read the IDs off the network and respond to the challenge; only TLS does.
 
-The handshake does not protect against an attacker who can read the ids on the network and answers
-the challenge himself. Only TLS does.
+The first eight bytes have the same layout in every version, so a version mismatch can be logged.
 
-The first eight bytes have the same form in all versions, so members of different versions can log
-what is wrong.
-
-A description is the membership as its sender knows it, written by the state machine. The receiver
-may need it, because members may have been added or moved while it was away. The receiver may also
-refuse the description. Then the connection ends.
+A description is the sender's view of the membership, encoded by the state machine. The receiver may
+need it if members were added or moved while it was down. It may also reject the description, which
+closes the connection.
 """
 
 from __future__ import annotations
@@ -39,10 +34,10 @@ from esker.raft.net.transport import Membership
 
 MAGIC = b"ESKR"
 VERSION = 2
-"""The version of the handshake, the frames and the messages. Members refuse every other version."""
+"""The version of the handshake, frames and messages. Members reject any other version."""
 CHALLENGE_BYTES = 16
 DESCRIPTION_BYTES_MAX = 64 * 1024
-"""The greatest length of a description. It is enough for some hundred members with their URLs."""
+"""The maximum size of a description: enough for a few hundred members and their URLs."""
 
 _PREFIX = struct.Struct(">4sHBx")
 _HELLO = struct.Struct(">4sHBxQQQ16s")
@@ -52,23 +47,19 @@ HELLO_BYTES = _HELLO.size
 
 
 class StreamKind(IntEnum):
-    """The purpose of a connection. A snapshot has its own connection, so that it does not delay
-    heartbeats.
-    """
+    """A connection's purpose. A snapshot gets its own, so that it does not delay heartbeats."""
 
     MESSAGES = 1
     SNAPSHOT = 2
     DISCOVER = 3
-    """The side that connects only wants to read the Answer. It may have no ids yet; then it
-    sends zeros.
-    """
+    """The dialing side only wants the reply. It sends zeros if it has no IDs yet."""
 
 
 class Verdict(IntEnum):
-    """The result of a Hello. The connection ends after every verdict except ACCEPTED.
+    """The outcome of a Hello. Any verdict but ACCEPTED ends the connection.
 
-    After UNKNOWN_SENDER the Confirmation is still read, because its description can make the sender
-    known.
+    After UNKNOWN_SENDER the Confirmation is still read, because its description may introduce the
+    sender.
     """
 
     ACCEPTED = 0
@@ -82,20 +73,18 @@ class Verdict(IntEnum):
 
 
 CONFIRMED = (Verdict.ACCEPTED, Verdict.UNKNOWN_SENDER)
-"""The verdicts after which the side that connects sends a Confirmation."""
+"""The verdicts after which the dialing side sends a Confirmation."""
 
 
 class NotAPeer(ValueError):
-    """Raised when the other side does not use this protocol. The text says what it seems to use."""
+    """The other side does not speak this protocol. The message says what it seems to speak."""
 
 
-OLD_RESPONSE = "gives the response to an old challenge; its connection may be a recording"
+OLD_RESPONSE = "sent the response to an old challenge; this may be a replay attack"
 
 
 class PeerIdentity(NamedTuple):
-    """The ids of this member and its cluster, and the membership. Every handshake of this member
-    uses them.
-    """
+    """This member's cluster ID, member ID and membership, as presented in every handshake."""
 
     cluster: int
     member: int
@@ -103,10 +92,9 @@ class PeerIdentity(NamedTuple):
 
 
 class Hello(NamedTuple):
-    """The first message of the handshake: the ids of the side that connects, and the member that it
-    wants to reach.
+    """The first handshake message: the dialing side's IDs, and the member that it wants to reach.
 
-    If its sender uses another version of the protocol, only the first two fields are known.
+    If the sender uses another protocol version, only the first two fields are set.
     """
 
     version: int
@@ -118,13 +106,13 @@ class Hello(NamedTuple):
 
     @classmethod
     def new(cls, identity: PeerIdentity, kind: StreamKind, receiver: int) -> Hello:
-        """Return a Hello to `receiver`, with a new challenge."""
+        """A Hello to `receiver`, with a fresh challenge."""
         challenge = secrets.token_bytes(CHALLENGE_BYTES)
         return cls(VERSION, kind, identity.cluster, identity.member, receiver, challenge)
 
     @classmethod
     def discover(cls) -> Hello:
-        """Return the Hello of a member that may have no ids yet."""
+        """The Hello of a member that may not have IDs yet."""
         challenge = secrets.token_bytes(CHALLENGE_BYTES)
         return cls(VERSION, StreamKind.DISCOVER, challenge=challenge)
 
@@ -132,10 +120,10 @@ class Hello(NamedTuple):
         return _HELLO.pack(MAGIC, *self)
 
 
-class Answer(NamedTuple):
-    """The second message of the handshake: the verdict and the ids of the accepting side.
+class HelloReply(NamedTuple):
+    """The second handshake message: the accepting side's verdict and IDs.
 
-    If its sender uses another version of the protocol, only the first two fields are known.
+    If the sender uses another protocol version, only the first two fields are set.
     """
 
     version: int
@@ -147,8 +135,8 @@ class Answer(NamedTuple):
     description: bytes = b""
 
     @classmethod
-    def new(cls, identity: PeerIdentity, hello: Hello, verdict: Verdict) -> Answer:
-        """Return the answer to `hello`, with a new challenge."""
+    def new(cls, identity: PeerIdentity, hello: Hello, verdict: Verdict) -> HelloReply:
+        """The reply to `hello`, with a fresh challenge."""
         cluster, member, membership = identity
         challenge = secrets.token_bytes(CHALLENGE_BYTES)
         description = membership.describe()
@@ -159,7 +147,7 @@ class Answer(NamedTuple):
 
 
 class Confirmation(NamedTuple):
-    """The last message of the handshake, from the side that connects."""
+    """The last handshake message, from the dialing side."""
 
     response: bytes
     description: bytes
@@ -169,34 +157,26 @@ class Confirmation(NamedTuple):
 
 
 def read_hello(data: bytes) -> Hello | None:
-    """Return the Hello at the beginning of `data`, or None while bytes are missing. It is
-    HELLO_BYTES long.
-
-    Raises NotAPeer if the other side does not use this protocol.
-    """
+    """The Hello in the first HELLO_BYTES of `data`, or None if incomplete. Raises NotAPeer."""
     version = _read_version(data)
     if version not in (None, VERSION):
         return Hello(*_PREFIX.unpack_from(data)[1:])
     return Hello(*_HELLO.unpack_from(data)[1:]) if len(data) >= HELLO_BYTES else None
 
 
-def read_response(data: bytes) -> Answer | None:
-    """Return the Answer in `data`, or None while bytes are missing.
-
-    Raises NotAPeer if the other side does not use this protocol.
-    """
+def read_hello_reply(data: bytes) -> HelloReply | None:
+    """The HelloReply in `data`, or None if it is incomplete. Raises NotAPeer."""
     version = _read_version(data)
     if version not in (None, VERSION):
-        return Answer(*_PREFIX.unpack_from(data)[1:])
+        return HelloReply(*_PREFIX.unpack_from(data)[1:])
     description = _read_description(data, _ANSWER.size)
     if description is None:
         return None
-    return Answer._make((*_ANSWER.unpack_from(data)[1:], description))
+    return HelloReply._make((*_ANSWER.unpack_from(data)[1:], description))
 
 
 def read_confirmation(data: bytes) -> tuple[Confirmation, bytes] | None:
-    """Return the Confirmation at the beginning of `data`, and the bytes after it. Return None while
-    bytes are missing.
+    """The Confirmation at the start of `data` and the bytes after it, or None if it is incomplete.
 
     Raises NotAPeer if the description is too long.
     """
@@ -212,15 +192,14 @@ def _read_version(data: bytes) -> int | None:
         if data.startswith(b"\x16"):
             raise NotAPeer("uses TLS, but this port does not")
         if data.startswith(b"HTTP/"):
-            raise NotAPeer("answers in HTTP; perhaps it wants TLS")
-        raise NotAPeer("does not use the protocol of members")
+            raise NotAPeer("responded with HTTP; it may require TLS")
+        raise NotAPeer("does not speak the peer protocol")
     return _PREFIX.unpack_from(data)[1] if len(data) >= _PREFIX.size else None
 
 
 def _pack_description(description: bytes) -> bytes:
-    """Return a description with its length in front. A description that is too long becomes empty.
-
-    Members can do without a description, but they need the connection.
+    """Length-prefix a description. An oversized one is sent empty, because members can do without
+    it but not without the connection.
     """
     if len(description) > DESCRIPTION_BYTES_MAX:
         description = b""
@@ -233,16 +212,12 @@ def _read_description(data: bytes, at: int) -> bytes | None:
         return None
     length = _LENGTH.unpack_from(data, at)[0]
     if length > DESCRIPTION_BYTES_MAX:
-        raise NotAPeer(f"describes its cluster in {length} bytes")
+        raise NotAPeer(f"sent an oversized cluster description of {length} bytes")
     return data[start : start + length] if len(data) >= start + length else None
 
 
 def judge(identity: PeerIdentity, hello: Hello) -> Verdict:
-    """Return the verdict on a Hello.
-
-    The cluster is checked before the members, because the ids of members mean nothing in another
-    cluster.
-    """
+    """The verdict on a Hello. The cluster ID comes first: member IDs mean nothing outside it."""
     cluster, member, membership = identity
     if hello.version != VERSION:
         return Verdict.WRONG_VERSION
@@ -261,30 +236,26 @@ def judge(identity: PeerIdentity, hello: Hello) -> Verdict:
     return Verdict.ACCEPTED
 
 
-def explain(identity: PeerIdentity, theirs: Hello | Answer, verdict: int) -> str:
-    """Return the reason why a connection is refused, for the log of the side that received
-    `theirs`.
-
-    In the log, the text follows the words "peer <address>".
-    """
+def explain(identity: PeerIdentity, theirs: Hello | HelloReply, verdict: int) -> str:
+    """Why a connection was rejected, as logged after "peer <address>" on receiving `theirs`."""
     own = identity.member
     if verdict == Verdict.WRONG_VERSION:
-        return f"uses version {theirs.version} of the protocol, this member version {VERSION}"
+        return f"uses protocol version {theirs.version}, but this member uses {VERSION}"
     if verdict == Verdict.WRONG_CLUSTER:
         return f"belongs to cluster {theirs.cluster:x}, ours is {identity.cluster:x}"
     texts: dict[int, str]
-    if isinstance(theirs, Answer):
+    if isinstance(theirs, HelloReply):
         texts = {
             Verdict.WRONG_MEMBER: f"is member {theirs.member:x}, not the expected one",
             Verdict.UNKNOWN_SENDER: f"does not know this member ({own:x})",
             Verdict.REMOVED_SENDER: f"says that this member ({own:x}) was removed",
-            Verdict.BUSY: "already receives a snapshot from this member",
+            Verdict.BUSY: "is already receiving a snapshot from this member",
         }
-        return texts.get(verdict, f"refuses this member ({own:x}): code {verdict}")
+        return texts.get(verdict, f"rejected this member ({own:x}): code {verdict}")
     texts = {
         Verdict.WRONG_MEMBER: f"wants to reach member {theirs.receiver:x}, but this is {own:x}",
         Verdict.REMOVED_SENDER: f"is member {theirs.sender:x}, which was removed",
         Verdict.UNKNOWN_SENDER: f"is member {theirs.sender:x}, which this member does not know",
-        Verdict.BUSY: f"is member {theirs.sender:x}, whose first snapshot is not complete yet",
+        Verdict.BUSY: f"is member {theirs.sender:x}, which is already sending a snapshot",
     }
     return texts.get(verdict, f"asks for an unknown kind of connection: {theirs.kind}")

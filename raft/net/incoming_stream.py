@@ -1,7 +1,6 @@
 """IncomingStream: a connection that a peer has opened to this member.
 
-It receives messages, calls and pings, and it sends replies and pongs. The other end is an
-`OutgoingStream`.
+It receives messages, calls and pings from an `OutgoingStream`, and sends back replies and pongs.
 """
 
 from __future__ import annotations
@@ -21,14 +20,14 @@ from esker.raft.net.transport import CallFailed, Membership, MessageReceiver, Pe
 log = logging.getLogger("esker.peer")
 
 CALLS_MAX = 32
-"""The greatest number of calls of one peer that this member handles at a time."""
+"""The maximum number of concurrent calls per peer."""
 
 
 class IncomingStream(asyncio.Protocol):
     """The protocol of `transport` after the handshake with `member`.
 
-    The handshake has proved the identity of the peer, so its messages go to the receiver without
-    another check. The connection is closed only if its bytes cannot be read.
+    The handshake has established the peer's identity, so its messages go straight to the receiver.
+    The connection is closed only on malformed data.
     """
 
     def __init__(
@@ -88,10 +87,10 @@ class IncomingStream(asyncio.Protocol):
         try:
             result = await self._receiver.serve(self._member, kind, body)
             if len(result) > CALL_BYTES_MAX:
-                raise CallFailed(f"the result has {len(result)} bytes, more than fit")
+                raise CallFailed(f"the reply of {len(result)} bytes is too large")
             self._reply(number, True, result)
-        except CallFailed as refusal:
-            self._reply(number, False, str(refusal).encode())
+        except CallFailed as error:
+            self._reply(number, False, str(error).encode())
         finally:
             self._calls -= 1
 

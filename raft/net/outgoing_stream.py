@@ -1,7 +1,7 @@
 """OutgoingStream: a connection that this member has opened to a peer.
 
-It sends messages, calls and pings, and it receives replies and pongs. Both sides send a description
-of the cluster when the membership changes.
+It sends messages, calls and pings, and receives replies and pongs. Both sides send a cluster
+description when the membership changes.
 """
 
 from __future__ import annotations
@@ -18,24 +18,19 @@ log = logging.getLogger("esker.peer")
 
 PING_SECONDS = 30.0
 CALL_BYTES_MAX = 1024 * 1024
-"""The greatest size of a call, and of its reply. Heartbeats have to wait while a call is being
-sent.
-"""
+"""The maximum size of a call or a reply. Heartbeats queue behind them on the same stream."""
 
 CALL_HEAD = struct.Struct(">IH")
-"""The head of a call: its number and its kind. The body follows."""
+"""A call's header: its number and kind."""
 REPLY_HEAD = struct.Struct(">IB")
-"""The head of a reply: the number of the call, and whether the call succeeded. The body is the
-result of the call, or the reason why it was refused.
-"""
+"""A reply's header: the call's number and a success flag. The body is the result or the error."""
 _PING = struct.Struct(">d")
 
 
 class OutgoingStream(asyncio.Protocol):
     """The protocol of `transport` after the handshake.
 
-    `closed` is done when the connection is lost. `_calls` has the calls that wait for a reply, by
-    number.
+    `closed` completes when the connection is lost. `_calls` holds the pending calls by number.
     """
 
     def __init__(
@@ -94,10 +89,10 @@ class OutgoingStream(asyncio.Protocol):
             reply.set_exception(CallFailed(body[REPLY_HEAD.size :].decode(errors="replace")))
 
     async def call(self, kind: int, body: bytes, seconds: float) -> bytes:
-        """Send a call to the peer, and return its reply.
+        """Call the peer and return its reply.
 
-        Raises PeerUnavailable if no reply comes, CallFailed if the peer refuses the call, and
-        ValueError if `body` is longer than CALL_BYTES_MAX.
+        Raises PeerUnavailable if there is no reply, CallFailed if the peer rejects the call, and
+        ValueError if `body` exceeds CALL_BYTES_MAX.
         """
         if len(body) > CALL_BYTES_MAX:
             raise ValueError(f"a call of {len(body)} bytes, at most {CALL_BYTES_MAX} are allowed")

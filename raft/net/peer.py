@@ -1,4 +1,4 @@
-"""Peer: keeps a stream open to one other member, and sends messages and calls on it."""
+"""Peer: maintains the stream to one other member, and sends messages and calls on it."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from typing import Any
 
 from esker.raft.codec import encode_message
 from esker.raft.core.message import Message
-from esker.raft.net.dialing import Refused
+from esker.raft.net.dialing import HandshakeRejected
 from esker.raft.net.framing import FRAME_BYTES_MAX, FrameType, pack_frame
 from esker.raft.net.outgoing_stream import OutgoingStream
 from esker.raft.net.sockets import PeerUrl
@@ -20,33 +20,29 @@ from esker.raft.net.transport import PeerCounters, PeerUnavailable
 log = logging.getLogger("esker.peer")
 
 BACKOFF_SECONDS = (0.1, 2.0)
-"""The shortest and the longest pause between two attempts to connect. The pause doubles after
-each attempt. If a connection lasted at least as long as the longest pause, it is opened again at
-once.
+"""The minimum and maximum reconnect backoff, which doubles after each attempt. A connection that
+lasted at least the maximum is reopened immediately.
 """
 REPORT_SECONDS = 0.1
-"""The shortest time between two reports of lost messages for a peer. After one report, raft
-already sends carefully.
-"""
+"""The minimum interval between reports of lost messages. One is enough to make Raft probe."""
 BUFFER_BYTES_MAX = 64 * 1024 * 1024
-"""The greatest number of unsent bytes for a peer. Above it, messages to this peer are dropped. A
-delayed append also shows the peer that its leader is alive, so a long queue causes no election.
-64 MiB take half a second on a 1 Gbit/s network.
+"""Messages to a peer are dropped while more than this is unsent: half a second at 1 Gbit/s. A long
+queue does not trigger an election, because delayed appends also show that the leader is alive.
 """
 
 
 Spawn = Callable[[Coroutine[Any, Any, None]], asyncio.Task[None]]
-"""A function that runs a coroutine in a task of the transport."""
+"""Runs a coroutine in a task that the transport owns."""
 
 
 class Peer:
-    """Keeps one stream open to a member, at the first of its URLs that works, and sends on it.
+    """Keeps a stream open to one member, at the first of its URLs that works.
 
-    `stream` is the open stream, or None if no stream is open. `refused` means that no stream is
-    open, and that each URL of the member refused the last attempt.
+    `stream` is the open stream, or None. `refused` means that there is none, and that the last
+    attempt at each URL got "connection refused".
 
-    Invariants until `close`: the task that connects is running, and no refusal is counted while a
-    stream is open. Otherwise a living member could be reported as gone.
+    Invariants until `close`: the connect task is running, and no refusals are counted while a
+    stream is open. Otherwise a live member could be reported as gone.
     """
 
     def __init__(
@@ -62,7 +58,7 @@ class Peer:
     ) -> None:
         self.member = member
         self.urls = [PeerUrl.parse(url) for url in urls]
-        """The URLs of the member, in the order in which they are tried."""
+        """The member's URLs, in the order in which they are tried."""
         self.counters = counters
         self.stream: OutgoingStream | None = None
         self._open_stream = open_stream
@@ -77,7 +73,7 @@ class Peer:
         self._task = spawn(self._run())
 
     def close(self) -> None:
-        """Close the stream, and open no new stream."""
+        """Close the stream and stop reconnecting."""
         self._task.cancel()
 
     @property
@@ -86,15 +82,13 @@ class Peer:
 
     @property
     def url(self) -> PeerUrl:
-        """The address in use, or the address of the next attempt."""
+        """The URL in use, or the next one to try."""
         return self.urls[self._attempts % len(self.urls)]
 
     # -- sending
 
     def send(self, messages: Sequence[Message]) -> None:
-        """Send all messages with one write. If there is no usable stream, drop them and report
-        the loss.
-        """
+        """Send all messages in one write or, without a usable stream, drop and report them."""
         stream = self.stream
         if (
             stream is None
@@ -120,12 +114,11 @@ class Peer:
         now = self._loop.time()
         if now >= self._report_at:
             self._report_at = now + REPORT_SECONDS
-            # Report the loss in a later turn of the loop, because raft is still handing out
-            # messages now.
+            # Report in a later loop iteration, because Raft is still handing out messages.
             self._loop.call_soon(self._messages_lost, self.member)
 
     async def call(self, kind: int, body: bytes, seconds: float) -> bytes:
-        """Send a call to the member, and return its reply. Raises PeerUnavailable or CallFailed."""
+        """Call the member and return its reply. Raises PeerUnavailable or CallFailed."""
         if self.stream is None or self.stream.transport.is_closing():
             raise PeerUnavailable(f"member {self.member:x} is not connected")
         return await self.stream.call(kind, body, seconds)
@@ -138,21 +131,18 @@ class Peer:
             lasted = 0.0
             try:
                 lasted = await self._use(await self._open_stream(self.url))
-            except (OSError, Refused) as error:
+            except (OSError, HandshakeRejected) as error:
                 self._failed(error)
             if lasted >= longest:
-                # Only a connection that lasted is opened again at once. A connection that broke
-                # early may do so again: two processes with the same member id close each other's
-                # connections for ever.
+                # Skip the backoff only after a long-lived connection. Otherwise two processes with
+                # the same member ID would evict each other's connections in a tight loop.
                 pause = BACKOFF_SECONDS[0]
                 continue
             await self._pause(pause)
             pause = min(2 * pause, longest)
 
     def move(self, urls: Sequence[str]) -> None:
-        """Use these URLs from now on. An open stream stays open, because the member may still
-        use its old address.
-        """
+        """Switch to these URLs. An open stream is kept, because the old address may still work."""
         parsed = [PeerUrl.parse(url) for url in urls]
         if parsed != self.urls:
             self.urls = parsed
@@ -160,7 +150,7 @@ class Peer:
             self.hurry()
 
     def hurry(self) -> None:
-        """End the pause between two attempts, because the next attempt will probably succeed."""
+        """Cut the backoff short, because the next attempt will probably succeed."""
         self._hurry.set()
 
     async def _pause(self, seconds: float) -> None:
@@ -170,7 +160,7 @@ class Peer:
                 await self._hurry.wait()
 
     async def _use(self, stream: OutgoingStream) -> float:
-        """Send on `stream` until it is closed. Return for how many seconds it was open."""
+        """Use `stream` until it closes, and return how many seconds it was open."""
         self.stream = stream
         self._refusals = 0
         self._warnings.clear()
@@ -181,15 +171,15 @@ class Peer:
             stream.transport.abort()
             self.stream = None
             self.counters.connections_lost += 1
-            self._drop(0)  # Report a loss, because the last messages may be lost.
+            self._drop(0)  # The last messages may have been lost.
         log.warning("peer %s (%x): connection lost", self.url, self.member)
         return self._loop.time() - stream.opened_at
 
-    def _failed(self, error: OSError | Refused) -> None:
+    def _failed(self, error: OSError | HandshakeRejected) -> None:
         self.counters.connect_failures += 1
         self._refusals = self._refusals + 1 if isinstance(error, ConnectionRefusedError) else 0
         text = str(error) or type(error).__name__
-        if not isinstance(error, Refused):
+        if not isinstance(error, HandshakeRejected):
             text = f"cannot be reached: {text}"
         self._warnings.warn(f"peer {self.url} ({self.member:x}) {text}")
         self._attempts += 1

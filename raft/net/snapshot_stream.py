@@ -1,14 +1,13 @@
-"""The connection on which one member sends a snapshot of its state to another.
+"""The connection on which one member sends a snapshot to another.
 
     to the receiver   HEADER (u64 size, SNAPSHOT message)
                       CHUNK ...
                       END (SHA-256 of all chunks)
-    to the sender     RESULT (1, "") when the file is durable and raft has the message
+    to the sender     RESULT (1, "") once the file is durable and Raft has the message
                       RESULT (0, reason) otherwise
 
-Both sides keep only a few chunks in memory. The sender waits until its write buffer is empty
-enough, and the receiver stops reading while its disk is behind. Threads of a pool read and write
-the files.
+Backpressure keeps only a few chunks in memory on either side: the sender waits for its write buffer
+to drain, and the receiver stops reading while its disk lags. File I/O runs in a thread pool.
 """
 
 from __future__ import annotations
@@ -27,30 +26,23 @@ from esker.raft.net.transport import MessageReceiver, SnapshotSink, SnapshotSour
 
 CHUNK_BYTES = 256 * 1024
 READER_BYTES = 4 * CHUNK_BYTES
-"""The number of unread bytes at which the receiver stops reading its socket."""
+"""The receiver's read buffer limit."""
 IDLE_SECONDS = 30.0
-"""Both sides give up when the connection makes no progress for this time."""
+"""Either side gives up after this long without progress."""
 RESULT_SECONDS = 300.0
-"""How long the sender waits for the result. The receiver may need this time to sync a large
-file.
-"""
+"""How long the sender waits for the result. The receiver may have a large file to fsync."""
 _HEADER_BYTES_MAX = 1024 * 1024
 _SIZE = struct.Struct(">Q")
 
 
 class SnapshotRejected(Exception):
-    """Raised when the receiver could not take the snapshot. The text is the reason that it
-    gives.
-    """
+    """The receiver rejected the snapshot. The message is the reason that it gave."""
 
 
 def as_streams(
     transport: asyncio.Transport, received: bytes = b""
 ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-    """Return a reader and a writer for a connection, with back-pressure.
-
-    `received` has the bytes that were already read from the connection.
-    """
+    """Wrap a connection in asyncio streams. `received` is the data already read from it."""
     loop = asyncio.get_running_loop()
     reader = asyncio.StreamReader(limit=READER_BYTES)
     protocol = asyncio.StreamReaderProtocol(reader)
@@ -71,8 +63,7 @@ async def _read_frame(
 
 async def _write_frame(writer: asyncio.StreamWriter, kind: FrameType, body: bytes) -> None:
     if writer.transport.is_closing():
-        # uvloop would raise a RuntimeError, which looks like an error of this program. asyncio
-        # would do nothing.
+        # uvloop would raise a RuntimeError that looks like a bug, and asyncio would do nothing.
         raise ConnectionResetError("the connection is closed")
     writer.write(pack_frame(kind, body))
     async with asyncio.timeout(IDLE_SECONDS):
@@ -82,10 +73,10 @@ async def _write_frame(writer: asyncio.StreamWriter, kind: FrameType, body: byte
 async def stream_snapshot(
     transport: asyncio.Transport, message: Message, source: SnapshotSource
 ) -> None:
-    """Send all of `source` over a connection after its handshake, and close the connection.
+    """Send `source` over a connection that has completed its handshake, then close the connection.
 
-    Returns when the snapshot is durable on the receiver. Otherwise raises OSError (also for a
-    timeout), EOFError, FrameError or SnapshotRejected.
+    Returns once the snapshot is durable on the receiver. Raises OSError (including timeouts),
+    EOFError, FrameError or SnapshotRejected.
     """
     reader, writer = as_streams(transport)
     digest = hashlib.sha256()
@@ -113,12 +104,10 @@ async def stream_snapshot(
 async def receive_snapshot(
     reader: asyncio.StreamReader, writer: asyncio.StreamWriter, receiver: MessageReceiver
 ) -> Snapshot:
-    """Receive a snapshot from a peer, pass its message to `receiver`, and send the result to the
-    peer.
+    """Receive a snapshot, pass its message to `receiver`, and report the result to the peer.
 
-    Returns the index, the term and the configuration of the snapshot. Raises OSError, EOFError,
-    FrameError or RaftError if the transfer fails. Then the file is removed, `receiver` does not get
-    the message, and the peer gets the reason if it is still connected.
+    Returns the snapshot's metadata. On OSError, EOFError, FrameError or RaftError, the file is
+    deleted, `receiver` never sees the message, and the peer is told why if it is still connected.
     """
     try:
         message, size = await _read_header(reader)
@@ -138,7 +127,7 @@ async def receive_snapshot(
 async def _read_header(reader: asyncio.StreamReader) -> tuple[Message, int]:
     kind, body = await _read_frame(reader, _HEADER_BYTES_MAX, IDLE_SECONDS)
     if kind != FrameType.SNAPSHOT_HEADER or len(body) < _SIZE.size:
-        raise FrameError(f"a frame of type {kind} in the place of the header")
+        raise FrameError(f"expected the header, got a frame of type {kind}")
     message = decode_message(body[_SIZE.size :])
     if message.snapshot is None:
         raise FrameError("a header without the name of the snapshot")
@@ -146,7 +135,7 @@ async def _read_header(reader: asyncio.StreamReader) -> tuple[Message, int]:
 
 
 async def _read_file(reader: asyncio.StreamReader, sink: SnapshotSink, size: int) -> None:
-    """Write the chunks into `sink`, and finish it. If anything fails, abort it."""
+    """Write the chunks to `sink` and finish it, or abort it on any failure."""
     digest = hashlib.sha256()
     received = 0
 
@@ -164,7 +153,7 @@ async def _read_file(reader: asyncio.StreamReader, sink: SnapshotSink, size: int
         if kind != FrameType.SNAPSHOT_END:
             raise FrameError(f"an unexpected frame of type {kind}")
         if received != size:
-            raise FrameError(f"{received} bytes came, {size} were announced")
+            raise FrameError(f"received {received} bytes, expected {size}")
         if body != digest.digest():
             raise FrameError("the checksum is not the sender's")
         await asyncio.to_thread(sink.finish)

@@ -1,7 +1,7 @@
-"""Sockets: the interface through which a member listens for its peers and connects to them.
+"""Sockets: how a member listens for its peers and connects to them.
 
-`PlainSockets` uses TCP without TLS. A member with certificates gives its transport another
-implementation of `Sockets`, which puts TLS between the socket and the protocols of this package.
+`PlainSockets` is plain TCP. A member with certificates supplies another implementation, which puts
+TLS between the socket and this package's protocols.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from urllib.parse import urlsplit
 import msgspec
 
 NewProtocol = Callable[[], asyncio.Protocol]
-"""A function that makes the protocol of one new connection."""
+"""A protocol factory."""
 
 
 class PeerUrl(msgspec.Struct, frozen=True):
@@ -28,18 +28,15 @@ class PeerUrl(msgspec.Struct, frozen=True):
 
     @staticmethod
     def parse(url: str) -> PeerUrl:
-        """Parse a URL of the form http://host:port or https://host:port.
-
-        Raises ValueError for any other URL, and for a host name to which no connection is possible.
-        """
+        """Parse http(s)://host:port. Raises ValueError for anything else, or an unusable host."""
         parts = urlsplit(url)
         check_brackets(parts.netloc)
         if parts.scheme not in ("http", "https") or not parts.hostname or parts.port is None:
             raise ValueError(f"a peer URL must be http(s)://host:port, not {url!r}")
         if parts.path or parts.query or parts.fragment or parts.username is not None:
-            raise ValueError(f"a peer URL must be no more than http(s)://host:port, not {url!r}")
-        # The resolver encodes a host name in the same way and passes it to C code. If that fails
-        # here, or if the name has a zero byte, each attempt to connect would fail, too.
+            raise ValueError(f"a peer URL must be just http(s)://host:port, not {url!r}")
+        # The resolver encodes the name the same way before passing it to C. If that fails, or the
+        # name contains a zero byte, every connection attempt would fail too.
         if b"\0" in parts.hostname.encode("idna"):
             raise ValueError(f"a peer URL must not have a zero byte: {url!r}")
         return PeerUrl(parts.hostname, parts.port, parts.scheme == "https")
@@ -55,13 +52,10 @@ def check_brackets(netloc: str) -> None:
 
 
 def dual_stack_socket(host: str, port: int, backlog: int = 100) -> socket.socket | None:
-    """Return a socket that listens on all IPv4 and IPv6 addresses, if `host` stands for all
-    addresses and the system can do that. Return None otherwise.
+    """A socket listening on both IPv4 and IPv6, or None unless `host` is a wildcard address and the
+    system supports it. Raises OSError if the port is in use.
 
-    Raises OSError if the port is in use.
-
-    asyncio would listen only on the addresses of one kind. Programs in Go, and so etcd, listen on
-    both.
+    asyncio would listen on one address family only, whereas Go, and thus etcd, listens on both.
     """
     if host not in ("::", "0.0.0.0") or not socket.has_dualstack_ipv6():
         return None
@@ -85,41 +79,36 @@ def enable_keepalive(sock: Any, *, idle: int, interval: int) -> None:
 
 
 class Listener(Protocol):
-    """A port that accepts connections. An asyncio.Server has this interface."""
+    """A listening port, such as an asyncio.Server."""
 
     @property
     def sockets(self) -> Sequence[Any]:
-        """The listening sockets, one for each address of the host."""
+        """The listening sockets, one per address of the host."""
 
     def close(self) -> None:
-        """Accept no more connections. Connections that already have their protocol stay open."""
+        """Stop accepting. Connections that already have their protocol stay open."""
 
 
 class Sockets(Protocol):
     """Opens listeners and connections.
 
-    `new_protocol` is called once for each connection, after a TLS handshake if there is one. From
-    then on all bytes belong to the new protocol.
+    `new_protocol` is called once per connection, after the TLS handshake if there is one. The new
+    protocol receives all data from then on.
     """
 
     async def listen(self, url: PeerUrl, new_protocol: NewProtocol) -> Listener:
-        """Accept connections at `url`.
-
-        Raises OSError if this fails, and ValueError for an https URL without certificates.
-        """
+        """Listen at `url`. Raises OSError, or ValueError for https without a certificate."""
 
     async def connect(self, url: PeerUrl, new_protocol: NewProtocol) -> asyncio.Transport:
-        """Connect to `url`. Raises OSError if this fails, also when the certificate of the other
-        side is refused.
-        """
+        """Connect to `url`. Raises OSError, also if the peer's certificate is rejected."""
 
 
 class PlainSockets:
-    """The `Sockets` of a member that has no certificates: TCP without TLS."""
+    """`Sockets` without TLS."""
 
     async def listen(self, url: PeerUrl, new_protocol: NewProtocol) -> Listener:
         if url.tls:
-            raise ValueError(f"https://{url} is to be listened on, but there is no certificate")
+            raise ValueError(f"cannot listen on https://{url} without a certificate")
         loop = asyncio.get_running_loop()
         both = dual_stack_socket(url.host, url.port)
         if both is not None:
@@ -128,18 +117,18 @@ class PlainSockets:
 
     async def connect(self, url: PeerUrl, new_protocol: NewProtocol) -> asyncio.Transport:
         if url.tls:
-            raise ConnectionError("it wants TLS, which this member has no certificates for")
+            raise ConnectionError("it requires TLS, but this member has no certificate")
         loop = asyncio.get_running_loop()
         transport, _ = await loop.create_connection(new_protocol, url.host, url.port)
         return transport
 
 
 async def listen(sockets: Sockets, url: PeerUrl, new_protocol: NewProtocol) -> Listener:
-    """Accept connections at `url`. Raises OSError with a text for operators if this fails."""
+    """Listen at `url`. Raises OSError with a message for operators."""
     try:
         return await sockets.listen(url, new_protocol)
     except OSError as error:
-        # The error text of the event loop would name the address a second time.
+        # The event loop's own message would repeat the address.
         number = error.errno or 0
         reason = os.strerror(number) if number > 0 else error
         raise OSError(error.errno, f"cannot listen for peers on {url}: {reason}") from error

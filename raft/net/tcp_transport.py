@@ -1,4 +1,4 @@
-"""TcpTransport: the transport that members use, over TCP or TLS."""
+"""TcpTransport: the production transport, over TCP or TLS."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from typing import Any
 from esker.raft.core.errors import RaftError
 from esker.raft.core.message import Message
 from esker.raft.net.accepting import Acceptor, IncomingHandshake
-from esker.raft.net.dialing import Refused, dial
+from esker.raft.net.dialing import HandshakeRejected, dial
 from esker.raft.net.framing import FrameError, FrameType, pack_frame
 from esker.raft.net.handshake import Hello, PeerIdentity, StreamKind
 from esker.raft.net.incoming_stream import IncomingStream
@@ -31,15 +31,13 @@ log = logging.getLogger("esker.peer")
 
 
 class TcpTransport:
-    """Sends and receives over TCP or TLS. The interface is `raft.net.transport.Transport`.
+    """Implements `raft.net.transport.Transport`.
 
-    A `Peer` keeps the stream to each other member open. The `Acceptor` has the connections that the
-    other members have opened to this member.
+    A `Peer` maintains the outgoing stream to each other member, and the `Acceptor` holds the
+    incoming connections. `counters` has per-member totals, and `observe(member, seconds)` receives
+    round-trip times. `_receiver` is None before `start`.
 
-    `counters` has the totals for each member. `observe(member, seconds)` gets round-trip times.
-    `_receiver` is None until `start` is called.
-
-    Invariant: each `Peer` belongs to a member of the membership, and uses its present URLs.
+    Invariant: every `Peer` is a current member and uses that member's current URLs.
     """
 
     def __init__(
@@ -70,10 +68,9 @@ class TcpTransport:
     # -- Transport
 
     async def start(self, receiver: MessageReceiver) -> None:
-        """Listen for the peers, and connect to them.
+        """Listen for peers and connect to them.
 
-        Raises OSError if an address is already in use, and ValueError for an https URL without
-        certificates.
+        Raises OSError if an address is in use, and ValueError for https without a certificate.
         """
         self._receiver = receiver
         for url in self._listen_urls:
@@ -86,7 +83,7 @@ class TcpTransport:
         self._follow()
 
     async def stop(self) -> None:
-        """Close all connections, and wait until all tasks have ended."""
+        """Close all connections and wait for all tasks to finish."""
         self._peers.clear()
         for listener in self._listeners:
             listener.close()
@@ -96,12 +93,11 @@ class TcpTransport:
         self.acceptor.stop()
         await asyncio.gather(*tasks, return_exceptions=True)
         for _ in range(3):
-            # The loop closes an aborted socket in its next turn, and a socket with TLS some turns
-            # later.
+            # An aborted socket closes in the next loop iteration, and a TLS socket a few later.
             await asyncio.sleep(0)
 
     def send(self, messages: Sequence[Message]) -> None:
-        """Send messages, with one write for each peer. Messages to unknown members are dropped."""
+        """Send messages with one write per peer. Messages to unknown members are dropped."""
         batches: dict[int, list[Message]] = {}
         for message in messages:
             batches.setdefault(message.to, []).append(message)
@@ -133,29 +129,24 @@ class TcpTransport:
     # -- peers
 
     def _follow(self) -> None:
-        """Connect to exactly the peers in the membership. This is called when the membership has
-        changed.
-        """
+        """Reconcile the connections with the membership, which has just changed."""
         self.acceptor.follow()
         membership = self._identity.membership
         for member in self._peers.keys() - membership.peers.keys():
             self._peers.pop(member).close()
             self.counters.pop(member, None)
-            # If the removed member was the leader, raft must look for a new leader.
+            # If the removed member was the leader, Raft must elect a new one.
             self._loop.call_soon(self._started.gone, member)
         for member, urls in membership.peers.items():
             if member in self._peers:
                 self._peers[member].move(urls)
             else:
                 self._peers[member] = self._new_peer(member, urls)
-        # Send the description in the next turn of the loop. The log entry that has changed the
-        # membership is still being applied now.
+        # Wait for the next loop iteration: the entry that made the change is still being applied.
         self._loop.call_soon(self._describe)
 
     def _describe(self) -> None:
-        """Send the description of the membership on all streams. A member of another cluster
-        then closes its stream.
-        """
+        """Send our description on every stream. A member of another cluster will disconnect."""
         frame = pack_frame(FrameType.DESCRIPTION, self._identity.membership.describe())
         outgoing = [peer.stream.transport for peer in self._peers.values() if peer.stream]
         for transport in (*outgoing, *self.acceptor.streams()):
@@ -173,7 +164,7 @@ class TcpTransport:
                 counters=counters,
                 observe=partial(self._observe, member),
             )
-            # The peer uses the stream only after this function has returned.
+            # The Peer can use the stream only after this function returns.
             self._loop.call_soon(self._started.connected, member)
             return stream
 
@@ -188,20 +179,19 @@ class TcpTransport:
         )
 
     def _maybe_gone(self, member: int) -> None:
-        """Report that the process of `member` has ended, if this is likely.
+        """Report `member` as gone if its process has probably exited.
 
-        Two conditions must be true: the host of `member` refuses connections, and the stream from
-        `member` to this member is closed. The first condition is not enough, because a peer can
-        close its listener while stopping and still send messages.
+        Its host must be refusing connections, and its stream to us must be closed. The first alone
+        is not enough: a peer that is shutting down may close its listener and keep sending.
         """
         peer = self._peers.get(member)
         if peer is not None and peer.refused and not self.acceptor.has_stream_of(member):
             self._started.gone(member)
 
-    # -- connections of peers
+    # -- incoming connections
 
     def _accepted(self, transport: Any, hello: Hello, rest: bytes) -> None:
-        """Set the protocol of a connection that a peer has opened. Its handshake is complete."""
+        """Set the protocol of an incoming connection after its handshake."""
         member = hello.sender
         if hello.kind == StreamKind.SNAPSHOT:
             reader, writer = as_streams(transport, rest)
@@ -217,7 +207,7 @@ class TcpTransport:
             closed=partial(self._closed, transport, hello),
         )
         if member in self._peers:
-            self._peers[member].hurry()  # The member runs, so connect to it now.
+            self._peers[member].hurry()  # The member is up, so connect to it now.
         if rest:
             stream.data_received(rest)
 
@@ -233,12 +223,12 @@ class TcpTransport:
         ok = False
         try:
             if member not in self._peers:
-                raise Refused("it is not a peer")
+                raise HandshakeRejected("it is not a peer")
             url, kind = self._peers[member].url, StreamKind.SNAPSHOT
             transport = await dial(self._sockets, url, self._identity, kind, member)
             await stream_snapshot(transport, message, source)
             ok = True
-        except (OSError, EOFError, Refused, FrameError, SnapshotRejected) as error:
+        except (OSError, EOFError, HandshakeRejected, FrameError, SnapshotRejected) as error:
             why = str(error) or type(error).__name__
             log.warning("snapshot to member %x failed: %s", member, why)
         finally:
@@ -272,9 +262,7 @@ class TcpTransport:
     # -- tasks
 
     def _spawn(self, coroutine: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        """Run a coroutine in a task that `stop` ends. An unexpected error in it stops the
-        member.
-        """
+        """Run a coroutine in a task that `stop` cancels. An unexpected error stops the member."""
         task = self._loop.create_task(coroutine)
         self._tasks.add(task)
         task.add_done_callback(self._ended)

@@ -1,11 +1,8 @@
-"""Transport: the interface between the driver (`raft/driver/driver.py`) and the network.
+"""Transport: the interface between the driver and the network, and the interfaces that it uses.
 
-This module also has the interfaces that a transport needs: a receiver for messages, the membership,
-and the files of snapshots.
-
-Messages may be lost, and the transport then reports the loss. Messages to the same member arrive in
-the order in which they were sent. Sending never blocks. `raft.net.tcp_transport` is the real
-transport; tests and the simulation have their own.
+Sending never blocks. Messages to one member arrive in order, but may be lost, in which case the
+transport reports the loss. `raft.net.tcp_transport` is the real implementation; the tests and the
+simulation have their own.
 """
 
 from __future__ import annotations
@@ -21,17 +18,15 @@ from esker.raft.core.types import Snapshot
 
 
 class PeerUnavailable(RaftError):
-    """Raised when a peer is not connected or does not reply in time. The peer may have carried
-    out the call.
-    """
+    """The peer is not connected or did not reply in time. It may still have executed the call."""
 
 
 class CallFailed(RaftError):
-    """Raised when a peer refuses a call. `args[0]` is the reason that the peer gives."""
+    """The peer rejected a call. `args[0]` is the reason that it gave."""
 
 
 class PeerCounters(msgspec.Struct):
-    """Totals about one peer since the start, for the metrics. They cover both directions."""
+    """Per-peer totals since startup, in both directions, for the metrics."""
 
     sent_bytes: int = 0
     received_bytes: int = 0
@@ -42,157 +37,121 @@ class PeerCounters(msgspec.Struct):
 
 
 class SnapshotSource(Protocol):
-    """An open, frozen copy of the state machine. One caller reads it, in a thread of a pool."""
+    """A point-in-time copy of the state machine. One caller reads it, in a pool thread."""
 
     @property
     def snapshot(self) -> Snapshot:
-        """The index, the term and the configuration of the copy. It contains all entries up to
-        this index and no later entry.
-        """
+        """The copy's metadata. It reflects exactly the entries up to this index."""
 
     @property
     def size(self) -> int:
         """The total number of bytes that `read` will return."""
 
     def read(self, limit: int) -> bytes:
-        """Return the next bytes, at least one and at most `limit`. At the end, return empty
-        bytes. This call blocks.
-        """
+        """The next 1 to `limit` bytes, or b"" at the end. Blocks."""
 
     def close(self) -> None:
-        """Release the copy. The caller does this exactly once. This call blocks."""
+        """Release the copy. Call this exactly once. Blocks."""
 
 
 class SnapshotSink(Protocol):
-    """A file for a snapshot that is being received. One caller writes it, in a thread of a pool.
-
-    The caller ends with `finish` or `abort`.
+    """The file for an incoming snapshot. One caller writes it, in a pool thread, and ends with
+    `finish` or `abort`. All methods block.
     """
 
     def write(self, chunk: bytes) -> None:
-        """Append `chunk` to the temporary file. This call blocks."""
+        """Append `chunk` to the temporary file."""
 
     def finish(self) -> None:
-        """Complete the file, because all bytes have arrived. On return it is durable under its
-        final name. This call blocks.
-        """
+        """Complete the file. On return it is durable under its final name."""
 
     def abort(self) -> None:
-        """Remove the temporary file if it still exists. This is also allowed after `write` or
-        `finish` has failed. This call blocks.
-        """
+        """Delete the temporary file if it still exists, even after a failed `write` or `finish`."""
 
 
 class MessageReceiver(Protocol):
-    """The driver, as the transport sees it. All methods except `serve` are plain calls on the
-    loop's thread.
-    """
+    """The driver as the transport sees it. Called on the event loop's thread."""
 
     def receive(self, message: Message) -> None:
-        """Process a message from a peer. For a SNAPSHOT message, the file of the snapshot is
-        complete already.
-        """
+        """Process a peer's message. For a SNAPSHOT, the file is already complete."""
 
     def unreachable(self, member: int) -> None:
-        """Record that messages to `member` were lost. This is called at most every 100 ms for each
-        member.
-        """
+        """Messages to `member` were lost. Called at most every 100 ms per member."""
 
     def connected(self, member: int) -> None:
-        """Record that a new stream to `member` is open."""
+        """A new stream to `member` is open."""
 
     def gone(self, member: int) -> None:
-        """Record that the process of `member` seems to have ended. This may be called again.
-
-        The reason for this report is that the member's streams are closed, and that its host
-        refuses new connections.
+        """The process of `member` seems to have exited: its streams are closed, and its host
+        refuses connections. May be called repeatedly.
         """
 
     def snapshot_sent(self, member: int, ok: bool) -> None:
-        """Record that the transfer that `send_snapshot` began has ended.
-
-        `ok` means that the snapshot is durable on the peer, and that the peer has received its
-        message.
-        """
+        """A `send_snapshot` has ended. `ok`: the peer has the message and the durable file."""
 
     def begin_snapshot(self, message: Message, size: int) -> SnapshotSink:
-        """Open a file for the `size` bytes that belong to this SNAPSHOT message.
-
-        Raises OSError or RaftError if the snapshot is refused.
-        """
+        """Open a file for a SNAPSHOT's `size` bytes. Raises OSError or RaftError to reject it."""
 
     async def serve(self, sender: int, kind: int, body: bytes) -> bytes:
-        """Return the reply to a call of a peer.
-
-        Raises CallFailed if the call is refused. The peer receives the text of this error.
-        """
+        """Handle a peer's call. Raises CallFailed, whose message is sent to the peer."""
 
     def fail(self, error: BaseException) -> None:
-        """Stop the member, because a task of the transport ended with an unexpected error."""
+        """Stop the member, because a transport task raised an unexpected error."""
 
 
 class Membership(Protocol):
-    """The members of the cluster, as this member knows them. The state machine provides this
-    object.
-    """
+    """This member's view of the cluster, provided by the state machine."""
 
     @property
     def peers(self) -> Mapping[int, Sequence[str]]:
-        """The members to connect to, by id, with their URLs. This member is not among them."""
+        """The URLs of the other members, by ID."""
 
     def knows(self, member: int) -> bool:
         """Whether `member` is among the peers."""
 
     def is_removed(self, member: int) -> bool:
-        """Whether a member with this id was removed. The id is never used again."""
+        """Whether a member with this ID was removed. IDs are never reused."""
 
     def describe(self) -> bytes:
-        """Return a description of the membership, which is sent to the peers."""
+        """A description of the membership, to send to peers."""
 
     def learn(self, sender: int, description: bytes) -> None:
-        """Take over the description that another member has sent. This member need not be among
-        `peers`.
+        """Take in a description from `sender`, which need not be among `peers`.
 
-        Raises ValueError if the connection must be closed, because the bytes are no description, or
-        because they describe another cluster.
+        Raises ValueError, which closes the connection, if the description is malformed or is that
+        of another cluster.
         """
 
     def was_removed(self) -> None:
-        """Record that this member was removed. A peer has reported it."""
+        """A peer has reported that this member was removed."""
 
     def observe(self, changed: Callable[[], None]) -> None:
         """Call `changed` after every later change of `peers` or of the description."""
 
 
 class Transport(Protocol):
-    """Sends messages, snapshots and calls to the other members. All methods are called on the
-    loop's thread.
-    """
+    """Sends messages, snapshots and calls to peers. Called on the event loop's thread."""
 
     async def start(self, receiver: MessageReceiver) -> None:
-        """Accept connections, and connect to the peers of the membership."""
+        """Accept connections, and connect to all peers."""
 
     async def stop(self) -> None:
-        """Close all connections. After that the receiver is not called any more."""
+        """Close all connections. The receiver is not called afterwards."""
 
     def send(self, messages: Sequence[Message]) -> None:
-        """Send messages, with one write for each peer. There must be no SNAPSHOT message among
-        them.
-        """
+        """Send messages, none of them a SNAPSHOT, with one write per peer."""
 
     def send_snapshot(self, message: Message, source: SnapshotSource) -> None:
-        """Send `source` with its SNAPSHOT message in the background.
+        """Send `source` and its SNAPSHOT message in the background.
 
-        Then close the source, and call `snapshot_sent` of the receiver.
+        Afterwards, close the source and call the receiver's `snapshot_sent`.
         """
 
     async def call(self, member: int, kind: int, body: bytes, seconds: float = 5.0) -> bytes:
-        """Send a call to a peer, and return the reply of its `serve`.
+        """Call a peer's `serve` and return its reply.
 
-        Raises PeerUnavailable if no reply comes, and CallFailed if the peer refuses the call.
+        Raises PeerUnavailable if there is no reply, and CallFailed if the peer rejects the call.
         """
 
     def active_since(self, member: int) -> float | None:
-        """The loop time at which the stream to `member` was opened, or None if no stream is
-        open.
-        """
+        """The loop time at which the stream to `member` was opened, or None if there is none."""

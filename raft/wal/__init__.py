@@ -1,5 +1,4 @@
-"""The write-ahead log (WAL): its files, their format, replay, its thread, and received snapshots.
+"""The write-ahead log (WAL): segment files, their format, replay, and received snapshots.
 
-A member writes its term, its vote and its entries to this log before it sends messages that depend
-on them.
+A member persists its term, vote and entries here before sending any message that depends on them.
 """

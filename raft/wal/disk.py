@@ -1,9 +1,8 @@
-"""Disk: the interface to the files of the log and of the snapshots.
+"""Disk: the file system interface for the WAL and snapshots.
 
-`raft` writes everything through a `Disk`, so that tests can replace it by a disk that fails. All
-methods block, and all can raise OSError. Nothing is durable before a sync: `DiskFile.sync_data`
-covers bytes, `DiskFile.sync` a new or grown file, and `Disk.sync_dir` the names in a directory
-(created, renamed, removed).
+`raft` does all file I/O through a `Disk`, so that tests can inject faults. Every method blocks and
+may raise OSError. Nothing is durable until it is synced: `DiskFile.sync_data` covers data,
+`DiskFile.sync` a new or extended file, and `Disk.sync_dir` directory entries.
 """
 
 from __future__ import annotations
@@ -18,7 +17,7 @@ _NO_PREALLOCATION = (errno.EOPNOTSUPP, errno.EINVAL, errno.ENOSYS)
 
 
 class DiskLock(Protocol):
-    """A lock that is held until `close`, or until the process ends."""
+    """A lock that is held until `close` or process exit."""
 
     def close(self) -> None: ...
 
@@ -37,35 +36,28 @@ class DiskFile(Protocol):
     def truncate(self, size: int) -> None: ...
 
     def preallocate(self, size: int) -> None:
-        """Reserve space up to `size` bytes. The new space reads as zeros. The file never
-        shrinks.
-        """
+        """Extend the file to at least `size` bytes, allocating space that reads as zeros."""
 
     def sync_data(self) -> None:
-        """Make the written bytes durable, and the file size if it is needed to read them."""
+        """fdatasync: make the data durable, along with the file size if needed to read it."""
 
     def sync(self) -> None:
-        """Make the bytes and all metadata of the file durable."""
+        """fsync: make the data and all metadata durable."""
 
     def close(self) -> None: ...
 
 
 class Disk(Protocol):
-    """The interface to a tree of files. Paths are those of the operating system."""
+    """A file system, addressed by OS paths."""
 
     def open(self, path: str, *, create: bool = False) -> DiskFile:
-        """Open a file for reading and writing. `create` makes an empty file, and raises
-        FileExistsError if the file exists.
-        """
+        """Open a file read-write. With `create`, raise FileExistsError if it already exists."""
 
     def read(self, path: str) -> bytes:
-        """Return the content of a file. This needs no permission to write."""
+        """Read a whole file. Does not require write permission."""
 
     def lock(self, path: str) -> DiskLock:
-        """Lock a directory against other processes.
-
-        Raises BlockingIOError if another process has the lock.
-        """
+        """Lock a directory. Raises BlockingIOError if another process holds the lock."""
 
     def make_dir(self, path: str) -> None: ...
 
@@ -73,25 +65,23 @@ class Disk(Protocol):
         """Remove an empty directory."""
 
     def list(self, path: str) -> list[str]:
-        """The names in a directory, in ascending order."""
+        """The names in a directory, sorted."""
 
     def exists(self, path: str) -> bool: ...
 
     def rename(self, source: str, target: str) -> None:
-        """Rename a file. An existing `target` is replaced atomically."""
+        """Rename a file, atomically replacing any existing `target`."""
 
     def remove(self, path: str) -> None: ...
 
     def sync_dir(self, path: str) -> None: ...
 
     def free_bytes(self, path: str) -> int:
-        """The number of bytes that an unprivileged process can still write to the file system of
-        `path`.
-        """
+        """The space available to unprivileged processes on the file system of `path`."""
 
 
 class _Naming:
-    """Adds the path to an OSError, because the errors of an open file do not name it."""
+    """Adds the path to an OSError, which operations on a file descriptor leave out."""
 
     def __init__(self, path: str) -> None:
         self._path = path
@@ -119,7 +109,7 @@ def _full_fsync(descriptor: int) -> None:
 
 
 class OsFile:
-    """A DiskFile over a file descriptor. Its errors name `path`."""
+    """A DiskFile backed by a file descriptor. Its errors include `path`."""
 
     def __init__(self, descriptor: int, path: str) -> None:
         self._descriptor = descriptor
@@ -178,7 +168,7 @@ class OsFile:
 
 
 class OsDisk:
-    """The Disk of the operating system."""
+    """The real file system."""
 
     def open(self, path: str, *, create: bool = False) -> OsFile:
         flags = os.O_RDWR | os.O_CLOEXEC

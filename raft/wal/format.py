@@ -1,39 +1,32 @@
-"""The format of a WAL segment: records, their chain of checksums, and the kinds of damage.
+"""The WAL segment format: records, the checksum chain, and how corruption is classified.
 
-The WAL is the write-ahead log of a member, and a segment is one of its files. The format lets the
-next start tell a write that a power failure interrupted from the loss of older data.
-
-A segment is preallocated with zeros and filled from the front with records aligned to 8 bytes:
+The format lets a restart distinguish a write interrupted by a power failure from the loss of older
+data. A segment is preallocated with zeros and filled from the front with 8-byte-aligned records:
 
     0        4       6      7       8       12                  end - 1
     | length | check | kind | flags | crc32 | data ... | zeros | 0xa5 |
 
-The part before `data` is the frame. `length` is the size of `data`. `check` (16 bits) covers
-length, kind, flags and the offset in the file. So a reader can trust a frame before it reads the
-data, and does not mistake other bytes for a frame, for example those of a WAL that a client stored
-as a value.
+The part before `data` is the frame, and `length` is the size of `data`. `check` (16 bits) covers
+length, kind, flags and the file offset. A reader can therefore trust a frame before reading the
+data, and does not mistake other bytes for one, such as a WAL that a client stored as a value.
 
-`crc32` is a checksum of the first 8 bytes and the data of this record and of *all earlier
-records*. So the checksums form a chain. Each segment starts with a CRC record, which has the
-checksum at the end of the previous segment. The last byte of a record is never zero. This shows
-whether a record was written completely. The log ends where there are zeros in place of a frame.
+`crc32` covers the first 8 bytes and the data of this record and of *all earlier records*, so the
+checksums form a chain. Each segment starts with a CRC record that holds the previous segment's
+final checksum. A record's last byte is never zero, which shows whether it was written completely.
+The log ends at the first all-zero frame.
 
-Torn or damaged
+Torn or corrupt
 ---------------
-If the power fails during a write, some of its 512-byte sectors stay as they were, which is zero.
-The end of the log is then *torn*. It is cut off, because this member has not acknowledged its
-entries yet. Everything else is *damage*. Then the log is refused, because acknowledged entries may
-be lost:
+If power fails during a write, some of its 512-byte sectors keep their old contents: zeros. Such a
+*torn* tail is truncated, because the member has not acknowledged its entries. Anything else is
+corruption, and the log is rejected because acknowledged entries may be lost.
 
-- The crc32 of a record is wrong. The record is torn if its part of a sector is all zeros, or if its
-  last byte is zero.
-- The check of a frame is wrong. The frame is torn if only zeros follow. (A frame is never in two
-  sectors.)
-- There are zeros in place of a frame, and data follow. The frame is torn if the zeros reach the end
-  of the sector.
+- A record with a bad crc32 is torn if its part of some sector is all zeros, or its last byte is 0.
+- A frame with a bad check is torn if only zeros follow. (Its first 8 bytes never span sectors.)
+- An all-zero frame followed by data is torn if the zeros extend to the end of the sector.
 
-In all three cases it is damage if a later record has the flag `DURABLE`. The flag says that
-everything before this record was synced, so a sector was lost *after* the sync.
+In all three cases it is corruption if a later record has the `DURABLE` flag, which proves that the
+sector was lost *after* it had been synced.
 """
 
 from __future__ import annotations
@@ -46,9 +39,7 @@ from typing import NamedTuple
 
 SECTOR_BYTES = 512
 DURABLE = 0x01
-"""A flag of a record. It means: everything before this record was synced before the record was
-written.
-"""
+"""Record flag: everything before this record had been synced when it was written."""
 
 _FRAME = struct.Struct("<IHBBI")
 _CHECKED = struct.Struct("<IBBQ")
@@ -61,7 +52,7 @@ LENGTH_MAX = 0xFFFFFFFF
 
 
 class RecordKind(IntEnum):
-    """The kind of a record. The numbers must never change."""
+    """These numbers are stored on disk, and must never change."""
 
     CRC = 1
     METADATA = 2
@@ -74,9 +65,7 @@ _KINDS = frozenset(int(kind) for kind in RecordKind)
 
 
 class Record(NamedTuple):
-    """A record in the bytes `[offset, end)` of a segment. `crc` is the checksum of the chain up
-    to and including this record.
-    """
+    """A record at `[offset, end)` in a segment. `crc` is the chain's checksum after it."""
 
     kind: int
     data: memoryview
@@ -86,9 +75,7 @@ class Record(NamedTuple):
 
 
 class Damage(Exception):
-    """Raised when there is no good record at `offset`. `torn` means that it looks like the last
-    write, interrupted by a power failure.
-    """
+    """There is no valid record at `offset`. `torn`: it looks like an interrupted final write."""
 
     def __init__(self, offset: int, why: str, *, torn: bool) -> None:
         super().__init__(f"offset {offset}: {why}")
@@ -105,9 +92,7 @@ def record_bytes(length: int) -> int:
 def add_record(
     parts: list[bytes], kind: int, data: bytes, *, crc: int, offset: int, flags: int = 0
 ) -> int:
-    """Append to `parts` a record that will be written at `offset`. Return the new checksum of
-    the chain.
-    """
+    """Append to `parts` a record to be written at `offset`. Return the new chain checksum."""
     length = len(data)
     assert length <= LENGTH_MAX, f"a record of {length} bytes"
     check = _check(length, kind, flags, offset)
@@ -119,7 +104,7 @@ def add_record(
 
 
 def crc_body(seed: int) -> bytes:
-    """The data of the CRC record, which is the first record of a segment."""
+    """The data of the CRC record that starts a segment."""
     return _CRC_BODY.pack(_MAGIC, seed)
 
 
@@ -128,10 +113,7 @@ def _check(length: int, kind: int, flags: int, offset: int) -> int:
 
 
 def read_seed(data: bytes) -> int:
-    """The checksum of the chain at the start of a segment.
-
-    Raises Damage if `data` is not a WAL segment.
-    """
+    """The chain checksum at the start of a segment. Raises Damage if `data` is not a segment."""
     start = _FRAME.size
     body = data[start : start + _CRC_BODY.size]
     if len(body) < _CRC_BODY.size or body[: len(_MAGIC)] != _MAGIC:
@@ -142,8 +124,8 @@ def read_seed(data: bytes) -> int:
 def scan(data: bytes, seed: int) -> Iterator[Record]:
     """Yield the records of a segment in order. `data` is the whole file.
 
-    Raises Damage if anything but zeros follows the last good record. A record that is longer than
-    the rest of the file is damage, too.
+    Raises Damage if anything but zeros follows the last valid record, or if a record extends past
+    the end of the file.
     """
     view = memoryview(data)
     used = _used(data)
@@ -152,7 +134,7 @@ def scan(data: bytes, seed: int) -> Iterator[Record]:
         try:
             record = _read_record(view, offset, used, crc)
         except Damage as damage:
-            witness = _durable_behind(view, offset, used) if damage.torn else None
+            witness = _durable_record_after(view, offset, used) if damage.torn else None
             if witness is None:
                 raise
             why = f"{damage.why}, and the record at {witness} was written after it was synced"
@@ -164,10 +146,9 @@ def scan(data: bytes, seed: int) -> Iterator[Record]:
 
 
 def _used(data: bytes) -> int:
-    """The offset at which the zeros at the end of `data` begin.
+    """The offset at which the trailing zeros start.
 
-    Most of a segment is zeros. To compare whole blocks of zeros is twenty times faster than
-    `rstrip`.
+    A segment is mostly zeros, and comparing whole blocks is twenty times faster than `rstrip`.
     """
     end, step = len(data), len(_ZEROS)
     while data.endswith(_ZEROS, 0, end) and end >= step:
@@ -177,10 +158,7 @@ def _used(data: bytes) -> int:
 
 
 def _read_record(view: memoryview, offset: int, used: int, crc: int) -> Record | None:
-    """The record at `offset`, or None if there are only zeros from there to the end.
-
-    Raises Damage if there is no good record.
-    """
+    """The record at `offset`, or None if only zeros remain. Raises Damage if it is invalid."""
     if used <= offset:
         return None
     if offset + _FRAME.size > len(view):
@@ -205,7 +183,7 @@ def _read_record(view: memoryview, offset: int, used: int, crc: int) -> Record |
 
 
 def _looks_torn(view: memoryview, offset: int, end: int) -> bool:
-    """Whether the record in `[offset, end)` seems to lack a sector, or its end."""
+    """Whether the record at `[offset, end)` appears to be missing a sector or its end."""
     if view[end - 1] == 0:
         return True
     start = offset
@@ -217,12 +195,12 @@ def _looks_torn(view: memoryview, offset: int, end: int) -> bool:
     return False
 
 
-def _durable_behind(view: memoryview, offset: int, used: int) -> int | None:
+def _durable_record_after(view: memoryview, offset: int, used: int) -> int | None:
     """The offset of a DURABLE record after the damage at `offset`, or None.
 
-    Such a record shows that the damaged bytes were once synced. It must be real, and not other
-    bytes that look like a frame. It is real if its crc continues the crc of the record before it.
-    If only the last record is left, it is real if it ends exactly where the zeros begin.
+    Such a record proves that the damaged bytes were once synced, provided that it is genuine and
+    not data that resembles a frame. It is genuine if its crc continues the preceding record's or,
+    if only the last record survives, if it ends exactly where the trailing zeros start.
     """
     words = view[offset : offset + (used - offset) // 8 * 8]
     for number, (length, check, kind, flags) in enumerate(_WORD.iter_unpack(words)):

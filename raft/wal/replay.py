@@ -1,11 +1,7 @@
-"""Replay: reads the records of all segments in order, and builds the state of the log from them.
+"""Replay: rebuilds the log's state from the records of all segments, by the rules in `wal.py`.
 
-The log is the write-ahead log (WAL), and a segment is one of its files. A marker is a record that
-names a snapshot; the log starts after it. A torn tail is the rest of a write that a power failure
-interrupted. `wal.py` has the rules by which this module reads.
-
-This module only reads. If the last segment has a torn tail, `Replay.torn` and `Replay.end` say
-where to cut it off. For any other damage it raises CorruptWal.
+This module never writes. If the last segment has a torn tail, `Replay.torn` and `Replay.end` say
+where to truncate it. Any other damage raises CorruptWal.
 """
 
 from __future__ import annotations
@@ -29,11 +25,11 @@ _T = TypeVar("_T")
 
 
 class WalError(RaftError):
-    """The base class of the errors of the WAL."""
+    """The base class of WAL errors."""
 
 
 class CorruptWal(WalError):
-    """Raised when the log has other damage than a torn tail. Nothing was changed on disk."""
+    """The log has damage other than a torn tail. Nothing was changed on disk."""
 
     def __init__(self, file: str, offset: int, why: str) -> None:
         super().__init__(f"{file} at offset {offset}: {why}")
@@ -42,11 +38,10 @@ class CorruptWal(WalError):
 
 
 class WalState(NamedTuple):
-    """The content of a log when it is opened.
+    """The contents of a log when it is opened.
 
-    `snapshot` is the newest valid marker. Its index is 0 if there is no marker. `entries` are
-    contiguous and begin after the marker. The entries after `hard_state.commit` may or may not be
-    committed.
+    `snapshot` is the latest valid marker (index 0 if there is none), and `entries` are the
+    contiguous entries after it. Those after `hard_state.commit` may or may not be committed.
     """
 
     metadata: bytes
@@ -56,9 +51,7 @@ class WalState(NamedTuple):
 
 
 class Segment(NamedTuple):
-    """A file of the log. `first_index` is the index that the next entry had when the file was
-    begun.
-    """
+    """One WAL file. `first_index` was the next entry's index when the file was started."""
 
     sequence: int
     first_index: int
@@ -69,18 +62,16 @@ class Segment(NamedTuple):
 
 
 class Replay:
-    """The state so far, while the records are read.
+    """The state accumulated while reading records.
 
-    entries    contiguous. They begin after `snapshot`, except while `headless`.
-    headless   earlier entries were removed or skipped, and no marker was read since
-    waiting    records of entries that are not decoded yet. They follow `entries`.
-    held       a marker that is not committed yet, and the records after it. The hard state at the
-               end of the same append commits the marker. Only then are these records valid.
-    held_crc   the checksum before the first of the held records
-    crc, end   the checksum and the offset after the last valid record
-    torn       the damage at the end of the last segment, if it is a torn tail
-
-    Each checksum covers all earlier records, too (see `format.py`).
+    entries    contiguous; they start right after `snapshot`, unless `headless`
+    headless   earlier entries were deleted or skipped, and no marker has been read since
+    waiting    ENTRIES records that follow `entries` and are not decoded yet
+    held       an uncommitted marker and the records after it; they become valid when the hard state
+               at the end of the same append commits the marker
+    held_crc   the chain checksum before the first held record
+    crc, end   the chain checksum and the offset after the last valid record
+    torn       the last segment's torn tail, if any
     """
 
     def __init__(self) -> None:
@@ -102,10 +93,7 @@ class Replay:
         return self.entries[-1].index if self.entries else self.snapshot.index
 
     def read_segment(self, disk: Disk, path: str, segment: Segment, *, last: bool) -> None:
-        """Read the records of one segment. If the last segment has a torn tail, set `torn`.
-
-        Raises CorruptWal for any other damage.
-        """
+        """Read one segment. Set `torn` if the last one is torn; other damage is CorruptWal."""
         file = f"{path}/{segment.name}"
         data = disk.read(file)
         taken = 0
@@ -123,7 +111,7 @@ class Replay:
                 taken += 1
                 self.crc, self.end = record.crc, record.end
             if taken < len(HEAD_KINDS):
-                raise Damage(self.end, "the segment's head is not whole", torn=False)
+                raise Damage(self.end, "the segment header is incomplete", torn=False)
         except Damage as damage:
             if not (last and damage.torn and taken >= len(HEAD_KINDS)):
                 raise CorruptWal(file, damage.offset, damage.why) from damage
@@ -169,7 +157,7 @@ class Replay:
             raise Damage(record.offset, f"a record of kind {record.kind}", torn=False)
 
     def _adopt(self, marker: Snapshot) -> None:
-        """Let the log begin after a committed marker, unless it already begins later."""
+        """Start the log after a committed marker, unless it already starts later."""
         if marker.index <= self.snapshot.index:
             return
         self._add_waiting(needed_from=marker.index)
@@ -178,9 +166,9 @@ class Replay:
             return
         at = marker.index - self.entries[0].index
         if at < -1:
-            # The log is headless, and the entries between the marker and the first entry were
-            # removed. So a later marker covers them, or later records replace them. If neither is
-            # true, `state` finds the gap.
+            # The log is headless, and the entries between the marker and its first entry are gone.
+            # Either a later marker covers them or later records replace them; otherwise `state`
+            # reports the gap.
             self.snapshot = marker
             return
         same = at == -1 or (at < len(self.entries) and self.entries[at].term == marker.term)
@@ -189,12 +177,11 @@ class Replay:
         self.snapshot = marker
 
     def _add_waiting(self, *, needed_from: int) -> None:
-        """Decode the waiting records that decide the entries from the index `needed_from` on, and
-        add their entries.
+        """Decode and add the waiting records that determine the entries from `needed_from` on.
 
-        Most entries of a segment are before its last marker, and to decode them would take half of
-        the time of a replay. So this function begins with the newest record. A batch replaces all
-        entries from its first index on, so the records before such a batch are not needed.
+        Most of a segment's entries precede its last marker, and decoding them would take half of
+        the replay time. So work backwards from the newest record, and stop at a batch that replaces
+        everything from `needed_from` on.
         """
         batches = []
         while self.waiting:
@@ -217,7 +204,7 @@ class Replay:
             self.entries = batch
             return
         if first > self.last_index + 1:
-            why = f"a hole: entry {first} behind {self.last_index}"
+            why = f"a hole: entry {first} follows {self.last_index}"
             raise Damage(record.offset, why, torn=False)
         start = self.entries[0].index if self.entries else self.last_index + 1
         if first >= start:
@@ -227,10 +214,9 @@ class Replay:
             self.entries = [entry for entry in batch if entry.index > self.snapshot.index]
 
     def _drop_held(self, file: str, last: bool) -> None:
-        """Drop the records of an append whose end is missing. The append was torn, although each of
-        these records is good.
+        """Drop the valid-looking records of an append whose end is missing.
 
-        Raises CorruptWal if this is not the last segment.
+        That is a torn write in the last segment, and raises CorruptWal in any other.
         """
         record = self.held[0]
         if not last:
@@ -241,14 +227,11 @@ class Replay:
         self.held = []
 
     def state(self, path: str) -> WalState:
-        """The state after all segments were read.
-
-        Raises CorruptWal if the parts of the state contradict each other.
-        """
+        """The state after reading all segments. Raises CorruptWal if it is inconsistent."""
         file = f"{path}/{self.segments[-1].name}"
         first, last = self.snapshot.index + 1, self.last_index
         if self.entries and self.entries[0].index != first:
-            why = f"a hole: the log starts at {self.entries[0].index}, {first} is due"
+            why = f"a hole: the log starts at {self.entries[0].index}, expected {first}"
             raise CorruptWal(file, self.end, why)
         if self.hard_state.commit > last:
             why = f"commit {self.hard_state.commit} beyond the last entry {last}"
@@ -268,10 +251,7 @@ def _decoded(record: Record, decode: Callable[[memoryview], _T]) -> _T:
 
 
 def _list_segments(disk: Disk, path: str) -> list[Segment]:
-    """The segments in `path`, in ascending order.
-
-    Raises CorruptWal if a segment is missing.
-    """
+    """The segments in `path`, in order. Raises CorruptWal if one is missing."""
     segments = []
     for name in disk.list(path):
         match = _SEGMENT_NAME.fullmatch(name)

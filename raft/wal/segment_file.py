@@ -1,7 +1,4 @@
-"""SegmentFile: a segment of the write-ahead log that is open for writing.
-
-`wal.py` decides what is written. This module puts it into the file.
-"""
+"""SegmentFile: a WAL segment that is open for writing. `wal.py` decides what goes into it."""
 
 from __future__ import annotations
 
@@ -14,19 +11,17 @@ from esker.raft.wal.format import DURABLE, add_record, crc_body, record_bytes
 from esker.raft.wal.replay import HEAD_KINDS
 
 _ZEROS = bytes(512 << 10)
-"""The zeros that one step of `zero_ahead` writes. An append that arrives in the meantime waits
-for the step.
-"""
+"""One step of `zero_ahead`. An append that arrives during a step has to wait for it."""
 
 
 class SegmentFile:
     """A preallocated file, filled with records from the front.
 
-        | records | zeros, written ahead | reserved room |
-        0      position               zeroed            size
+        | records | zeros, written ahead | preallocated |
+        0      position               zeroed           size
 
-    crc      the checksum after the last record; it covers all earlier records (see `format.py`)
-    synced   whether everything before `position` is durable
+    crc      the chain checksum after the last record (see `format.py`)
+    synced   everything before `position` is durable
     """
 
     def __init__(self, file: DiskFile, *, position: int = 0, crc: int = 0) -> None:
@@ -39,16 +34,16 @@ class SegmentFile:
 
     @classmethod
     def create(cls, disk: Disk, path: str, size: int) -> SegmentFile:
-        """Create a file of `size` bytes. Its name is durable only after a sync of its directory."""
+        """Create a file of `size` bytes. Its name is durable only once the directory is synced."""
         file = disk.open(path, create=True)
         file.preallocate(size)
         file.sync()
         return cls(file)
 
     def begin(self, crc: int, metadata: bytes, hard_state: HardState, room: int) -> None:
-        """Write the head of a segment, and reserve `room` bytes for the records after it.
+        """Write and sync the segment header, and preallocate `room` bytes after it.
 
-        `crc` is the checksum at the end of the previous segment. The head is durable on return.
+        `crc` is the previous segment's final checksum.
         """
         head = (crc_body(crc), metadata, codec.encode_hard_state(hard_state))
         parts: list[bytes] = []
@@ -65,9 +60,7 @@ class SegmentFile:
         return self.position + size_of(records) <= self.size
 
     def write(self, records: Sequence[tuple[int, bytes]]) -> int:
-        """Append records with one write. Each record is a pair of kind and data. Return their
-        size in bytes.
-        """
+        """Append (kind, data) records in one write, and return the number of bytes written."""
         parts: list[bytes] = []
         offset, crc = self.position, self.crc
         flags = DURABLE if self.synced else 0
@@ -86,11 +79,10 @@ class SegmentFile:
         self.synced = True
 
     def zero_ahead(self) -> bool:
-        """Write zeros into a part of the reserved room. Return False if no such room is left.
+        """Zero part of the preallocated space. Return False if none is left.
 
-        The zeros are durable after `sync`. They make later syncs faster: a sync of bytes whose
-        blocks are already on the disk takes two thirds of the time of a sync that must also record
-        new blocks.
+        Once synced, the zeros make later fsyncs about a third faster, because the file system no
+        longer has to record newly initialized blocks.
         """
         start = max(self._zeroed, self.position)
         if start >= self.size:
@@ -104,5 +96,5 @@ class SegmentFile:
 
 
 def size_of(records: Sequence[tuple[int, bytes]]) -> int:
-    """The bytes that `records` take in a segment."""
+    """The space that `records` take in a segment."""
     return sum([record_bytes(len(data)) for _, data in records])

@@ -1,22 +1,19 @@
-"""Received snapshots: files with the whole state of a leader, which replaces the state of this
-member.
+"""Received snapshots: files holding a leader's whole state, which will replace this member's.
 
     member/snap/
-        00000000000003e8-8587d865.snap.db   the state after entry 1000, complete and durable; CRC-32
+        00000000000003e8-8587d865.snap.db   the state at index 1000, complete and durable; CRC-32
         00000000000007d0-3.snap.tmp         being received: index 2000, term 3
 
-A file gets its final name only when it is complete and durable, and no fault was found in it. From
-then on raft relies on the file, and a faulty file would make every later start fail. Before the
-receiver calls `finish`, it checks that the bytes are those of the sender. A temporary file that
-exists at the start comes from a reception that the last process did not finish.
+A file gets its final name only once it is complete, durable and verified. From then on Raft relies
+on it, and a bad file would make every later start fail. The receiver checks the sender's digest
+before it calls `finish`. Temporary files found at startup are leftovers of interrupted transfers.
 
-A database has no checksums of its own, so the name of the file has the checksum of its bytes. After
-a restart a member uses a file only if it is `intact`, and removes all other files. A running member
-has checked its files itself, so it installs them without reading them once more.
+The database has no checksums of its own, so the file name carries one. After a restart, a member
+uses a file only if it is `intact`, and deletes the others. A running member has just verified its
+files, so it installs them without rereading them.
 
-When another leader sends the same state again, the bytes may differ. Then there are two files of
-the same state. The first file stays, because its installation may have begun. Both files are
-removed when the installation is complete.
+Another leader may send the same state with different bytes, resulting in two files. The first one
+stays, because its installation may have started; both are deleted once it completes.
 """
 
 from __future__ import annotations
@@ -33,28 +30,26 @@ from esker.raft.core.types import Snapshot
 from esker.raft.wal.disk import Disk, DiskFile
 
 PIECE_BYTES = 256 << 10
-"""The number of bytes that `intact` reads at a time. A sender's chunk has the same size."""
+"""How much `intact` reads at a time; the same as a sender's chunk."""
 
 _NAME = re.compile(r"([0-9a-f]{16})-([0-9a-f]{8})\.snap\.db")
 _TEMPORARY = ".snap.tmp"
 
 
 class NoRoom(RaftError):
-    """Raised when the disk has no room for a snapshot of this size. Nothing was written."""
+    """There is not enough disk space for the snapshot. Nothing was written."""
 
 
 class DamagedSnapshot(RaftError):
-    """Raised when a received file has faults, so that it cannot be installed."""
+    """A received file failed verification, and cannot be installed."""
 
 
 class ReceptionEnded(RaftError):
-    """Raised by `write` and `finish` when the reception was finished or aborted, or has failed."""
+    """`write` or `finish` was called after the transfer finished, failed or was aborted."""
 
 
 class SnapshotFile(NamedTuple):
-    """A complete snapshot: the state after the entry at `index`. `crc` is the CRC-32 that its
-    bytes had when they were written.
-    """
+    """A complete snapshot of the state at `index`. `crc` is the CRC-32 of the file as written."""
 
     index: int  # type: ignore[assignment]  # hides tuple.index()
     crc: int
@@ -64,9 +59,8 @@ class SnapshotFile(NamedTuple):
 class Snapshotter:
     """The directory of received snapshots. All methods block.
 
-    Only one thread at a time may use a reception.
-
-    _receiving   the unfinished receptions, by the name of their temporary file
+    `_receiving` maps temporary file names to the transfers in progress, each of which may be used
+    by one thread at a time.
     """
 
     def __init__(
@@ -77,11 +71,10 @@ class Snapshotter:
         faults: Callable[[str, Snapshot], list[str]] = lambda path, snapshot: [],
         observe: Callable[[float, float], None] = lambda synced, whole: None,
     ) -> None:
-        """Make the directory if it does not exist, and remove the files of unfinished receptions.
+        """Create the directory if necessary, and delete the files of unfinished transfers.
 
-        `faults(path, snapshot)` returns the faults of a received file as text; it blocks. After
-        each successful reception, `observe(synced, whole)` gets the seconds that the sync took, and
-        the seconds of the whole reception.
+        `faults(path, snapshot)` verifies a received file and returns its problems; it may block.
+        After each successful transfer, `observe` gets the fsync time and the total time in seconds.
         """
         self.faults = faults
         self.observe = observe
@@ -96,13 +89,13 @@ class Snapshotter:
                 disk.remove(f"{path}/{name}")
 
     def begin(self, snapshot: Snapshot, size: int = 0) -> SnapshotWriter:
-        """Return a writer for a file of `size` bytes (0 means that the size is not known).
+        """A writer for a file of `size` bytes (0 if unknown). Raises NoRoom or OSError.
 
-        An earlier reception of the same snapshot is aborted. Raises NoRoom or OSError.
+        An earlier transfer of the same snapshot is aborted.
         """
         free = self._disk.free_bytes(self._path)
         if size > free:
-            raise NoRoom(f"a snapshot of {size} bytes, {free} are free")
+            raise NoRoom(f"the snapshot needs {size} bytes, but only {free} are free")
         name = f"{snapshot.index:016x}-{snapshot.term:x}{_TEMPORARY}"
         earlier = self._receiving.get(name)
         if earlier is not None:
@@ -113,22 +106,17 @@ class Snapshotter:
         return writer
 
     def path(self, snapshot: Snapshot) -> str:
-        """The path of a file with `snapshot`. This process must have received it."""
+        """The path of a file holding `snapshot`, which this process must have received."""
         files = self.files_of(snapshot.index)
         assert files, f"the snapshot of index {snapshot.index} is not in {self._path}"
         return files[0].path
 
     def files_of(self, index: int) -> list[SnapshotFile]:
-        """The complete snapshots of the state after the entry at `index`.
-
-        There may be several, because two leaders can send the same state in different bytes.
-        """
+        """The complete snapshots at `index`. Different leaders may each have sent one."""
         return [file for file in self.files() if file.index == index]
 
     def intact(self, file: SnapshotFile) -> bool:
-        """Whether the file still has the bytes that were written. This reads the whole file,
-        piece by piece.
-        """
+        """Whether the file still matches its checksum. Reads the whole file."""
         crc = offset = 0
         with closing(self._disk.open(file.path)) as opened:
             while piece := opened.read_at(offset, PIECE_BYTES):
@@ -137,7 +125,7 @@ class Snapshotter:
         return crc == file.crc
 
     def files(self) -> list[SnapshotFile]:
-        """The complete snapshots, ascending by index."""
+        """The complete snapshots, sorted by index."""
         found = []
         for name in self._disk.list(self._path):
             match = _NAME.fullmatch(name)
@@ -147,16 +135,12 @@ class Snapshotter:
         return found
 
     def newest(self) -> SnapshotFile | None:
-        """The complete snapshot with the greatest index, or None if there is no complete
-        snapshot.
-        """
+        """The complete snapshot with the highest index, or None."""
         files = self.files()
         return files[-1] if files else None
 
     def purge(self, index: int) -> None:
-        """Remove the complete snapshots up to `index`. Later snapshots stay, because they may be
-        needed.
-        """
+        """Delete the complete snapshots up to `index`. Later ones may still be needed."""
         dead = [file for file in self.files() if file.index <= index]
         for file in dead:
             self._disk.remove(file.path)
@@ -173,14 +157,14 @@ class Snapshotter:
 
 
 class SnapshotWriter:
-    """The reception of one snapshot. Call `write` for each chunk in order, and then `finish`.
+    """Receives one snapshot: call `write` for each chunk in order, then `finish`.
 
-    `abort` is allowed at any time. After an error the file is removed, and all methods except
-    `abort` raise ReceptionEnded.
+    `abort` may be called at any time. After an error the file is deleted, and every other method
+    raises ReceptionEnded.
 
     received   the number of bytes written so far
-    _crc       the checksum of these bytes
-    _file      the open file; None when the reception has ended
+    _crc       their checksum
+    _file      the open file; None once the transfer has ended
     """
 
     def __init__(self, owner: Snapshotter, disk: Disk, temporary: str, snapshot: Snapshot) -> None:
@@ -194,7 +178,7 @@ class SnapshotWriter:
         self._crc = 0
 
     def write(self, chunk: bytes) -> None:
-        """Append `chunk`. If this raises OSError, the reception has ended."""
+        """Append `chunk`. An OSError ends the transfer."""
         file = self._open_file()
         try:
             file.write_at(self.received, chunk)
@@ -205,10 +189,9 @@ class SnapshotWriter:
         self._crc = zlib.crc32(chunk, self._crc)
 
     def finish(self) -> None:
-        """Make the received file durable, check it, and give it its final name.
+        """Sync the complete file, verify it, and give it its final name.
 
-        Call this when all bytes are written. Raises OSError or DamagedSnapshot; then the reception
-        has ended.
+        Raises OSError or DamagedSnapshot, either of which ends the transfer.
         """
         file = self._open_file()
         try:
@@ -228,7 +211,7 @@ class SnapshotWriter:
         self._owner.observe(synced, time.monotonic() - self._begun)
 
     def abort(self) -> None:
-        """End the reception and remove its file. A second call does nothing."""
+        """End the transfer and delete its file. Idempotent."""
         if self._file is None:
             return
         self._file.close()

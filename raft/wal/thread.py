@@ -1,10 +1,10 @@
-"""WalThread: the thread that writes the log, so that the event loop never waits for the disk.
+"""WalThread: writes the WAL on its own thread, so that the event loop never waits for the disk.
 
-    loop:   submit(job, on_done) ---- SimpleQueue ---->  thread: all waiting jobs are one group
+    loop:   submit(job, on_done) ---- SimpleQueue ---->  thread: all queued jobs form one group
             on_done(), ... <------- one call_soon ---          one write, at most one fdatasync
 
-While one group is being synced, the jobs of the next group gather. So a slower disk gets larger
-groups.
+This is group commit: the next group accumulates while one is being synced, so a slower disk gets
+larger groups.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ import msgspec
 from esker.raft.wal.wal import Wal, WalJob
 
 SLOW_SECONDS = 1.0
-"""A write that takes longer causes a warning, because it may lead to an election."""
+"""A slower write is logged, because it may trigger an election."""
 _STOP = None
 _log = logging.getLogger("raft.wal.wal")
 
@@ -37,11 +37,11 @@ class _Release(msgspec.Struct, frozen=True):
 
 
 class WalThread:
-    """Owns `wal` from `start` to the end of `stop`. All methods are called from the loop's thread.
+    """Owns `wal` from `start` until `stop` returns. Call all methods from the loop's thread.
 
-    Jobs are written in the order of `submit`. Their `on_done` functions are called on the loop in
-    the same order. If the job was submitted with `sync`, it and all earlier jobs are durable at
-    that time. Otherwise they are written.
+    Jobs are written in submission order, and their `on_done` callbacks run on the loop in that
+    order. By then a job submitted with `sync` and all earlier ones are durable; other jobs have
+    only been written.
     """
 
     def __init__(
@@ -52,10 +52,8 @@ class WalThread:
         failed: Callable[[Exception], None],
         observe: Callable[[float], None] = lambda seconds: None,
     ) -> None:
-        """Prepare the thread. `start` lets it run.
-
-        `failed` is called on the loop, once, with the first error. After that no `on_done` is
-        called. `observe(seconds)` is called in the thread, for each write with a sync.
+        """`failed` is called on the loop with the first error, after which no `on_done` runs.
+        `observe(seconds)` is called on the WAL thread for each synced write.
         """
         self._wal = wal
         self._loop = loop
@@ -68,37 +66,33 @@ class WalThread:
         self._thread.start()
 
     def submit(self, job: WalJob, on_done: Callable[[], None] | None = None, *, sync: bool) -> None:
-        """Hand over the writes of a Ready. The caller must not change the entries until they are
-        written.
-        """
+        """Queue a Ready's writes. The caller must not modify the entries until they are written."""
         self._queue.put(_Write(job, sync, on_done))
 
     def release(self, index: int) -> None:
-        """Call `Wal.release` in the thread, after all jobs that were submitted before."""
+        """Queue a `Wal.release` behind the jobs submitted so far."""
         self._queue.put(_Release(index))
 
     async def stop(self) -> None:
-        """Write the submitted jobs, end the thread, and close the log. A second call does
-        nothing.
-        """
+        """Write the queued jobs, stop the thread, and close the log. Idempotent."""
         if self._thread.is_alive():
             self._queue.put(_STOP)
             await asyncio.get_running_loop().run_in_executor(None, self._thread.join)
         self._wal.close()
 
-    # -- in the thread ---------------------------------------------------------------------------
+    # -- on the WAL thread -----------------------------------------------------------------------
 
     def _run(self) -> None:
         try:
-            while self._turn():
+            while self._process_group():
                 pass
-        except Exception as error:  # `failed` ends the member.
+        except Exception as error:  # `failed` stops the member.
             self._loop.call_soon_threadsafe(self._failed, error)
 
-    def _turn(self) -> bool:
-        """Wait for jobs, and write all jobs that are waiting. Return False after `stop`.
+    def _process_group(self) -> bool:
+        """Wait for jobs and write all that are queued. Return False after `stop`.
 
-        While there is no job, the thread prepares the log for later writes.
+        Idle time is used to prepare the log for later writes.
         """
         queue = self._queue
         while queue.empty() and self._wal.prepare():
@@ -114,8 +108,8 @@ class WalThread:
                 break
         if writes:
             self._write(writes)
-        # A release may run after jobs that were submitted later. This does no harm, because the
-        # marker that allows the release is already written.
+        # A release may run after jobs that were submitted later. That is harmless, because the
+        # marker that permits it has already been written.
         if released:
             self._wal.release(released)
         return item is not _STOP
@@ -132,8 +126,7 @@ class WalThread:
             _log.warning("wal: slow disk: a write took %.3f s", seconds)
         if sync:
             self._observe(seconds)
-        # Wake the loop last. It needs the interpreter's lock, which this thread holds until it
-        # waits for the next job.
+        # Wake the loop last: it needs the GIL, which this thread holds until it blocks again.
         self._loop.call_soon_threadsafe(_report, writes)
 
 

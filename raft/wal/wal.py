@@ -1,34 +1,31 @@
-"""Wal: the write-ahead log of a member. It stores the term, the vote and the entries in segments.
+"""Wal: a member's write-ahead log, which stores its term, vote and entries in segment files.
 
     member/wal/
-        0000000000000000-0000000000000001.wal     <sequence>-<index of the first entry to come>.wal
-        0000000000000001-00000000000186a1.wal     the last segment is being filled
+        0000000000000000-0000000000000001.wal     <sequence>-<index of the next entry>.wal
+        0000000000000001-00000000000186a1.wal     the last segment receives appends
         next.tmp                                  the next segment, preallocated
-        reserve                                   room for an orderly stop when the disk is full
+        reserve                                   space for a clean shutdown when the disk is full
 
     segment:  CRC  METADATA  HARD_STATE | ENTRIES  HARD_STATE | SNAPSHOT | ENTRIES | ... 0 0 0
-              `---- its own head -----'   `-- one append --'
+              `------- header --------'   `-- one append --'
 
-An append is one write and, if the caller asks for it, one sync. It consists of snapshot markers,
-then batches of entries, then the last hard state (term, vote and commit index). `raft.wal.format`
-describes the records. Replay reads them by these rules:
+An append is one write and, on request, one fsync. It consists of snapshot markers, then batches of
+entries, then the latest hard state. `raft.wal.format` describes the records. Replay follows these
+rules:
 
-- An ENTRIES batch that starts at index i replaces the entries from i on. A hole between batches is
-  damage.
-- A SNAPSHOT marker (index, term, configuration) is valid once a hard state has committed its index.
-  The log then starts after the marker. If the log does not have the entry that the marker names,
-  the marker replaces the whole log.
-- The hard state comes last in its append, so it never refers to entries that a torn write lost.
-  If only the hard state is lost, the entries may have a higher term than the last hard state. This
-  member cannot have voted in that term yet, because votes are sent after the sync. So replay raises
+- An ENTRIES batch starting at index i replaces the entries from i on. A gap is corruption.
+- A SNAPSHOT marker (index, term, configuration) is valid once a hard state has committed its index,
+  and the log then starts after it. If the log lacks that entry, the marker replaces the whole log.
+- The hard state comes last in its append, so it never refers to entries lost in a torn write. If
+  only the hard state is lost, the entries may have a higher term than the last surviving one. The
+  member cannot have voted in that term, because votes are sent after the fsync, so replay raises
   the term and records no vote.
 
-To open a log, the first step is to sync it. A process that dies leaves bytes in the page cache. The
-next process would read these bytes, send answers that depend on them, and lose them in a power
-failure.
+Opening a log syncs it before anything is acknowledged. A crashed process leaves unsynced data in
+the page cache, which its successor would otherwise read, acknowledge, and lose in a power failure.
 
-After a failed write or sync, every further call raises WalFailed. The kernel may have dropped the
-pages, and may report success the next time. The next process reads what is really on the disk.
+After a failed write or fsync, every call raises WalFailed: the kernel may have dropped the dirty
+pages, and could report success next time. The next process reads what is really on disk.
 """
 
 from __future__ import annotations
@@ -49,13 +46,9 @@ from esker.raft.wal.replay import Replay, Segment, WalError, WalState, replay_di
 from esker.raft.wal.segment_file import SegmentFile, size_of
 
 SEGMENT_BYTES = 64 << 20
-"""The size of a segment. It is large enough that a new segment is rarely needed, and small
-enough to read and remove at once.
-"""
+"""Large enough that rotation is rare, and small enough to read or delete in one go."""
 RESERVE_BYTES = 64 << 20
-"""The size of the file `reserve`. When the disk is full, this room is enough for a last commit
-of the backend and one compaction.
-"""
+"""The size of the `reserve` file: enough for a last backend commit and one compaction."""
 
 _RESERVE = "reserve"
 _NEXT = "next.tmp"
@@ -65,19 +58,15 @@ _T = TypeVar("_T")
 
 
 class WalFailed(WalError):
-    """Raised when a write or sync fails, and by every later call. The Wal cannot be used any
-    more.
-    """
+    """A write or fsync has failed, in this call or an earlier one. The Wal is unusable."""
 
 
 class WalLocked(WalError):
-    """Raised when another process uses this directory."""
+    """Another process is using the directory."""
 
 
 class WalJob(msgspec.Struct, frozen=True, gc=False):
-    """The writes of one Ready, which is an output of the core. Nothing is written for a field
-    that is None or empty.
-    """
+    """The writes of one Ready. Fields that are None or empty are skipped."""
 
     hard_state: HardState | None = None
     entries: Sequence[Entry] = ()
@@ -85,16 +74,16 @@ class WalJob(msgspec.Struct, frozen=True, gc=False):
 
 
 class Wal:
-    """An open log. All methods block. Only one thread may use it at a time.
+    """An open log. All methods block, and only one thread may use it at a time.
 
-    written_bytes   the size of all records written since the start
+    written_bytes   the total size of the records written since it was opened
     _segments       all segments, oldest first
-    _current        the file of the last segment
-    _next           the file of the segment to come, or None
-    _hard_state     the newest hard state in the log
-    _last_index     the index of the last entry, or of the newest marker if that is greater
-    _marker         the index of the newest valid marker; _marker <= _last_index
-    _failure        the error that has ended this log, or None
+    _current        the last segment's file
+    _next           the next segment's file, or None
+    _hard_state     the latest hard state in the log
+    _last_index     the index of the last entry, or of the latest marker if that is higher
+    _marker         the index of the latest valid marker; _marker <= _last_index
+    _failure        the error that made this log unusable, or None
     """
 
     def __init__(
@@ -108,7 +97,7 @@ class Wal:
         segment_bytes: int,
         hit: Callable[[str], None],
     ) -> None:
-        """Set up the object. Other code must call `create` or `open` instead."""
+        """Use `create` or `open` instead."""
         self.written_bytes = 0
         self._disk = disk
         self._path = path
@@ -137,12 +126,12 @@ class Wal:
         reserve_bytes: int = RESERVE_BYTES,
         hit: Callable[[str], None] = lambda name: None,
     ) -> Wal:
-        """Create an empty, durable log. After a crash it exists completely or not at all.
+        """Create an empty log, atomically and durably.
 
-        Raises FileExistsError if `path` exists, and OSError if the disk refuses.
+        Raises FileExistsError if `path` exists, or another OSError.
         """
         if disk.exists(path):
-            raise FileExistsError(errno.EEXIST, "there is a WAL already", path)
+            raise FileExistsError(errno.EEXIST, "a WAL already exists", path)
         building = path + ".tmp"
         if disk.exists(building):
             _remove_tree(disk, building)
@@ -173,11 +162,10 @@ class Wal:
         reserve_bytes: int = RESERVE_BYTES,
         hit: Callable[[str], None] = lambda name: None,
     ) -> tuple[Wal, WalState]:
-        """Open the log at `path` for appends. Return it together with its content.
+        """Open the log at `path` for appending, and return it with its contents.
 
-        If the last segment has a torn tail, the file is copied to `<name>.broken`, and the tail is
-        cut off. Raises CorruptWal for any other damage, WalLocked if another process uses the log,
-        or OSError.
+        A torn tail is truncated, after copying its segment to `<name>.broken`. Raises CorruptWal
+        for any other damage, WalLocked, or OSError.
         """
         with ExitStack() as undo:
             lock = _lock(disk, path)
@@ -200,36 +188,29 @@ class Wal:
         *,
         sync: bool,
     ) -> None:
-        """Write one job. If `sync` is set, the job is durable on return.
-
-        Raises WalFailed if this call or an earlier call fails.
-        """
+        """Write one job; with `sync`, it is durable on return. Raises WalFailed."""
         self.append_jobs((WalJob(hard_state, entries, snapshot),), sync=sync)
 
     def append_jobs(self, jobs: Sequence[WalJob], *, sync: bool) -> None:
-        """Write several jobs in order, with one write and at most one sync. Otherwise like
-        `append`.
-        """
+        """Like `append` for several jobs, with one write and at most one fsync."""
         self._guarded(lambda: self._append(jobs, sync))
 
     def prepare(self) -> bool:
-        """Do one step of the work that makes later writes faster. Return False if no such work is
-        left.
+        """Do a millisecond or two of work that speeds up later writes. False if there is none.
 
-        A step takes a millisecond or two. It writes zeros into the reserved room of a segment. When
-        the segment is half full, a step creates the next segment.
+        A step zeroes preallocated space or, once the segment is half full, creates the next one.
         """
         return self._guarded(self._prepare)
 
     def release(self, index: int) -> None:
-        """Remove the segments that only have entries before `index`, except for the newest of them.
+        """Delete all but the newest of the segments that end before `index`.
 
-        Segments after the newest valid marker stay, because replay starts there.
+        Segments after the latest valid marker are kept, because replay starts there.
         """
         self._guarded(lambda: self._release(min(index, self._marker + 1)))
 
     def close(self) -> None:
-        """Close the files without a sync, and release the lock. A second call does nothing."""
+        """Close the files without syncing, and release the lock. Idempotent."""
         if self._closed:
             return
         self._closed = True
@@ -250,8 +231,7 @@ class Wal:
             raise WalFailed(f"the WAL in {self._path} cannot be written: {error}") from error
 
     def _give_up_reserve(self) -> None:
-        # If the disk cannot even remove a file, ignore that error. The caller reports the first
-        # error.
+        # If even this fails, the original error is the one worth reporting.
         with suppress(OSError):
             self._disk.remove(self._join(_RESERVE))
 
@@ -265,7 +245,7 @@ class Wal:
                 last_index = max(last_index, marker)
             if job.entries:
                 first = job.entries[0].index
-                assert first <= last_index + 1, f"a hole: {first} behind {last_index}"
+                assert first <= last_index + 1, f"a hole: {first} follows {last_index}"
                 records.append((RecordKind.ENTRIES, codec.encode_entries(job.entries)))
                 last_index = job.entries[-1].index
             if job.hard_state is not None:
@@ -308,11 +288,9 @@ class Wal:
         return SegmentFile.create(self._disk, self._join(_NEXT), self._segment_bytes)
 
     def _cut(self, room: int) -> None:
-        """Make the last segment durable, and continue in a new segment with `room` bytes for
-        records.
+        """Sync the last segment, and continue in a new one with `room` bytes for records.
 
-        The new segment gets its head before it gets its name. So every segment that replay can see
-        has a head.
+        The header is written before the rename, so replay never sees a segment without one.
         """
         self._sync()
         self._hit("wal.before_cut")
@@ -328,16 +306,15 @@ class Wal:
         self._hit("wal.after_cut")
 
     def _release(self, index: int) -> None:
-        # The valid entries of a segment are before the first index of the next segment. These first
-        # indexes need not ascend, because a new leader may have replaced entries of earlier
-        # segments.
+        # A segment's valid entries precede the next segment's first index. First indexes need not
+        # ascend, because a new leader may have overwritten entries from earlier segments.
         first = [segment.first_index for segment in self._segments]
         holding = max((at for at in range(len(first)) if first[at] <= index), default=0)
         dead = self._segments[: max(0, holding - 1)]
         if not dead:
             return
-        # Make sure that the marker is durable that makes these segments needless, and the hard
-        # state that commits this marker.
+        # Sync the snapshot marker, and the hard state that commits it, before deleting the segments
+        # that it supersedes.
         self._sync()
         for segment in dead:
             self._disk.remove(self._join(segment.name))
@@ -354,7 +331,7 @@ class Wal:
 
 
 def _reopen_last(disk: Disk, path: str, replay: Replay, segment_bytes: int) -> SegmentFile:
-    """Open the last segment, and cut it off durably after the last good record."""
+    """Open the last segment, and durably truncate it after the last valid record."""
     for name in disk.list(path):
         if name.endswith(".tmp"):
             disk.remove(f"{path}/{name}")
@@ -385,7 +362,7 @@ def _make_reserve(disk: Disk, directory: str, size: int) -> None:
     except OSError as error:
         if error.errno != errno.ENOSPC:
             raise
-        _log.warning("wal: no room for the reserve of %d bytes", size)
+        _log.warning("wal: not enough space for the %d-byte reserve file", size)
         disk.remove(path)
     finally:
         file.close()
@@ -399,9 +376,7 @@ def _lock(disk: Disk, path: str) -> DiskLock:
 
 
 def _keep_broken(disk: Disk, path: str) -> None:
-    """Copy the records of a segment to `<path>.broken`, and make the copy durable. An older copy
-    is replaced.
-    """
+    """Durably copy a segment's records to `<path>.broken`, replacing any older copy."""
     broken = path + ".broken"
     if disk.exists(broken):
         disk.remove(broken)

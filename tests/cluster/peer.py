@@ -32,12 +32,12 @@ from esker.raft.net.handshake import (
     CHALLENGE_BYTES,
     HELLO_BYTES,
     VERSION,
-    Answer,
     Confirmation,
     Hello,
+    HelloReply,
     StreamKind,
     Verdict,
-    read_response,
+    read_hello_reply,
 )
 
 __all__ = [
@@ -46,12 +46,12 @@ __all__ = [
     "PUT",
     "TXN",
     "UPDATE",
-    "Answer",
     "ConfChange",
     "ConfChangeType",
     "Entry",
     "EntryType",
     "FrameType",
+    "HelloReply",
     "Impostor",
     "MessageType",
     "Recorder",
@@ -160,9 +160,9 @@ class Impostor:
         kind, length = unpack_head(self._read(HEAD_BYTES), 1 << 20)
         assert (kind, self._read(length)) == (FrameType.PONG, b"12345678")
 
-    def _read_answer(self) -> Answer:
+    def _read_answer(self) -> HelloReply:
         data = b""
-        while (answer := read_response(data)) is None:
+        while (answer := read_hello_reply(data)) is None:
             data += self._read(1)
         return answer
 

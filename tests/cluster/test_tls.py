@@ -166,7 +166,7 @@ def test_a_member_with_http_among_members_with_tls(tmp_path: Path) -> None:
         for member in cluster.members[:2]:
             member.wait_healthy()
             member.client.put(b"key", b"value")
-        wait_until("the odd one says why", lambda: "wants TLS" in odd.log())
+        wait_until("the odd one says why", lambda: "requires TLS" in odd.log())
         assert odd.running
         assert "Traceback" not in "".join(member.log() for member in cluster)
 

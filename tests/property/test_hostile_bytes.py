@@ -40,7 +40,7 @@ from esker.raft.core.errors import RaftError, StepRejected
 from esker.raft.core.message import Message, MessageType
 from esker.raft.core.types import Entry, Snapshot
 from esker.raft.net.framing import FrameError, FrameParser, FrameType, pack_frame
-from esker.raft.net.handshake import HELLO_BYTES, NotAPeer, read_hello, read_response
+from esker.raft.net.handshake import HELLO_BYTES, NotAPeer, read_hello, read_hello_reply
 from esker.raft.net.snapshot_stream import receive_snapshot
 from esker.raft.net.transport import CallFailed
 from tests.unit.node.apply_fixture import Machine
@@ -165,7 +165,7 @@ def test_durable_state(read: Callable[[bytes], Any], data: bytes) -> None:
 @example(b"\xff" * HELLO_BYTES, b"ESKR")
 def test_handshakes(rest: bytes, start: bytes) -> None:
     data = start + rest
-    for read in (read_hello, read_response):
+    for read in (read_hello, read_hello_reply):
         try:
             message = read(data)
         except NotAPeer:

@@ -17,7 +17,7 @@ from esker.raft.core.message import Message, MessageType
 from esker.raft.core.types import Entry
 from esker.raft.net.accepting import Acceptor, IncomingHandshake
 from esker.raft.net.framing import FrameType, pack_frame
-from esker.raft.net.handshake import Confirmation, Hello, PeerIdentity, StreamKind, read_response
+from esker.raft.net.handshake import Confirmation, Hello, PeerIdentity, StreamKind, read_hello_reply
 from esker.raft.net.incoming_stream import IncomingStream
 from esker.raft.net.transport import PeerCounters
 from tests.unit.raft.transport_fixture import Recorder, Roster
@@ -108,8 +108,8 @@ def test_any_frames_of_a_member(sent: list[bytes], edges: list[int]) -> None:
 async def shake_hands(
     hello: bytes, confirmation: Callable[[bytes], bytes], edges: list[int]
 ) -> tuple[FakeTransport, list[bytes]]:
-    """Play the connecting side: send `hello`, and if there is an Answer, the confirmation made of
-    its challenge. Returns the connection and the bytes that came behind an accepted handshake.
+    """Play the connecting side: send `hello`, and if there is a HelloReply, the confirmation made
+    of its challenge. Returns the connection and the bytes that came behind an accepted handshake.
     """
     accepted: list[bytes] = []
     acceptor = Acceptor(
@@ -121,7 +121,7 @@ async def shake_hands(
     for piece in cut(hello, edges):
         handshake.data_received(piece)
     if transport.written and not transport.closed:
-        answer = read_response(transport.written)
+        answer = read_hello_reply(transport.written)
         assert answer is not None
         for piece in cut(confirmation(answer.challenge), edges):
             if not accepted:

@@ -122,7 +122,7 @@ class Machine:
 
 
 def refused(result: object) -> type[Exception]:
-    """The type of a refusal; fails for a response."""
+    """The type of a rejection; fails for a response."""
     assert isinstance(result, ApplyError | MvccError), result
     return type(result)
 

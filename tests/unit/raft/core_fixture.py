@@ -1,4 +1,4 @@
-"""A core with a disk that writes at once, for tests of its answers."""
+"""A core with a disk that writes immediately, for tests of its responses."""
 
 from __future__ import annotations
 

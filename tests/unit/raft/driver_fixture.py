@@ -36,7 +36,7 @@ async def refuse(sender: int, kind: int, body: bytes) -> bytes:
 
 
 class Network:
-    """Delivers messages in the next turn of the loop, in order. The members in `cut` send and
+    """Delivers messages in the next loop iteration, in order. The members in `cut` send and
     receive
     nothing.
     """
@@ -124,7 +124,7 @@ class Copy:
 class Machine:
     """A StateMachine that appends lines to a list. A test sets `durable`, its durable index.
 
-    An entry `long 3` is executed in 3 turns of the loop.
+    An entry `long 3` is executed in 3 loop iterations.
     """
 
     def __init__(self) -> None:

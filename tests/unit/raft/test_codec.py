@@ -72,14 +72,14 @@ def test_append_survives() -> None:
         append([Entry(-1, 11)]),
     ],
 )
-def test_impossible_message_is_refused(message: Message) -> None:
+def test_impossible_message_is_rejected(message: Message) -> None:
     with pytest.raises(StepRejected):
         codec.decode_message(codec.encode_message(message))
 
 
 @given(st.binary(max_size=40))
 @settings(max_examples=examples(100), deadline=None)
-def test_random_bytes_are_refused_or_decode_to_a_message(data: bytes) -> None:
+def test_random_bytes_are_rejected_or_decode_to_a_message(data: bytes) -> None:
     try:
         message = codec.decode_message(data)
     except StepRejected:
@@ -87,7 +87,7 @@ def test_random_bytes_are_refused_or_decode_to_a_message(data: bytes) -> None:
     assert isinstance(message, Message)
 
 
-def test_deeply_nested_bytes_are_refused() -> None:
+def test_deeply_nested_bytes_are_rejected() -> None:
     """This also holds for a field that this version does not know."""
     fields = msgspec.msgpack.encode([2] + [0] * 5 + [[], 0, None, False, 0, 0, False])
     deep = b"\xdc\x00\x0e" + fields[1:] + b"\x91" * 50_000 + b"\x90"
@@ -96,7 +96,7 @@ def test_deeply_nested_bytes_are_refused() -> None:
         codec.decode_message(deep)
 
 
-def test_every_prefix_of_a_message_is_refused() -> None:
+def test_every_prefix_of_a_message_is_rejected() -> None:
     data = codec.encode_message(append([Entry(3, 11, 0, b"value")]))
     for size in range(len(data)):
         with pytest.raises(StepRejected):

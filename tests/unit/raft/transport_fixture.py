@@ -10,13 +10,13 @@ from esker.raft.core.message import Message, MessageType
 from esker.raft.core.types import Entry, Snapshot
 from esker.raft.net.handshake import (
     VERSION,
-    Answer,
     Confirmation,
     Hello,
+    HelloReply,
     PeerIdentity,
     StreamKind,
     Verdict,
-    read_response,
+    read_hello_reply,
 )
 from esker.raft.net.outgoing_stream import CALL_BYTES_MAX
 from esker.raft.net.sockets import PlainSockets, Sockets
@@ -263,9 +263,9 @@ def hello(sender: int = 1, to: int = 2, **fields: int) -> Hello:
     return Hello(VERSION, StreamKind.MESSAGES, CLUSTER, sender, to, CHALLENGE)._replace(**fields)
 
 
-async def read_whole_answer(reader: asyncio.StreamReader) -> Answer:
+async def read_whole_answer(reader: asyncio.StreamReader) -> HelloReply:
     data = b""
-    while (answer := read_response(data)) is None:
+    while (answer := read_hello_reply(data)) is None:
         piece = await reader.read(1)
         assert piece, f"the connection ended after {data!r}"
         data += piece

@@ -1,4 +1,4 @@
-"""Alarms: their rows, and the requests that each of them refuses."""
+"""Alarms: their rows, and the requests that each of them rejects."""
 
 from __future__ import annotations
 
@@ -94,7 +94,7 @@ def test_requests_that_grow_the_store() -> None:
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_each_alarm_refuses_certain_requests(kind: int, alarms: Alarms) -> None:
+def test_each_alarm_rejects_certain_requests(kind: int, alarms: Alarms) -> None:
     """This covers all requests of the log, so a new request needs its line here."""
     grow = {PutRequest, LeaseGrantRequest}
     change = {

@@ -1,4 +1,4 @@
-"""Applier: results, refusals, alarms, leases, members, each as an entry of the log."""
+"""Applier: results, rejections, alarms, leases, members, each as an entry of the log."""
 
 from __future__ import annotations
 
@@ -83,7 +83,7 @@ def test_prev_kv_only_when_asked_for_and_there(machine: Machine) -> None:
     assert machine.put(b"a", b"3") == PutResponse(4, None)
 
 
-def test_ignore_value_and_lease_keep_the_present_ones(machine: Machine) -> None:
+def test_ignore_value_and_lease_keep_the_current_ones(machine: Machine) -> None:
     machine.apply(LeaseGrantRequest(10, 7))
     machine.apply(LeaseGrantRequest(10, 8))
     machine.put(b"a", b"1", lease=7)
@@ -109,7 +109,7 @@ def test_ignore_value_and_lease_keep_the_present_ones(machine: Machine) -> None:
         (MemberUpdateRequest(9, ["http://h:1"]), errors.MemberNotFound),
     ],
 )
-def test_a_refusal_is_a_result_and_leaves_no_trace(
+def test_a_rejection_is_a_result_and_leaves_no_trace(
     machine: Machine, request_: Request, error: type[Exception]
 ) -> None:
     before = machine.hash_kv()
@@ -142,7 +142,9 @@ def test_delete_of_nothing_takes_no_revision(machine: Machine) -> None:
         TxnRequest(success=[put_op(b"a", lease=8), put_op(b"b")]),
     ],
 )
-def test_a_short_entry_is_executed_in_one_turn(request_: Request, machine: Machine) -> None:
+def test_a_short_entry_is_executed_in_one_loop_iteration(
+    request_: Request, machine: Machine
+) -> None:
     machine.apply(LeaseGrantRequest(10, 7))
     machine.apply(LeaseGrantRequest(10, 8))
     for number in range(100):
@@ -156,7 +158,7 @@ def test_a_short_entry_is_executed_in_one_turn(request_: Request, machine: Machi
 # -- compaction
 
 
-def test_compaction_hands_out_its_job_and_answers_the_current_revision(machine: Machine) -> None:
+def test_compaction_hands_out_its_job_and_returns_the_current_revision(machine: Machine) -> None:
     machine.put(b"a")
     machine.put(b"a")
     assert machine.apply(CompactionRequest(2)) == CompactionResponse(3)
@@ -249,7 +251,7 @@ def prepared(*alarms: AlarmType) -> Machine:
 
 
 @pytest.mark.parametrize("request_", GROWING)
-def test_nospace_refuses_requests_that_grow_the_store(request_: Request) -> None:
+def test_nospace_rejects_requests_that_grow_the_store(request_: Request) -> None:
     assert refused(prepared(AlarmType.NOSPACE).apply(request_)) is errors.NoSpace
 
 
@@ -260,7 +262,7 @@ def test_nospace_allows_requests_that_delete_or_read(request_: Request) -> None:
 
 @pytest.mark.parametrize("request_", GROWING + FREEING)
 @pytest.mark.parametrize("alarms", [(AlarmType.CORRUPT,), (AlarmType.NOSPACE, AlarmType.CORRUPT)])
-def test_corrupt_refuses_every_change_and_comes_first(
+def test_corrupt_rejects_every_change_and_comes_first(
     request_: Request, alarms: tuple[AlarmType, ...]
 ) -> None:
     assert refused(prepared(*alarms).apply(request_)) is errors.Corrupt
@@ -278,9 +280,9 @@ def test_alarms_can_be_cleared_under_both() -> None:
 # -- determinism and failure
 
 
-def test_proposer_and_follower_answer_alike_for_a_txn_with_an_old_range() -> None:
+def test_proposer_and_follower_agree_for_a_txn_with_an_old_range() -> None:
     """etcd 3.6 and earlier dropped ranges on members without a waiting client before checking them,
-    so that the proposer refused such a txn and the others wrote it."""
+    so that the proposer rejected such a txn and the others wrote it."""
     request = TxnRequest(
         success=[put_op(b"x"), RequestOp(request_range=RangeRequest(b"a", revision=99))]
     )
@@ -343,7 +345,7 @@ def test_a_removed_member_leaves_no_alarm_for_a_full_database(machine: Machine) 
     assert {(each.memberID, each.alarm) for each in left} == {(first.ID, 1), (second.ID, 2)}
 
 
-def test_a_refused_change_reaches_raft_as_one_that_changes_nothing(machine: Machine) -> None:
+def test_a_rejected_change_reaches_raft_as_one_that_changes_nothing(machine: Machine) -> None:
     a_cluster(machine)
     fail_if_auth_changed = machine.members.conf_state
     asked: list[bool] = []
@@ -358,7 +360,7 @@ def test_a_refused_change_reaches_raft_as_one_that_changes_nothing(machine: Mach
     assert len(machine.members.list()) == 2
 
 
-def test_a_change_that_raft_refuses_leaves_the_rows_as_they_were(machine: Machine) -> None:
+def test_a_change_that_raft_rejects_leaves_the_rows_as_they_were(machine: Machine) -> None:
     _, second = a_cluster(machine)
 
     def advance(accepted: bool) -> ConfState:

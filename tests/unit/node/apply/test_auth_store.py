@@ -95,7 +95,7 @@ def test_off_counts_as_a_change_but_only_once(machine: Machine) -> None:
     machine.check()
 
 
-# -- refusals
+# -- rejections
 
 
 @pytest.mark.parametrize(
@@ -138,7 +138,7 @@ def test_off_counts_as_a_change_but_only_once(machine: Machine) -> None:
         (AuthTokenRequest("alice", DIGEST, 5), errors.AuthNotEnabled),
     ],
 )
-def test_a_refused_change_is_none(
+def test_a_rejected_change_is_none(
     machine: Machine, request_: Request, error: type[Exception]
 ) -> None:
     revision = machine.auth.revision
@@ -365,7 +365,7 @@ def test_a_token_reaches_the_members_table_with_its_place_in_the_log(machine: Ma
     assert heard == [("alice", DIGEST, machine.index)]
 
 
-def test_a_token_is_refused_after_a_change_and_without_a_password(
+def test_a_token_is_rejected_after_a_change_and_without_a_password(
     machine: Machine,
 ) -> None:
     done(machine, UserAddRequest("bot"))
@@ -454,7 +454,7 @@ def copy_rows(source: MemoryBackend, target: MemoryBackend) -> None:
             target.put(table, key, row)
 
 
-def test_a_snapshot_replaces_the_rights_that_were_added_up(machine: Machine) -> None:
+def test_a_snapshot_replaces_the_permissions_that_were_cached(machine: Machine) -> None:
     switch_on(machine)
     behind = Machine()
     copy_rows(machine.backend, behind.backend)

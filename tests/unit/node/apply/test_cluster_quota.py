@@ -1,4 +1,4 @@
-"""The quota of all members: its row, and the requests that are refused."""
+"""The quota of all members: its row, and the requests that are rejected."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Members: ids, the first configuration, refused changes, and the rows."""
+"""Members: ids, the first configuration, rejected changes, and the rows."""
 
 from __future__ import annotations
 
@@ -85,7 +85,7 @@ def test_ids_differ_by_urls_token_and_salt() -> None:
     assert all(0 < number < 2**64 for number in ids)
 
 
-def test_an_id_is_for_ever_the_same() -> None:
+def test_an_id_is_forever_the_same() -> None:
     """Every data directory has such ids, so the function may not change."""
     assert new_id(["http://127.0.0.1:2380"], "etcd-cluster") == 0x63051E62AF32E0C5
     assert new_cluster_id([Member(1), Member(2)], "etcd-cluster") == 0x654A7581D84B7EAD
@@ -111,7 +111,7 @@ def test_bootstrap_only_once(members: Members) -> None:
         members.bootstrap(first_members(CLUSTER, "token"), "token")
 
 
-# -- refused changes
+# -- rejected changes
 
 
 def test_check_and_changes_nothing(members: Members) -> None:
@@ -184,7 +184,7 @@ def test_a_removed_id_never_returns_but_its_urls_may(
         each.check(change(ADD, Member(100, peerURLs=gone.peerURLs)))
 
 
-def test_an_added_member_is_named_in_the_answer(members: Members) -> None:
+def test_an_added_member_is_named_in_the_response(members: Members) -> None:
     members.check(change(ADD, A_NEW_VOTER))
     response = members.apply(change(ADD, A_NEW_VOTER))
     assert response.member == A_NEW_VOTER

@@ -211,7 +211,7 @@ def test_most_requests_are_for_root_alone(kind: int) -> None:
     assert permits(PermissionSet(), request, lessor) == (name in of_anybody)
 
 
-def test_a_request_type_without_a_rule_is_refused_to_everybody() -> None:
+def test_a_request_type_without_a_rule_is_denied_to_everybody() -> None:
     class NewRequest(msgspec.Struct):
         key: bytes = b"a"
 
@@ -219,7 +219,7 @@ def test_a_request_type_without_a_rule_is_refused_to_everybody() -> None:
     assert not permits(PermissionSet(root=True), new, Lessor(Machine().backend))
 
 
-def test_requests_of_members_are_refused_to_root(machine: Machine) -> None:
+def test_requests_of_members_are_denied_to_root(machine: Machine) -> None:
     for request in (LeaseCheckpointRequest(), AuthTokenRequest("alice", b"d" * 32, 1)):
         assert not allowed(machine, "root", request)
         machine.auth.check(CLUSTER, request)
@@ -234,7 +234,7 @@ def test_every_request_is_allowed_while_authentication_is_off() -> None:
     assert machine.apply(PutRequest(b"a"), Identity("nobody", 0)) == PutResponse(2)
 
 
-def test_an_entry_without_a_user_is_refused(machine: Machine) -> None:
+def test_an_entry_without_a_user_is_rejected(machine: Machine) -> None:
     assert refused(machine.put(b"a")) is errors.UserEmpty
     assert refused(machine.apply(LeaseGrantRequest(10, 11), decoded=False)) is errors.UserEmpty
 
@@ -245,7 +245,7 @@ def test_an_unknown_user_may_nothing_at_all(machine: Machine) -> None:
         assert refused(machine.apply(request, nobody)) is errors.PermissionDenied
 
 
-def test_a_user_identified_before_the_last_change_asks_again(machine: Machine) -> None:
+def test_a_user_identified_before_the_last_change_must_retry(machine: Machine) -> None:
     alice = as_user(machine, "alice")
     assert isinstance(machine.apply(PutRequest(b"w"), alice), PutResponse)
     add_user(machine, "carol")
@@ -265,7 +265,7 @@ def test_the_members_themselves_need_no_permission(machine: Machine) -> None:
     assert refused(result) is errors.MemberNotFound
 
 
-def test_rights_end_with_the_role_or_permission_that_gave_them(machine: Machine) -> None:
+def test_permissions_end_with_the_role_or_permission_that_gave_them(machine: Machine) -> None:
     """An entry is judged by the permissions at its place in the log."""
     alice = as_user(machine, "alice")
     assert allowed(machine, "alice", PutRequest(b"w"))
@@ -277,7 +277,7 @@ def test_rights_end_with_the_role_or_permission_that_gave_them(machine: Machine)
     )
 
 
-def test_a_refusal_by_permission_comes_before_one_by_alarm(machine: Machine) -> None:
+def test_a_rejection_by_permission_comes_before_one_by_alarm(machine: Machine) -> None:
     root = as_user(machine, "root")
     machine.apply(AlarmRequest(AlarmAction.ACTIVATE, 1, 1), root)
     alice = as_user(machine, "alice")

@@ -1,4 +1,4 @@
-"""The bytes of log entries: requests of this version can be decoded, other bytes are refused."""
+"""The bytes of log entries: requests of this version can be decoded, other bytes are rejected."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from esker.node.apply.requests import decode, encode
         b"\x03" + bytes(8) + msgspec.msgpack.encode({"success": [None]}),
     ],
 )
-def test_bytes_that_are_no_request_are_refused(data: bytes) -> None:
+def test_bytes_that_are_no_request_are_rejected(data: bytes) -> None:
     with pytest.raises(ValueError, match=r".+"):
         decode(data)
 

@@ -1,4 +1,4 @@
-"""Transactions: the compare table, the checks before anything is written, the answers'
+"""Transactions: the compare table, the checks before anything is written, the responses'
 revisions.
 """
 
@@ -119,7 +119,7 @@ def test_an_empty_value_equals_an_empty_operand(machine: Machine) -> None:
     assert holds(machine, Compare(EQUAL, VALUE, b"l"))
 
 
-def test_a_range_compare_holds_for_every_key(machine: Machine) -> None:
+def test_a_range_compare_holds_forevery_key(machine: Machine) -> None:
     assert holds(machine, Compare(GREATER, MOD, b"k", mod_revision=2, range_end=b"m"))
     assert not holds(machine, Compare(GREATER, MOD, b"k", mod_revision=3, range_end=b"m"))
     assert not holds(machine, Compare(EQUAL, VERSION, b"a", version=1, range_end=b"\0"))
@@ -136,7 +136,7 @@ def test_nested_compares_see_the_state_before_the_txn(machine: Machine) -> None:
     assert machine.value(b"no") is None
 
 
-# -- answers
+# -- responses
 
 
 def test_revisions_are_those_visible_at_each_operation(machine: Machine) -> None:
@@ -227,7 +227,7 @@ REFUSED: list[tuple[RequestOp, type[Exception]]] = [
 
 @pytest.mark.parametrize(("op", "error"), REFUSED)
 @pytest.mark.parametrize("depth", [0, 2])
-def test_a_refusal_on_the_path_refuses_the_whole_txn(
+def test_a_rejection_on_the_path_rejects_the_whole_txn(
     machine: Machine, op: RequestOp, error: type[Exception], depth: int
 ) -> None:
     machine.apply(CompactionRequest(3))
@@ -241,7 +241,7 @@ def test_a_refusal_on_the_path_refuses_the_whole_txn(
     machine.check()
 
 
-def test_revisions_are_asked_after_everything_else(machine: Machine) -> None:
+def test_revisions_are_checked_after_everything_else(machine: Machine) -> None:
     branch = [txn_op([range_op(b"k", revision=9)]), put_op(b"a", lease=9)]
     assert refused(machine.apply(TxnRequest(success=branch))) is errors.LeaseNotFound
 
@@ -256,7 +256,7 @@ def test_a_negative_revision_is_of_the_past(machine: Machine) -> None:
 
 
 @pytest.mark.parametrize("op", [op for op, _ in REFUSED])
-def test_the_branch_not_taken_is_not_asked(machine: Machine, op: RequestOp) -> None:
+def test_the_branch_not_taken_is_not_checked(machine: Machine, op: RequestOp) -> None:
     request = TxnRequest(success=[put_op(b"first"), txn_op([], [op])], failure=[op])
     assert isinstance(machine.apply(request), TxnResponse)
 
@@ -293,7 +293,7 @@ def test_a_failure_while_writing_leaves_apply_at_every_step(step: int) -> None:
     assert again.keys() == [b"a", b"b", b"c"]
 
 
-def test_a_refusal_while_writing_is_an_error_of_ours(
+def test_a_rejection_while_writing_is_a_bug(
     machine: Machine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def broken(*args: object) -> None:
@@ -342,7 +342,7 @@ def test_a_read_between_two_slices_of_a_delete_compares_with_the_state_before(
     assert not finish(read_txn_steps(machine.store, exists)).succeeded
 
 
-def test_a_read_whose_revision_is_compacted_between_two_compares_is_refused(
+def test_a_read_whose_revision_is_compacted_between_two_compares_is_rejected(
     machine: Machine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("esker.mvcc.steps.SLICE_BYTES", PAIR_BYTES)

@@ -16,7 +16,7 @@ from esker.node.config.settings import NodeConfig
 from esker.node.membership.join import find_cluster
 from esker.node.membership.peers import Description
 from esker.node.storage.bootstrap import BootstrapError, MemberIdentity
-from esker.raft.net.handshake import VERSION, Answer, Verdict
+from esker.raft.net.handshake import VERSION, HelloReply, Verdict
 from esker.raft.net.sockets import PlainSockets
 
 CLUSTER = 7
@@ -34,8 +34,8 @@ async def place(
 ) -> MemberIdentity | None:
     """Find n3's identity. Each peer has a log of a different length, and its own record of n3."""
 
-    async def discover(_urls: Iterable[str], *_: Any, **__: Any) -> list[Answer]:
-        answer = Answer(VERSION, Verdict.ACCEPTED, CLUSTER)
+    async def discover(_urls: Iterable[str], *_: Any, **__: Any) -> list[HelloReply]:
+        answer = HelloReply(VERSION, Verdict.ACCEPTED, CLUSTER)
         descriptions = [Description(index, [*OTHERS, each]) for index, each in found]
         return [answer._replace(description=msgspec.msgpack.encode(each)) for each in descriptions]
 

@@ -141,7 +141,7 @@ def test_certificate_with_a_name_that_members_do_not_have(
 
 
 async def without_certificates() -> None:
-    with pytest.raises(ValueError, match="there is no certificate"):
+    with pytest.raises(ValueError, match="without a certificate"):
         await started(1, None)
     plain = await started(1, None, "http")
     plain.dial(2, "https://127.0.0.1:1")
@@ -151,7 +151,7 @@ async def without_certificates() -> None:
 
 def test_https_needs_certificates(run: Run, caplog: pytest.LogCaptureFixture) -> None:
     run(without_certificates)
-    assert "wants TLS, which this member has no certificates for" in caplog.text
+    assert "requires TLS, but this member has no certificate" in caplog.text
 
 
 async def plain_connection(sockets: Sockets) -> None:
@@ -165,7 +165,7 @@ def test_both_sides_log_why_a_connection_without_tls_is_refused(
     run: Run, ours: Authority, caplog: pytest.LogCaptureFixture
 ) -> None:
     run(plain_connection, peer_sockets(config_of(ours)))
-    assert "answers in HTTP; perhaps it wants TLS" in caplog.text
+    assert "responded with HTTP; it may require TLS" in caplog.text
     assert "127.0.0.1 sent plaintext to a TLS port" in caplog.text
 
 

@@ -1,4 +1,4 @@
-"""Admission: which requests a member refuses before it proposes them."""
+"""Admission: which requests a member rejects before it proposes them."""
 
 from __future__ import annotations
 
@@ -56,28 +56,28 @@ def new_admission(machine: Machine, used_bytes: int = 0) -> Admission:
 # -- all checks
 
 
-def test_refusals(machine: Machine) -> None:
-    refusal = new_admission(machine).refusal
+def test_rejections(machine: Machine) -> None:
+    rejection = new_admission(machine).rejection
     again = RequestOp(request_range=RangeRequest(*EVERYTHING))
-    assert refusal(PutRequest(b"a")) is refusal(RangeRequest(b"a")) is None
-    assert isinstance(refusal(PutRequest()), KeyNotProvided)
-    assert isinstance(refusal(RangeRequest()), KeyNotProvided)
-    assert refusal(TxnRequest(success=[SMALL])) is None
-    assert isinstance(refusal(TxnRequest(success=[again] * 4)), TooManyOps)
-    assert isinstance(refusal(TxnRequest(success=[again] * 3)), TooManyOps)
+    assert rejection(PutRequest(b"a")) is rejection(RangeRequest(b"a")) is None
+    assert isinstance(rejection(PutRequest()), KeyNotProvided)
+    assert isinstance(rejection(RangeRequest()), KeyNotProvided)
+    assert rejection(TxnRequest(success=[SMALL])) is None
+    assert isinstance(rejection(TxnRequest(success=[again] * 4)), TooManyOps)
+    assert isinstance(rejection(TxnRequest(success=[again] * 3)), TooManyOps)
 
 
-def test_a_full_database_refuses_only_requests_that_add_to_it(machine: Machine) -> None:
+def test_a_full_database_rejects_only_requests_that_add_to_it(machine: Machine) -> None:
     full = new_admission(machine, 743)
     refused: list[bool] = []
     full.full_observers.append(lambda: refused.append(True))
-    assert full.refusal(PutRequest(b"k")) is not None
-    assert full.refusal(LeaseGrantRequest(5, 5)) is None
+    assert full.rejection(PutRequest(b"k")) is not None
+    assert full.rejection(LeaseGrantRequest(5, 5)) is None
     assert refused == [True]
     larger = new_admission(machine, 5000)
-    assert isinstance(larger.refusal(LeaseGrantRequest(5, 5)), NoSpace)
-    assert larger.refusal(DeleteRangeRequest(b"a")) is None
-    assert larger.refusal(TxnRequest()) is None
+    assert isinstance(larger.rejection(LeaseGrantRequest(5, 5)), NoSpace)
+    assert larger.rejection(DeleteRangeRequest(b"a")) is None
+    assert larger.rejection(TxnRequest()) is None
 
 
 # -- quota

@@ -37,7 +37,7 @@ class Bench:
         self.reads.sweep(self.time, lambda: TimeoutError("late"))
 
 
-def test_readers_of_one_turn_share_one_round() -> None:
+def test_readers_of_one_loop_iteration_share_one_round() -> None:
     bench = Bench()
     first, second = bench.read(), bench.read()
     bench.turn()
@@ -59,7 +59,7 @@ def test_a_reader_that_comes_during_a_round_waits_for_the_next_one() -> None:
     assert second == [None]
 
 
-def test_an_answer_waits_until_its_index_is_applied() -> None:
+def test_a_response_waits_until_its_index_is_applied() -> None:
     bench = Bench()
     answers = bench.read()
     bench.turn()
@@ -73,7 +73,7 @@ def test_an_answer_waits_until_its_index_is_applied() -> None:
     assert answers == [None]
 
 
-def test_an_answer_from_before_a_leader_change_is_dropped() -> None:
+def test_a_response_from_before_a_leader_change_is_dropped() -> None:
     bench = Bench()
     answers = bench.read()
     bench.turn()
@@ -94,7 +94,7 @@ def test_a_silent_round_is_retried_under_a_new_token_and_either_may_complete_it(
     assert answers == [None]
 
 
-def test_a_late_duplicate_answer_confirms_nobody_else() -> None:
+def test_a_late_duplicate_response_confirms_nobody_else() -> None:
     bench = Bench()
     bench.read()
     bench.turn()
@@ -127,7 +127,7 @@ def test_readers_waiting_for_apply_time_out_too() -> None:
     assert isinstance(answers[0], TimeoutError)
 
 
-def test_stopping_answers_everybody() -> None:
+def test_stopping_fails_all_reads() -> None:
     bench = Bench()
     applying = bench.read()
     bench.turn()

@@ -1,4 +1,4 @@
-"""Replica: entries are executed in order, and a long one over several turns of the loop."""
+"""Replica: entries are executed in order, and a long one over several loop iterations."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ from tests.unit.node.lone_member import LoneMember
 KEYS = 3 * keys_in_slice()
 
 
-async def test_only_the_member_that_was_asked_reads_the_ranges_of_a_txn() -> None:
+async def test_only_the_member_with_the_client_reads_the_ranges_of_a_txn() -> None:
     """A hundred ranges over all keys may be more than fits into memory. That may end one member,
     but not all of them, and not when they start again.
     """
@@ -53,7 +53,7 @@ async def member_with_keys(lease: int = 0) -> LoneMember:
     return member
 
 
-async def test_a_long_entry_takes_several_turns_and_is_one_revision() -> None:
+async def test_a_long_entry_takes_several_loop_iterations_and_is_one_revision() -> None:
     member = await member_with_keys()
     parts = member.parts
     revision, index = parts.replica.store.current_rev, parts.replica.applied_index
@@ -74,7 +74,7 @@ async def test_a_long_entry_takes_several_turns_and_is_one_revision() -> None:
     assert parts.replica.backend.applied() == (index + 3, 2)
 
 
-async def test_a_lease_with_many_keys_is_revoked_over_several_turns() -> None:
+async def test_a_lease_with_many_keys_is_revoked_over_several_loop_iterations() -> None:
     member = await member_with_keys(lease=7)
     parts = member.parts
     results: list[Any] = []
@@ -88,7 +88,7 @@ async def test_a_lease_with_many_keys_is_revoked_over_several_turns() -> None:
 
 
 async def test_a_client_that_waits_no_longer_changes_nothing() -> None:
-    """Its proposal is executed to the end, and its answer is dropped."""
+    """Its proposal is executed to the end, and its response is dropped."""
     member = await member_with_keys()
     parts = member.parts
     results: list[Any] = []
@@ -113,7 +113,7 @@ async def test_a_change_of_the_configuration_is_committed_without_a_later_entry(
     assert committed == [1]
 
 
-async def test_many_entries_take_several_turns(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_many_entries_take_several_loop_iterations(monkeypatch: pytest.MonkeyPatch) -> None:
     """Each of them is short, but together they would stop the event loop for too long."""
     monkeypatch.setattr("esker.node.replication.replica.TURN_SECONDS", 0.0)
     replica = LoneMember().parts.replica

@@ -101,7 +101,7 @@ BAD: list[tuple[Request, type[Exception]]] = [
 
 
 @pytest.mark.parametrize(("request_", "error"), BAD)
-def test_bad_requests_are_refused(request_: Request, error: type[Exception]) -> None:
+def test_bad_requests_are_rejected(request_: Request, error: type[Exception]) -> None:
     with pytest.raises(error):
         check(request_)
 

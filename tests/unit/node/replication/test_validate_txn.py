@@ -41,7 +41,7 @@ BAD: list[tuple[TxnRequest, type[Exception]]] = [
 
 
 @pytest.mark.parametrize(("request_", "error"), BAD)
-def test_a_bad_field_is_refused(request_: TxnRequest, error: type[Exception]) -> None:
+def test_a_bad_field_is_rejected(request_: TxnRequest, error: type[Exception]) -> None:
     with pytest.raises(error):
         check_txn(request_, 128)
 
@@ -108,7 +108,7 @@ ONCE: list[list[RequestOp]] = [
 
 
 @pytest.mark.parametrize("ops", TWICE)
-def test_a_key_written_twice_is_refused_in_either_branch(ops: list[RequestOp]) -> None:
+def test_a_key_written_twice_is_rejected_in_either_branch(ops: list[RequestOp]) -> None:
     for request in (TxnRequest(success=ops), TxnRequest(failure=ops)):
         with pytest.raises(errors.DuplicateKey):
             check_txn(request, 128)

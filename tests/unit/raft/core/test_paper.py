@@ -27,8 +27,8 @@ def test_5_1_a_higher_term_makes_every_member_a_follower(role: str) -> None:
     assert core.storage.initial_state()[0].term == 9
 
 
-def test_5_1_a_lower_term_is_refused() -> None:
-    """The append is ignored. The answer only tells its sender the higher term."""
+def test_5_1_a_lower_term_is_rejected() -> None:
+    """The append is ignored. The response only tells its sender the higher term."""
     core = Core(terms=(2,))
     sent = core.step(MessageType.APPEND, 2, 1, index=0, entries=[Entry(1, 1, 0, b"x")])
     assert core.log_terms() == [2]
@@ -141,7 +141,7 @@ def test_5_3_a_leader_appends_then_replicates_in_parallel() -> None:
     core.node.propose([b"a", b"b"])
     ready = core.take()
     assert [entry.data for entry in ready.entries] == [b"a", b"b"]
-    # Members 2 and 3 have not answered the first append of the term yet, so both are probed.
+    # Members 2 and 3 have not acknowledged the first append of the term yet, so both are probed.
     assert ready.messages == []
     core.node.appended(ready.mark)
     sent = core.step(MessageType.APPEND_RESPONSE, 2, 1, index=1)

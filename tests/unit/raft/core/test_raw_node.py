@@ -1,4 +1,4 @@
-"""The contract of RawNode: refused messages, facts handed out once, and durable entries."""
+"""The contract of RawNode: rejected messages, facts handed out once, and durable entries."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def append(term: int, index: int, log_term: int, entries: list[Entry], commit: i
         append(1, -1, 0, []),
     ],
 )
-def test_an_impossible_message_is_refused_and_changes_nothing(message: Message) -> None:
+def test_an_impossible_message_is_rejected_and_changes_nothing(message: Message) -> None:
     core = Core()
     before = status_of(core.node)
     with pytest.raises(StepRejected):
@@ -62,7 +62,7 @@ def test_an_impossible_message_is_refused_and_changes_nothing(message: Message) 
     assert not core.node.has_ready()
 
 
-def test_a_second_leader_in_a_term_is_refused() -> None:
+def test_a_second_leader_in_a_term_is_rejected() -> None:
     core = Core()
     core.lead()
     with pytest.raises(StepRejected):
@@ -70,7 +70,7 @@ def test_a_second_leader_in_a_term_is_refused() -> None:
     assert core.role == Role.LEADER
 
 
-def test_an_acknowledgement_past_the_end_is_refused() -> None:
+def test_an_acknowledgement_past_the_end_is_rejected() -> None:
     core = Core()
     core.lead()
     with pytest.raises(StepRejected):
@@ -145,7 +145,7 @@ def test_must_sync_for_entries_term_and_vote_but_not_for_a_commit() -> None:
     assert not ready.must_sync
 
 
-def test_answers_wait_for_the_disk_but_not_those_to_heartbeats() -> None:
+def test_responses_wait_for_the_disk_but_not_those_to_heartbeats() -> None:
     core = Core()
     core.node.step(append(1, 0, 0, [Entry(1, 1)]))
     core.node.step(Message(type=MessageType.HEARTBEAT, to=1, sender=2, term=1))
@@ -154,7 +154,7 @@ def test_answers_wait_for_the_disk_but_not_those_to_heartbeats() -> None:
     assert [m.type for m in ready.messages_after_append] == [MessageType.APPEND_RESPONSE]
 
 
-def test_proposals_of_one_turn_are_one_append_to_each_peer() -> None:
+def test_proposals_of_one_loop_iteration_are_one_append_to_each_peer() -> None:
     core = Core()
     core.lead()
     for peer in (2, 3):
@@ -245,7 +245,7 @@ def test_a_snapshot_takes_effect_when_it_is_applied() -> None:
     assert status_of(core.node).conf_state == snapshot.conf_state
 
 
-def test_a_refused_vote_tells_the_commit_index() -> None:
+def test_a_rejected_vote_tells_the_commit_index() -> None:
     """A removed member may have the longest log. Without this, it could block the elections of
     members
     that do not know of its removal.

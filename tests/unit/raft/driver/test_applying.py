@@ -112,12 +112,12 @@ def test_the_machine_decodes_the_entries_that_did_not_arrive_from_another_member
         Entry(0, 0, 7, b"of a later version"),
     ],
 )
-def test_an_entry_that_cannot_be_decoded_is_refused(entry: Entry) -> None:
+def test_an_entry_that_cannot_be_decoded_is_rejected(entry: Entry) -> None:
     with pytest.raises(StepRejected, match="cannot decode entry 9: "):
         Bench().applying.read([line(0), entry], 8)
 
 
-def test_a_request_that_exhausts_the_stack_is_refused() -> None:
+def test_a_request_that_exhausts_the_stack_is_rejected() -> None:
     bench = Bench()
 
     def too_deep(data: bytes) -> str:
@@ -140,7 +140,7 @@ def test_configuration_changes_go_alone() -> None:
     assert bench.applying.applied == 6
 
 
-def test_a_configuration_change_waits_until_its_commit_is_remembered() -> None:
+def test_a_configuration_change_waits_until_its_commit_is_durable() -> None:
     bench = Bench()
     bench.remembered = 1
     bench.commit(line(1), conf_change(2), line(3))
@@ -160,10 +160,10 @@ def test_a_blocked_machine_gets_nothing() -> None:
     assert bench.run() == [[1]]
 
 
-# -- entries that take several turns
+# -- entries that take several loop iterations
 
 
-def test_a_long_entry_takes_several_turns() -> None:
+def test_a_long_entry_takes_several_loop_iterations() -> None:
     bench = Bench()
     bench.commit(line(1), line(2, b"long 3"), line(3))
     bench.commit(conf_change(4))

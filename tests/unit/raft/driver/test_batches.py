@@ -19,6 +19,6 @@ from esker.raft.driver.ready_handler import batches
         ([0, 100, 0], [[0, 100, 0]]),
     ],
 )
-def test_portions_fit_into_a_message(sizes: list[int], expected: list[list[int]]) -> None:
+def test_batches_fit_into_a_message(sizes: list[int], expected: list[list[int]]) -> None:
     proposals = [bytes(size) for size in sizes]
     assert [sizes[start:end] for start, end in batches(proposals, 100)] == expected

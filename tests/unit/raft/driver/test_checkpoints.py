@@ -110,7 +110,7 @@ def test_installed_snapshot_is_a_new_beginning() -> None:
     assert log.checkpoint(205) == (0, 201)
 
 
-def test_nothing_is_marked_behind_a_snapshot_that_waits_to_be_installed() -> None:
+def test_nothing_is_marked_after_a_snapshot_that_waits_to_be_installed() -> None:
     """The log begins with the snapshot as soon as it is accepted. Entries that are applied until
     its
     installation are older.

@@ -36,7 +36,7 @@ NEVER = 3600.0
 
 
 async def turn() -> None:
-    """Let this turn of the loop and the next ones end."""
+    """Let this loop iteration and the next ones end."""
     for _ in range(4):
         await asyncio.sleep(0)
 
@@ -146,7 +146,7 @@ async def test_responses_keep_the_order_of_the_writes(start_node: StartNode) -> 
     node = await start_node(1, tick_seconds=NEVER)
     node.receive(append(line(1)))
     await turn()
-    # This message brings nothing new, but its answer speaks of an entry that is being written.
+    # This message brings nothing new, but its response covers an entry that is being written.
     node.receive(append(line(1)))
     await turn()
     node.receive(append(line(2)))
@@ -159,7 +159,7 @@ async def test_responses_keep_the_order_of_the_writes(start_node: StartNode) -> 
     assert [sync for _, sync in node.wal.jobs] == [True, False, True]
 
 
-async def test_messages_that_promise_nothing_are_sent_at_once(start_node: StartNode) -> None:
+async def test_messages_that_promise_nothing_are_sent_immediately(start_node: StartNode) -> None:
     node = await start_node(1, tick_seconds=NEVER)
     node.receive(append(line(1)))
     await turn()
@@ -256,7 +256,7 @@ async def test_owed_commit_is_written_on_stop(start_node: StartNode) -> None:
     assert node.wal.jobs[-1] == (WalJob(HardState(1, 0, 1)), True)
 
 
-async def test_proposals_of_a_turn_are_one_batch(start_node: StartNode) -> None:
+async def test_proposals_of_a_loop_iteration_are_one_batch(start_node: StartNode) -> None:
     node = await lead(start_node)
     node.wal.write()
     acknowledge(node, 1)
@@ -274,7 +274,7 @@ async def test_proposals_of_a_turn_are_one_batch(start_node: StartNode) -> None:
 # -- proposals
 
 
-async def test_without_a_leader_proposals_are_dropped_at_once(start_node: StartNode) -> None:
+async def test_without_a_leader_proposals_are_dropped_immediately(start_node: StartNode) -> None:
     node = await start_node(1, tick_seconds=NEVER)
     with pytest.raises(ProposalDropped):
         node.driver.propose(b"line", 1)
@@ -282,7 +282,7 @@ async def test_without_a_leader_proposals_are_dropped_at_once(start_node: StartN
         node.driver.propose_conf_change(ConfChange(ConfChangeType.ADD_VOTER, 4))
 
 
-async def test_the_ids_of_refused_proposals_are_reported(start_node: StartNode) -> None:
+async def test_the_ids_of_rejected_proposals_are_reported(start_node: StartNode) -> None:
     node = await lead(start_node, max_uncommitted_bytes=1000, max_message_bytes=400)
     for number in range(5):
         node.driver.propose(bytes(300), number)
@@ -317,7 +317,7 @@ UNREADABLE_CHANGE = ConfChange(ConfChangeType.ADD_VOTER, 4, context=b"unreadable
         Entry(0, 0, 2, b"good"),
     ],
 )
-async def test_a_message_with_an_unreadable_proposal_is_refused_as_a_whole(
+async def test_a_message_with_an_unreadable_proposal_is_rejected_as_a_whole(
     start_node: StartNode, entry: Entry
 ) -> None:
     node = await lead(start_node)
@@ -332,7 +332,7 @@ async def test_a_message_with_an_unreadable_proposal_is_refused_as_a_whole(
     assert node.status().last_index == last + 1
 
 
-async def test_impossible_messages_are_refused_and_logged_once(
+async def test_impossible_messages_are_rejected_and_logged_once(
     start_node: StartNode, caplog: pytest.LogCaptureFixture
 ) -> None:
     node = await start_node(1, tick_seconds=NEVER)
@@ -412,7 +412,7 @@ async def test_long_applies_come_in_bounded_batches(start_node: StartNode) -> No
 
 
 async def test_a_long_entry_leaves_the_loop_to_others(start_node: StartNode) -> None:
-    """Between the turns of the entry this member follows a new leader and answers its heartbeat."""
+    """Between the entry's slices, this member follows a new leader and acks its heartbeat."""
     node = await start_node(1, tick_seconds=NEVER)
     node.wal.at_once = True
     node.receive(append(line(1, b"long 20"), line(2), commit=2))
@@ -442,7 +442,7 @@ async def test_a_stop_leaves_a_long_entry_half_done(start_node: StartNode) -> No
 # -- reads
 
 
-async def test_reads_of_a_turn_share_one_round(start_node: StartNode) -> None:
+async def test_reads_of_a_loop_iteration_share_one_round(start_node: StartNode) -> None:
     node = await lead(start_node)
     node.wal.write()
     acknowledge(node, 1)
@@ -540,7 +540,7 @@ async def test_stop_does_not_wait_for_a_dead_disk(
 
 
 @pytest.mark.parametrize("applied", [4, 8])
-async def test_machine_without_its_entries_is_refused(applied: int) -> None:
+async def test_machine_without_its_entries_is_rejected(applied: int) -> None:
     state = WalState(b"", HardState(1, 0, 7), Snapshot(5, 1), [line(6), line(7)])
     with pytest.raises(ValueError, match=f"index {applied}, but the log has 5 to 7"):
         RaftDriver(

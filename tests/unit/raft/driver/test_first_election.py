@@ -75,7 +75,7 @@ async def test_a_member_without_a_quorum_does_not_hasten(
 async def test_a_leader_takes_one_change_of_the_configuration_at_a_time(
     start_node: StartNode, tmp_path: Path
 ) -> None:
-    """The second change would become an empty entry, and its proposer would wait for ever."""
+    """The second change would become an empty entry, and its proposer would wait forever."""
     node = await start_node(1, (1,), path=tmp_path / "1")
     await eventually(lambda: node.leads and not node.machine.index < 1)
     change = ConfChange(ConfChangeType.ADD_LEARNER, 2)

@@ -53,7 +53,7 @@ async def test_only_messages_that_closely_follow_another_are_delayed() -> None:
     assert not leader.outbox.delay(3)
 
 
-async def test_members_with_watching_clients_hear_of_commits_at_once() -> None:
+async def test_members_with_watching_clients_hear_of_commits_immediately() -> None:
     leader = Leader()
     leader.outbox.response_from(2, eager=True)
     assert [leader.outbox.notify(member) for member in (2, 3)] == [True, False]
@@ -61,7 +61,7 @@ async def test_members_with_watching_clients_hear_of_commits_at_once() -> None:
     assert not leader.outbox.notify(2)
 
 
-async def test_a_member_that_forwards_a_request_hears_of_commits_at_once() -> None:
+async def test_a_member_that_forwards_a_request_hears_of_commits_immediately() -> None:
     leader = Leader()
     assert not leader.outbox.notify(2)
     leader.outbox.forwarded_by(2)
@@ -71,7 +71,7 @@ async def test_a_member_that_forwards_a_request_hears_of_commits_at_once() -> No
     assert leader.announced == 1
 
 
-async def test_watching_follower_says_so_in_its_answers(
+async def test_watching_follower_says_so_in_its_responses(
     start_node: StartNode, tmp_path: Path
 ) -> None:
     nodes = [await start_node(member, path=tmp_path / str(member)) for member in (1, 2, 3)]
@@ -92,7 +92,7 @@ async def test_watching_follower_says_so_in_its_answers(
     assert not any(message.eager for message in other.transport.sent)
 
 
-def test_answers_without_the_last_field_can_be_decoded() -> None:
+def test_responses_without_the_last_field_can_be_decoded() -> None:
     answer = Message(type=MessageType.HEARTBEAT_RESPONSE, to=1, sender=2, term=1, eager=True)
     fields = msgspec.msgpack.decode(codec.encode_message(answer))
     assert codec.decode_message(msgspec.msgpack.encode(fields)).eager

@@ -51,7 +51,7 @@ def test_byte_by_byte() -> None:
 
 
 @pytest.mark.parametrize("length", [0, 101, 0xFFFFFFFF])
-def test_bad_length_is_refused_before_its_body_comes(length: int) -> None:
+def test_bad_length_is_rejected_before_its_body_comes(length: int) -> None:
     head = struct.pack(">IB", length, FrameType.MESSAGE)
     with pytest.raises(FrameError):
         list(FrameParser(100).feed(head))

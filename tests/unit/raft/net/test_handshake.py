@@ -9,9 +9,9 @@ from esker.raft.net.handshake import (
     DESCRIPTION_BYTES_MAX,
     HELLO_BYTES,
     VERSION,
-    Answer,
     Confirmation,
     Hello,
+    HelloReply,
     NotAPeer,
     PeerIdentity,
     StreamKind,
@@ -20,7 +20,7 @@ from esker.raft.net.handshake import (
     judge,
     read_confirmation,
     read_hello,
-    read_response,
+    read_hello_reply,
 )
 from tests.unit.raft.transport_fixture import Roster
 
@@ -42,11 +42,11 @@ def test_layout() -> None:
     assert data == b"ESKR\x00\x02\x02\x00" + ids + CHALLENGE
     assert len(data) == HELLO_BYTES
     assert read_hello(data + b"more") == hello
-    answer = Answer(2, Verdict.ACCEPTED, 0xC, 2, RESPONSE, CHALLENGE, b"us")
+    answer = HelloReply(2, Verdict.ACCEPTED, 0xC, 2, RESPONSE, CHALLENGE, b"us")
     data = answer.pack()
     ids = b"".join(n.to_bytes(8, "big") for n in (0xC, 2))
     assert data == b"ESKR\x00\x02\x00\x00" + ids + RESPONSE + CHALLENGE + b"\0\0\0\x02us"
-    assert read_response(data) == answer
+    assert read_hello_reply(data) == answer
     confirmation = Confirmation(RESPONSE, b"them")
     assert confirmation.pack() == RESPONSE + b"\0\0\0\x04them"
     assert read_confirmation(confirmation.pack() + b"more") == (confirmation, b"more")
@@ -55,7 +55,7 @@ def test_layout() -> None:
 def test_incomplete_messages_are_waited_for() -> None:
     for data, read in (
         (GOOD._replace(challenge=CHALLENGE).pack(), read_hello),
-        (Answer(2, 0, 0xC, 2, RESPONSE, CHALLENGE, b"us").pack(), read_response),
+        (HelloReply(2, 0, 0xC, 2, RESPONSE, CHALLENGE, b"us").pack(), read_hello_reply),
         (Confirmation(RESPONSE, b"them").pack(), read_confirmation),
     ):
         assert [read(data[:size]) for size in range(len(data))] == [None] * len(data)
@@ -64,7 +64,7 @@ def test_incomplete_messages_are_waited_for() -> None:
 
 @pytest.mark.parametrize("data", [b"GET / HTTP/1.1\r\n", b"HTTP/1.1 400 \r\n", b"\x16\x03", b"ESX"])
 def test_other_protocols(data: bytes) -> None:
-    for read in (read_hello, read_response):
+    for read in (read_hello, read_hello_reply):
         with pytest.raises(NotAPeer):
             read(data)
 
@@ -79,7 +79,7 @@ def test_a_description_that_is_too_long() -> None:
 
 def test_challenges_are_new_each_time() -> None:
     hellos = [Hello.new(ours(), StreamKind.MESSAGES, 2) for _ in range(3)]
-    answers = [Answer.new(ours(), hellos[0], Verdict.ACCEPTED) for _ in range(3)]
+    answers = [HelloReply.new(ours(), hellos[0], Verdict.ACCEPTED) for _ in range(3)]
     assert len({each.challenge for each in (*hellos, *answers)}) == 6
     assert {each.response for each in answers} == {hellos[0].challenge}
     assert len(hellos[0].challenge) == CHALLENGE_BYTES
@@ -112,15 +112,15 @@ def test_verdicts(hello: Hello, verdict: Verdict) -> None:
     [
         (Verdict.WRONG_CLUSTER, "belongs to cluster d, ours is c"),
         (Verdict.WRONG_MEMBER, "is member 7, not the expected one"),
-        (Verdict.WRONG_VERSION, "uses version 5 of the protocol, this member version 2"),
+        (Verdict.WRONG_VERSION, "uses protocol version 5, but this member uses 2"),
         (Verdict.UNKNOWN_SENDER, "does not know this member (1)"),
         (Verdict.REMOVED_SENDER, "says that this member (1) was removed"),
-        (Verdict.BUSY, "already receives a snapshot from this member"),
-        (99, "refuses this member (1): code 99"),
+        (Verdict.BUSY, "is already receiving a snapshot from this member"),
+        (99, "rejected this member (1): code 99"),
     ],
 )
-def test_words_of_the_side_that_is_refused(verdict: int, words: str) -> None:
-    assert explain(ours(), Answer(5, verdict, 0xD, 7), verdict) == words
+def test_log_lines_of_the_rejected_side(verdict: int, words: str) -> None:
+    assert explain(ours(), HelloReply(5, verdict, 0xD, 7), verdict) == words
 
 
 @pytest.mark.parametrize(
@@ -130,10 +130,10 @@ def test_words_of_the_side_that_is_refused(verdict: int, words: str) -> None:
         (Verdict.WRONG_MEMBER, "wants to reach member 7, but this is 1"),
         (Verdict.UNKNOWN_SENDER, "is member 4, which this member does not know"),
         (Verdict.REMOVED_SENDER, "is member 4, which was removed"),
-        (Verdict.BUSY, "is member 4, whose first snapshot is not complete yet"),
+        (Verdict.BUSY, "is member 4, which is already sending a snapshot"),
         (Verdict.WRONG_KIND, "asks for an unknown kind of connection: 1"),
     ],
 )
-def test_words_of_the_side_that_refuses(verdict: Verdict, words: str) -> None:
+def test_log_lines_of_the_rejecting_side(verdict: Verdict, words: str) -> None:
     hello = Hello(VERSION, StreamKind.MESSAGES, 0xD, 4, 7)
     assert explain(ours(), hello, verdict) == words

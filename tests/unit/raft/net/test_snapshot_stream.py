@@ -1,4 +1,4 @@
-"""Snapshots between real transports: whole, broken, refused, interrupted."""
+"""Snapshots between real transports: whole, broken, rejected, interrupted."""
 
 from __future__ import annotations
 
@@ -96,11 +96,11 @@ END = pack_frame(FrameType.SNAPSHOT_END, hashlib.sha256(b"data").digest())
     ("frames", "words"),
     [
         ((header(4), CHUNK, pack_frame(FrameType.SNAPSHOT_END, bytes(32))), b"checksum"),
-        ((header(4), CHUNK, CHUNK, END), b"8 bytes came, 4 were announced"),
-        ((header(9), CHUNK, END), b"4 bytes came, 9 were announced"),
+        ((header(4), CHUNK, CHUNK, END), b"received 8 bytes, expected 4"),
+        ((header(9), CHUNK, END), b"received 4 bytes, expected 9"),
         ((header(4), pack_frame(FrameType.MESSAGE, b"")), b"unexpected frame"),
         ((header(4), b"\x7f\xff\xff\xff\x09"), b"at most"),
-        ((CHUNK,), b"in the place of the header"),
+        ((CHUNK,), b"expected the header"),
         ((pack_frame(FrameType.SNAPSHOT_HEADER, bytes(8) + b"\xc1"),), b"malformed"),
     ],
 )
@@ -135,7 +135,7 @@ async def test_a_member_receives_one_snapshot_at_a_time_from_each_peer(
     assert one.recorder.results[1] == (2, True)
 
 
-async def test_a_recorded_snapshot_is_refused(start_member: StartMember) -> None:
+async def test_a_recorded_snapshot_is_rejected(start_member: StartMember) -> None:
     two = await start_member(2)
     reader, writer = await open_raw(two)
     writer.write(SNAPSHOT.pack() + Confirmation(CHALLENGE, b"").pack() + header(4) + CHUNK + END)

@@ -1,4 +1,4 @@
-"""Real transports on the loopback: connections, messages, calls, and callers that are refused."""
+"""Real transports on the loopback: connections, messages, calls, and callers that are rejected."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ from esker.raft.net.accepting import HANDSHAKES_MAX, IncomingHandshake
 from esker.raft.net.framing import FrameType, pack_frame
 from esker.raft.net.handshake import (
     VERSION,
-    Answer,
     Confirmation,
     Hello,
+    HelloReply,
     StreamKind,
     Verdict,
-    read_response,
+    read_hello_reply,
 )
 from esker.raft.net.outgoing_stream import CALL_BYTES_MAX
 from esker.raft.net.sockets import PeerUrl
@@ -100,10 +100,10 @@ async def test_messages_to_a_peer_that_does_not_read_are_dropped_and_reported(
 
 
 async def answer_to(reader: asyncio.StreamReader, response: bytes | None = None) -> bytes:
-    """The Answer of member 2 to a Hello, perhaps with a wrong response."""
+    """The HelloReply of member 2 to a Hello, perhaps with a wrong response."""
     data = await reader.readexactly(len(hello().pack()))
     response = data[-len(CHALLENGE) :] if response is None else response
-    return Answer(2, Verdict.ACCEPTED, CLUSTER, 2, response, CHALLENGE).pack()
+    return HelloReply(2, Verdict.ACCEPTED, CLUSTER, 2, response, CHALLENGE).pack()
 
 
 async def test_a_message_that_is_too_long_is_dropped(
@@ -166,7 +166,7 @@ async def test_a_member_that_comes_back_is_connected_as_soon_as_it_connects(
     assert one.transport.active_since(2) is not None
 
 
-async def test_there_is_a_pause_after_a_connection_that_broke_at_once(
+async def test_there_is_a_pause_after_a_connection_that_broke_immediately(
     start_member: StartMember, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("esker.raft.net.peer.BACKOFF_SECONDS", (3600.0, 3600.0))
@@ -266,7 +266,7 @@ def test_bad_urls(url: str) -> None:
         ("removed", "says that this member (1) was removed"),
     ],
 )
-async def test_the_connecting_side_logs_why_it_is_refused(
+async def test_the_connecting_side_logs_why_it_is_rejected(
     start_member: StartMember, caplog: pytest.LogCaptureFixture, change: str, line: str
 ) -> None:
     caplog.set_level(logging.WARNING)
@@ -290,10 +290,10 @@ async def test_the_connecting_side_logs_why_it_is_refused(
     assert two.recorder.messages == []
 
 
-async def test_an_old_answer_is_refused(
+async def test_an_old_reply_is_rejected(
     start_member: StartMember, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """An attacker may have recorded an Answer of member 2 and send it again."""
+    """An attacker may have recorded an HelloReply of member 2 and send it again."""
 
     async def accept(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writer.write(await answer_to(reader, response=CHALLENGE))
@@ -318,7 +318,7 @@ async def test_an_http_server_is_no_peer(
     server = await asyncio.start_server(accept, "127.0.0.1", 0)
     one = await start_member(1)
     one.dial(2, f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}")
-    await eventually(lambda: "answers in HTTP; perhaps it wants TLS" in caplog.text)
+    await eventually(lambda: "responded with HTTP; it may require TLS" in caplog.text)
     server.close()
 
 
@@ -336,7 +336,7 @@ async def test_members_describe_the_membership_to_each_other(start_member: Start
     await eventually(lambda: two.roster.learned[-1] == (1, b"later"))
 
 
-async def test_an_unknown_member_is_refused_until_its_description_has_made_it_known(
+async def test_an_unknown_member_is_rejected_until_its_description_has_made_it_known(
     start_member: StartMember,
 ) -> None:
     one, two = await start_member(1), await start_member(2)
@@ -350,7 +350,7 @@ async def test_an_unknown_member_is_refused_until_its_description_has_made_it_kn
 
 
 @pytest.mark.parametrize("connecting", [1, 2])
-async def test_a_member_that_describes_another_cluster_is_refused(
+async def test_a_member_that_describes_another_cluster_is_rejected(
     start_member: StartMember, caplog: pytest.LogCaptureFixture, connecting: int
 ) -> None:
     """Its ids may be those of a member. The side that notices it closes the connection."""
@@ -384,10 +384,10 @@ async def test_connections_end_when_a_member_describes_another_cluster(
 @pytest.mark.parametrize(
     ("garbage", "what"),
     [
-        (b"GET / HTTP/1.1\r\n\r\n", "does not use the protocol of members"),
+        (b"GET / HTTP/1.1\r\n\r\n", "does not speak the peer protocol"),
         (b"\x16\x03\x01\x02\x00", "uses TLS, but this port does not"),
-        (b"ESKX", "does not use the protocol of members"),
-        (bytes(1000), "does not use the protocol of members"),
+        (b"ESKX", "does not speak the peer protocol"),
+        (bytes(1000), "does not speak the peer protocol"),
     ],
 )
 async def test_other_protocols_are_closed_with_one_line_in_the_log(
@@ -397,12 +397,14 @@ async def test_other_protocols_are_closed_with_one_line_in_the_log(
     reader, writer = await open_raw(two)
     writer.write(garbage)
     assert await ends(reader) == b""
-    lines = [record.message for record in caplog.records if " use" in record.message]
+    lines = [
+        record.message for record in caplog.records if record.message.startswith("peer 127.0.0.1 ")
+    ]
     assert lines == [f"peer 127.0.0.1 {what}"]
     writer.close()
 
 
-async def test_a_member_of_another_version_is_refused(
+async def test_a_member_of_another_version_is_rejected(
     start_member: StartMember, caplog: pytest.LogCaptureFixture
 ) -> None:
     """A member of version 1 sends 32 bytes, and finds the version at the same place."""
@@ -411,11 +413,11 @@ async def test_a_member_of_another_version_is_refused(
     writer.write(b"ESKR\x00\x01\x01\x00" + bytes(24))
     answer = await ends(reader)
     assert answer[:7] == b"ESKR\x00\x02" + bytes([Verdict.WRONG_VERSION])
-    assert "uses version 1 of the protocol, this member version 2" in caplog.text
+    assert "uses protocol version 1, but this member uses 2" in caplog.text
     writer.close()
 
 
-async def test_a_replayed_connection_is_refused(
+async def test_a_replayed_connection_is_rejected(
     start_member: StartMember, caplog: pytest.LogCaptureFixture
 ) -> None:
     two = await start_member(2)
@@ -450,7 +452,7 @@ async def test_the_handshake_may_come_in_pieces(start_member: StartMember) -> No
 
 
 @pytest.mark.parametrize("verdict", [Verdict.UNKNOWN_SENDER, Verdict.REMOVED_SENDER])
-async def test_nothing_is_read_behind_the_handshake_of_a_refused_caller(
+async def test_nothing_is_read_after_the_handshake_of_a_rejected_caller(
     start_member: StartMember, verdict: Verdict
 ) -> None:
     two = await start_member(2)
@@ -468,12 +470,12 @@ async def test_nothing_is_read_behind_the_handshake_of_a_refused_caller(
     writer.close()
 
 
-async def test_discovery_is_answered_without_ids(start_member: StartMember) -> None:
+async def test_discovery_works_without_ids(start_member: StartMember) -> None:
     two = await start_member(2)
     two.roster.description = b"the members"
     reader, writer = await open_raw(two)
     writer.write(Hello.discover().pack())
-    answer = read_response(await ends(reader))
+    answer = read_hello_reply(await ends(reader))
     assert answer is not None
     assert (answer.verdict, answer.cluster, answer.member) == (Verdict.ACCEPTED, CLUSTER, 2)
     assert answer.description == b"the members"
@@ -510,7 +512,7 @@ async def test_handshakes_that_close_slowly_are_bounded_too(
         if unknown_member:
             hello = Hello(VERSION, StreamKind.MESSAGES, CLUSTER, 99, 2, CHALLENGE)
             handshake.data_received(hello.pack())
-            answer = read_response(transport.written)
+            answer = read_hello_reply(transport.written)
             handshake.data_received(Confirmation(answer.challenge, b"").pack())
         else:
             handshake.data_received(Hello.discover().pack())
@@ -594,7 +596,7 @@ async def test_calls(start_member: StartMember) -> None:
     assert answers == [b"1:%d" % i for i in range(20)]
     with pytest.raises(CallFailed, match="no such question"):
         await one.transport.call(2, 7, b"")
-    with pytest.raises(CallFailed, match="more than fit"):
+    with pytest.raises(CallFailed, match="too large"):
         await one.transport.call(2, 3, b"")
     with pytest.raises(ValueError):
         await one.transport.call(2, 1, bytes(CALL_BYTES_MAX + 1))

@@ -106,7 +106,7 @@ def test_entries_overwrite_what_was_at_and_after_them(disk: FaultyDisk) -> None:
     assert reopen(disk)[1].entries == entries(1, 2) + entries(3, 4, term=2)
 
 
-def test_a_marker_starts_the_log_behind_it(disk: FaultyDisk) -> None:
+def test_a_marker_starts_the_log_after_it(disk: FaultyDisk) -> None:
     wal = create(disk)
     marker = Snapshot(3, 1, ConfState((1, 2, 3), (4,)))
     wal.append(HardState(1, 1, 4), entries(1, 5), None, sync=True)
@@ -190,7 +190,7 @@ def test_a_torn_tail_is_copied_and_logged(
 
 
 def test_opening_makes_the_log_durable(disk: FaultyDisk) -> None:
-    # A process that died left bytes in the page cache. The next one would answer for them.
+    # A process that died left bytes in the page cache. The next one would acknowledge them.
     wal = create(disk)
     wal.append(HardState(1, 1, 0), entries(1, 3), None, sync=False)
     wal.close()
@@ -288,7 +288,7 @@ def test_leftovers_are_removed_on_opening(disk: FaultyDisk) -> None:
 
 
 @pytest.mark.parametrize("missing", [0, 3])
-def test_a_missing_segment_is_refused(disk: FaultyDisk, missing: int) -> None:
+def test_a_missing_segment_is_rejected(disk: FaultyDisk, missing: int) -> None:
     filled(disk).close()
     disk.remove(f"{PATH}/{segments(disk)[missing]}")
     with pytest.raises(CorruptWal, match=r"hole|missing"):
@@ -296,7 +296,7 @@ def test_a_missing_segment_is_refused(disk: FaultyDisk, missing: int) -> None:
     assert len(verify(disk, PATH)) == 1
 
 
-def test_a_torn_segment_that_is_not_the_last_is_refused(disk: FaultyDisk) -> None:
+def test_a_torn_segment_that_is_not_the_last_is_rejected(disk: FaultyDisk) -> None:
     filled(disk).close()
     name = segments(disk)[3]
     data = disk.read(f"{PATH}/{name}")
@@ -329,7 +329,7 @@ def test_a_lost_sector_is_torn_only_if_nothing_after_it_was_synced(
         assert reopen(disk)[1].entries[:1] == entries(1, 1)
 
 
-def test_segments_of_another_log_are_refused(disk: FaultyDisk) -> None:
+def test_segments_of_another_log_are_rejected(disk: FaultyDisk) -> None:
     filled(disk).close()
     disk.rename(PATH, "/member/other")
     wal = Wal.create(disk, PATH, b"other", segment_bytes=SEGMENT_BYTES, reserve_bytes=0)
@@ -340,14 +340,14 @@ def test_segments_of_another_log_are_refused(disk: FaultyDisk) -> None:
         Wal.open(disk, "/member/other")
 
 
-def test_an_empty_directory_is_refused(disk: FaultyDisk) -> None:
+def test_an_empty_directory_is_rejected(disk: FaultyDisk) -> None:
     disk.make_dir(PATH)
     with pytest.raises(CorruptWal, match="no segment"):
         reopen(disk)
     assert verify(disk, "/nowhere") != []
 
 
-def test_a_commit_beyond_the_log_is_refused(disk: FaultyDisk) -> None:
+def test_a_commit_beyond_the_log_is_rejected(disk: FaultyDisk) -> None:
     wal = create(disk)
     wal.append(HardState(1, 1, 7), entries(1, 6), None, sync=True)
     wal.close()
@@ -403,7 +403,7 @@ def test_a_log_opens_without_room_for_its_reserve(
     disk.free = 10
     wal, _ = Wal.open(disk, PATH, segment_bytes=SEGMENT_BYTES, reserve_bytes=5000)
     assert "reserve" not in disk.list(PATH)
-    assert "no room" in caplog.text
+    assert "not enough space" in caplog.text
     wal.close()
 
 
