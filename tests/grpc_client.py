@@ -16,11 +16,14 @@ from collections.abc import Iterator
 from typing import NamedTuple
 from urllib.parse import unquote
 
+import hpack
+
 from esker.node.api.status import CANCELED, INTERNAL, UNAVAILABLE
 from esker.node.codec.protobuf_codec import prefix
 from esker.node.server.grpc.http2 import frames
 from esker.node.server.grpc.http2.frames import (
     ACK,
+    DEFAULT_WINDOW,
     END_HEADERS,
     END_STREAM,
     ErrorCode,
@@ -28,19 +31,14 @@ from esker.node.server.grpc.http2.frames import (
     Setting,
     frame,
 )
-from esker.node.server.grpc.http2.hpack import HpackDecoder
-from esker.node.server.grpc.http2.sender import DEFAULT_WINDOW
 from esker.node.server.grpc.messages import MessageReader
 from esker.node.server.grpc.request import literal
 
 ANSWER_BYTES_MAX = 1 << 30
 
-_HEAD = (
-    b"\x20\x83\x86"  # This client uses no table of fields; :method POST; :scheme http
-    + literal(b":authority", b"member")
-    + literal(b"content-type", b"application/grpc")
-    + literal(b"te", b"trailers")
-)
+_PSEUDO_HEADERS = b"\x20\x83\x86" + literal(b":authority", b"member")
+"""No header table, `:method POST`, `:scheme http`, and the authority."""
+_HEADERS = literal(b"content-type", b"application/grpc") + literal(b"te", b"trailers")
 _CODES = {ErrorCode.CANCEL: CANCELED, ErrorCode.REFUSED_STREAM: UNAVAILABLE}
 
 
@@ -62,7 +60,7 @@ class End(NamedTuple):
 
 def request_head(path: str, token: str = "") -> bytes:
     """Return the headers of a request."""
-    head = _HEAD + literal(b":path", b"/" + path.encode())
+    head = _PSEUDO_HEADERS + literal(b":path", b"/" + path.encode()) + _HEADERS
     return head + literal(b"token", token.encode()) if token else head
 
 
@@ -82,7 +80,7 @@ class GrpcClient:
         first = frames.settings({Setting.INITIAL_WINDOW_SIZE: window})
         self._out = [frames.PREFACE, frame(Kind.SETTINGS, 0, 0, first)]
         self._buffer = b""
-        self._decoder = HpackDecoder()
+        self._decoder = hpack.Decoder()
         self._last = -1
         self._readers: dict[int, MessageReader] = {}
         self._unread: dict[int, int] = {}
@@ -116,7 +114,7 @@ class GrpcClient:
     def cancel(self, stream: int) -> None:
         """Give up a call, unless its answer has ended."""
         if self._forget(stream):
-            self._out.append(frame(Kind.RST_STREAM, 0, stream, frames.number(ErrorCode.CANCEL)))
+            self._out.append(frames.rst_stream(stream, ErrorCode.CANCEL))
 
     def stop_reading(self, stream: int) -> None:
         """Allow the member no more data on this stream than it may send already."""
@@ -134,7 +132,7 @@ class GrpcClient:
     def _allow(self, stream: int, size: int) -> None:
         if size:
             self._windows[stream] += size
-            self._out.append(frame(Kind.WINDOW_UPDATE, 0, stream, frames.number(size)))
+            self._out.append(frames.window_update(stream, size))
 
     # -- answers
 
@@ -173,7 +171,7 @@ class GrpcClient:
             case Kind.DATA:
                 yield from self._data(stream, payload)
             case Kind.HEADERS:
-                fields = {field.name: field.value for field in self._decoder.decode(payload)}
+                fields = dict(self._decoder.decode(payload, raw=True))
                 if flags & END_STREAM and self._forget(stream):
                     text = unquote(fields.get(b"grpc-message", b"").decode())
                     yield End(stream, int(fields[b"grpc-status"]), text)

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Mapping
 from esker.mvcc.kv import Notice, WatchMessage, WatchOptions
 from esker.mvcc.tree_index import Span
 from esker.mvcc.watch.watchable_store import WatchableStore
-from esker.mvcc.watch.watcher import State
+from esker.mvcc.watch.watcher import Meter, State
 
 EMPTY_RANGE = "mvcc: watcher range is empty"
 DUPLICATE_ID = "mvcc: duplicate watch ID provided on the WatchStream"
@@ -21,9 +21,11 @@ class WatchStream:
     that produced them, so it must only schedule the sending.
     """
 
-    def __init__(self, watches: WatchableStore, on_ready: Callable[[], None]) -> None:
+    def __init__(
+        self, watches: WatchableStore, on_ready: Callable[[], None], meter: Meter | None = None
+    ) -> None:
         self._watches = watches
-        self._queue = watches.open(on_ready)
+        self._queue = watches.open(on_ready, meter)
         self._next_id = 0
 
     def __len__(self) -> int:

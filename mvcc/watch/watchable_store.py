@@ -32,7 +32,7 @@ from esker.mvcc.store import Store
 from esker.mvcc.txn import WriteTxn
 from esker.mvcc.watch.event_batch import EventBatch
 from esker.mvcc.watch.unsynced import UnsyncedWatchers
-from esker.mvcc.watch.watcher import Limits, ResponseQueue, State, Watcher
+from esker.mvcc.watch.watcher import Limits, Meter, ResponseQueue, State, Watcher
 from esker.mvcc.watch.watcher_group import WatchedRange, WatcherGroup
 
 
@@ -148,9 +148,9 @@ class WatchableStore:
 
     # Called by WatchStream
 
-    def open(self, on_ready: Callable[[], None]) -> ResponseQueue:
+    def open(self, on_ready: Callable[[], None], meter: Meter | None = None) -> ResponseQueue:
         """Return a queue for the watchers of a new stream."""
-        queue = ResponseQueue(self.limits, on_ready)
+        queue = ResponseQueue(self.limits, on_ready, meter)
         self._queues[queue] = None
         return queue
 
@@ -171,6 +171,8 @@ class WatchableStore:
         """Start a watcher. Without a start revision, it sees only later writes."""
         watcher = queue.watchers[watch_id] = Watcher(queue, watch_id, self._next_serial, options)
         self._next_serial += 1
+        if queue.meter is not None:
+            queue.meter.charge(watcher.size)
         self._place(watcher, options.start_rev or self.store.current_rev + 1)
 
     def end(self, watcher: Watcher, canceled: WatchMessage | None = None) -> None:
@@ -178,6 +180,8 @@ class WatchableStore:
         response is sent by the next `resume`.
         """
         del watcher.queue.watchers[watcher.watch_id]
+        if watcher.queue.meter is not None:
+            watcher.queue.meter.charge(-watcher.size)
         if canceled is not None:
             watcher.queue.push(canceled)
         self._move(watcher, State.ENDED, watcher.min_rev)
@@ -304,7 +308,7 @@ class WatchableStore:
         if notice is None:
             return end
         queue, watch_id = watcher.queue, watcher.watch_id
-        if queue.full:
+        if not queue.admit(notice, self.resume):
             return max(watcher.min_rev, batch.start)
         response = WatchMessage(watch_id, notice.revision, notice)
         if watcher.fragment and notice.size > self.limits.fragment_bytes:

@@ -12,13 +12,36 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection
 from enum import IntEnum
-from typing import NamedTuple
+from typing import NamedTuple, Protocol
 
 from msgspec.structs import replace
 
 from esker.mvcc.kv import Event, Notice, WatchMessage, WatchOptions, event_bytes
 
 _FIRST_KEY = b"\x00"
+
+_WATCHER_BYTES = 1024
+_RESPONSE_BYTES = 128
+"""The memory of a watcher without its keys, and of a response without its events."""
+UNMETERED_BYTES = 2048
+"""A queue up to this size is not reported to its meter. Most queues hold one small event."""
+
+
+class Meter(Protocol):
+    """Accounts for the memory of one stream, and can make its events wait."""
+
+    @property
+    def charge(self) -> Callable[[int], None]:
+        """Adds the memory of a watcher, or gives it back if the argument is negative."""
+
+    def resize(self, size: int) -> None:
+        """Record the size of the queue, and cancel `wait`."""
+
+    def try_resize(self, size: int) -> bool:
+        """Return whether the queue may grow to `size`, and record that size if so."""
+
+    def wait(self, size: int, granted: Callable[[], None]) -> None:
+        """Reserve `size` bytes when they become available, then call `granted`."""
 
 
 class Limits(NamedTuple):
@@ -107,6 +130,11 @@ class Watcher:
         self.min_rev = 0
         self.state = State.ENDED
 
+    @property
+    def size(self) -> int:
+        """The approximate memory of this watcher."""
+        return _WATCHER_BYTES + len(self.key) + len(self.range_end)
+
     def is_ahead_of(self, revision: int) -> bool:
         """Whether `revision` is below the watcher's start or below a revision that it has seen.
 
@@ -134,7 +162,11 @@ class ResponseQueue:
     that produced the response, so it must only schedule `take`, not call it.
     """
 
-    def __init__(self, limits: Limits, on_ready: Callable[[], None]) -> None:
+    def __init__(
+        self, limits: Limits, on_ready: Callable[[], None], meter: Meter | None = None
+    ) -> None:
+        self.meter = meter
+        self._metered = False
         self.watchers: dict[int, Watcher] = {}
         self.victims: dict[int, Watcher] = {}
         self.ahead: dict[int, Watcher] = {}
@@ -174,6 +206,33 @@ class ResponseQueue:
         whole = [response.notice for response in self._responses if not response.fragment]
         return [notice for notice in whole if notice is not None and notice.size >= limit]
 
+    def admit(self, notice: Notice, resume: Callable[[ResponseQueue], None]) -> bool:
+        """Return whether there is room for a notice. If the meter says no, the queue becomes full
+        until it has been taken or, if it is empty, until the meter grants the memory and `resume`
+        is called.
+        """
+        size = self._bytes + notice.size + _RESPONSE_BYTES * (len(self._responses) + 1)
+        if self.full or size <= UNMETERED_BYTES or self.meter is None:
+            return not self.full
+        self._metered = True
+        if self.meter.try_resize(size):
+            return True
+        self.full = True
+        if not self._responses:
+
+            def granted() -> None:
+                self.full = False
+                resume(self)
+
+            self.meter.wait(size, granted)
+        return False
+
+    def _report_size(self) -> None:
+        size = self._bytes + _RESPONSE_BYTES * len(self._responses)
+        if self.meter is not None and (self._metered or size > UNMETERED_BYTES):
+            self._metered = size > 0
+            self.meter.resize(size)
+
     def push(self, response: WatchMessage) -> None:
         """Append a response. If `fragment` is set, `take` splits its events into fragments."""
         responses, notice, limits = self._responses, response.notice, self._limits
@@ -182,6 +241,8 @@ class ResponseQueue:
             self._bytes += notice.size
         if self._bytes >= limits.queue_bytes or len(responses) >= limits.queue_responses:
             self.full = True
+        if notice is None:  # `admit` has reported the size of a notice.
+            self._report_size()
         if len(responses) == 1:
             self._on_ready()
 
@@ -194,6 +255,8 @@ class ResponseQueue:
         few = size < self._limits.slice_bytes and len(taken) <= self._limits.slice_watchers
         if few and not any(each.fragment for each in taken):
             self._responses, self._bytes, self.full = [], 0, False
+            if self._metered:
+                self._report_size()
             return taken
         taken, size = [], 0
         for response in self._responses[: self._limits.slice_watchers]:
@@ -255,6 +318,7 @@ class ResponseQueue:
         self._responses = responses
         self._bytes = sum([notice.size for notice in notices])
         self.full = self.full and len(responses) > 0
+        self._report_size()
 
     def check_invariants(self) -> None:
         states = [watcher.state for watcher in self.watchers.values()]
@@ -266,5 +330,5 @@ class ResponseQueue:
         notices = [response.notice for response in self._responses if response.notice is not None]
         assert self._bytes == sum(notice.size for notice in notices)
         assert self.full or self._bytes < self._limits.queue_bytes
-        assert self._responses or not self.full, "an empty queue is full"
+        assert self._responses or self._metered or not self.full, "an empty queue is full"
         assert not self._sent or self._sent < len(notices[0].events)

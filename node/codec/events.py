@@ -61,17 +61,23 @@ class EventEncoder:
         if start < len(events):
             parts.append(self._encode(events[start : start + count]))
             return False
-        encoded[self._name] = self._separator.join(parts)
-        del encoded[self._parts]
         return True
+
+    def chunks(self, notice: Notice) -> list[bytes]:
+        """Return all events as slices that still need their separators."""
+        while not self.encode_slice(notice):
+            pass
+        encoded = notice.encoded
+        return [encoded[self._name]] if self._name in encoded else encoded[self._parts]
 
     def encoded(self, notice: Notice) -> bytes:
         """Return the encoded events, finishing any remaining slices first."""
         if self._name not in notice.encoded:
-            if len(notice.events) <= SLICE_EVENTS:
+            if len(notice.events) <= SLICE_EVENTS and self._parts not in notice.encoded:
                 notice.encoded[self._name] = self._encode(notice.events)
-            while not self.encode_slice(notice):
-                pass
+            else:
+                notice.encoded[self._name] = self._separator.join(self.chunks(notice))
+            notice.encoded.pop(self._parts, None)
         data: bytes = notice.encoded[self._name]
         return data
 

@@ -126,6 +126,10 @@ class JsonCodec:
         """Encode the next slice of a notice's events. Return True once all are encoded."""
         return _events.encode_slice(notice)
 
+    def frame_in_chunks(self, response: kv.WatchMessage) -> list[bytes]:
+        """Return one chunk: JSON clients expect a whole message in each chunk or frame."""
+        return [self.framer(kv.WatchMessage)(response)]
+
     def _header(self, revision: int) -> dict[str, Any]:
         header = ResponseHeader(self._cluster_id, self._member_id, revision, self._term())
         return _header_to_dict(header)

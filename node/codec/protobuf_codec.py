@@ -108,6 +108,13 @@ class ProtobufCodec:
         """Encode the next slice of a notice's events. Return True once all are encoded."""
         return _events.encode_slice(notice)
 
+    def frame_in_chunks(self, response: kv.WatchMessage) -> list[bytes]:
+        """Frame a large watch response without copying its events."""
+        assert response.notice is not None
+        head = self._header(response.revision) + writer(WatchResponse)(response)
+        chunks = _events.chunks(response.notice)
+        return [prefix(len(head) + sum(map(len, chunks))) + head, *chunks]
+
     def _header(self, revision: int) -> bytes:
         """Encode the `header` field, which is the first field of every response."""
         self._header_fields.revision = revision

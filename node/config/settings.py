@@ -181,6 +181,11 @@ class NodeConfig:
     max_request_bytes: int = _limit(
         values.integer(1, REQUEST_BYTES_MAX), 1_572_864, "maximum request size in bytes"
     )
+    client_memory_bytes: int = _limit(
+        values.integer(8 << 20),
+        512 << 20,
+        "memory budget in bytes for all client connections, requests, responses and watchers",
+    )
     max_concurrent_streams: int = _limit(
         values.integer(1), 2**32 - 1, "maximum concurrent streams per gRPC connection"
     )

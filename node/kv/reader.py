@@ -1,49 +1,64 @@
-"""Reader: answers range requests, and transactions that only read. They have no log entry: each
-member reads its own state.
+"""Serves ranges and read-only transactions from this member's own state, without a log entry.
 
-    linearizable   wait until this member has applied every entry that was committed on arrival ─┐
-    serializable   read at once, even without a leader ──────────────────────────────────────────┤
-                                             check permissions, read in slices, answer ◄─────────┘
+    linearizable   wait until everything that was committed on arrival is applied ─┐
+    serializable   read immediately, even without a leader ────────────────────────┤
+                                    check permissions, read in slices, respond ◄───┘
 
-A linearizable read shows all writes that were acknowledged before it. A serializable read may show
-an older state.
+A range can cover the whole store, so it is read one slice per loop iteration. In between, the
+member sends heartbeats, serves other clients and applies entries. All slices see the revision of
+the first.
 
-A range can contain every key of the store. So this module reads it in slices, one in each turn of
-the event loop. Between two slices the member sends heartbeats, serves other clients and applies
-entries. All slices show the revision of the first slice.
-
-A caller is the user who sent a request; None while authentication is off. `done` is a callback that
-receives the response or an error.
+A large result is charged to the client's memory account, and waits if the budget has no room.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import partial
 from typing import Any
 
 from esker.mvcc.errors import Compacted, FutureRevision
-from esker.mvcc.steps import LongWork
+from esker.mvcc.kv import bytes_of
+from esker.mvcc.steps import SLICE_BYTES, LongWork
+from esker.mvcc.store import Store
 from esker.node.api import errors
-from esker.node.api.messages import AlarmType, RangeRequest, TxnRequest
+from esker.node.api.messages import (
+    AlarmType,
+    DeleteRangeResponse,
+    RangeRequest,
+    RangeResponse,
+    TxnRequest,
+    TxnResponse,
+)
 from esker.node.apply.alarm import Alarms
 from esker.node.apply.requests import Caller
 from esker.node.apply.txn import is_serializable, range_steps, read_key, read_txn_steps
 from esker.node.auth.access import AccessControl
-from esker.node.kv.memory_budget import CancelToken, LargeAnswers, Reading
 from esker.node.replication.admission import Admission
 from esker.node.replication.consensus import Consensus
 from esker.node.replication.replica import Replica
 from esker.node.runtime.callbacks import Cancel, Done
+from esker.node.runtime.memory import SMALL_BYTES, Hold
 from esker.node.runtime.scheduler import Scheduler
+
+_SAMPLES = 16
+
+
+def response_bytes(response: object) -> int:
+    """Estimate the memory of the key-values in a response, from a sample of them."""
+    if isinstance(response, TxnResponse):
+        return sum(map(response_bytes, response.responses))
+    if isinstance(response, RangeResponse):
+        kvs = response.kvs
+    elif isinstance(response, DeleteRangeResponse):
+        kvs = response.prev_kvs
+    else:
+        return 0
+    sample = kvs[:: len(kvs) // _SAMPLES + 1]
+    return bytes_of(sample) * len(kvs) // (len(sample) or 1)
 
 
 class Reader:
-    """Answers reads from this member's own state.
-
-    `read` returns a function with which the caller can give up the read. `done` is called exactly
-    once, unless the caller gives up. Then it is called once or not at all.
-    """
+    """Starts reads. `fail(error)` stops the member, and is called if its database is unreadable."""
 
     def __init__(
         self,
@@ -54,26 +69,19 @@ class Reader:
         access: AccessControl,
         alarms: Alarms,
         scheduler: Scheduler,
-        answers: LargeAnswers,
         fail: Callable[[BaseException], None],
     ) -> None:
-        """`fail(error)` stops the member. It is called when the member cannot read its own
-        database.
-        """
         self.replica = replica
-        self.answers = answers
+        self.access = access
+        self.scheduler = scheduler
         self.fail = fail
         self._consensus = consensus
         self._admission = admission
-        self._access = access
         self._alarms = alarms
-        self._scheduler = scheduler
 
     def read(self, request: RangeRequest | TxnRequest, done: Done, caller: Caller = None) -> Cancel:
-        """Read the keys of a range, or execute a transaction that has only ranges
-        (`is_read_only`).
-        """
-        cancel_token = CancelToken(self._scheduler.client)
+        """Call `done` exactly once, unless the returned function cancels the read first."""
+        read = _Read(self, request, done, caller)
         if isinstance(request, RangeRequest):
             serializable = request.serializable
         else:
@@ -82,149 +90,163 @@ class Reader:
         if refusal is not None:
             done(refusal)
         elif not serializable:
-            self._consensus.linearizable(
-                partial(self._confirmed, request, done, caller, cancel_token)
-            )
-        elif self._is_suspect():
+            self._consensus.linearizable(read.confirmed)
+        elif self._has_corrupt_alarm():
             done(errors.Corrupt())
         else:
-            self._read_now(request, done, caller, cancel_token)
-        return cancel_token.end
+            read.start()
+        return read.cancel
 
-    def _is_suspect(self) -> bool:
-        """Return whether an alarm says that this member's data differ from the data of the other
-        members.
-        """
+    def _has_corrupt_alarm(self) -> bool:
         alarms = self._alarms
         return alarms.corrupt and alarms.raised(self._consensus.member_id, AlarmType.CORRUPT)
 
-    def _confirmed(
-        self,
-        request: RangeRequest | TxnRequest,
-        done: Done,
-        caller: Caller,
-        cancel_token: CancelToken,
-        error: object,
-    ) -> None:
-        """Continue a linearizable read, because this member is up to date. Very many reads can
-        become ready together, so the scheduler spreads them over several turns of the event loop.
-        """
-        if error is None:
-            self._scheduler.run(
-                cancel_token.client, self._read_now, request, done, caller, cancel_token
-            )
-        else:
-            done(error)
 
-    def _read_now(
-        self,
-        request: RangeRequest | TxnRequest,
-        done: Done,
-        caller: Caller,
-        cancel_token: CancelToken,
-    ) -> None:
-        if cancel_token.ended:
-            return
-        if self.replica.installing:
-            done(errors.NoLeader())
-            return
-        if self._access.enabled:
-            try:
-                self._access.check_read(caller, request)
-            except errors.RequestError as refusal:
-                done(refusal)
-                return
-        store = self.replica.store
-        if type(request) is RangeRequest:
-            store.counts.ranges += 1
-        if type(request) is not RangeRequest or request.range_end:
-            # The permissions are checked already, but may change before the last slice is read.
-            LongRead(self, request, self._access.fail_if_auth_changed(done), cancel_token)
-            return
-        try:
-            response: object = read_key(store, request)
-        except (Compacted, FutureRevision) as error:
-            response = error
-        except Exception as error:
-            # The scheduler may have called this method. The event loop would only log the error.
-            self.fail(error)
-            response = error
-        done(response)
+class _Read:
+    """One read, from its arrival to its response.
 
+    If the first slice does not fit into the memory budget, it is discarded, and the read starts
+    over once there is room. Thousands of reads can therefore wait without holding any data.
 
-class LongRead:
-    """One read in slices. The constructor reads the first slice.
-
-    If a compaction removes the revision that the slices show, the read begins again with a new
-    revision. A client that asks for the newest revision must not get the error that this revision
-    is compacted.
-
-    `_compacted` is the revision of the last compaction before the first slice. If it is still the
-    same, an error about a revision comes from the request itself, and would come again.
+    - `_request`: None once the read has finished or been canceled. A canceled read can stay in a
+      queue for seconds, so it lets go of everything that it refers to.
+    - `_hold`: the memory of the RPC, which releases it. None for the member's own reads.
     """
 
-    __slots__ = (
-        *("_compacted", "_done", "_interest", "_reader", "_reading", "_request", "_store"),
-        "_work",
-    )
+    __slots__ = ("_caller", "_client", "_done", "_hold", "_reader", "_request", "_scan")
 
     def __init__(
-        self,
-        reader: Reader,
-        request: RangeRequest | TxnRequest,
-        done: Done,
-        cancel_token: CancelToken,
+        self, reader: Reader, request: RangeRequest | TxnRequest, done: Done, caller: Caller
     ) -> None:
         self._reader = reader
-        self._request = request
+        self._request: RangeRequest | TxnRequest | None = request
         self._done = done
-        self._interest = cancel_token
-        self._start()
+        self._caller = caller
+        self._client = client = reader.scheduler.client
+        self._hold = None if client is None else client.starting
+        self._scan: _Scan | None = None
 
-    def _start(self) -> None:
-        self._store = store = self._reader.replica.store
-        self._compacted = store.compact_rev
-        self._work: LongWork[Any]
-        if isinstance(self._request, TxnRequest):
-            self._work = LongWork(read_txn_steps(store, self._request))
+    def confirmed(self, error: object) -> None:
+        """Continue a linearizable read. Thousands can be confirmed at once, hence the scheduler."""
+        if error is None:
+            self._reader.scheduler.run(self._client, self.start)
         else:
-            self._work = LongWork(range_steps(store.view(), self._request))
-        self._reading = Reading(self._interest)
-        self._read_slice()
+            self._finish(error)
 
-    def _go_on(self, refusal: object) -> None:
-        replica = self._reader.replica
-        if self._interest.ended:
+    def start(self, *, again: bool = False) -> None:
+        reader, request = self._reader, self._request
+        if request is None:
             return
-        if refusal is not None:
-            self._done(refusal)
-        elif self._store is not replica.store or replica.installing:
-            # A snapshot has replaced the store, so the next slices would show another state than
-            # the first slices. The client may try again.
-            self._done(errors.LeaderChanged())
+        if reader.replica.installing:
+            self._finish(errors.NoLeader())
+            return
+        if reader.access.enabled:
+            try:
+                reader.access.check_read(self._caller, request)
+            except errors.RequestError as error:
+                self._finish(error)
+                return
+        store = reader.replica.store
+        if type(request) is RangeRequest and not again:
+            store.counts.ranges += 1
+        if type(request) is RangeRequest and not request.range_end:
+            self._read_key(store, request)
         else:
-            self._read_slice()
+            # Permissions can change before the last slice is read.
+            self._scan = _Scan(store, request, reader.access.fail_if_auth_changed(self._done))
+            self._read_slice(first=True)
 
-    def _read_slice(self) -> None:
-        work = self._work
-        kept = work.kept
+    def _restart(self) -> None:
+        self._scan = None
+        self.start(again=True)
+
+    def _read_key(self, store: Store, request: RangeRequest) -> None:
         try:
-            finished = work.do_slice()
+            response = read_key(store, request)
         except (Compacted, FutureRevision) as error:
-            if self._store.compact_rev == self._compacted:
-                # The traceback refers to the key-value pairs that were read, and would keep them in
-                # memory.
-                self._done(error.with_traceback(None))
+            self._finish(error)
+        except Exception as error:
+            self._fail(error)
+        else:
+            size = len(response.kvs[0].value) if response.kvs else 0
+            if self._reserve(size):
+                self._finish(response)
             else:
-                self._start()
+                self._wait(size, self._restart)
+
+    def _read_slice(self, *, first: bool = False) -> None:
+        scan, replica = self._scan, self._reader.replica
+        if scan is None:
+            return
+        if scan.store is not replica.store or replica.installing:
+            # A snapshot has replaced the store, so later slices would show a different state.
+            self._finish(errors.LeaderChanged())
+            return
+        try:
+            finished = scan.work.do_slice()
+        except (Compacted, FutureRevision) as error:
+            if scan.store.compact_rev == scan.compact_rev:
+                # The traceback would keep the key-values that were read in memory.
+                self._finish(error.with_traceback(None))
+            else:
+                # A compaction has overtaken the read. A client that asked for the current revision
+                # must not be told that it is compacted.
+                self._restart()
             return
         except Exception as error:
-            # The event loop calls the later slices. It would only log this error, and the client
-            # would wait for ever.
-            self._done(error)
-            self._reader.fail(error)
+            self._fail(error)
             return
-        if finished:
-            self._done(work.result)
+        size = response_bytes(scan.work.result) if finished else scan.work.kept
+        if self._reserve(size) or (finished and not first):
+            if finished:
+                self._finish(scan.work.result)
+            else:
+                self._reader.scheduler.later(self._client, self._read_slice)
+        elif first:
+            self._scan = None
+            self._wait(size, self._restart)
         else:
-            self._reader.answers.grown(self._reading, work.kept - kept, self._go_on)
+            self._wait(size + SLICE_BYTES, self._read_slice).resize(size)  # It is read already.
+
+    def _reserve(self, size: int) -> bool:
+        hold = self._hold
+        return hold is None or size <= max(SMALL_BYTES, hold.size) or hold.try_resize(size)
+
+    def _wait(self, size: int, then: Callable[[], None]) -> Hold:
+        assert self._hold is not None
+        self._hold.wait(size, lambda: self._reader.scheduler.later(self._client, then))
+        return self._hold
+
+    def _fail(self, error: Exception) -> None:
+        """Stop the member. If the error reached the event loop instead, it would only be logged."""
+        self._reader.fail(error)
+        self._finish(error)
+
+    def _finish(self, result: object) -> None:
+        done = self._done if self._scan is None else self._scan.done
+        self.cancel()
+        done(result)
+
+    def cancel(self) -> None:
+        self._request = self._scan = None
+        self._done = _ignore
+
+
+def _ignore(_result: object) -> None:
+    """Take the place of `done` in a read that is over."""
+
+
+class _Scan:
+    """One attempt at a sliced read. `store` and `compact_rev` are those of its first slice."""
+
+    __slots__ = ("compact_rev", "done", "store", "work")
+
+    def __init__(self, store: Store, request: RangeRequest | TxnRequest, done: Done) -> None:
+        self.store = store
+        self.compact_rev = store.compact_rev
+        self.done = done
+        self.work: LongWork[Any]
+        if isinstance(request, TxnRequest):
+            self.work = LongWork(read_txn_steps(store, request))
+        else:
+            self.work = LongWork(range_steps(store.view(), request))

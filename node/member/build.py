@@ -35,6 +35,7 @@ from esker.node.replication.proposals import COUNTER_BITS, Proposals
 from esker.node.replication.replica import Replica
 from esker.node.runtime.histograms import Histograms
 from esker.node.runtime.process import soft_limit
+from esker.node.runtime.scheduler import Scheduler
 from esker.node.storage.bootstrap import Opened, Opener, open_data
 from esker.node.storage.compactor import Compactor
 from esker.raft.core.config import Config
@@ -203,9 +204,10 @@ class _Builder:
         wal: WalThread = seams.wal_thread(
             opened.wal, loop, failed=wal_failed, observe=histograms.wal_fsync.observe
         )
+        scheduler = Scheduler(loop.call_soon, loop.time)
         watches = Watches(
             replica,
-            call_soon=loop.call_soon,
+            scheduler=scheduler,
             progress_ms=config.watch_progress_notify_interval,
             jitter=identity.member_id % 1000 / 1000,
             limits=seams.watch_limits,
@@ -230,6 +232,7 @@ class _Builder:
             config,
             identity,
             replica=replica,
+            scheduler=scheduler,
             watches=watches,
             driver=driver,
             transport=transport,

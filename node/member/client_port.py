@@ -55,9 +55,9 @@ def all_methods(parts: Parts, tasks: RequestTasks) -> list[Method]:
 
     kv = Kv(consensus, parts.reader, replica.compactor)
     lease = LeaseService(
-        consensus, revision, access, applier.lessor, parts.leases, next_turn=tasks.next_turn
+        consensus, revision, access, applier.lessor, parts.leases, checkpoint=tasks.checkpoint
     )
-    auth = AuthService(consensus, revision, access, parts.passwords, tasks.next_turn)
+    auth = AuthService(consensus, revision, access, parts.passwords, tasks.checkpoint)
     claims = Claims(consensus, kv, watches)
     maintenance = MaintenanceService(
         consensus,
@@ -100,21 +100,20 @@ class ClientPort:
             self.counters,
             scheduler=parts.scheduler,
             spawn=self._tasks.run,
-            memory=parts.reader.answers,
             message_bytes_max=config.max_request_bytes + GRPC_OVERHEAD_BYTES,
         )
         health = Health(consensus, parts.reader, parts.replica.applier.alarms, self.counters)
         monitoring, now = Monitoring(health, self._metrics, self._values), loop.time()
         self.http = HttpServer(
             Site(
-                Connections(connections_max(), now),
+                Connections(connections_max(), parts.budget, now),
                 calls,
                 monitoring,
                 routes=self.routes,
                 origins=OriginPolicy(config.cors, config.host_whitelist),
                 grpc=self._grpc_rules(),
             ),
-            Site(Connections(sys.maxsize, now), calls, monitoring),
+            Site(Connections(sys.maxsize, parts.budget, now), calls, monitoring),
         )
 
     def _grpc_rules(self) -> GrpcRules:

@@ -125,6 +125,19 @@ def _member(parts: Parts) -> Iterator[Metric]:
         rejected.add_metric([refusal(error()).text], count)
     yield rejected
     yield _gauge(name + "quota_backend_bytes", "Database quota in bytes.", parts.quota.bytes)
+    budget = parts.budget
+    yield _gauge("esker_client_memory_bytes", "Memory held for clients.", budget.used)
+    yield _gauge("esker_client_memory_limit_bytes", "The client memory budget.", budget.limit)
+    yield _gauge(
+        "esker_client_memory_waiting_connections",
+        "Connections with work that waits for the memory budget.",
+        sum(bool(account.waiters) for account in budget.waiting),
+    )
+    yield _counter(
+        "esker_client_memory_evictions_total",
+        "Connections closed to stay within the memory budget.",
+        budget.evictions_total,
+    )
     compacts = parts.config.compaction[1] > 0
     yield _gauge("esker_auto_compaction_enabled", "1 if automatic compaction is on.", compacts)
     yield _info(name + "version", "The etcd API version.", "server_version", API_VERSION)

@@ -11,11 +11,9 @@ import asyncio
 from collections.abc import Callable
 from typing import NamedTuple
 
-from esker.node.api import errors
 from esker.node.auth.access import AccessControl
 from esker.node.auth.passwords import Passwords
 from esker.node.config.settings import NodeConfig
-from esker.node.kv.memory_budget import LargeAnswers
 from esker.node.kv.reader import Reader
 from esker.node.kv.watches import Watches
 from esker.node.lease.renewal import Leases
@@ -29,6 +27,7 @@ from esker.node.replication.consensus import Consensus
 from esker.node.replication.quota import Quota
 from esker.node.replication.replica import Replica
 from esker.node.runtime.histograms import Histograms
+from esker.node.runtime.memory import MemoryBudget
 from esker.node.runtime.scheduler import Scheduler
 from esker.node.space.alarm import SpaceAlarm
 from esker.node.space.auto_compactor import AutoCompactor, Policy, new_policy
@@ -58,6 +57,7 @@ class Parts(NamedTuple):
     consensus: Consensus
     access: AccessControl
     scheduler: Scheduler
+    budget: MemoryBudget
     reader: Reader
     watches: Watches
     leases: Leases
@@ -74,7 +74,6 @@ class Parts(NamedTuple):
     def sweep(self) -> None:
         """Expire everything whose deadline has passed. Call every 50 ms."""
         self.consensus.sweep()
-        self.reader.answers.sweep()
         self.access.sweep()
         self.watches.sweep((self.access.enabled, self.access.revision))
         self.replica.backend.poll()
@@ -83,7 +82,6 @@ class Parts(NamedTuple):
         """Reject new requests, and fail the pending ones."""
         self.passwords.close()
         self.consensus.stop()
-        self.reader.answers.refuse_all(errors.Stopped())
 
 
 def compose(
@@ -91,6 +89,7 @@ def compose(
     identity: MemberIdentity,
     *,
     replica: Replica,
+    scheduler: Scheduler,
     watches: Watches,
     driver: RaftDriver,
     transport: TcpTransport,
@@ -117,7 +116,6 @@ def compose(
     database = MaintenanceOperations(replica.backend, replica)
     alarm = SpaceAlarm(quota, consensus, applier.alarms, admission, database)
     reports = SpaceReports(config.data_dir, replica.backend, loop.time, lambda: replica.store)
-    scheduler = Scheduler(loop.call_soon, loop.time)
     return Parts(
         config=config,
         cluster_id=identity.cluster_id,
@@ -130,6 +128,7 @@ def compose(
         consensus=consensus,
         access=access,
         scheduler=scheduler,
+        budget=MemoryBudget(config.client_memory_bytes, loop.call_soon, loop.time),
         reader=Reader(
             replica,
             consensus=consensus,
@@ -137,7 +136,6 @@ def compose(
             access=access,
             alarms=applier.alarms,
             scheduler=scheduler,
-            answers=LargeAnswers(scheduler.call_soon),
             fail=driver.fail,
         ),
         watches=watches,

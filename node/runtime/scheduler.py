@@ -1,81 +1,113 @@
-"""Scheduler: shares the event loop fairly between the clients, and leaves time for raft.
+"""The scheduler: shares the event loop fairly among clients, and leaves time for Raft.
 
-Each piece of work is short: to begin a call, to read a value, or one slice of a long read. But one
-gRPC connection can ask for thousands of such pieces at once. If they all ran in one turn of the
-event loop, the leader would send no heartbeat for seconds, and the other members would elect a new
-leader. So the work that does not fit into a turn waits, and the clients are served in rotation
-(round robin):
+Each piece of work is short: parsing a frame, starting an RPC, one slice of a long read. But a
+single gRPC connection can ask for thousands of them at once. If they all ran in one loop iteration,
+the leader would send no heartbeat for seconds and lose its term. So work that does not fit into an
+iteration is queued, and the queues are served round-robin:
 
-    waiting   A: a1 a2 a3 a4     B: b1     C: c1 c2
+    queued    A: a1 a2 a3 a4     B: b1     C: c1 c2
     order     a1 b1 c1 a2 │ c2 a3 a4
-                          └ TURN_SECONDS are over: the loop reads its sockets and runs raft
+                          └ ITERATION_SECONDS are up: the loop polls its sockets and runs Raft
 
-A client is a connection, or any other object that identifies the sender of a request.
+A client is identified by its memory account. None stands for the member itself.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections import OrderedDict, deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from typing import Any
 
-TURN_SECONDS = 0.01
-"""The time that waiting work gets in one turn of the event loop. Work that `run` starts at once
-gets at most twice as much. A piece of work is never interrupted, so it can exceed either limit.
+from esker.node.runtime.memory import Account
+
+ITERATION_SECONDS = 0.01
+"""The time that queued work gets in one loop iteration. Work that `run` starts immediately gets
+at most twice as much. A piece of work is never interrupted, so it can overrun either limit.
 """
+
+_SLICES = 10
+"""While other clients are queued, a loop yields after this fraction of ITERATION_SECONDS."""
 
 _Work = tuple[Callable[..., object], tuple[object, ...]]
 
 
 class Scheduler:
-    """Runs the work of clients now or in a later turn. The work of one client keeps its order.
+    """Runs work now or in a later loop iteration. The work of one client stays in order.
 
-    - `client`: the client whose work is running, or None.
-    - `_queues`: the waiting work of each client. The first client is served next. No queue is
-      empty, and `_count` is their total length.
-    - `_until`: the time up to which more work may run in this turn.
-    - `_planned`: whether `_run_waiting` runs in the next turn. It is true whenever work waits.
+    - `client`: the client whose work is running.
+    - `tasks`: the client of each task that serves a request.
+    - `_queues`: the queued work of each client; the first client is next. No queue is empty, and
+      `_count` is their total length.
+    - `_until`: the time at which this iteration's allowance runs out.
+    - `_started`: the time at which the running piece of work started.
+    - `_scheduled`: `_run_queued` will run in the next iteration. True whenever work is queued.
     """
 
     def __init__(
         self, call_soon: Callable[[Callable[[], None]], object], now: Callable[[], float]
     ) -> None:
-        self.client: object = None
+        self.client: Account | None = None
+        self.tasks: dict[asyncio.Task[Any], Account | None] = {}
         self._call_soon = call_soon
         self._now = now
-        self._queues: OrderedDict[object, deque[_Work]] = OrderedDict()
+        self._queues: OrderedDict[Account | None, deque[_Work]] = OrderedDict()
         self._count = 0
-        self._until = now() + TURN_SECONDS
-        self._planned = False
+        self._started = now()
+        self._until = self._started + ITERATION_SECONDS
+        self._scheduled = False
 
-    def run(self, client: object, work: Callable[..., object], *arguments: object) -> None:
-        """Call `work(*arguments)` for `client`. This happens at once, unless this turn has no time
-        left, or earlier work of the client still waits.
+    def run(self, client: Account | None, work: Callable[..., object], *arguments: object) -> None:
+        """Call `work(*arguments)` immediately, or queue it if this iteration has no time left or
+        the client has earlier work queued.
         """
-        if client in self._queues or (self._now() >= self._until and not self._begin_timing()):
+        now = self._now()
+        if client in self._queues or (now >= self._until and not self._start_timing()):
             self.later(client, work, *arguments)
             return
         outer, self.client = self.client, client
+        if outer is None:
+            self._started = now
         try:
             work(*arguments)
         finally:
             self.client = outer
 
-    def later(self, client: object, work: Callable[..., object], *arguments: object) -> None:
-        """Call `work(*arguments)` for `client`, in the next turn of the event loop or later."""
+    def later(
+        self, client: Account | None, work: Callable[..., object], *arguments: object
+    ) -> None:
+        """Call `work(*arguments)` in the next loop iteration at the earliest."""
         self._queues.setdefault(client, deque()).append((work, arguments))
         self._count += 1
-        self._plan()
+        self._schedule()
 
-    def call_soon(self, work: Callable[..., object], *arguments: object) -> None:
-        """Do the same as `later`, for the client whose work is running."""
-        self.later(self.client, work, *arguments)
+    def should_yield(self) -> bool:
+        """Whether running work that loops should stop and queue the rest with `later`."""
+        now = self._now()
+        if self._queues:
+            return now >= self._until or now >= self._started + ITERATION_SECONDS / _SLICES
+        return now >= self._until
 
-    async def turn_of(self, client: object) -> None:
-        """Wait until `client` is served next. The task may then do one piece of work.
+    def run_steps(self, client: Account | None, steps: Iterator[object]) -> None:
+        """Exhaust `steps`, over as many loop iterations as it takes."""
+        self.run(client, self._advance, steps)
 
-        A task runs outside of the scheduler, which cannot measure it. So this counts as a whole
-        turn, and at most one such task is woken in each turn of the event loop.
+    def _advance(self, steps: Iterator[object]) -> None:
+        for _ in steps:
+            if self.should_yield():
+                self.later(self.client, self._advance, steps)
+                return
+
+    @property
+    def task_client(self) -> Account | None:
+        """The client of the running task."""
+        task = asyncio.current_task()
+        return None if task is None else self.tasks.get(task)
+
+    async def checkpoint(self) -> None:
+        """Wait until the running task's client is next. The task may then do one piece of work.
+
+        The scheduler cannot time a task, so it wakes at most one of them per loop iteration.
         """
         woken: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
@@ -84,36 +116,33 @@ class Scheduler:
                 woken.set_result(None)
                 self._until = self._now()
 
-        self.later(client, wake)
+        self.later(self.task_client, wake)
         await woken
 
-    def has_work_of(self, client: object) -> bool:
-        """Return whether work of `client` waits."""
-        return client in self._queues
+    def _start_timing(self) -> bool:
+        """Return whether new work may run even though `_until` has passed.
 
-    def _begin_timing(self) -> bool:
-        """Return whether new work may run although `_until` has passed.
-
-        The scheduler cannot see when a turn begins, so `_until` may belong to an earlier turn. It
-        therefore allows TURN_SECONDS more, and plans `_run_waiting` for the next turn. If these
-        seconds pass before `_run_waiting` runs, the turn has not ended, and new work must wait.
+        The scheduler cannot see an iteration start, so `_until` may date from an earlier one. It
+        grants a new allowance and schedules `_run_queued`. If that allowance runs out before
+        `_run_queued` is called, this is still the same iteration, and new work has to wait.
         """
-        if self._planned:
+        if self._scheduled:
             return False
-        self._plan()
-        self._until = self._now() + TURN_SECONDS
+        self._schedule()
+        self._until = self._now() + ITERATION_SECONDS
         return True
 
-    def _plan(self) -> None:
-        if not self._planned:
-            self._planned = True
-            self._call_soon(self._run_waiting)
+    def _schedule(self) -> None:
+        if not self._scheduled:
+            self._scheduled = True
+            self._call_soon(self._run_queued)
 
-    def _run_waiting(self) -> None:
-        """Run waiting work until the time is over. Work that is added meanwhile does not make this
-        turn longer, so a single long read still takes one turn for each slice.
+    def _run_queued(self) -> None:
+        """Run queued work until time is up. Work queued meanwhile does not extend this iteration,
+        so a long read still takes one iteration per slice.
         """
-        self._until = self._now() + TURN_SECONDS
+        self._started = self._now()
+        self._until = self._started + ITERATION_SECONDS
         try:
             for _ in range(self._count):
                 self.client, queue = self._queues.popitem(last=False)
@@ -122,15 +151,16 @@ class Scheduler:
                 if queue:
                     self._queues[self.client] = queue
                 work(*arguments)
-                if self._now() >= self._until:
+                self._started = self._now()
+                if self._started >= self._until:
                     break
         finally:
-            self.client, self._planned = None, False
-            self._until = self._now() + TURN_SECONDS
+            self.client, self._scheduled = None, False
+            self._until = self._now() + ITERATION_SECONDS
             if self._queues:
-                self._plan()
+                self._schedule()
 
     def check_invariants(self) -> None:
         lengths = [len(queue) for queue in self._queues.values()]
         assert all(lengths) and sum(lengths) == self._count, (lengths, self._count)
-        assert self._planned or not lengths, "work waits, but no turn is planned"
+        assert self._scheduled or not lengths, "work is queued, but nothing will run it"

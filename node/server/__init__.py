@@ -1,1 +1,1 @@
-"""Serves the clients of a member: listeners, HTTP and gRPC connections, streams, and pages."""
+"""The client port: listeners, HTTP and gRPC connections, and the RPCs on them."""

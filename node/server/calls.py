@@ -1,20 +1,20 @@
-"""Runs unary calls, which have one request and one response, for every protocol.
+"""Executes unary RPCs, for every protocol: decode, authenticate, call the method.
 
-A call decodes the request, checks the credentials of the client, and passes the request to a method
-of the API. The method does not return the response, because most requests first go through the log.
-It calls the function `done` with the response or an error later.
+A method does not return its response, because most requests go through the log first. It calls
+`done` with the response or an error later.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Iterator
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from esker.node.api.errors import RequestError
 from esker.node.api.fields import wire_size
 from esker.node.api.status import LeaderNeeded, MalformedMessage, MessageTooLarge
+from esker.node.runtime.memory import Account, Hold
 from esker.node.server.connections import Exchange
 from esker.node.server.counters import ApiCounters
 from esker.node.server.routes import Route
@@ -22,23 +22,21 @@ from esker.node.services.gate import Gate
 from esker.node.services.methods import Credentials, Sink
 
 if TYPE_CHECKING:
-    from esker.node.kv.memory_budget import LargeAnswers
     from esker.node.runtime.callbacks import Cancel, Done
     from esker.node.runtime.scheduler import Scheduler
     from esker.node.services.request_tasks import Spawn
 
-ENDS_PER_TURN = 200
-"""The number of streams that end in one turn of the event loop, because there is no leader."""
+CALL_BYTES = 3072
+"""The memory of a unary RPC in progress, including a request of up to `_INCLUDED_BYTES`."""
+_INCLUDED_BYTES = 1024
 
 
 class Calls:
-    """The objects that the calls of all connections share.
+    """What the RPCs of all connections share.
 
-    - `scheduler`: shares the time of the event loop between the connections.
-    - `spawn`: runs a coroutine in a task. The task ends with the member at the latest.
-    - `memory`: the memory that all large answers share.
-    - `message_bytes_max`: the greatest allowed size of a request, in its protobuf encoding.
-    - `needing_leader`: the open streams whose clients have sent the header `hasleader`.
+    - `spawn`: runs a coroutine in a task that does not outlive the member.
+    - `message_bytes_max`: the maximum size of a request, encoded as protobuf.
+    - `needing_leader`: the open streams that carry the `hasleader` header.
     """
 
     def __init__(
@@ -49,56 +47,41 @@ class Calls:
         *,
         scheduler: Scheduler,
         spawn: Spawn,
-        memory: LargeAnswers,
         message_bytes_max: int,
     ) -> None:
         self.gate = gate
         self.loop = loop
         self.scheduler = scheduler
         self.spawn = spawn
-        self.memory = memory
         self.message_bytes_max = message_bytes_max
         self.counters = counters
-        self.needing_leader: set[Sink] = set()
+        self.needing_leader: dict[Sink, None] = {}
 
     def sweep(self) -> None:
-        """End the streams that need a leader, if this member has had none for a long time. Their
-        clients can then try another member. Call this every 50 ms.
+        """End the streams that need a leader if there has been none for a long time, so that their
+        clients can try another member. Call this every 50 ms.
         """
         if self.needing_leader and self.gate.leaderless:
-            for _ in range(min(ENDS_PER_TURN, len(self.needing_leader))):
-                self.needing_leader.pop().finish(LeaderNeeded())
-            self.loop.call_soon(self.sweep)
+            self.scheduler.run_steps(None, self._end_leaderless_streams())
 
-    def begin(self, credentials: Credentials, call: Callable[[], None]) -> None:
-        """Run `call` as soon as this member can check the credentials. Usually this is at once.
-        `Gate.behind` names the exceptions.
+    def _end_leaderless_streams(self) -> Iterator[None]:
+        while self.needing_leader and self.gate.leaderless:
+            self.needing_leader.popitem()[0].finish(LeaderNeeded())
+            yield
+
+    def catch_up(
+        self, account: Account, credentials: Credentials, then: Callable[[], None]
+    ) -> None:
+        """Wait as `Gate.catch_up` describes, and call `then`. It is called even if the wait fails,
+        because it then gives the client the right error.
         """
-        if self.gate.behind(credentials):
-            self.catch_up(credentials, call)
-        else:
-            call()
-
-    def catch_up(self, credentials: Credentials, call: Callable[[], None]) -> None:
-        """Wait until this member has applied every entry that is committed now, then run `call`.
-        If the wait fails, run `call` too, because it then answers the client with the right
-        error.
-        """
-        client = self.scheduler.client
-
-        def caught_up(_: object) -> None:
-            # Run the call in a later turn of the event loop, because this function may be called
-            # while a batch of entries is being applied.
-            self.scheduler.later(client, call)
-
-        self.gate.catch_up(credentials, caught_up)
+        # The wait can end in the middle of an apply batch, where no request may start.
+        self.gate.catch_up(credentials, lambda _: self.scheduler.later(account, then))
 
     def check_size(self, request: Any, body: bytes) -> None:
-        """Raise MessageTooLarge if `request`, which was read from `body`, is larger than one
-        message of gRPC may be.
-        """
+        """Raise MessageTooLarge if `request`, decoded from `body`, is too large for gRPC."""
         limit = self.message_bytes_max
-        if len(body) > limit:  # If JSON is within the limit, the shorter protobuf is, too.
+        if len(body) > limit:  # If the JSON is within the limit, so is the shorter protobuf.
             try:
                 size = wire_size(request)
             except RecursionError:
@@ -108,36 +91,38 @@ class Calls:
 
 
 class UnaryCall(Exchange):
-    """A unary call, as the `Exchange` of its connection (`node.server.connections`).
+    """One unary RPC. `reply` is called once with the response or an error, unless the call is
+    abandoned first.
 
-    `reply` is called once with the response or the error. If the connection abandons the call
-    before that, `reply` is not called.
+    The call is charged to `account` until the member lets go of the request. That can be after the
+    client has left, because a proposal cannot be taken back.
     """
 
-    __slots__ = ("_abandon", "_reply")
+    __slots__ = ("_cancel", "_credentials", "_hold", "_overhead", "_reply", "_started")
 
-    def __init__(self, reply: Done) -> None:
+    def __init__(self, account: Account, credentials: Credentials, reply: Done) -> None:
+        self._credentials = credentials
         self._reply: Done | None = reply
-        self._abandon: Cancel | None = None
+        self._cancel: Cancel | None = None
+        self._started = False
+        self._hold = Hold(account)
+        self._overhead = CALL_BYTES + len(credentials.token)
+        account.charge(self._overhead)
 
-    def begin(
-        self,
-        calls: Calls,
-        route: Route,
-        credentials: Credentials,
-        body: bytes,
-        *,
-        caught_up: bool = False,
-    ) -> None:
-        """Call the method. With `caught_up`, this member has applied every entry that the
-        credentials depend on.
-        """
+    def begin(self, calls: Calls, route: Route, body: bytes, *, caught_up: bool = False) -> None:
+        """Call the method. `caught_up`: this member has already waited for `Gate.catch_up`."""
+        credentials, hold = self._credentials, self._hold
         if self._reply is _ignore:
+            self._release()
             return
-        if not caught_up and calls.gate.behind(credentials):
-            again = partial(self.begin, calls, route, credentials, body, caught_up=True)
-            calls.catch_up(credentials, again)
+        self._started = True
+        if len(body) > _INCLUDED_BYTES:
+            hold.resize(len(body))
+        if not caught_up and calls.gate.must_catch_up(credentials):
+            retry = partial(self.begin, calls, route, body, caught_up=True)
+            calls.catch_up(hold.account, credentials, retry)
             return
+        hold.account.starting = hold
         try:
             request = route.decode(body)
             if len(body) > calls.message_bytes_max:
@@ -147,35 +132,42 @@ class UnaryCall(Exchange):
             except RequestError:
                 route.method.check(request)
                 raise
-            abandon = route.method.handler(request, caller, self._done)
+            cancel = route.method.handler(request, caller, self._done)
         except Exception as error:
             if self._reply is None:
-                raise  # The request already has its answer, so this error cannot be sent.
+                raise  # The response has been sent, so there is no way to report this error.
             self._done(error)
             return
+        finally:
+            hold.account.starting = None
         if self._reply is not None:
-            self._abandon = abandon
+            self._cancel = cancel
 
     def _done(self, result: object) -> None:
         reply = self._reply
-        assert reply is not None, "a request was answered twice"
+        assert reply is not None, "a request got two responses"
+        self._release()
         if reply is not _ignore:
-            self._reply = self._abandon = None
+            self._reply = self._cancel = None
             reply(result)
 
-    def run(self, spawn: Spawn, work: Coroutine[Any, Any, object]) -> None:
-        """Run a coroutine, and answer the call with its result."""
-        self._abandon = spawn(work, self._done)
+    def _release(self) -> None:
+        hold = self._hold
+        if hold.size or hold.account.waiters:
+            hold.release()
+        hold.account.charge(-self._overhead)
+        self._overhead = 0
 
     def abandon(self) -> None:
-        """Give up the call, because the client has disconnected. The request may still take
-        effect.
-        """
+        """Give up, because the client has gone. The request may still take effect."""
         if self._reply is not None:
             self._reply = _ignore
-            if self._abandon is not None:
-                self._abandon()
+            cancel, self._cancel = self._cancel, None
+            if cancel is not None:
+                cancel()
+            if cancel is not None or not self._started:
+                self._release()
 
 
 def _ignore(_result: object) -> None:
-    """Ignore the result of an abandoned call."""
+    """Take the place of `reply` in an abandoned call."""

@@ -1,15 +1,13 @@
-"""The open connections of clients, and the time-outs that hold for every protocol.
-
-A connection is in one of these states, and `sweep` ends it when the state lasts too long:
+"""Client connections: their limit, their memory accounts, and the timeouts of every protocol.
 
 | state | ends after |
 |---|---|
-| a request is arriving | 10 s, and 1 s more for each 64 KiB of it |
-| a request is being served | the method of the API decides |
-| the client does not read an answer | 60 s, or another time, see `Exchange.patience` |
-| idle: there is no request | about an hour |
+| a request is arriving | 10 s, plus 1 s per 64 KiB |
+| a request is being served | the method decides |
+| the client is not reading | 60 s, see `Exchange.write_timeout` |
+| idle | about an hour |
 
-When the member stops, idle connections are closed at once, and running requests may finish.
+On shutdown, idle connections are closed immediately, and requests in progress may finish.
 """
 
 from __future__ import annotations
@@ -19,30 +17,27 @@ import logging
 from abc import abstractmethod
 
 from esker.node.net.tls_listener import TlsListener
+from esker.node.runtime.memory import Account, Hold, MemoryBudget
 from esker.raft.net.throttle import ThrottledWarnings
 
 READ_TIMEOUT_SECONDS = 10.0
 BODY_BYTES_PER_SECOND_MIN = 1 << 16
-"""A request must be complete 10 s after its first byte. Each 64 KiB of the request adds 1 s."""
+"""A request must be complete 10 s after its first byte, plus 1 s for every 64 KiB."""
 
 WRITE_TIMEOUT_SECONDS = 60.0
-"""The time that a client has to read an answer. For a large answer, it is the time for each
-slice.
-"""
-
-PRESSURE_TIMEOUT_SECONDS = 5.0
-"""The time for each slice of a large answer while other clients wait for the memory that it
-uses.
-"""
+"""How long a client may go without reading any of a response."""
 
 IDLE_SECONDS = 3630.0
-"""The time after which an idle connection is closed. Proxies keep idle connections for a shorter
-time. So the proxy closes the connection first, and does not send a request while this member
-closes it.
+"""Longer than the idle timeout of common proxies. The proxy then closes first, and never sends a
+request on a connection that the member is closing.
 """
 
 LINGER_SECONDS = 2.0
-"""The time that a client may go on sending after an answer that ends the connection."""
+"""How long a client may keep sending after the last response on its connection."""
+
+CONNECTION_BYTES = 8 << 10
+TLS_BYTES = 40 << 10
+"""The memory of an idle connection, and what TLS adds to it."""
 
 _STOP_POLL_SECONDS = 0.01
 _FLUSH_SECONDS = 0.05
@@ -50,62 +45,54 @@ _FLUSH_POLL_SECONDS = 0.001
 
 
 class Exchange:
-    """A request that is being served, together with its answer. The connection calls these
-    methods when the client reads slowly or disconnects.
-
-    An exchange that writes its answer in one piece needs only `abandon`.
+    """A request in progress and its response. The connection tells it when the client reads slowly
+    or disconnects. An exchange that responds in one piece only needs `abandon`.
     """
 
     __slots__ = ()
 
     @property
     def endless(self) -> bool:
-        """True for a stream that goes on until the client or the member ends it."""
+        """Whether this is a stream that runs until the client or the member ends it."""
         return False
 
-    def write_timeout(self, *, memory_pressure: bool) -> float:
-        """Return how many seconds the client may leave the answer unread.
-
-        `memory_pressure`: other clients wait for the memory that large answers use.
-        """
+    @property
+    def write_timeout(self) -> float:
+        """How many seconds the client may go without reading."""
         return WRITE_TIMEOUT_SECONDS
 
     def pause(self) -> None:
-        """Stop writing, because the client reads slower than the answer is written."""
+        """Stop writing, because the client is falling behind."""
 
     def resume(self) -> None:
-        """Write again, because the client has read enough of the answer."""
+        """Continue writing."""
 
     @abstractmethod
     def abandon(self) -> None:
-        """Give up the answer, because the connection ends. The request may still take effect."""
+        """Give up, because the connection is ending. The request may still take effect."""
 
 
 class Connections:
-    """The connections to one kind of URL: the client URLs or the metrics URLs.
+    """The connections to the client URLs, or those to the metrics URLs.
 
-    - `open`: the connections that can receive requests. A connection in its TLS handshake is not
-      among them: `listeners` count it as `pending`.
-    - `limit`: the largest number of open and pending connections together.
-    - `now`: the time of the last sweep. It is precise enough for time-outs and costs nothing to
-      read.
-    - `stopping`: True when the member stops. Each connection then ends as soon as it has answered
-      its request.
-
-    Invariants: at most `limit` connections are open, and each of them has a transport. So a
-    connection that has ended, or was handed over, does not keep another client out.
+    - `open`: the connections that can receive requests. Each has a transport. Those still in their
+      TLS handshake are counted by `listeners` instead.
+    - `limit`: the maximum number of both kinds together.
+    - `now`: the time of the last sweep. It is precise enough for timeouts and free to read.
+    - `stopping`: the member is shutting down, so each connection closes after its response.
     """
 
-    def __init__(self, limit: int, now: float) -> None:
-        self.open: set[ClientConnection] = set()
+    def __init__(self, limit: int, budget: MemoryBudget, now: float) -> None:
+        self.open: dict[ClientConnection, None] = {}
         self.limit = limit
+        self.budget = budget
         self.now = now
         self.stopping = False
         self.listeners: list[TlsListener] = []
         self._warnings = ThrottledWarnings(logging.getLogger("esker.member"), lambda: self.now)
 
     def full(self) -> bool:
-        """Return whether the limit leaves no room for a new connection, and warn if so."""
+        """Return whether a new connection would exceed the limit, and warn if so."""
         if len(self.open) + sum(each.pending for each in self.listeners) < self.limit:
             return False
         self._warnings.warn(
@@ -114,25 +101,24 @@ class Connections:
         )
         return True
 
-    def sweep(self, now: float, *, memory_pressure: bool) -> None:
-        """End the connections whose state has lasted too long. Call this about once a second."""
+    def sweep(self, now: float) -> None:
+        """Enforce the timeouts. Call this about once a second."""
         self.now = now
         for connection in list(self.open):
-            connection.sweep(now, memory_pressure=memory_pressure)
+            connection.sweep(now)
 
     async def stop(self, grace: float) -> None:
-        """End all connections. A running request gets at most `grace` seconds to finish."""
+        """Close all connections, giving requests in progress up to `grace` seconds."""
         self.stopping = True
         for connection in list(self.open):
             connection.stop()
         loop = asyncio.get_running_loop()
         deadline = loop.time() + grace
-        # Check from time to time. An event would need extra work for each request of each
-        # connection.
+        # Poll, because signaling an event would add work to every request.
         while any(each.serving for each in self.open) and loop.time() < deadline:  # noqa: ASYNC110
             await asyncio.sleep(_STOP_POLL_SECONDS)
-        # With TLS, a connection stays open until its client confirms the end, and an idle client
-        # may never do that. Wait only until the message about the end is sent.
+        # A TLS connection stays open until the client confirms the close, which an idle client may
+        # never do. Only wait until close_notify has been sent.
         deadline = loop.time() + _FLUSH_SECONDS
         while self.open and loop.time() < deadline:  # noqa: ASYNC110
             await asyncio.sleep(_FLUSH_POLL_SECONDS)
@@ -141,32 +127,37 @@ class Connections:
 
     def check_invariants(self) -> None:
         assert len(self.open) <= self.limit, f"{len(self.open)} connections are open"
-        assert all(each.transport is not None for each in self.open), "an ended connection counts"
+        assert all(each.transport is not None for each in self.open), "a closed connection counts"
 
 
 class ClientConnection(asyncio.Protocol):
-    """The connection of a client. Each protocol has a subclass.
+    """The base class of every protocol on a client port.
 
-    - `transport`: None before the connection begins, and after it has ended or was handed over to
-      another protocol.
-    - `exchange`: the request that is being served, with its answer; None between two requests.
-    - `full`: True while the client reads slower than this member writes.
-    - `since`: the time when the present state began, by `Connections.now`.
-    - `_reading`: True while the connection reads from its socket.
+    - `transport`: None before the connection is made, and after it is lost or handed over.
+    - `exchange`: the request in progress, for protocols that have one at a time.
+    - `full`: the transport's write buffer is over its high-water mark.
+    - `since`: the start of the current state, by `Connections.now`.
+    - `_unsent`: covers a full write buffer, or `_response_bytes` if that is more.
+    - `_base_bytes`, `_buffer_bytes`: the overhead charged for the connection and its other buffers.
     """
 
-    __slots__ = ("_reading", "connections", "exchange", "full", "since", "transport")
+    __slots__ = (
+        *("_base_bytes", "_buffer_bytes", "_reading", "_response_bytes", "_unsent"),
+        *("account", "connections", "exchange", "full", "since", "transport"),
+    )
 
     def __init__(self, connections: Connections) -> None:
         self.connections = connections
+        self.account = Account(connections.budget)
         self.transport: asyncio.Transport | None = None
         self.exchange: Exchange | None = None
         self.full = False
         self.since = connections.now
         self._reading = True
+        self._unsent = Hold(self.account)
+        self._base_bytes = self._buffer_bytes = self._response_bytes = 0
 
     def _set_reading(self, reading: bool) -> None:
-        """Stop reading from the socket, or begin again."""
         assert self.transport is not None
         if reading != self._reading:
             self._reading = reading
@@ -181,60 +172,71 @@ class ClientConnection(asyncio.Protocol):
         self.transport = transport  # type: ignore[assignment]
         if self.connections.full():
             self.abort()
-        else:
-            self.connections.open.add(self)
+            return
+        self.connections.open[self] = None
+        address = transport.get_extra_info("peername")
+        peer = f"{address[0]}:{address[1]}" if isinstance(address, tuple) else "a local client"
+        self.account.open(peer, self.abort)
+        tls = transport.get_extra_info("sslcontext") is not None
+        self._base_bytes = CONNECTION_BYTES + TLS_BYTES * tls
+        self.account.charge(self._base_bytes)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        self.transport = None
-        self.connections.open.discard(self)
-        self._abandon()
+        self._detach()
 
     def pause_writing(self) -> None:
         self.full = True
         self.since = self.connections.now
+        self.charge_response(self._response_bytes)
         if self.exchange is not None:
             self.exchange.pause()
 
     def resume_writing(self) -> None:
         self.full = False
+        self.charge_response(self._response_bytes)
         if self.exchange is not None:
             self.exchange.resume()
 
-    # -- ways to end a connection
+    # -- memory
+
+    def charge_response(self, size: int) -> None:
+        """Record the size of the responses that are on their way to the transport."""
+        if self.transport is not None:
+            self._response_bytes = size
+            self._unsent.resize(max(size, self.transport.get_write_buffer_size() * self.full))
+
+    def charge_buffers(self, size: int) -> None:
+        """Record the size of the protocol's own buffers, which backpressure cannot shrink."""
+        if self.transport is not None:
+            size += 0 if self.full else self.transport.get_write_buffer_size()
+            self.account.charge(size - self._buffer_bytes)
+            self._buffer_bytes = size
+
+    # -- ending a connection
 
     @property
     def serving(self) -> bool:
-        """True while a request is served or its answer is sent."""
+        """Whether a request is in progress or its response is being sent."""
         transport = self.transport
         return self.exchange is not None or (
             transport is not None and transport.get_write_buffer_size() > 0
         )
 
-    def sweep(self, now: float, *, memory_pressure: bool) -> None:
-        """End the connection if its state has lasted too long."""
+    def sweep(self, now: float) -> None:
+        """End the connection if it has timed out."""
         waited = now - self.since
         if self.full:
-            exchange = self.exchange
-            write_timeout = (
-                exchange.write_timeout(memory_pressure=memory_pressure)
-                if exchange
-                else WRITE_TIMEOUT_SECONDS
-            )
-            if waited > write_timeout:
+            if waited > (self.exchange.write_timeout if self.exchange else WRITE_TIMEOUT_SECONDS):
                 self.abort()
-        elif self.exchange is None and waited > self._deadline():
+        elif self.exchange is None and waited > self._read_timeout():
             self.close()
 
     @abstractmethod
-    def _deadline(self) -> float:
-        """Return how many seconds the client has to complete a request, or to begin the next
-        one.
-        """
+    def _read_timeout(self) -> float:
+        """Return how many seconds the client has to finish a request, or to start the next one."""
 
     def stop(self) -> None:
-        """End the connection, because the member stops. A running request may finish first,
-        unless it is a stream without an end.
-        """
+        """Close for shutdown. A request in progress may finish, unless it is an endless stream."""
         if self.exchange is not None and not self.exchange.endless:
             return
         self._abandon()
@@ -249,30 +251,36 @@ class ClientConnection(asyncio.Protocol):
             exchange.abandon()
 
     def close(self) -> None:
-        """End the connection after everything that was written is sent."""
+        """Close after flushing the write buffer."""
         if self.transport is not None:
             self.transport.close()
 
     def abort(self) -> None:
-        """End the connection at once."""
+        """Close immediately."""
         if self.transport is not None:
             self.transport.abort()
 
     def hand_over(self, successor: ClientConnection) -> None:
-        """Make `successor` the protocol of this connection from now on."""
-        transport, self.transport = self.transport, None
+        """Make `successor` the transport's protocol."""
+        transport = self.transport
         assert transport is not None
-        self.connections.open.discard(self)
-        self._abandon()
+        self._detach()
         transport.set_protocol(successor)
         successor.connection_made(transport)
 
+    def _detach(self) -> None:
+        self.transport = None
+        self.connections.open.pop(self, None)
+        self.account.close()
+        self.account.charge(-self._base_bytes - self._buffer_bytes)
+        self._base_bytes = self._buffer_bytes = 0
+        self._unsent.release()
+        self._abandon()
+
 
 class LingeringConnection(ClientConnection):
-    """A connection that has got its last answer, although its client may still be sending.
-
-    The connection reads these bytes and ignores them. If it were closed while bytes are unread, the
-    system would reset it, and the client might lose the answer.
+    """Discards input after the last response. Closing a socket with unread data would reset the
+    connection, and the client could lose that response.
     """
 
     __slots__ = ()
@@ -280,16 +288,17 @@ class LingeringConnection(ClientConnection):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
         assert self.transport is not None
+        self.charge_buffers(0)
         if not self.transport.can_write_eof():
             self.close()
             return
         try:
             self.transport.write_eof()
-        except OSError:  # The client has reset the connection, and the loop does not know it yet.
+        except OSError:  # The client has reset the connection, and the loop has not noticed yet.
             self.abort()
 
     def data_received(self, data: bytes) -> None:
-        """Ignore the bytes."""
+        """Discard it."""
 
-    def _deadline(self) -> float:
+    def _read_timeout(self) -> float:
         return LINGER_SECONDS

@@ -1,4 +1,4 @@
-"""Counts the calls of clients, for the metrics on /metrics."""
+"""Request counters for /metrics."""
 
 from __future__ import annotations
 
@@ -7,19 +7,17 @@ from collections.abc import Sequence
 from esker.node.services.methods import Method
 
 VERSIONS_MAX = 50
-"""The number of client versions that are counted apart. A client can send any text as its version.
-"""
+"""The maximum number of version labels. A client can send any string as its version."""
 VERSION_LENGTH_MAX = 32
 
 
 class ApiCounters:
-    """The numbers of calls and bytes since the member started.
+    """Totals since the member started.
 
-    - `methods`: the methods of the API. Each method counts its own calls.
-    - `received_bytes`, `sent_bytes`: the total size of the bodies of requests and of responses.
-    - `healthy`, `unhealthy`: how often /health has given each of the two answers.
-    - `versions`: the number of calls of gRPC clients that told their version, by the kind of the
-      call (unary or stream) and the version.
+    - `methods`: each method counts its own calls.
+    - `received_bytes`, `sent_bytes`: request and response bodies.
+    - `healthy`, `unhealthy`: the results of /health.
+    - `versions`: gRPC calls by kind (unary or stream) and the API version that the client reports.
     """
 
     def __init__(self, methods: Sequence[Method]) -> None:
@@ -31,7 +29,6 @@ class ApiCounters:
         self.versions: dict[tuple[str, str], int] = {}
 
     def count_version(self, method: Method, version: str) -> None:
-        """Count a call of a client with this version of etcd's API."""
         call = "unary" if method.kind == "unary" else "stream", version[:VERSION_LENGTH_MAX]
         if call in self.versions or len(self.versions) < VERSIONS_MAX:
             self.versions[call] = self.versions.get(call, 0) + 1

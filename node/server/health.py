@@ -1,16 +1,10 @@
-"""Checks whether this member is healthy, for load balancers, orchestrators and operators.
+"""Health checks for load balancers, orchestrators and operators. They need no authentication.
 
-The checks are plain GET requests without authentication:
-
-    /health   healthy if there is no alarm, the member knows a leader, and it can read a key
-    /livez    healthy if the process can read its own data
-    /readyz   healthy if the member is ready for requests of clients
+    /health   there is no alarm, there is a leader, and a key can be read
+    /livez    the process can read its own data
+    /readyz   the member is ready for client requests
 
 A request can exclude alarms and checks by name. /livez and /readyz can also run a single check.
-
-An alarm is a problem that the cluster has recorded: a full database or corrupt data. A serializable
-read uses only the data of this member. A linearizable read first confirms with the leader that
-these data are current. A learner is a member without a vote.
 """
 
 from __future__ import annotations
@@ -29,9 +23,7 @@ from esker.node.server.counters import ApiCounters
 
 
 class Report(NamedTuple):
-    """The answer of /livez or /readyz. `text` is its body. The status is 200 if `ok` is true,
-    else 503.
-    """
+    """The response of /livez or /readyz: 200 if `ok`, otherwise 503, with the body `text`."""
 
     ok: bool
     text: str
@@ -55,7 +47,7 @@ class Health:
         self._counters = counters
 
     async def health(self, exclude: Collection[str] = (), *, serializable: bool = False) -> str:
-        """Return the reason why this member is unhealthy, or an empty text if it is healthy."""
+        """Return why this member is unhealthy, or an empty string."""
         reason = await self._reason(exclude, serializable)
         if reason:
             self._counters.unhealthy += 1
@@ -76,10 +68,10 @@ class Health:
     async def report(
         self, page: str, exclude: Collection[str] = (), *, only: str = "", verbose: bool = False
     ) -> Report | None:
-        """Run the checks of the page `livez` or `readyz`. With `only`, run this single check, or
-        return None if the page has no such check.
+        """Run the checks of `livez` or `readyz`, or just `only`. Return None if that does not
+        exist.
 
-        The text has a line for each check if one has failed, or if the client wants it (`verbose`).
+        The body has a line per check if one has failed, or with `verbose`.
         """
         if only and only not in _CHECKS[page]:
             return None
@@ -93,7 +85,7 @@ class Health:
         return Report(ok, ("".join(lines) if verbose or not ok else "") + ("ok\n" if ok else "\n"))
 
     async def _failure(self, check: str) -> str:
-        """Run one check. Return the reason why it fails, or an empty text if it succeeds."""
+        """Return why a check fails, or an empty string."""
         if check == "data_corruption":
             return "alarm activated: CORRUPT" if self._alarms.get(AlarmType.CORRUPT) else ""
         if check == "non_learner":
@@ -101,9 +93,7 @@ class Health:
         return await self._read(serializable=check == "serializable_read")
 
     async def _read(self, *, serializable: bool) -> str:
-        """Read one key. Return the error text if that fails, or an empty text if it succeeds.
-        The reader limits how long this takes.
-        """
+        """Read one key, and return the error message or an empty string. The reader times out."""
         future: asyncio.Future[object] = asyncio.get_running_loop().create_future()
 
         def done(result: object) -> None:

@@ -1,7 +1,4 @@
-"""The HTTP paths of the API's methods, and the JSON functions for their messages.
-
-A route connects a path with its method.
-"""
+"""The HTTP paths of the API's methods, and the codec functions for their messages."""
 
 from __future__ import annotations
 
@@ -9,11 +6,11 @@ from collections.abc import Callable, Iterable
 from functools import cached_property
 from typing import Any, Protocol
 
-from esker.mvcc.kv import Notice
+from esker.mvcc.kv import Notice, WatchMessage
 from esker.node.services.methods import Method
 
 VERSIONS = ("/v3", "/v3beta")
-"""The prefixes of all paths. Both lead to the same methods."""
+"""Every path is served under both prefixes."""
 
 PATHS: dict[str, tuple[str, ...]] = {
     "KV/Range": ("/kv/range",),
@@ -72,7 +69,7 @@ PATHS: dict[str, tuple[str, ...]] = {
 
 
 class Codec(Protocol):
-    """The functions that read and write messages in one format, by the type of the message."""
+    """Provides the functions that decode and encode each message type in one format."""
 
     def decoder(self, request: type) -> Callable[[bytes], Any]: ...
 
@@ -84,41 +81,35 @@ class Codec(Protocol):
 
     def encode_ahead(self, notice: Notice) -> bool: ...
 
+    def frame_in_chunks(self, response: WatchMessage) -> list[bytes]: ...
+
 
 class Route:
-    """A method of the API, with the functions for its messages in one format.
+    """An API method with the functions for its messages in one format.
 
-    `decode(body)` reads a request, and `encode(response)` writes a response. `frame(response)`
-    writes a response as one message of a stream, and `slices(response)` writes a long response in
-    parts.
-
-    These functions are made when the method is first called. Making them for all methods would add
-    more than 10 ms to the start of a member.
+    `frame` encodes a response as one message of a stream, and `slices` encodes a long response in
+    steps. The functions are built on first use, which keeps them out of the member's startup time.
     """
 
     def __init__(self, method: Method, codec: Codec) -> None:
         self.method = method
-        self._codec = codec
+        self.codec = codec
 
     @cached_property
     def decode(self) -> Callable[[bytes], Any]:
-        return self._codec.decoder(self.method.request)
+        return self.codec.decoder(self.method.request)
 
     @cached_property
     def encode(self) -> Callable[[Any], bytes]:
-        return self._codec.encoder(self.method.response)
+        return self.codec.encoder(self.method.response)
 
     @cached_property
     def frame(self) -> Callable[[Any], bytes]:
-        return self._codec.framer(self.method.response)
+        return self.codec.framer(self.method.response)
 
     @cached_property
     def slices(self) -> Callable[[Any], Any] | None:
-        return self._codec.slicer(self.method.response)
-
-    def encode_ahead(self, notice: Notice) -> bool:
-        """Encode a slice of the events in a notice. Return True when all of them are encoded."""
-        return self._codec.encode_ahead(notice)
+        return self.codec.slicer(self.method.response)
 
 
 def routes_of(methods: Iterable[Method], codec: Codec) -> dict[str, Route]:

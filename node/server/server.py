@@ -1,7 +1,4 @@
-"""HttpServer: listens on the client URLs and the metrics URLs of a member.
-
-A site is the set of methods and pages behind one kind of URL (`node.server.site`).
-"""
+"""Listens on a member's client URLs and metrics URLs."""
 
 from __future__ import annotations
 
@@ -30,23 +27,18 @@ if TYPE_CHECKING:
 log = logging.getLogger("esker.member")
 
 RESERVED_FILES = 150
-"""The number of file descriptors that clients cannot use. The log, the database and the
-connections to other members need them.
-"""
+"""File descriptors kept back from clients, for the WAL, the database and peer connections."""
 
 SWEEP_SECONDS = 1.0
 
 KEEPALIVE_IDLE_SECONDS, KEEPALIVE_INTERVAL_SECONDS = 30, 10
-"""The system probes a silent connection after 30 s, and then every 10 s. After 3 probes without
-an answer it ends the connection. So the member notices within a minute that a client's machine
-has disappeared, even if a stream has nothing to send.
+"""TCP keepalive: probe after 30 s of silence, then every 10 s, and give up after 3 probes. A client
+whose machine has vanished is noticed within a minute, even on an idle stream.
 """
 
 
 def connections_max() -> int:
-    """Return how many clients may be connected: the limit of `ulimit -n` without the reserved
-    files.
-    """
+    """Return the maximum number of client connections that `ulimit -n` allows."""
     return soft_limit(resource.RLIMIT_NOFILE) - RESERVED_FILES
 
 
@@ -66,8 +58,8 @@ class HttpServer:
     ) -> list[tuple[str, int]]:
         """Listen at each URL, and return the bound addresses of those that have a port.
 
-        `tls` holds the certificates for https. Call this again to add more URLs. Raise OSError,
-        with the URL in its text, if listening fails.
+        `tls` holds the certificates for https. Call this again to add more URLs. Raises an OSError
+        that names the URL.
         """
         site = self.metrics if metrics_only else self.clients
         bound = []
@@ -75,7 +67,7 @@ class HttpServer:
             try:
                 listener = await self._listen(url, tls, site, plaintext=plaintext)
             except OSError as error:
-                # The text of the loop's own error would name the address a second time.
+                # The loop's own message would repeat the address.
                 number = error.errno or 0
                 reason = os.strerror(number) if number > 0 else error
                 raise OSError(error.errno, f"cannot listen on {url}: {reason}") from error
@@ -111,9 +103,9 @@ class HttpServer:
     def _sweep(self) -> None:
         """Close the connections that have timed out. Runs once a second."""
         self._sweeper = self._loop.call_later(SWEEP_SECONDS, self._sweep)
-        now, memory_pressure = self._loop.time(), self.clients.calls.memory.memory_pressure
         for site in (self.clients, self.metrics):
-            site.connections.sweep(now, memory_pressure=memory_pressure)
+            site.connections.sweep(self._loop.time())
+        self.clients.connections.budget.sweep()
 
     async def stop(self, grace: float = 5.0) -> None:
         """Accept no more connections, and give running requests `grace` seconds to finish."""

@@ -10,12 +10,10 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from esker.node.server.calls import Calls
 from esker.node.server.connections import Connections
-from esker.node.server.grpc.http2.heads import HeadCache
 from esker.node.server.grpc.request import GrpcRules
 from esker.node.server.health import Health
 from esker.node.server.http.origins import OriginPolicy
 from esker.node.server.routes import Route
-from esker.node.server.unread_answers import UnreadAnswers
 from esker.raft.net.throttle import ThrottledWarnings
 
 if TYPE_CHECKING:
@@ -37,7 +35,6 @@ class Site:
 
     - `routes`: the RPCs of the JSON API, by path.
     - `grpc`: the RPCs and settings for gRPC clients.
-    - `unread`: responses that gRPC clients have not read yet.
     - `new_http_protocol`: aiohttp's protocol factory, or None until `load_app` has finished.
     """
 
@@ -57,8 +54,6 @@ class Site:
         self.routes = routes or {}
         self.origins = origins
         self.grpc = grpc
-        self.grpc_heads = HeadCache()
-        self.unread = UnreadAnswers()
         # The message limit applies to protobuf. Base64 makes the JSON a third larger, and
         # whitespace and escapes add more.
         self.body_bytes_max = 2 * calls.message_bytes_max + (1 << 16)

@@ -38,7 +38,8 @@ class Sniffer(ClientConnection):
         if site.grpc is not None and self._data.startswith(_HTTP2_PREFACE):
             from esker.node.server.grpc.connection import GrpcConnection
 
-            self._switch_to(GrpcConnection(site, site.grpc, self._user_of(transport)))
+            user = self._user_of(transport)
+            self._switch_to(GrpcConnection(site.connections, site.calls, site.grpc, user))
         elif self._data.startswith(_TLS_HANDSHAKE):
             site.warn_about_tls(transport)
             self.close()
@@ -66,5 +67,5 @@ class Sniffer(ClientConnection):
         self.hand_over(successor)
         successor.data_received(data)
 
-    def _deadline(self) -> float:
+    def _read_timeout(self) -> float:
         return READ_TIMEOUT_SECONDS if self._data else IDLE_SECONDS

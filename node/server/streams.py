@@ -1,14 +1,13 @@
-"""Passes messages between a client and a method of the API that has a stream.
+"""Connects a streaming RPC to its service, for every protocol.
 
-    client's text ──► messages ──► Session.receive          Sink.send ──► JSON lines ──► client
+    client ──► messages ──► Session.receive          Sink.send ──► encoded messages ──► client
 
-The method has a session for each stream. The session receives the client's messages, and sends its
-responses to a sink (`node.services.methods`). The sink is the `Stream` in this module, so a method
-need not know HTTP or WebSockets. `node.server.grpc.stream` has the stream for gRPC.
+The service creates a session for each stream, and `Stream` is that session's sink
+(`node.services.methods`). Subclasses do the writing for gRPC, HTTP and WebSockets.
 
-A request body or a WebSocket frame holds JSON messages one after the other. If the first message
-cannot be read, the stream is refused. If a later message cannot be read, it is ignored together
-with everything after it, as in etcd, and the stream goes on.
+An HTTP body or WebSocket frame holds a sequence of JSON messages. If the first one is malformed,
+the stream is rejected. As in etcd, a later malformed message is ignored along with everything after
+it, and the stream stays open.
 """
 
 from __future__ import annotations
@@ -21,67 +20,67 @@ from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Any
 
+from esker.mvcc.kv import Notice, WatchMessage
 from esker.node.api.status import CANCELED, OK, ErrorStatus, MalformedMessage
 from esker.node.codec.json_text import split_messages
+from esker.node.runtime.memory import Account
 from esker.node.server.calls import Calls
 from esker.node.server.connections import WRITE_TIMEOUT_SECONDS, Exchange
 from esker.node.server.routes import Route
 from esker.node.services.methods import Credentials, Duplex, ServerStream, Session
 
 if TYPE_CHECKING:
-    from esker.mvcc.kv import Notice
     from esker.node.runtime.callbacks import Cancel
 
-MESSAGES_PER_TURN = 200
-BYTES_PER_TURN = 1 << 16
-"""The number and the total size of the messages that one stream passes on in one turn of the
-event loop. Then other connections get their turn. The last message may exceed the size.
+STREAM_BYTES = 6144
+"""The memory of an open stream, including a few small responses."""
+_CHUNKED_BYTES = 1 << 20
+"""Larger watch responses are not joined. One revision can carry hundreds of MB of previous values,
+and copying them would stall the event loop.
 """
 
 
 class Stream(Exchange, ABC):
     """Passes the client's messages to the session, and the session's responses to the client.
 
-    - `_client`: the object that identifies the stream's connection in the scheduler.
     - `_messages`: the messages that the session has not received yet.
-    - `_last`: the client will send no more messages after these.
+    - `_last`: the client will send nothing after them.
     - `_received`: the session has received at least one message.
-    - `_unreadable`: a message could not be read, so everything after it is ignored.
-    - `_finished`: the result of the stream is known and counted.
+    - `_malformed`: a message could not be decoded, so everything after it is ignored.
+    - `_finished`: the stream's result is known and counted.
     - `_closed`: the session is closed.
-
-    A subclass writes to its kind of connection.
+    - `_overhead`: what the stream has charged to its account.
     """
 
     __slots__ = (
-        "_calls",
-        "_client",
-        "_closed",
-        "_finished",
-        "_last",
-        "_messages",
-        "_received",
-        "_route",
-        "_session",
-        "_unreadable",
-        "full",
+        *("_account", "_calls", "_closed", "_finished", "_last", "_malformed", "_messages"),
+        *("_overhead", "_received", "_route", "_session", "full"),
     )
 
-    def __init__(self, calls: Calls, route: Route, client: object) -> None:
+    def __init__(self, calls: Calls, route: Route, account: Account) -> None:
         self._calls = calls
-        self._client = client
+        self._account = account
         self._route = route
         self._messages: Iterator[bytes] = iter(())
-        self._last = self._received = self._unreadable = False
+        self._last = self._received = self._malformed = False
         self._finished = self._closed = False
+        self._overhead = 0
         self.full = False
         self._session: Session = _NO_SESSION
 
     def begin(self, credentials: Credentials, body: bytes = b"", *, last: bool = False) -> None:
-        """Open the session, and pass it the messages in `body`. With `last`, no more messages
-        will follow.
-        """
-        self._calls.begin(credentials, partial(self._open, credentials, body, last=last))
+        """Open the session and pass it the messages in `body`. With `last`, no more will follow."""
+        calls, account = self._calls, self._account
+        self._charge(STREAM_BYTES + len(credentials.token) + len(body))
+        open_session = partial(self._open, credentials, body, last=last)
+        if calls.gate.must_catch_up(credentials):
+            calls.catch_up(account, credentials, open_session)
+        else:
+            calls.scheduler.run(account, open_session)
+
+    def _charge(self, size: int) -> None:
+        self._overhead += size
+        self._account.charge(size)
 
     def _open(self, credentials: Credentials, body: bytes, *, last: bool) -> None:
         if self._closed:
@@ -90,9 +89,9 @@ class Stream(Exchange, ABC):
         try:
             if credentials.needs_leader:
                 self._calls.gate.require_leader()
-                # An open stream survives an election, so the session must not ask for a leader
-                # again. `Calls.sweep` ends the stream if the election has no winner.
-                self._calls.needing_leader.add(self)
+                # An open stream survives an election, so the session must not check again.
+                # `Calls.sweep` ends the stream if the election has no winner.
+                self._calls.needing_leader[self] = None
                 credentials = credentials._replace(needs_leader=False)
             if isinstance(route.method, ServerStream):
                 self._session = _Responses(self, self._calls, route, credentials)
@@ -105,60 +104,51 @@ class Stream(Exchange, ABC):
     # -- from the client to the session
 
     def feed(self, body: bytes, *, last: bool = False) -> None:
-        """Pass more messages to the session. Call this only when the session has received all
-        earlier ones.
-        """
-        self._messages = iter(()) if self._unreadable else split_messages(body)
+        """Pass on more messages. The session must have received all earlier ones."""
+        self._messages = iter(()) if self._malformed else split_messages(body)
         self._last = last
-        self.read_on()
+        self._dispatch()
 
-    def read_on(self) -> None:
-        """Pass messages to the session. Stop while the client reads the responses too slowly."""
-        self._calls.scheduler.run(self._client, self._read_messages)
+    def _dispatch(self) -> None:
+        self._calls.scheduler.run(self._account, self._dispatch_messages)
 
-    def _read_messages(self) -> None:
-        size = 0
-        for _ in range(MESSAGES_PER_TURN):
-            if self.full or self._finished or self._closed:
-                return
-            length = self._read_message()
-            if length is None:
+    def _dispatch_messages(self) -> None:
+        """Pass messages to the session, unless the client is falling behind with the responses."""
+        scheduler = self._calls.scheduler
+        while not (self.full or self._finished or self._closed or self._account.closed):
+            if not self._dispatch_next():
                 self._end_of_messages()
                 return
-            size += length
-            if size > BYTES_PER_TURN:
-                break
-        self._calls.scheduler.call_soon(self._read_messages)
+            if scheduler.should_yield():
+                scheduler.later(self._account, self._dispatch_messages)
+                return
 
-    def _read_message(self) -> int | None:
-        """Pass the next message to the session. Return its length, or None if there is no message
-        to pass.
-        """
+    def _dispatch_next(self) -> bool:
+        """Pass the next message to the session. Return False if there is none."""
         try:
             body = next(self._messages, None)
             if body is None:
-                return None
+                return False
             self._calls.counters.received_bytes += len(body)
             message = self._route.decode(body)
             self._calls.check_size(message, body)
         except MalformedMessage as error:
-            self._refuse_message(error)
-            return None
+            self._reject_message(error)
+            return False
         except Exception as error:
             self.finish(error)
-            return None
+            return False
+        if not self._received and not self.endless:
+            self._charge(len(body))  # The method keeps its request.
         self._received = True
         self._guarded(self._session.receive, message)
-        return len(body)
+        return True
 
-    def _refuse_message(self, error: MalformedMessage) -> None:
-        """Ignore this message and everything after it. If it is the first message, refuse the
-        stream.
-        """
-        self._unreadable = True
+    def _reject_message(self, error: MalformedMessage) -> None:
+        self._malformed = True
         self._messages = iter(())
         if not self._received:
-            self._end(error, as_call=True)
+            self._end(error, as_unary=True)
 
     def _end_of_messages(self) -> None:
         if self._finished:
@@ -167,10 +157,10 @@ class Stream(Exchange, ABC):
             self._last = False
             self._guarded(self._session.end_of_input)
         else:
-            self._read_all()
+            self._request_more()
 
     def _guarded(self, call: Callable[..., None], *arguments: object) -> None:
-        """Call a method of the session. If it raises an error, end the stream with this error."""
+        """Call a method of the session. An exception ends the stream with that error."""
         try:
             call(*arguments)
         except Exception as error:
@@ -178,113 +168,110 @@ class Stream(Exchange, ABC):
 
     @property
     def _opened(self) -> bool:
-        """True while there is a session."""
         return self._session is not _NO_SESSION
 
-    # -- called by the connection (`Exchange`)
+    # -- `Exchange`
 
     @property
     def endless(self) -> bool:
         return isinstance(self._route.method, Duplex)
 
-    def write_timeout(self, *, memory_pressure: bool) -> float:
-        """Return how many seconds the client may leave responses unread.
-
-        A watcher whose client does not read costs nothing, because it gets the events from history
-        later. So it has no limit. A stream of responses to a single request has a limit, because it
-        may hold a copy of the database.
+    @property
+    def write_timeout(self) -> float:
+        """A watcher that is not being read has no timeout, because it catches up from history. A
+        server stream has one, because it may be holding a copy of the database.
         """
-        return WRITE_TIMEOUT_SECONDS if isinstance(self._route.method, ServerStream) else inf
+        return inf if self.endless else WRITE_TIMEOUT_SECONDS
 
     def pause(self) -> None:
         self.full = True
 
     def resume(self) -> None:
-        self.full = False
-        if self._opened and not self._finished and not self._closed:
+        was_full, self.full = self.full, False
+        if was_full and self._opened and not self._finished:
             self._session.resume()
-            self.read_on()
+            self._dispatch()
 
     def abandon(self) -> None:
-        """Close the session, because the stream has ended or the connection is lost. A second
-        call does nothing.
-        """
+        """Close the session, because the stream or its connection has ended. Idempotent."""
         if not self._closed:
             self._closed = True
             self._count(CANCELED)
-            self._calls.needing_leader.discard(self)
-            # The session refers to this stream. Without the reference back, both are freed at once.
+            self._calls.needing_leader.pop(self, None)
+            self._charge(-self._overhead)
+            # Break the reference cycle, so that both are freed without the garbage collector.
             session, self._session = self._session, _NO_SESSION
             session.close()
 
-    # -- from the session to the client
+    # -- `Sink`
 
     def send(self, responses: Sequence[Any]) -> None:
         if not (self._finished or self._closed):
-            messages = list(map(self._route.frame, responses))
+            messages = []
+            for response in responses:
+                notice = response.notice if type(response) is WatchMessage else None
+                if notice is not None and notice.size >= _CHUNKED_BYTES:
+                    messages += self._route.codec.frame_in_chunks(response)
+                else:
+                    messages.append(self._route.frame(response))
             self._calls.counters.sent_bytes += sum(map(len, messages))
             self._write(messages)
 
     def encode_ahead(self, notice: Notice) -> bool:
-        return self._route.encode_ahead(notice)
+        return self._route.codec.encode_ahead(notice)
 
     def finish(self, error: Exception | None = None) -> None:
-        self._end(error, as_call=False)
+        self._end(error, as_unary=False)
 
-    def _end(self, error: Exception | None, *, as_call: bool) -> None:
-        """End the stream. With `as_call`, an error has the same form as in the answer to a unary
-        call, which has one request and one response.
-        """
+    def _end(self, error: Exception | None, *, as_unary: bool) -> None:
+        """With `as_unary`, the error is formatted like that of a unary RPC."""
         if self._finished or self._closed:
             return
         if error is None:
             self._count(OK)
             self._write_end()
         else:
-            refusal = self._route.method.refusal(error)
-            self._count(refusal.code)
-            self._write_error(refusal, refusal.body() if as_call else refusal.chunk())
-        # Close the session in a later turn of the event loop, because the session itself may have
-        # called this function.
-        self._calls.loop.call_soon(self._leave)
+            status = self._route.method.refusal(error)
+            self._count(status.code)
+            self._write_error(status, status.body() if as_unary else status.chunk())
+        # Close the session later, because it may be the caller.
+        self._calls.scheduler.later(self._account, self._close)
 
     def _count(self, code: int) -> None:
         if not self._finished:
             self._finished = True
             self._route.method.count(code)
 
-    def _leave(self) -> None:
+    def _close(self) -> None:
         if not self._closed:
             self.abandon()
-            self._over()
+            self._detach()
 
-    # -- implemented by the subclass for each kind of connection
+    # -- implemented for each protocol
 
     @abstractmethod
-    def _write(self, lines: list[bytes]) -> None:
-        """Write messages, which are already encoded."""
+    def _write(self, messages: list[bytes]) -> None:
+        """Write encoded messages."""
 
     @abstractmethod
     def _write_end(self) -> None:
-        """Write the end of a stream without an error."""
+        """End the stream without an error."""
 
     @abstractmethod
-    def _write_error(self, refusal: ErrorStatus, message: bytes) -> None:
-        """Write the end of a stream with an error, which `message` describes to the client."""
+    def _write_error(self, status: ErrorStatus, message: bytes) -> None:
+        """End the stream with an error. `message` is the error as JSON."""
 
     @abstractmethod
-    def _read_all(self) -> None:
+    def _request_more(self) -> None:
         """Ask for more messages, because the session has received all earlier ones."""
 
     @abstractmethod
-    def _over(self) -> None:
-        """Let the connection go on without this stream, which has ended."""
+    def _detach(self) -> None:
+        """Remove this stream, which has ended, from its connection."""
 
 
 class _Responses:
-    """The session of a method with one request and a stream of responses. It sends the responses
-    that the method yields.
-    """
+    """The session of a `ServerStream` method: sends the responses that it yields."""
 
     def __init__(self, sink: Stream, calls: Calls, route: Route, credentials: Credentials) -> None:
         self._sink = sink
@@ -292,14 +279,14 @@ class _Responses:
         self._route = route
         self._credentials = credentials
         self._resumed = asyncio.Event()
-        self._stop: Cancel | None = None
+        self._cancel: Cancel | None = None
 
     def receive(self, request: Any) -> None:
-        if self._stop is None:
+        if self._cancel is None:
             method = self._route.method
             caller = self._calls.gate.admit(method.access, self._credentials)
             responses = method.handler(request, caller)
-            self._stop = self._calls.spawn(self._send_all(responses), self._ended)
+            self._cancel = self._calls.spawn(self._send_all(responses), self._ended)
 
     async def _send_all(self, responses: AsyncGenerator[Any, None]) -> None:
         async with aclosing(responses):
@@ -313,22 +300,20 @@ class _Responses:
         self._sink.finish(result if isinstance(result, Exception) else None)
 
     def end_of_input(self) -> None:
-        """Call the method with an empty request if the client has sent no message."""
-        if self._stop is None:
+        """Call the method with an empty request if the client has sent none."""
+        if self._cancel is None:
             self.receive(self._route.decode(b""))
 
     def resume(self) -> None:
         self._resumed.set()
 
     def close(self) -> None:
-        if self._stop is not None:
-            self._stop()
+        if self._cancel is not None:
+            self._cancel()
 
 
 class _NoSession:
-    """Takes the place of the session before a stream is accepted and after it has ended. It does
-    nothing.
-    """
+    """Stands in for the session before a stream is accepted and after it has ended."""
 
     def receive(self, message: object) -> None: ...
 

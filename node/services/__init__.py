@@ -1,3 +1,1 @@
-"""The services of the API. Each method takes a typed request, and gives a typed response or
-stream.
-"""
+"""The API's services. Each method takes a typed request and produces a response or a stream."""

@@ -1,14 +1,13 @@
-"""Claims: keys that wait in a queue under a prefix. Locks and elections are made of them.
+"""Claims: keys that queue under a prefix. Locks and elections are built from them.
 
     lock "m"        m/1f42 (created at 7)  <- holds the lock: the oldest key
                     m/1f43 (created at 9)  <- waits until every older key is deleted
 
-A key consists of the prefix and the id of a lease in hexadecimal. So a lease has at most one claim
-in a queue, and the claim is deleted when its lease ends.
+A key is the prefix plus a lease ID in hex. A lease therefore has at most one claim per queue, and
+the claim disappears with its lease.
 
 This module uses transactions, leases and watches like any client, with the permissions that the
-client has at each step. A caller is the user that a request comes from, or None while
-authentication is off.
+caller has at each step.
 """
 
 from __future__ import annotations
@@ -44,19 +43,18 @@ from esker.node.services.kv import Kv
 log = logging.getLogger("esker.claims")
 
 OWN_LEASE_SECONDS = 60
-"""The TTL of the lease that is granted for a claim without a lease. No client renews this lease."""
+"""The TTL of the lease granted for a claim that names none. Nobody renews it."""
 
 
 class Claim(NamedTuple):
-    """A key in the queue of its prefix.
+    """A key in a queue.
 
-    - `rev`: the revision that created the key. Smaller revisions are earlier in the queue.
-    - `value`: the value of the key. An earlier request may have put it.
-    - `revision`: the revision at which the claim was made. `first` is True if the queue had no
-      older key then.
-    - `added`: this request has put the key, and deletes it when it gives up. Otherwise an earlier
-      request with the same lease has put the key.
-    - `own_lease`: the lease was granted only for this claim.
+    - `rev`: its create revision, which is its position in the queue.
+    - `value`: its value, possibly from an earlier request.
+    - `revision`: the store's revision when the claim was made. `first`: no older key existed then.
+    - `added`: this request created the key, and deletes it if it gives up. Otherwise an earlier
+      request with the same lease did.
+    - `own_lease`: the lease was granted just for this claim.
     """
 
     key: bytes
@@ -70,7 +68,7 @@ class Claim(NamedTuple):
 
 
 class Claims:
-    """The queues of locks and elections. Each member uses them for its own clients."""
+    """The queue operations that locks and elections share."""
 
     def __init__(self, consensus: Consensus, kv: Kv, watches: Watches) -> None:
         self._consensus = consensus
@@ -78,10 +76,8 @@ class Claims:
         self._watches = watches
 
     async def enter(self, name: bytes, lease: int, value: bytes, caller: Caller) -> Claim:
-        """Put a key into the queue of `name`, unless the lease already has a key there. Return the
-        claim.
-
-        If the caller is cancelled, the key is deleted.
+        """Join the queue of `name`, unless the lease is already in it. If the task is canceled, the
+        key is deleted.
         """
         own_lease = lease == 0
         if own_lease:
@@ -90,37 +86,36 @@ class Claims:
         key = b"%b/%x" % (name, lease)
         absent = Compare(target=CompareTarget.CREATE, key=key)
         put = RequestOp(request_put=PutRequest(key, value, lease))
-        present = RequestOp(request_range=RangeRequest(key))
+        existing = RequestOp(request_range=RangeRequest(key))
         oldest = RequestOp(request_range=oldest_of(name))
-        request = TxnRequest([absent], [put, oldest], [present, oldest])
-        answer: asyncio.Future[object] = asyncio.get_running_loop().create_future()
+        request = TxnRequest([absent], [put, oldest], [existing, oldest])
+        result: asyncio.Future[object] = asyncio.get_running_loop().create_future()
 
         def claimed() -> Claim:
-            response = answer.result()
+            response = result.result()
             if isinstance(response, Exception):
                 raise response
             assert isinstance(response, TxnResponse), response
             return _claim(key, lease, value, response, own_lease=own_lease)
 
-        def withdraw(_answer: object) -> None:
+        def withdraw(_result: object) -> None:
             with suppress(errors.ApplyError):
                 self._withdraw(claimed())
 
-        self._kv.txn(request, caller, answer.set_result)
+        self._kv.txn(request, caller, result.set_result)
         try:
-            await asyncio.shield(answer)
+            await asyncio.shield(result)
         except asyncio.CancelledError:
-            # The log may still apply the request. Delete the key when that has happened.
-            answer.add_done_callback(withdraw)
+            # The transaction may still be applied. Delete the key once it has been.
+            result.add_done_callback(withdraw)
             raise
         return claimed()
 
     async def wait(self, claim: Claim, caller: Caller) -> int:
-        """Wait until every older key is deleted. Return the revision of the read that has found no
-        older key.
+        """Wait until every older key is deleted, and return the revision at which that was seen.
 
-        Raise ClaimFailed if the claim's own key is deleted before that, and StoppedWaiting if the
-        member stops. After an error, or when the caller is cancelled, the claim is withdrawn.
+        Raises ClaimFailed if the claim's own key is deleted first, and StoppedWaiting on shutdown.
+        An error or cancellation withdraws the claim.
         """
         if claim.first:
             return claim.revision
@@ -143,7 +138,7 @@ class Claims:
                     WatchOptions(claim.key, start_rev=after, no_put=True),
                 )
         except BaseException:
-            # Otherwise the next claims would wait for a client that has disconnected.
+            # Otherwise later claims would wait for a client that has disconnected.
             self._withdraw(claim)
             raise
 
@@ -160,25 +155,21 @@ class Claims:
         return response
 
     async def change(self, *watchers: WatchOptions) -> None:
-        """Wait for an event of one of the watchers.
-
-        Return also if the history that a watcher needs is compacted. The caller must read the keys
-        again in both cases.
-        """
+        """Wait for an event, or until the history is compacted. Reread the keys in either case."""
         with suppress(Compacted):
             await self._watches.first(*watchers)
 
     def _withdraw(self, claim: Claim) -> None:
-        """Delete a claim that this request has added. If the lease was granted only for the
-        claim, revoke the lease instead. If that fails, the claim is deleted when its lease ends.
+        """Delete a claim that this request added, or revoke the lease that was granted for it. If
+        that fails, the claim disappears when its lease expires.
         """
 
         def done(result: object) -> None:
             if isinstance(result, Exception):
                 log.info("a claim was left to its lease", extra={"error": repr(result)})
 
-        # Use the rights of the cluster. The user may have lost the permission to delete the key,
-        # and that may be the reason why the claim is withdrawn.
+        # Act as the cluster: the user may have lost permission to delete the key, which may be the
+        # very reason for the withdrawal.
         if claim.own_lease:
             self._consensus.propose(LeaseRevokeRequest(claim.lease), done, CLUSTER)
         elif claim.added:
@@ -189,13 +180,13 @@ class Claims:
 def _claim(
     key: bytes, lease: int, value: bytes, response: TxnResponse, *, own_lease: bool
 ) -> Claim:
-    """Return the claim that a transaction has made, from the response of the transaction."""
-    present, oldest = response.responses
+    """Build a claim from the response to the transaction in `Claims.enter`."""
+    existing, oldest = response.responses
     assert isinstance(oldest, RangeResponse), oldest
     rev = response.revision
     if not response.succeeded:
-        assert isinstance(present, RangeResponse), present
-        rev, value = present.kvs[0].create_revision, present.kvs[0].value
+        assert isinstance(existing, RangeResponse), existing
+        rev, value = existing.kvs[0].create_revision, existing.kvs[0].value
     first = oldest.kvs[0].create_revision == rev
     return Claim(key, rev, lease, value, response.revision, first, response.succeeded, own_lease)
 
@@ -231,6 +222,6 @@ def deletion(key: bytes) -> RequestOp:
 
 
 def while_claimed(key: bytes, rev: int, op: RequestOp) -> TxnRequest:
-    """Return a transaction that executes `op` only if the key of the claim still exists."""
+    """Return a transaction that executes `op` only if the claim still exists."""
     exists = Compare(target=CompareTarget.CREATE, key=key, create_revision=rev)
     return TxnRequest([exists], [op])

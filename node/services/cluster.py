@@ -1,8 +1,4 @@
-"""The cluster service: lists the members of the cluster, and changes them.
-
-No method needs its caller, which is the user that the request comes from. The gate has already
-checked whether this user may call the method (`node.services.gate`).
-"""
+"""The Cluster service: lists and changes the members. The gate has already checked the caller."""
 
 from __future__ import annotations
 
@@ -23,9 +19,7 @@ from esker.node.runtime.callbacks import wait_for_result
 
 
 class ClusterService:
-    """Each method returns all members of the cluster. A method that changes the members returns
-    the new list.
-    """
+    """Every method returns the member list, after the change if there is one."""
 
     def __init__(self, consensus: Consensus, members: Members, changes: MemberChanges) -> None:
         self._consensus = consensus
@@ -33,25 +27,23 @@ class ClusterService:
         self._changes = changes
 
     async def list(self, request: MemberListRequest, _caller: Caller) -> MemberListResponse:
-        """Return the members that this member knows. With `linearizable`, first confirm with the
-        leader that this list is the newest.
-        """
+        """Without `linearizable`, the list is this member's view and may be stale."""
         if request.linearizable:
             await wait_for_result(self._consensus.linearizable)
         return MemberListResponse(members=self._members.list())
 
     async def add(self, request: MemberAddRequest, _caller: Caller) -> MemberAddResponse:
-        now = await self._changes.add(request.peerURLs, is_learner=request.isLearner)
-        return MemberAddResponse(member=now.member, members=now.members)
+        result = await self._changes.add(request.peerURLs, is_learner=request.isLearner)
+        return MemberAddResponse(member=result.member, members=result.members)
 
     async def remove(self, request: MemberRemoveRequest, _caller: Caller) -> MemberListResponse:
-        now = await self._changes.remove(request.ID)
-        return MemberListResponse(members=now.members)
+        result = await self._changes.remove(request.ID)
+        return MemberListResponse(members=result.members)
 
     async def update(self, request: MemberUpdateRequest, _caller: Caller) -> MemberListResponse:
-        now = await self._changes.update(request.ID, request.peerURLs)
-        return MemberListResponse(members=now.members)
+        result = await self._changes.update(request.ID, request.peerURLs)
+        return MemberListResponse(members=result.members)
 
     async def promote(self, request: MemberPromoteRequest, _caller: Caller) -> MemberListResponse:
-        now = await self._changes.promote(request.ID)
-        return MemberListResponse(members=now.members)
+        result = await self._changes.promote(request.ID)
+        return MemberListResponse(members=result.members)

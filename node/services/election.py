@@ -1,8 +1,7 @@
-"""The election service: an election has one leader at a time, which is one of its clients.
+"""The Election service: clients elect one of themselves as leader.
 
-Each candidate has a key in a queue, which is its claim (`node.services.claims`). The candidate with
-the oldest key is the leader. The leader can publish a value under its key, for example its address.
-A caller is the user that a request comes from, or None while authentication is off.
+Each candidate has a claim (`node.services.claims`), and the oldest claim leads. The leader can
+publish a value under its key, such as its address.
 """
 
 from __future__ import annotations
@@ -38,9 +37,7 @@ class ElectionService:
         self._watches = watches
 
     async def campaign(self, request: CampaignRequest, caller: Caller) -> CampaignResponse:
-        """Wait until the client leads the election, and return its key. If the client
-        disconnects before that, it is no longer a candidate.
-        """
+        """Wait until the client leads, and return its key. Disconnecting ends the candidacy."""
         claim = await self._claims.enter(request.name, request.lease, request.value, caller)
         leader = LeaderKey(request.name, claim.key, claim.rev, claim.lease)
         if claim.value != request.value:
@@ -49,12 +46,12 @@ class ElectionService:
         return CampaignResponse(claim.revision, leader)
 
     async def proclaim(self, request: ProclaimRequest, caller: Caller) -> RevisionResponse:
-        """Put a new value under the leader's key. Raise ClaimFailed if the key was deleted.
+        """Update the leader's value. Raises ClaimFailed if its key has been deleted.
 
-        If the client names no lease, the key keeps its present one. Without a lease, the key would
-        remain when the leader dies, and no other client could win.
+        If the request names no lease, the key keeps its current one. Without a lease it would
+        outlive the leader, and no other candidate could win.
         """
-        leader = _given(request.leader)
+        leader = _required(request.leader)
         put = PutRequest(leader.key, request.value, leader.lease, ignore_lease=not leader.lease)
         transaction = while_claimed(leader.key, leader.rev, RequestOp(request_put=put))
         response = await self._claims.txn(transaction, caller)
@@ -63,16 +60,14 @@ class ElectionService:
         return RevisionResponse(response.revision)
 
     async def resign(self, request: ResignRequest, caller: Caller) -> RevisionResponse:
-        """Delete the leader's key. Do nothing if it was deleted before."""
-        leader = _given(request.leader)
+        """Delete the leader's key, if it still exists."""
+        leader = _required(request.leader)
         transaction = while_claimed(leader.key, leader.rev, deletion(leader.key))
         response = await self._claims.txn(transaction, caller)
         return RevisionResponse(response.revision)
 
     async def leader(self, request: LeaderRequest, caller: Caller) -> LeaderResponse:
-        """Return the key and the value of the present leader. Raise ClaimFailed if there is no
-        leader.
-        """
+        """Return the current leader's key and value. Raises ClaimFailed if there is no leader."""
         found = await self._claims.oldest(request.name, caller)
         if not found.kvs:
             raise ClaimFailed("election: no leader")
@@ -81,11 +76,10 @@ class ElectionService:
     async def observe(
         self, request: LeaderRequest, caller: Caller
     ) -> AsyncIterator[LeaderResponse]:
-        """Yield the present leader, and then every new value and every new leader. If there is no
-        leader yet, wait for one.
+        """Yield the current leader, waiting for one if necessary, then each new value and leader.
 
-        All values of a leader are yielded. If several leaders follow each other while this member
-        reads the queue, only the newest of them is yielded.
+        No value of a yielded leader is skipped. If several leaders come and go while the queue is
+        being read, only the latest is yielded.
         """
         while True:
             found = await self._claims.oldest(request.name, caller)
@@ -102,8 +96,8 @@ class ElectionService:
     async def _values(
         self, leader: KeyValue, revision: int, caller: Caller
     ) -> AsyncGenerator[KeyValue, None]:
-        """Yield each value that is put under the leader's key after `revision`. End when the key
-        is deleted, or when the history is compacted before this member has read it.
+        """Yield the leader's values after `revision`, until its key is deleted or the history is
+        compacted.
         """
         options = WatchOptions(leader.key, start_rev=revision + 1)
         async with aclosing(self._watches.notices(options)) as notices:
@@ -116,7 +110,7 @@ class ElectionService:
                         yield event.kv
 
 
-def _given(leader: LeaderKey | None) -> LeaderKey:
+def _required(leader: LeaderKey | None) -> LeaderKey:
     if leader is None:
         raise ClaimFailed('"leader" field must be provided')
     return leader

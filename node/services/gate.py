@@ -1,9 +1,4 @@
-"""Gate: checks the credentials of a client before a method is called.
-
-Each method states its `Access`: which clients may call it. A method without an `Access` is closed
-to every client. A caller is the user that a request comes from, or None while authentication is
-off.
-"""
+"""Authenticates a client and checks its `Access` before a method is called."""
 
 from __future__ import annotations
 
@@ -18,33 +13,30 @@ from esker.node.services.methods import Access, Credentials
 
 
 class Gate:
-    """Finds the user that a client's credentials belong to, and checks whether this user may
-    call a method. While authentication is off, every client may call every method.
-    """
+    """While authentication is disabled, every client may call every method."""
 
     def __init__(self, consensus: Consensus, access: AccessControl) -> None:
         self._consensus = consensus
         self._access = access
 
-    def behind(self, credentials: Credentials) -> bool:
-        """Return whether the caller must call `catch_up` before it serves the request.
+    def must_catch_up(self, credentials: Credentials) -> bool:
+        """Return whether `catch_up` must be called before the request is served.
 
-        There are two reasons. The token may come from an entry of the log that this member has not
-        applied yet. Or the client needs a leader, and an election has just begun. The clients of a
-        dead leader arrive at this moment, and an error would make Kubernetes load all objects
-        again. etcd accepts these clients, because it notices the death only after a timeout.
+        The token may come from an entry that this member has not applied yet. Or the client needs
+        a leader and an election has just started. That is when the clients of a dead leader
+        arrive, and an error would make Kubernetes relist everything. etcd accepts them, because it
+        only notices the failure after a timeout.
         """
         if credentials.needs_leader and self._consensus.electing:
             return True
         return self._access.enabled and self._access.ahead(credentials.token)
 
     def catch_up(self, credentials: Credentials, done: Done) -> None:
-        """Call `done` when this member has applied every entry that is committed now, or when that
-        has failed. A client that needs a leader waits for an election only for a short time.
+        """Call `done` once everything committed so far is applied, or that has failed. A client
+        that needs a leader waits only briefly for an election.
 
-        A client can forge a token that seems to be newer than this member's state. Such a token
-        costs the cluster no more than a read, because all waiting requests share one question to
-        the leader.
+        A forged token can claim to be newer than this member's state. It costs no more than a read,
+        because all waiting requests share one ReadIndex round.
         """
         if credentials.needs_leader and not self._consensus.leader:
             self._consensus.after_election(done)
@@ -53,7 +45,7 @@ class Gate:
 
     @property
     def leaderless(self) -> bool:
-        """Whether this member has known no leader for several election timeouts."""
+        """Whether this member has had no leader for several election timeouts."""
         return self._consensus.leaderless
 
     def require_leader(self) -> None:
@@ -62,12 +54,10 @@ class Gate:
             raise LeaderNeeded
 
     def admit(self, access: Access, credentials: Credentials) -> Caller:
-        """Return the user that the request comes from. Return None while authentication is off, and
-        for public methods.
+        """Return the request's user, or None if authentication is disabled or the method is public.
 
-        Raise UserEmpty if there are no credentials, InvalidAuthToken if the token is invalid, and
-        PermissionDenied if the user may not call the method. Raise LeaderNeeded if this member
-        knows no leader and the client has asked for an error in this case.
+        Raises UserEmpty, InvalidAuthToken or PermissionDenied, and LeaderNeeded if the client
+        requires a leader and there is none.
         """
         if credentials.needs_leader:
             self.require_leader()
@@ -76,8 +66,8 @@ class Gate:
             return None
         match access:
             case Access.PUBLIC:
-                # Do not check the token. A client sends its invalid token even when it asks for a
-                # new one, and would ask again without end if the token were refused.
+                # Clients send their expired token even when they request a new one, and would retry
+                # forever if it were rejected.
                 return None
             case Access.USER:
                 return users.identify(credentials.token, credentials.common_name)

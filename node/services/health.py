@@ -1,7 +1,6 @@
-"""The health service of gRPC (`grpc.health.v1`), for probes and load balancers.
+"""The gRPC health service (`grpc.health.v1`), for probes and load balancers.
 
-Only the whole server has a status, under an empty name. The server is healthy as long as it
-answers.
+Only the server as a whole has a status, under the empty name. It is SERVING whenever it responds.
 """
 
 from __future__ import annotations
@@ -14,18 +13,14 @@ from esker.node.services.methods import Access, Credentials, Duplex, Method, Sin
 
 
 def check(request: HealthCheckRequest, _caller: Caller, done: Done) -> None:
-    """Answer with the present status. Raise RequestFailed if the client asks about a single
-    service.
-    """
+    """Raises RequestFailed if the client names a service."""
     if request.service:
         raise RequestFailed(NOT_FOUND, "unknown service")
     done(HealthCheckResponse(ServingStatus.SERVING))
 
 
 class HealthWatch:
-    """The session of one client that wants to know each change of the status. There is only one
-    response, because the status never changes while the server answers.
-    """
+    """The session of `Health/Watch`. It sends one response, because the status never changes."""
 
     def __init__(self, sink: Sink, _credentials: Credentials) -> None:
         self._sink = sink
@@ -35,17 +30,17 @@ class HealthWatch:
         self._sink.send([HealthCheckResponse(status)])
 
     def end_of_input(self) -> None:
-        """Do nothing: the client still waits for changes."""
+        """Stay open: the client is waiting for changes."""
 
     def resume(self) -> None:
-        """Do nothing, because there are no further responses."""
+        """There are no more responses."""
 
     def close(self) -> None:
-        """Do nothing, because the session owns nothing."""
+        """There is nothing to release."""
 
 
 def health_methods() -> list[Method]:
-    """Return the methods of the health service. They exist only over gRPC."""
+    """These methods are only served over gRPC."""
     messages = HealthCheckRequest, HealthCheckResponse
     return [
         Unary("Health/Check", Access.PUBLIC, *messages, check, on_learner=True),

@@ -1,8 +1,4 @@
-"""The KV service: reads and writes keys, and compacts their history.
-
-A caller is the user that a request comes from, or None while authentication is off. Each method
-calls the function `done` exactly once, with the response or an error.
-"""
+"""The KV service: reads, writes and compaction."""
 
 from __future__ import annotations
 
@@ -23,11 +19,7 @@ from esker.node.storage.compactor import Compactor
 
 
 class Kv:
-    """Passes requests that only read to `reader`, and writes all others to the log.
-
-    A method may return a function that gives up the request. The connection calls this function if
-    the client disconnects.
-    """
+    """Passes read-only requests to `reader`, and proposes all others."""
 
     def __init__(self, consensus: Consensus, reader: Reader, compactor: Compactor) -> None:
         self._consensus = consensus
@@ -51,9 +43,7 @@ class Kv:
         return self._consensus.propose(request, done, caller)
 
     def compact(self, request: CompactionRequest, caller: Caller, done: Done) -> Cancel | None:
-        """Delete the history before a revision. With `physical`, answer only when the old rows
-        are deleted from this member's disk.
-        """
+        """With `physical`, respond only once the old rows are deleted from this member's disk."""
         if not request.physical:
             return self._consensus.propose(request, done, caller)
 

@@ -1,21 +1,16 @@
-"""The lease service. A lease deletes its keys when its time is over, unless a client renews it.
+"""The Lease service.
 
-Granting and revoking a lease is written to the log. The remaining time is only in the memory of the
-leader (`node.lease.renewal`). So the leader answers renewals and questions about this time.
-
-A caller is the user that a request comes from, or None while authentication is off. The function
-`done` gets the response or an error. A session serves one stream of messages, and sends its answers
-to a sink. `node.services.methods` defines both.
+Grants and revocations go through the log. The remaining TTL exists only in the leader's memory
+(`node.lease.renewal`), so the leader serves renewals and TTL queries.
 """
 
 from __future__ import annotations
 
-import asyncio
 from collections import deque
 from collections.abc import Callable
 from itertools import islice
 
-from esker.mvcc.steps import PAIR_BYTES, LongWork, Steps, T, Work
+from esker.mvcc.steps import PAIR_BYTES, SLICE_BYTES, LongWork, Steps, T, Work
 from esker.mvcc.txn import sorted_steps
 from esker.node.api.errors import ApplyError, UnsupportedForLearner
 from esker.node.api.messages import (
@@ -36,17 +31,18 @@ from esker.node.auth.access import AccessControl
 from esker.node.lease.renewal import BATCH_MAX, Leases
 from esker.node.replication.consensus import Consensus
 from esker.node.runtime.callbacks import Cancel, Done, wait_for_result
+from esker.node.runtime.memory import Hold
 from esker.node.services.gate import Gate
 from esker.node.services.methods import Access, Credentials, Sink
-from esker.node.services.request_tasks import NextTurn, RequestTasks
+from esker.node.services.request_tasks import Checkpoint, RequestTasks
 
-LISTS_MAX = 200
-"""The number of lists of leases or keys that are built concurrently. Further requests wait."""
+_QUEUED_RENEWAL_BYTES = 48
+"""The memory of a lease ID in a deque."""
 
 
 class LeaseService:
-    """The methods with one request and one response, and the functions that `KeepAliveStream`
-    calls. `revision()` returns the current revision of the store.
+    """The unary methods, and the functions behind `KeepAliveStream`. `revision()` returns the
+    store's current revision.
     """
 
     def __init__(
@@ -57,7 +53,7 @@ class LeaseService:
         lessor: Lessor,
         leases: Leases,
         *,
-        next_turn: NextTurn,
+        checkpoint: Checkpoint,
     ) -> None:
         self._consensus = consensus
         self._revision = revision
@@ -65,16 +61,13 @@ class LeaseService:
         self._gate = Gate(consensus, access)
         self._lessor = lessor
         self._leases = leases
-        self._next_turn = next_turn
-        self._lists = asyncio.Semaphore(LISTS_MAX)
+        self._checkpoint = checkpoint
 
     def grant(self, request: LeaseGrantRequest, caller: Caller, done: Done) -> Cancel | None:
-        """Grant a lease. If the client has given no id, or a TTL below the minimum, this member
-        fills in the value. So all members apply the same values.
-        """
-        number = request.ID or self._consensus.request_id() & INT64_MAX
+        """Fill in a missing ID and the minimum TTL here, so that all members apply the same."""
+        lease_id = request.ID or self._consensus.request_id() & INT64_MAX
         ttl = max(request.TTL, self._leases.ttl_min)
-        return self._consensus.propose(LeaseGrantRequest(ttl, number), done, caller)
+        return self._consensus.propose(LeaseGrantRequest(ttl, lease_id), done, caller)
 
     def revoke(self, request: LeaseRevokeRequest, caller: Caller, done: Done) -> Cancel | None:
         return self._consensus.propose(request, done, caller)
@@ -85,8 +78,7 @@ class LeaseService:
         left = await self._leases.time_left(request.ID)
         keys: list[bytes] = []
         if request.keys:
-            # The leader knows the remaining time. The keys are read from this member, which must
-            # first know the newest state.
+            # The TTL came from the leader. The keys are read locally, so catch up first.
             await wait_for_result(self._consensus.linearizable)
             keys = await self._in_slices(self._sorted_keys(request.ID))
         self._access.check_keys(caller, keys)
@@ -94,78 +86,77 @@ class LeaseService:
         return LeaseTimeToLiveResponse(revision, request.ID, left.TTL, left.granted_ttl, keys)
 
     async def leases(self, _request: EmptyMessage, caller: Caller) -> LeaseLeasesResponse:
-        """List the leases that this member knows. This works without a leader."""
+        """List the leases from local state, even without a leader."""
         found = await self._in_slices(self._list(caller))
         return LeaseLeasesResponse(self._revision(), found)
 
     def _list(self, caller: Caller) -> Steps[list[LeaseStatus]]:
         found = []
-        for number in (yield from self._leases.soonest_first()):
-            keys = self._keys_of(number) if self._access.enabled else []
+        for lease_id in (yield from self._leases.soonest_first()):
+            keys = self._keys_of(lease_id) if self._access.enabled else []
             self._access.check_keys(caller, keys)
-            found.append(LeaseStatus(number))
+            found.append(LeaseStatus(lease_id))
             yield Work(PAIR_BYTES * (1 + len(keys)))
         return found
 
-    def _sorted_keys(self, number: int) -> Steps[list[bytes]]:
-        """Sort the keys of a lease. They are copied in the first step, not while the call waits."""
-        return (yield from sorted_steps(self._keys_of(number), key=bytes))
+    def _sorted_keys(self, lease_id: int) -> Steps[list[bytes]]:
+        """The keys are copied in the first step, so that a waiting call holds no copy."""
+        return (yield from sorted_steps(self._keys_of(lease_id), key=bytes))
 
     async def _in_slices(self, steps: Steps[T]) -> T:
-        """Make a long list, one slice in each turn of the event loop, and return it."""
-        work = LongWork(steps)
-        async with self._lists:
-            while work.result is None:
-                await self._next_turn()
-                work.do_slice()
+        """Build a long list, one slice per loop iteration, within the memory budget."""
+        work, size = LongWork(steps), 0
+        while work.result is None:
+            size += SLICE_BYTES
+            await self._checkpoint(size)
+            work.do_slice()
         return work.result
 
-    def _keys_of(self, number: int) -> list[bytes]:
-        return self._lessor.attached(number) if self._lessor.exists(number) else []
+    def _keys_of(self, lease_id: int) -> list[bytes]:
+        return self._lessor.attached(lease_id) if self._lessor.exists(lease_id) else []
 
     # -- called by `KeepAliveStream`
 
-    def renew_now(self, number: int, credentials: Credentials) -> int | None:
-        """Renew a lease and return its TTL. Return None if only another member can renew it.
+    def renew_now(self, lease_id: int, credentials: Credentials) -> int | None:
+        """Renew a lease and return its TTL, or None if that takes a request to the leader.
 
-        Raise PermissionDenied if the client may not write the keys of the lease. Other errors are
+        Raises PermissionDenied unless the client may write the lease's keys. Also raises
         UnsupportedForLearner, UserEmpty and InvalidAuthToken.
         """
-        self._check(number, credentials)
-        return self._leases.clock.renew_now(number)
+        self._check(lease_id, credentials)
+        return self._leases.clock.renew_now(lease_id)
 
-    async def renew(self, numbers: list[int], credentials: Credentials) -> list[int]:
-        """Renew leases and return their TTLs. The TTL is 0 for a lease that does not exist.
+    async def renew(self, lease_ids: list[int], credentials: Credentials) -> list[int]:
+        """Renew leases and return their TTLs, with 0 for a lease that does not exist.
 
-        Raise the same errors as `renew_now`, or NoLeader or RequestTimedOut.
+        Raises the errors of `renew_now`, NoLeader and RequestTimedOut.
         """
         if self._access.enabled:
             # This member may not know yet which keys the leases have.
             await wait_for_result(self._consensus.linearizable)
-            for number in numbers:
-                self._check(number, credentials)
-        return await self._leases.renew(numbers)
+            for lease_id in lease_ids:
+                self._check(lease_id, credentials)
+        return await self._leases.renew(lease_ids)
 
-    def answer(self, number: int, ttl: int) -> LeaseKeepAliveResponse:
-        return LeaseKeepAliveResponse(self._revision(), number, ttl)
+    def response(self, lease_id: int, ttl: int) -> LeaseKeepAliveResponse:
+        return LeaseKeepAliveResponse(self._revision(), lease_id, ttl)
 
-    def _check(self, number: int, credentials: Credentials) -> None:
+    def _check(self, lease_id: int, credentials: Credentials) -> None:
         if self._consensus.is_learner:
             raise UnsupportedForLearner
         caller = self._gate.admit(Access.USER, credentials)
         if caller is not None:
-            self._access.check_lease(caller, number)
+            self._access.check_lease(caller, lease_id)
 
 
 class KeepAliveStream:
-    """The session of one keep-alive stream. Each message renews one lease, and the answers have the
-    order of the messages.
+    """One keep-alive stream. Each message renews a lease, and the responses are in request order.
 
-    A leader answers each message at once. Any other member sends all waiting messages to the leader
-    in one request. So the stream waits for one round trip, not for one round trip per message.
+    The leader responds immediately. A follower forwards all queued renewals in one batch, so they
+    share a round trip.
 
-    - `_waiting`: the leases whose messages have no answer yet.
-    - `_give_up`: gives up the request to the leader; None while there is no such request.
+    - `_waiting`: the IDs of the leases that have no response yet.
+    - `_cancel`: cancels the request to the leader, if one is in flight.
     """
 
     def __init__(
@@ -176,8 +167,10 @@ class KeepAliveStream:
         self._sink = sink
         self._credentials = credentials
         self._waiting: deque[int] = deque()
-        self._give_up: Cancel | None = None
+        self._cancel: Cancel | None = None
         self._input_ended = False
+        account = tasks.scheduler.client
+        self._hold = None if account is None else Hold(account)
 
     def receive(self, message: LeaseKeepAliveRequest) -> None:
         self._waiting.append(message.ID)
@@ -188,38 +181,40 @@ class KeepAliveStream:
         self.resume()
 
     def resume(self) -> None:
-        """Answer the messages that this member can answer now, and ask the leader about the
-        others.
-        """
+        """Serve the renewals that can be served locally, and forward the rest."""
         waiting = self._waiting
         try:
-            while waiting and self._give_up is None and not self._sink.full:
+            while waiting and self._cancel is None and not self._sink.full:
                 ttl = self._service.renew_now(waiting[0], self._credentials)
                 if ttl is None:
                     renewal = self._service.renew(
                         list(islice(waiting, BATCH_MAX)), self._credentials
                     )
-                    self._give_up = self._tasks.run(renewal, self._renewed)
+                    self._cancel = self._tasks.run(renewal, self._renewed)
                 else:
-                    self._sink.send([self._service.answer(waiting.popleft(), ttl)])
+                    self._sink.send([self._service.response(waiting.popleft(), ttl)])
         except ApplyError as error:
             self._fail(error)
         else:
+            if self._hold is not None and (waiting or self._hold.size):
+                self._hold.resize(len(waiting) * _QUEUED_RENEWAL_BYTES)
             if self._input_ended and not waiting:
                 self._sink.finish()
 
     def close(self) -> None:
+        if self._hold is not None:
+            self._hold.release()
         self._waiting.clear()
-        if self._give_up is not None:
-            self._give_up()
+        if self._cancel is not None:
+            self._cancel()
 
     def _renewed(self, result: object) -> None:
-        self._give_up = None
+        self._cancel = None
         if isinstance(result, Exception):
             self._fail(result)
             return
         assert isinstance(result, list), result
-        self._sink.send([self._service.answer(self._waiting.popleft(), ttl) for ttl in result])
+        self._sink.send([self._service.response(self._waiting.popleft(), ttl) for ttl in result])
         self.resume()
 
     def _fail(self, error: Exception) -> None:

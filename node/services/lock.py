@@ -1,8 +1,5 @@
-"""The lock service: a lock is held by one client at a time.
-
-A client that wants the lock has a key in a queue, which is its claim (`node.services.claims`). The
-client with the oldest key holds the lock until the key is deleted or the client's lease ends. An
-caller is the user that a request comes from, or None while authentication is off.
+"""The Lock service. Each contender has a claim (`node.services.claims`), and the oldest claim holds
+the lock until it is deleted or its lease expires.
 """
 
 from __future__ import annotations
@@ -26,16 +23,15 @@ class LockService:
         self._claims = claims
 
     async def lock(self, request: LockRequest, caller: Caller) -> LockResponse:
-        """Wait until the client holds the lock, and return its key. If the client disconnects
-        before that, its key is deleted.
+        """Wait until the client holds the lock, and return its key. Disconnecting withdraws it.
 
-        Raise ClaimFailed if the lease ends first, and StoppedWaiting if the member stops.
+        Raises ClaimFailed if the lease expires first, and StoppedWaiting on shutdown.
         """
         claim = await self._claims.enter(request.name, request.lease, b"", caller)
         return LockResponse(await self._claims.wait(claim, caller), claim.key)
 
     async def unlock(self, request: UnlockRequest, caller: Caller) -> RevisionResponse:
-        """Delete the client's key. Do nothing if there is no such key."""
+        """Delete the client's key, if it exists."""
         deletion = DeleteRangeRequest(request.key)
         response = await wait_for_result(lambda done: self._kv.delete_range(deletion, caller, done))
         return RevisionResponse(response.revision)

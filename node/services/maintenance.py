@@ -1,8 +1,4 @@
-"""The maintenance service: alarms, status, and long operations on one member's database.
-
-An alarm is a problem that the cluster has recorded, such as a full database. A caller is the user
-that a request comes from, or None while authentication is off.
-"""
+"""The Maintenance service: alarms, status, and long operations on one member's database."""
 
 from __future__ import annotations
 
@@ -56,24 +52,24 @@ from esker.node.space.reports import SpaceReports
 Result = TypeVar("Result")
 
 BLOB_BYTES = 32 << 10
-"""The size of the pieces in which a snapshot is sent. Each message has one piece, as in etcd."""
+"""The snapshot data per message, as in etcd."""
 
 ALARMS_MAX = 1000
-"""At this number of raised alarms, clients cannot add more. A cluster has two alarms for each
-member, but a client may name members that do not exist.
+"""Clients cannot raise more alarms than this. There are two per member, but a client can name
+members that do not exist.
 """
 
 CATCH_UP_SECONDS = 1.0
-"""How long a defragmentation waits for the entries that were committed before its request."""
+"""How long a defragmentation waits for earlier entries to be applied."""
 
 _VERSION = re.compile(r"(0|[1-9]\d{0,8})\.(0|[1-9]\d{0,8})(\.(0|[1-9]\d{0,8}))?", re.ASCII)
 
 READ_BYTES = 1 << 20
-"""The number of bytes that a thread reads from the disk at once."""
+"""The size of one read from the snapshot file."""
 
 
 class MaintenanceService:
-    """Each method returns the response, or raises the error that the client gets."""
+    """The handlers of the Maintenance RPCs."""
 
     def __init__(
         self,
@@ -93,17 +89,15 @@ class MaintenanceService:
         self._space_reports = space_reports
 
     async def alarm(self, request: AlarmRequest, caller: Caller) -> AlarmResponse:
-        """Read, raise or disarm alarms. Even a request that only reads goes through the log, so
-        the response has the newest alarms.
-        """
+        """List, raise or disarm alarms. Even listing goes through the log, so it is never stale."""
         raised = len(self._replica.applier.alarms.get())
         if request.action == AlarmAction.ACTIVATE and raised >= ALARMS_MAX:
-            raise InvalidArgument(f"{raised} alarms are raised already")
+            raise InvalidArgument(f"{raised} alarms are already raised")
         response: AlarmResponse = await self._consensus.ask(request, caller)
         return response
 
     async def status(self, _request: EmptyMessage, _caller: Caller) -> StatusResponse:
-        """Return how this member sees itself and the cluster. It asks no other member."""
+        """Return this member's own view of itself and the cluster."""
         consensus, applier = self._consensus, self._replica.applier
         size = self._database.size()
         problems = [] if consensus.leader else ["etcdserver: no leader"]
@@ -129,12 +123,11 @@ class MaintenanceService:
         )
 
     async def defragment(self, _request: EmptyMessage, _caller: Caller) -> EmptyMessage:
-        """Return the unused pages of this member's database to the disk.
+        """Return the free pages of this member's database to the file system.
 
-        A client usually compacts first, perhaps through another member. If this member had not
-        applied that compaction yet, its file would stay large. So it first catches up with the
-        leader. A member that cannot catch up is defragmented anyway, because an operator may need
-        the space to repair the cluster.
+        Clients usually compact first, perhaps through another member. The file would stay large if
+        this member had not applied that compaction, so it catches up first. If it cannot, it
+        defragments anyway: an operator may need the space to repair the cluster.
         """
         if self._consensus.leader:
             with suppress(TimeoutError, ApplyError):
@@ -154,7 +147,7 @@ class MaintenanceService:
         return HashKVResponse(current, value, compact_revision, hash_revision)
 
     async def downgrade(self, request: DowngradeRequest, caller: Caller) -> DowngradeResponse:
-        """Check, announce or cancel a downgrade of the cluster to the previous release."""
+        """Validate, enable or cancel a downgrade to the previous release."""
         if request.action != DowngradeAction.CANCEL:
             request = DowngradeRequest(request.action, downgrade_target(request.version))
         response: DowngradeResponse = await self._consensus.ask(request, caller)
@@ -162,9 +155,7 @@ class MaintenanceService:
         return response
 
     async def quota(self, request: QuotaRequest, caller: Caller) -> QuotaResponse:
-        """Read or change the quota. A read asks no other member. A change goes through the log, and
-        needs the role root.
-        """
+        """Get the quota from local state, or change it through the log, which requires root."""
         check(request)
         if request.action != QuotaAction.GET:
             await self._consensus.ask(request, caller)
@@ -178,9 +169,7 @@ class MaintenanceService:
         return EmptyMessage()
 
     async def space(self, request: SpaceRequest, _caller: Caller) -> SpaceResponse:
-        """Return the report that says what fills this member's database, or the progress of the
-        analysis.
-        """
+        """Return the report on what fills this member's database, or the analysis's progress."""
         percent, report = await self._space_reports.report(
             request.prefix, progress=request.progress, fresh=request.fresh
         )
@@ -189,7 +178,7 @@ class MaintenanceService:
     async def snapshot(
         self, _request: EmptyMessage, _caller: Caller
     ) -> AsyncIterator[SnapshotResponse]:
-        """Yield a consistent copy of the database, and then the SHA-256 of its bytes."""
+        """Yield a consistent copy of the database, followed by its SHA-256."""
         copy = await _timed(self._histograms.snapshot, self._database.open_copy())
         try:
             async for message in _messages(copy.path, copy.size):
@@ -199,10 +188,8 @@ class MaintenanceService:
 
 
 def downgrade_target(version: str) -> str:
-    """Return the release that `version` names.
-
-    Raise DowngradeVersionFormat if `version` is not a version, and DowngradeVersionInvalid if it is
-    not the previous release.
+    """Normalize `version`. Raises DowngradeVersionFormat if it is malformed, and
+    DowngradeVersionInvalid unless it is the previous release.
 
     >>> downgrade_target("3.5.9")
     '3.5.0'
@@ -217,7 +204,7 @@ def downgrade_target(version: str) -> str:
 
 
 async def _timed(histogram: Histogram, work: Awaitable[Result]) -> Result:
-    """Await `work` and return its result. If it succeeds, record its duration in `histogram`."""
+    """Await `work`, and record its duration if it succeeds."""
     start = time.monotonic()
     result = await work
     histogram.observe(time.monotonic() - start)
@@ -225,9 +212,7 @@ async def _timed(histogram: Histogram, work: Awaitable[Result]) -> Result:
 
 
 async def _messages(path: str, size: int) -> AsyncIterator[SnapshotResponse]:
-    """Yield the file in messages of BLOB_BYTES. A thread reads the file, so the event loop does
-    not wait for the disk.
-    """
+    """Yield the file as snapshot messages. A thread does the reading."""
     loop = asyncio.get_running_loop()
     digest = hashlib.sha256()
     remaining = size

@@ -1,8 +1,7 @@
-"""Maintenance of a member through any other member. etcd has no such methods: there, a client must
-reach each member itself.
+"""Maintenance of one member through any other. These RPCs are not part of etcd's API.
 
-A browser often reaches a single member, for example through a forwarded port. The web console uses
-these methods to show and to defragment all of them.
+A browser can often reach only one member, for example through a forwarded port. The web console
+uses them to show and defragment the whole cluster.
 """
 
 from __future__ import annotations
@@ -17,18 +16,14 @@ from esker.node.replication.consensus import Consensus
 from esker.node.services.maintenance import MaintenanceService
 
 STATUS_SECONDS = 2.0
-"""How long a member may take to describe itself. It answers from memory."""
+"""The timeout for another member's status, which it serves from memory."""
 
 DEFRAGMENT_SECONDS = 3600.0
-"""How long a member may take to copy its database."""
+"""The timeout for another member's defragmentation."""
 
 
 class MemberMaintenance:
-    """Each method asks the member that the request names.
-
-    It raises MemberNotFound if the cluster has no such member, and MemberUnreachable if the member
-    does not answer.
-    """
+    """Forwards each request to the member it names. Raises MemberNotFound or MemberUnreachable."""
 
     def __init__(
         self, consensus: Consensus, own: MaintenanceService, others: MemberForwarder
@@ -40,13 +35,13 @@ class MemberMaintenance:
         others.answer(PeerMethod.DEFRAGMENT, partial(own.defragment, EmptyMessage(), None))
 
     async def status(self, request: MemberRequest, caller: Caller) -> StatusResponse:
-        """Return how the member sees itself and the cluster."""
+        """Return the named member's own view of itself and the cluster."""
         if self._consensus.member_id == request.ID:
             return await self._own.status(EmptyMessage(), caller)
         return await self._others.ask(request.ID, PeerMethod.STATUS, StatusResponse, STATUS_SECONDS)
 
     async def defragment(self, request: MemberRequest, caller: Caller) -> EmptyMessage:
-        """Defragment the database of the member, and return when that is done."""
+        """Return when the named member has finished defragmenting."""
         if self._consensus.member_id == request.ID:
             return await self._own.defragment(EmptyMessage(), caller)
         return await self._others.ask(

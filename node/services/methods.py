@@ -1,16 +1,16 @@
-"""The three kinds of methods that the API consists of, without any transport.
+"""The three kinds of API methods, independent of any transport.
 
     Unary           one request, one response              handler(request, caller, done)
     ServerStream    one request, a stream of responses     handler(request, caller) -> async iter
     Duplex          a stream of requests and responses     handler(sink, credentials) -> session
 
-- `caller`: the user that a request comes from, or None while authentication is off.
-- `done`: a function that the handler calls with the response or an error.
-- `session`: the object that receives the requests of one stream.
-- `sink`: the object that sends the responses of a session to the client.
+- `caller`: the authenticated user, or None while authentication is disabled.
+- `done`: the callback for the response or an error.
+- `session`: receives the requests of one stream.
+- `sink`: sends a session's responses to the client.
 
-A method names the types of its messages but never encodes them. The connection of the client
-chooses the codec, so a method works with every protocol. `node.services.table` lists all methods.
+A method names its message types but never encodes them: the connection chooses the codec.
+`node.services.table` lists all methods.
 """
 
 from __future__ import annotations
@@ -30,26 +30,21 @@ if TYPE_CHECKING:
 
 
 class Access(Enum):
-    """The clients that may call a method while authentication is on. Each method states it."""
+    """Who may call a method while authentication is enabled."""
 
     PUBLIC = auto()
-    """Every client may call the method, even with an invalid token. A client needs such methods
-    to get a token.
-    """
+    """Anyone, even with an invalid token. Clients need these methods to log in."""
     USER = auto()
-    """Users with valid credentials may call the method. The rights to single keys are checked
-    where the keys are used.
-    """
+    """Any authenticated user. Key permissions are checked where the keys are used."""
     ROOT = auto()
-    """Only users with the role root may call the method."""
+    """Users with the root role."""
 
 
 class Credentials(NamedTuple):
-    """The proofs of identity that a client has sent.
+    """What a client presents with a request.
 
-    `token` is a token that the Authenticate method has returned. `common_name` is the name in a
-    verified certificate. Each of them is empty if the client has not sent it. With `needs_leader`,
-    the client wants an error if this member has no leader, and does not find one soon.
+    `token` comes from Authenticate, and `common_name` from a verified certificate. Either may be
+    empty. With `needs_leader`, the client prefers an error to waiting long for a leader.
     """
 
     token: str = ""
@@ -62,19 +57,16 @@ ANONYMOUS = Credentials()
 
 @dataclass(slots=True, eq=False, repr=False)
 class Method:
-    """The description of one method, and its counters for /metrics.
+    """One method, with its counters for /metrics.
 
-    - `request`, `response`: the types of its messages.
-    - `on_learner`: the method also works on a learner, which is a member without a vote.
-    - `check(request)`: raises an error if a field has an invalid value. A client with invalid
-      credentials gets this error instead of the one about its credentials, as in etcd. Handlers
-      check the fields again.
-    - `refusal(error)`: returns the code and the text that the client gets for an error of the
-      handler.
-    - `kind`: the name that gRPC's metrics use for this kind of method.
-    - `started`: the number of calls that have begun.
-    - `handled`: the number of calls that have ended, by the code of their result.
-    - `seconds`: the durations of the calls. None unless the member measures them.
+    - `request`, `response`: its message types.
+    - `on_learner`: a learner serves it too.
+    - `check(request)`: raises if a field is invalid. As in etcd, that error takes precedence over
+      an authentication error. Handlers validate the fields again.
+    - `refusal(error)`: maps a handler's error to the status that the client gets.
+    - `kind`: the `grpc_type` label.
+    - `started`, `handled`: the number of calls started, and of those finished, by status code.
+    - `seconds`: call latencies, if the member records them.
     """
 
     kind: ClassVar[str]
@@ -98,12 +90,11 @@ class Method:
 class Unary(Method):
     """A method with one request and one response.
 
-    `handler(request, caller, done)` either raises an error or calls `done` exactly once, with the
-    response or with an error. It may return a function that gives up the call. The connection calls
-    this function if the client disconnects before it has its answer.
+    The handler either raises or calls `done` exactly once. It may return a function that cancels
+    the call, which is called if the client disconnects first.
 
-    A service may also provide a coroutine function `method(request, caller)`. `node.services.table`
-    then makes a handler from it.
+    A service can also provide a coroutine function `method(request, caller)`, which
+    `node.services.table` wraps.
     """
 
     __slots__ = ()
@@ -112,9 +103,7 @@ class Unary(Method):
 
 
 class ServerStream(Method):
-    """A method with one request and a stream of responses. `handler(request, caller)` yields the
-    responses.
-    """
+    """A method with one request, whose handler yields the responses."""
 
     __slots__ = ()
     kind = "server_stream"
@@ -122,11 +111,7 @@ class ServerStream(Method):
 
 
 class Duplex(Method):
-    """A method with a stream of requests and a stream of responses. `handler(sink, credentials)`
-    returns the session of a new stream.
-
-    The session checks for each request whether the client may make it.
-    """
+    """A bidirectional stream. The handler returns a session, which authorizes each request."""
 
     __slots__ = ()
     kind = "bidi_stream"
@@ -134,47 +119,35 @@ class Duplex(Method):
 
 
 class Sink(Protocol):
-    """Sends the responses of one session to the client. The connection implements it.
-
-    All calls happen on the thread of the event loop. After `finish`, and after the client has
-    disconnected, they do nothing.
-    """
+    """Sends a session's responses. Does nothing after `finish` or a disconnect."""
 
     @property
     def full(self) -> bool:
-        """True while the client reads slower than the session sends.
-
-        When the client has read enough, `Session.resume` is called. Responses that are sent before
-        that stay in memory, so a session should wait if it can.
+        """Whether the client is falling behind. Responses sent anyway pile up in memory, so a
+        session should wait for `Session.resume` if it can.
         """
 
     def send(self, responses: Sequence[Any]) -> None:
-        """Send all responses in one write, each as a message of its own."""
+        """Send each response as its own message, all in one write."""
 
     def encode_ahead(self, notice: Notice) -> bool:
-        """Encode a slice of the events in a notice, so that `send` takes less time later. Return
-        True when all its events are encoded.
-        """
+        """Encode a slice of a notice's events ahead of `send`. Return True once all are encoded."""
 
     def finish(self, error: Exception | None = None) -> None:
-        """End the stream. If there is an error, it is the last message."""
+        """End the stream, with `error` as its last message."""
 
 
 class Session(Protocol):
-    """Serves one stream of requests. All calls happen on the thread of the event loop."""
+    """Serves one stream of requests."""
 
     def receive(self, message: Any) -> None:
-        """Take the next request of the client. An error raised here ends the stream."""
+        """Handle the next request. An exception ends the stream."""
 
     def end_of_input(self) -> None:
-        """Handle the end of the requests. The client will send no more, but it still reads
-        responses.
-        """
+        """The client will send no more requests, but is still reading."""
 
     def resume(self) -> None:
-        """Send more responses, because the client has read enough of the earlier ones."""
+        """The sink is no longer full."""
 
     def close(self) -> None:
-        """Free everything, because the client has disconnected, the stream has ended, or the
-        member stops. This is called exactly once, even after `Sink.finish`.
-        """
+        """Release everything. Called exactly once, even after `Sink.finish`."""

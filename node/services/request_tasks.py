@@ -1,7 +1,7 @@
-"""Runs those methods of the services that are written as coroutines. Each call runs in a task.
+"""Runs the service methods that are written as coroutines, one task per call.
 
-Most requests need no task: the apply module calls a function `done` with the response. But a method
-that must wait several times is easier to write as a coroutine.
+Most requests need no task: apply calls their `done` callback. But a method that waits several times
+is easier to write as a coroutine.
 """
 
 from __future__ import annotations
@@ -11,70 +11,75 @@ from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any
 
 from esker.node.apply.requests import Caller
-from esker.node.runtime.callbacks import Cancel, Done
+from esker.node.runtime.callbacks import Cancel, Done, wait_for_callback
+from esker.node.runtime.memory import Hold
 from esker.node.runtime.scheduler import Scheduler
 
 Spawn = Callable[[Coroutine[Any, Any, Any], Done], Cancel]
-"""The type of the function `RequestTasks.run`."""
-NextTurn = Callable[[], Awaitable[None]]
-"""The type of the function `RequestTasks.next_turn`."""
+"""The type of `RequestTasks.run`."""
+Checkpoint = Callable[[int], Awaitable[None]]
+"""The type of `RequestTasks.checkpoint`."""
 
 
 class RequestTasks:
-    """Runs each coroutine in a task of its own. `stop` ends all tasks.
-
-    - `_tasks`: each running task, with its client in the scheduler.
-    """
+    """The running tasks. `_holds` has the memory of those that have asked for some."""
 
     def __init__(self, scheduler: Scheduler) -> None:
-        self._scheduler = scheduler
-        self._tasks: dict[asyncio.Task[Any], object] = {}
+        self.scheduler = scheduler
+        self._tasks: dict[asyncio.Task[Any], None] = {}
+        self._holds: dict[asyncio.Task[Any] | None, Hold] = {}
 
     def run(self, work: Coroutine[Any, Any, Any], done: Done) -> Cancel:
-        """Run `work`, and call `done` with its result or its error.
+        """Run `work` for the scheduler's current client, and call `done` with its result or error.
 
-        Return a function that cancels the task. After it was called, `done` is not called any more.
+        Return a function that cancels the task, after which `done` is not called.
         """
 
         async def run() -> None:
             try:
                 result = await work
             except Exception as error:
-                done(error)
-            else:
-                done(result)
+                result = error
+            self._release(task)
+            done(result)
 
         def ended(task: asyncio.Task[None]) -> None:
-            del self._tasks[task]
-            # If the task was cancelled before it ran, `work` has never begun. Without `close`,
-            # Python would warn about a coroutine that was never awaited.
+            del self._tasks[task], self.scheduler.tasks[task]
+            self._release(task)
+            # A task that is canceled before it starts would warn that `work` was never awaited.
             work.close()
 
         task = asyncio.get_running_loop().create_task(run())
-        self._tasks[task] = self._scheduler.client
+        self._tasks[task] = None
+        self.scheduler.tasks[task] = self.scheduler.client
         task.add_done_callback(ended)
         return task.cancel
 
-    async def next_turn(self) -> None:
-        """Wait until the client of the running task is served next. A coroutine calls this before
-        each piece of work that may take milliseconds. Otherwise a client with a thousand calls
-        would get a thousand such pieces in one turn of the event loop.
+    def _release(self, task: asyncio.Task[Any]) -> None:
+        if task in self._holds:
+            self._holds.pop(task).release()
+
+    async def checkpoint(self, size: int) -> None:
+        """Wait until the running task may hold `size` bytes, and its client is next in line.
+
+        Call this before each step that can take milliseconds. Otherwise a client with a thousand
+        calls would get a thousand such steps in one loop iteration.
         """
-        task = asyncio.current_task()
-        assert task is not None
-        await self._scheduler.turn_of(self._tasks.get(task))
+        account = self.scheduler.task_client
+        if account is not None:
+            hold = self._holds.setdefault(asyncio.current_task(), Hold(account))
+            if not hold.try_resize(size):
+                await wait_for_callback(lambda granted: hold.wait(size, granted))
+        await self.scheduler.checkpoint()
 
     def handler(
         self, method: Callable[[Any, Caller], Coroutine[Any, Any, Any]]
     ) -> Callable[[Any, Caller, Done], Cancel]:
-        """Return a handler for `Unary` (`node.services.methods`) that runs the coroutine
-        function `method`. The second argument of a method is the user who sent the request, or None
-        while authentication is off.
-        """
+        """Wrap a coroutine function as the handler of a `Unary` method."""
         return lambda request, caller, done: self.run(method(request, caller), done)
 
     async def stop(self) -> None:
-        """Cancel all tasks and wait until they have ended."""
+        """Cancel all tasks and wait for them."""
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)

@@ -1,6 +1,4 @@
-"""The table of all methods of the API. For each method, it holds the name, the clients that may
-call it, the types of its messages, and the handler. `node.member.client_port` creates the services.
-"""
+"""Every API method: its name, who may call it, its message types and its handler."""
 
 from __future__ import annotations
 
@@ -44,15 +42,15 @@ def completed(
     facts: Callable[[], dict[str, str]],
     timed: bool,
 ) -> Method:
-    """Return a copy of a method of this table, in the form that the connections call.
+    """Return a copy of `method` with its handler wrapped for the connections to call.
 
-    `facts()` says what fills the database. With `timed`, a unary method measures its calls.
+    `facts()` describes what fills the database. With `timed`, unary calls record their latency.
     """
     handler, seconds = method.handler, None
     if iscoroutinefunction(handler):
         handler = tasks.handler(handler)
     if not method.on_learner:
-        handler = _with_vote(consensus, handler)
+        handler = _voters_only(consensus, handler)
     if timed and isinstance(method, Unary):
         seconds = call_seconds()
         handler = _timed(seconds, handler)
@@ -63,9 +61,7 @@ def completed(
 def _explained(
     refusal: Callable[[BaseException], ErrorStatus], facts: Callable[[], dict[str, str]]
 ) -> Callable[[BaseException], ErrorStatus]:
-    """Return a function that adds the facts about the database to the refusal of a request for
-    which there is no space.
-    """
+    """Wrap `refusal` so that a NoSpace error says what fills the database."""
 
     def explained(error: BaseException) -> ErrorStatus:
         found = refusal(error)
@@ -77,7 +73,7 @@ def _explained(
 
 
 def _timed(seconds: Histogram, handler: Callable[..., Any]) -> Callable[..., Any]:
-    """Return a handler of a unary method that adds the duration of each call to `seconds`."""
+    """Wrap a unary handler to record each call's latency."""
 
     def handle(request: Any, caller: Caller, done: Done) -> Cancel | None:
         started = time.monotonic()
@@ -92,8 +88,8 @@ def _timed(seconds: Histogram, handler: Callable[..., Any]) -> Callable[..., Any
     return handle
 
 
-def _with_vote(consensus: Consensus, handler: Callable[..., Any]) -> Callable[..., Any]:
-    """Return a handler that raises UnsupportedForLearner while this member has no vote."""
+def _voters_only(consensus: Consensus, handler: Callable[..., Any]) -> Callable[..., Any]:
+    """Wrap a handler to raise UnsupportedForLearner on a learner."""
 
     def handle(*arguments: Any) -> Any:
         if consensus.is_learner:
@@ -144,7 +140,7 @@ def maintenance_methods(maintenance: MaintenanceService) -> list[Method]:
     moved = m.MoveLeaderRequest, empty
     copied = empty, m.SnapshotResponse
     older = m.DowngradeRequest, m.DowngradeResponse
-    analysed = m.SpaceRequest, m.SpaceResponse
+    space = m.SpaceRequest, m.SpaceResponse
     return [
         Unary(name + "Alarm", USER, m.AlarmRequest, m.AlarmResponse, maintenance.alarm),
         Unary(name + "Status", USER, empty, m.StatusResponse, maintenance.status, on_learner=True),
@@ -155,7 +151,7 @@ def maintenance_methods(maintenance: MaintenanceService) -> list[Method]:
         Unary(name + "MoveLeader", ROOT, *moved, maintenance.transfer_leadership),
         Unary(name + "Quota", USER, m.QuotaRequest, m.QuotaResponse, maintenance.quota),
         ServerStream(name + "Snapshot", ROOT, *copied, maintenance.snapshot, on_learner=True),
-        Unary(name + "Space", ROOT, *analysed, maintenance.space, on_learner=True),
+        Unary(name + "Space", ROOT, *space, maintenance.space, on_learner=True),
     ]
 
 
@@ -168,9 +164,7 @@ def member_maintenance_methods(members: MemberMaintenance) -> list[Method]:
 
 
 def auth_methods(auth: AuthService) -> list[Method]:
-    """Return the methods of the auth service. All requests that are written to the log unchanged
-    have the handler `change`.
-    """
+    """Requests that go into the log unchanged share the handler `change`."""
     empty, done = m.EmptyMessage, m.RevisionResponse
     tokens = m.AuthenticateRequest, m.AuthenticateResponse
     changed = m.AuthUserChangePasswordRequest, done
@@ -222,7 +216,7 @@ def watch_methods(open_session: Callable[..., WatchSession]) -> list[Method]:
 def _opaque(
     kind: type[Method], name: str, request: type, response: type, handler: Callable[..., Any]
 ) -> Method:
-    """Return a method of locks or elections. Its errors keep their text but lose their code.
-    This is so in etcd, which serves these methods through a client of its own.
+    """Return a lock or election method. Its errors keep their message but lose their code, as in
+    etcd, which serves these methods through an internal client.
     """
     return kind(name, USER, request, response, handler, refusal=opaque_status)

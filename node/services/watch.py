@@ -1,14 +1,8 @@
-"""The watch service: a session receives the requests of one client's stream, and sends events.
-
-A watcher asks for all changes of a range of keys. A stream can have several watchers. The session
-sends its responses to a sink, which is the connection of the client. `node.kv.watches` collects the
-events, and calls `flush` when there are responses to send.
-"""
+"""The Watch service. `node.kv.watches` collects the events, and calls `flush` to send them."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from itertools import islice
 
 from esker.mvcc.kv import WatchOptions
 from esker.node.api.errors import ApplyError, InvalidAuthToken
@@ -19,43 +13,33 @@ from esker.node.auth.access import AccessControl
 from esker.node.kv.watches import Watches
 from esker.node.services.methods import Credentials, Sink
 
-ENCODED_BYTES = 1 << 20
-"""The size that counts for a slice of events that was encoded in advance."""
-
-CHECKS_PER_TURN = 200
-CHECKED_BYTES = 1 << 20
-"""When users or roles change, one turn of the event loop checks the permissions of so many watchers
-of a stream again. This takes up to 10 ms, and counts as so many bytes. The first turn also joins
-the permissions of the user, which takes up to 20 ms.
-"""
+_AUTH_DISABLED = -1
 
 
 class WatchSession:
-    """The session of one stream of watchers.
+    """One watch stream. Permissions are checked when a watcher is created, and again for all
+    watchers whenever users or roles change.
 
-    The session checks the client's permissions for each new watcher. When users or roles change, it
-    checks them again for all watchers of the stream.
-
-    - `_caller`: the user who began the newest watcher; None while authentication was off.
-    - `_rights`: the auth revision at which the permissions were last checked; -1 while
-      authentication is off. This revision grows with each change of users, roles or permissions.
-    - `_unchecked`: the watchers whose permissions must still be checked for `_rights`, or None. No
-      event is sent before that.
+    - `_caller`: the user who created the latest watcher.
+    - `_auth_revision`: the auth revision of the last check.
+    - `_unchecked`: the watchers that are still to be checked at that revision, or None. No event is
+      sent until they are.
     """
 
     def __init__(
         self, access: AccessControl, watches: Watches, sink: Sink, credentials: Credentials
     ) -> None:
         self._access = access
+        self._scheduler = watches.scheduler
         self._sink = sink
         self._credentials = credentials
         self._caller: Caller = None
-        self._rights = self._present_rights()
+        self._auth_revision = self._current_auth_revision()
         self._unchecked: Iterator[int] | None = None
         self._subscription = watches.subscribe(self)
         self._stream = self._subscription.stream
 
-    # Requests
+    # -- requests
 
     def receive(self, message: WatchRequest) -> None:
         if message.create_request is not None:
@@ -66,7 +50,7 @@ class WatchSession:
             self._stream.request_progress()
 
     def end_of_input(self) -> None:
-        """Do nothing: the watchers stay, and their events are still sent."""
+        """Keep the watchers: the client still reads their events."""
 
     def resume(self) -> None:
         self._subscription.resume()
@@ -94,79 +78,68 @@ class WatchSession:
             )
         )
 
-    # Responses
+    # -- responses
 
     @property
     def full(self) -> bool:
         return self._sink.full
 
-    def flush(self) -> int:
-        """Send the next responses, and return the approximate size of their events in bytes.
-
-        If a transaction has very many events, they are first encoded in slices. Each call then
-        encodes one slice, and the responses stay in the queue until the last one.
+    def flush(self) -> None:
+        """Send the next responses. The events of a very large transaction are encoded first, one
+        slice per call, and stay in the queue until the last slice.
         """
-        if self._rights != self._present_rights():
-            self._rights = self._present_rights()
+        if self._auth_revision != self._current_auth_revision():
+            self._auth_revision = self._current_auth_revision()
             self._unchecked = iter(self._stream.watch_ids())
-        if self._unchecked is not None and not self._check_again(self._unchecked):
-            self._subscription.flush_again()
-            return CHECKED_BYTES
-        if not all(map(self._sink.encode_ahead, self._stream.large_notices())):
-            return ENCODED_BYTES
-        responses = self._stream.take()
-        if responses:
-            self._sink.send(responses)
-        return sum([each.notice.size for each in responses if each.notice is not None])
+        if self._unchecked is not None and not self._recheck(self._unchecked):
+            self._subscription.mark()
+        elif all(map(self._sink.encode_ahead, self._stream.large_notices())):
+            responses = self._stream.take()
+            if responses:
+                self._sink.send(responses)
 
-    # Permissions
+    # -- permissions
 
-    def _present_rights(self) -> int:
-        return self._access.revision if self._access.enabled else -1
+    def _current_auth_revision(self) -> int:
+        return self._access.revision if self._access.enabled else _AUTH_DISABLED
 
-    def _check_again(self, unchecked: Iterator[int]) -> bool:
-        """Check the permissions for the next watchers, and end the watchers that the client may not
-        have any more. Their events that are still in the queue are not sent. Return True when all
-        watchers are checked.
+    def _recheck(self, unchecked: Iterator[int]) -> bool:
+        """Check watchers until time is up, and cancel those that are no longer permitted, dropping
+        their queued events. Return True when all are checked.
         """
-        watch_ids = list(islice(unchecked, CHECKS_PER_TURN))
-        reasons = {
-            watch_id: reason
-            for watch_id, key, range_end in self._stream.watched(watch_ids)
-            if (reason := self._denial(self._identify_again, key, range_end))
-        }
+        reasons = {}
+        for watch_id in unchecked:
+            for _, key, range_end in self._stream.watched([watch_id]):
+                if reason := self._denial(self._identify_again, key, range_end):
+                    reasons[watch_id] = reason
+            if self._scheduler.should_yield():
+                break
+        else:
+            self._unchecked = None
         if reasons:
             self._stream.revoke(reasons)
-        if len(watch_ids) == CHECKS_PER_TURN:
-            return False
-        self._unchecked = None
-        return True
+        return self._unchecked is None
 
     def _identify(self) -> Identity:
-        """Return the user who begins a watcher, and remember this user for later checks."""
         self._caller = self._access.identify(*self._credentials[:2])
         return self._caller
 
     def _identify_again(self) -> Identity:
-        """Return the user of the existing watchers.
-
-        A watcher may go on after its token has expired. But it must end when the user is deleted or
-        gets another password.
+        """Return the user of the existing watchers. They outlive the token's expiry, but not the
+        user's deletion or a password change.
         """
         if self._caller is None:
             return self._identify()
         if not self._access.store.is_login_valid(*self._caller):
             raise InvalidAuthToken
-        return self._caller._replace(revision=self._rights)
+        return self._caller._replace(revision=self._auth_revision)
 
     def _denial(self, identify: Callable[[], Identity], key: bytes, range_end: bytes) -> str:
-        """Return the reason why the user may not watch this range, or an empty text if the user
-        may.
-        """
+        """Return why the user may not watch this range, or an empty string."""
         if self._access.enabled:
             try:
                 self._access.check_range(identify(), key, range_end)
             except ApplyError as error:
-                refused = refusal(error)
-                return f"rpc error: code = {CODE_NAMES[refused.code]} desc = {refused.text}"
+                status = refusal(error)
+                return f"rpc error: code = {CODE_NAMES[status.code]} desc = {status.text}"
         return ""

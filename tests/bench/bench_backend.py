@@ -67,7 +67,7 @@ from esker.mvcc.overlay import Batch
 
 MAP_BYTES = 8 << 30
 TABLES = (KEY, META)
-TURN_SECONDS = 0.0005
+ITERATION_SECONDS = 0.0005
 TICK_SECONDS = 0.005
 ROWS_PER_ENTRY = 10
 KEPT_ROWS = 5000
@@ -191,7 +191,7 @@ class Run:
         if backend is None:
             return
         now = time.perf_counter
-        turn_ends = now() + TURN_SECONDS
+        turn_ends = now() + ITERATION_SECONDS
         due = (asyncio.get_running_loop().time() - self._started) * self.options.rows_per_second
         while not backend.blocked(lambda: None) and now() < turn_ends:
             if self.saturated and self.rows >= due:
@@ -207,7 +207,7 @@ class Run:
 
     def _work(self) -> None:
         """Run half a step of Python code similar to a request: small objects, dicts, bytes."""
-        turn_ends = time.perf_counter() + TURN_SECONDS
+        turn_ends = time.perf_counter() + ITERATION_SECONDS
         while time.perf_counter() < turn_ends:
             fields = {name: name.encode() for name in ("key", "value", "lease", "range_end")}
             b"".join(fields.values()).partition(b"e")

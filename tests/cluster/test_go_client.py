@@ -72,6 +72,14 @@ def test_eskerctl_restores_a_snapshot(program: Path, cluster: Cluster, tmp_path:
     eskerctl.ok("snapshot", "restore", str(snapshot), f"--data-dir={tmp_path / 'new'}", at="")
 
 
+def test_a_burst_of_large_messages_is_slowed_down_and_succeeds(
+    program: Path, new_cluster: NewCluster
+) -> None:
+    member = new_cluster(1).start()[0]
+    assert output(program, "burst", member) == b"800 succeeded\n" * 2
+    assert "closing the connection" not in member.log()
+
+
 def test_a_watch_and_a_lock_survive_leader_failure(program: Path, cluster: Cluster) -> None:
     leader = cluster.wait_leader()
     urls = [member.client_url for member in (leader, *cluster.followers())]

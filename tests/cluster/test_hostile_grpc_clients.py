@@ -4,18 +4,19 @@ served. `test_hostile_clients.py` has the checks that every attack must pass.
 
 from __future__ import annotations
 
+import os
 import socket
-from collections.abc import Callable
-from contextlib import ExitStack
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
 
 import pytest
 from hpack import Encoder
 
 from tests.cluster.conftest import NewCluster
-from tests.cluster.harness import Cluster, Member
+from tests.cluster.harness import Cluster, Member, wait_until
 from tests.cluster.test_hostile_clients import (
     ANSWERS_BYTES,
-    GROWTH_BYTES,
     attacked,
     dial,
     peak,
@@ -28,8 +29,10 @@ DATA, HEADERS, RST_STREAM, SETTINGS, PING, WINDOW_UPDATE, CONTINUATION = 0, 1, 3
 END_STREAM, END_HEADERS = 1, 4
 FRAME_BYTES = 16384
 LARGEST_WINDOW = 2**31 - 1
-UNREAD_BYTES = 512 << 20
-"""The memory that a member allows for the unread answers of all connections."""
+BUDGET_BYTES = int(os.environ.get("TEST_CLIENT_MEMORY_BYTES", str(64 << 20)))
+"""Smaller than the default, to keep the attacks short."""
+SLACK_BYTES = 48 << 20
+"""Growth that the budget does not cover: the allocator's free lists and the database's pages."""
 
 
 def frame(kind: int, flags: int, stream: int, payload: bytes = b"") -> bytes:
@@ -42,20 +45,20 @@ def field(number: int, value: bytes) -> bytes:
     return bytes([number << 3 | 2, *(each | 128 for each in groups[:3]), groups[3]]) + value
 
 
-def begin(stream: int, method: str) -> bytes:
+def begin(stream: int, method: str, token: str = "") -> bytes:
     headers = {":method": "POST", ":scheme": "http", ":path": f"/etcdserverpb.{method}"}
-    block = Encoder().encode({**headers, "content-type": "application/grpc"})
-    return frame(HEADERS, END_HEADERS, stream, block)
+    headers |= {"content-type": "application/grpc"} | ({"token": token} if token else {})
+    return frame(HEADERS, END_HEADERS, stream, Encoder().encode(headers))
 
 
-def calls(method: str, message: bytes, count: int) -> bytes:
-    """Return `count` calls with the same message."""
-    body = b"\0" + len(message).to_bytes(4) + message
+def calls(method: str, message: bytes, count: int, token: str = "", *, cut: int = 0) -> bytes:
+    """Return `count` calls with the same message. With `cut`, its last bytes never come."""
+    body = (b"\0" + len(message).to_bytes(4) + message)[: -cut or None]
     pieces = [body[at : at + FRAME_BYTES] for at in range(0, len(body), FRAME_BYTES)]
     frames = []
     for stream in range(1, 2 * count, 2):
-        frames += [begin(stream, method), *(frame(DATA, 0, stream, each) for each in pieces)]
-        frames.append(frame(DATA, END_STREAM, stream))
+        frames += [begin(stream, method, token), *(frame(DATA, 0, stream, each) for each in pieces)]
+        frames += [] if cut else [frame(DATA, END_STREAM, stream)]
     return b"".join(frames)
 
 
@@ -113,24 +116,95 @@ def test_calls_without_a_reader(new_cluster: NewCluster) -> None:
                 connection.sendall(flood)
 
 
-def test_thousands_of_large_answers_behind_closed_windows(cluster: Cluster) -> None:
-    """Each attack asks for 14 GB, and its clients allow no byte of it. To make these answers takes
-    several seconds, in which the leader must still send its heartbeats.
+@pytest.fixture(scope="module")
+def guarded(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    """Three members with authentication on, and 16 versions of a 1 MB value."""
+    flags = {"client-memory-bytes": str(BUDGET_BYTES)}
+    with Cluster(tmp_path_factory.mktemp("guarded"), 3, flags) as cluster:
+        client = cluster.start().wait_leader().client
+        for _ in range(16):
+            client.put(b"large", bytes(1_000_000))
+        login = {"name": "root", "password": "secret"}
+        client.call("auth/user/add", login)
+        client.call("auth/role/add", {"name": "root"})
+        client.call("auth/user/grant", {"user": "root", "role": "root"})
+        client.call("auth/enable", {})
+        token = client.call("auth/authenticate", login)["token"]
+        for member in cluster:
+            member.token = member.client.token = token
+        yield cluster
 
-    The allocator may keep the freed answers. The second attack shows that it uses them again.
-    """
+
+def metric(member: Member, name: str) -> float:
+    text = member.client.send("GET", "/metrics")[1].decode()
+    return float(text.partition(f"\n{name} ")[2].split()[0])
+
+
+@contextmanager
+def leader_attacked(cluster: Cluster) -> Iterator[tuple[Member, ExitStack]]:
+    """Check that the leader keeps its term, and that its memory stays within the budget."""
     leader = cluster.wait_leader()
-    leader.client.put(b"large", bytes(1_400_000))
-    term, flood = leader.client.status()["raftTerm"], calls("KV/Range", field(1, b"large"), 100)
-    for _ in range(2):
-        with attacked(leader, UNREAD_BYTES + GROWTH_BYTES) as stack:
-            connections = [connect(leader, stack, 0) for _ in range(100)]
-            for connection in connections:
-                connection.sendall(flood)
-            for connection in connections:
-                read_until(connection, bytes([HEADERS, END_HEADERS]) + (199).to_bytes(4), 1)
-        assert [member.client.status()["raftTerm"] for member in cluster] == [term] * 3
-    assert peak(leader) < ANSWERS_BYTES
+    assert leader.process is not None
+    Path(f"/proc/{leader.process.pid}/clear_refs").write_text("5")  # Resets the peak.
+    term, before = leader.client.status()["raftTerm"], peak(leader)
+    with attacked(leader, BUDGET_BYTES + SLACK_BYTES) as stack:
+        yield leader, stack
+    growth = peak(leader) - before
+    print(f"peak RSS grew by {growth >> 20} MiB")
+    assert growth < BUDGET_BYTES + SLACK_BYTES
+    assert [member.client.status()["raftTerm"] for member in cluster] == [term] * 3
+    wait_until("the budget is free", lambda: metric(leader, "esker_client_memory_bytes") < 1 << 20)
+
+
+def wait_for_an_eviction(member: Member) -> None:
+    name = "esker_client_memory_evictions_total"
+    before = metric(member, name)
+    wait_until("a connection is evicted", lambda: metric(member, name) > before, 60)
+    assert "--client-memory-bytes" in member.log()
+
+
+def test_messages_that_lack_their_last_byte(guarded: Cluster) -> None:
+    """1.3 GB, without a login. The client ignores flow control."""
+    flood = calls("Watch/Watch", bytes(2_000_000), 60, cut=1)
+    with leader_attacked(guarded) as (leader, stack):
+        for _ in range(11):
+            connection = connect(leader, stack, 65535)
+            with suppress(ConnectionError):
+                connection.sendall(flood + frame(PING, 0, 0, b"all done"))
+                read_until(connection, b"all done", 1)
+
+
+def test_watches_of_old_large_values_that_are_never_read(guarded: Cluster) -> None:
+    """Each stream asks for 16 MB of history."""
+    create = field(1, field(1, b"large") + b"\x18\x01")  # From revision 1.
+    with leader_attacked(guarded) as (leader, stack):
+        for _ in range(27):
+            connection = connect(leader, stack, LARGEST_WINDOW, buffer=4096)
+            connection.sendall(calls("Watch/Watch", create, 60, leader.token))
+        wait_for_an_eviction(leader)
+
+
+def test_header_blocks_with_a_thousand_fields(guarded: Cluster) -> None:
+    """Without a login. Each field takes one byte to send, and microseconds to decode."""
+    flood = b""
+    for stream in range(1, 100, 2):
+        block = begin(stream, "KV/Range")[9:] + b"\x93" * 1000  # The static entry `accept`.
+        flood += frame(HEADERS, END_HEADERS | END_STREAM, stream, block)
+    with leader_attacked(guarded) as (leader, stack):
+        connections = [connect(leader, stack, 65535) for _ in range(40)]
+        for connection in connections:
+            connection.sendall(flood + frame(PING, 0, 0, b"all done"))
+        for connection in connections:
+            read_until(connection, b"all done", 1)
+
+
+def test_thousands_of_large_reads_behind_closed_windows(guarded: Cluster) -> None:
+    """10 GB of responses, of which the clients accept nothing."""
+    with leader_attacked(guarded) as (leader, stack):
+        flood = calls("KV/Range", field(1, b"large"), 100, leader.token)
+        for _ in range(100):
+            connect(leader, stack, 0).sendall(flood)
+        wait_for_an_eviction(leader)
 
 
 def test_watches_behind_closed_windows(new_cluster: NewCluster) -> None:

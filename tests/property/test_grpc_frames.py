@@ -22,7 +22,6 @@ from esker.node.server.grpc.http2.frames import (
     Kind,
     Setting,
     frame,
-    number,
     settings,
 )
 from esker.node.server.sniffer import Sniffer
@@ -96,7 +95,10 @@ Step = Call | Frame
 STEPS = st.one_of(
     st.builds(Call, st.sampled_from(list(REQUESTS)), cut=st.sampled_from([0, 0, 1, 6])),
     frames([Kind.DATA], st.binary(max_size=40)),
-    frames([Kind.RST_STREAM, Kind.WINDOW_UPDATE], st.sampled_from([1, 8, 1000]).map(number)),
+    frames(
+        [Kind.RST_STREAM, Kind.WINDOW_UPDATE],
+        st.sampled_from([1, 8, 1000]).map(lambda n: n.to_bytes(4)),
+    ),
     frames(
         [Kind.SETTINGS],
         st.sampled_from([0, 1, 65535, 1 << 20]).map(
@@ -151,7 +153,7 @@ async def exchange(member: LoneMember, text: bytes, piece_bytes: int) -> None:
     assert len(transport.written) < UNREAD_BYTES_MAX
     transport.protocol.connection_lost(None)
     await asyncio.sleep(0.1)
-    assert not site.connections.open
+    assert not site.connections.open and member.parts.budget.used == 0
     assert not member.parts.watches.store.status().watchers
 
 

@@ -10,18 +10,7 @@ _GRPC = (
         "a member sends more data than the client allows",
         (
             "node.server.grpc.http2.sender:Sender.send",
-            "size <= FRAME_BYTES and size <= stream.window and size <= self._window",
-            "size <= FRAME_BYTES",
-        ),
-        seed=1,
-        within=40,
-    ),
-    bug(
-        "grpc-short-answer-too-early",
-        "a member sends a short answer although the client does not allow its data yet",
-        (
-            "node.server.grpc.http2.sender:Sender.send_whole",
-            "size <= FRAME_BYTES and size <= stream.window and size <= self._window",
+            "size <= FRAME_BYTES and size <= stream.send_window and size <= self._window",
             "size <= FRAME_BYTES",
         ),
         seed=1,
@@ -32,8 +21,8 @@ _GRPC = (
         "the end of an answer is sent before the data that wait for the client's permission",
         (
             "node.server.grpc.http2.sender:Sender.send",
-            "if stream.waiting:",
-            "if stream.waiting and not trailers:",
+            "if stream.backlog is not None:",
+            "if stream.backlog is not None and not trailers:",
         ),
         seed=5,
         within=40,

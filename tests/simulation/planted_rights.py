@@ -39,12 +39,12 @@ _RIGHTS = (
         (
             "node.kv.reader:Reader.read",
             "self._consensus.linearizable(",
-            "self._access.check_read(caller, request) or self._consensus.linearizable(",
+            "self.access.check_read(caller, request) or self._consensus.linearizable(",
         ),
         (
-            "node.kv.reader:Reader._read_now",
-            "if self._access.enabled:",
-            "if self._access.enabled and getattr(request, 'serializable', False):",
+            "node.kv.reader:_Read.start",
+            "if reader.access.enabled:",
+            "if reader.access.enabled and getattr(request, 'serializable', False):",
         ),
         seed=11,
         within=100,
@@ -76,7 +76,7 @@ _RIGHTS = (
         "a watch goes on after its user lost the permission to read its keys",
         (
             "node.services.watch:WatchSession.flush",
-            "if self._rights != self._present_rights():",
+            "if self._auth_revision != self._current_auth_revision():",
             "if False:",
         ),
         seed=7,
@@ -87,7 +87,7 @@ _RIGHTS = (
         "a watch without events does not end when its user's permissions change",
         (
             "node.kv.watches:Watches.sweep",
-            "if stamp != self._stamp:",
+            "if auth_state != self._auth_state:",
             "if False:",
         ),
         seed=143,

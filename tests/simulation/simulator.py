@@ -110,10 +110,10 @@ class Simulation:
         checkpoints.PAUSE_SECONDS = options.truncation_pause
         self._slice_bytes = steps.SLICE_BYTES
         steps.SLICE_BYTES = options.slice_bytes
-        self._turn_seconds = scheduler.TURN_SECONDS
-        scheduler.TURN_SECONDS = options.turn_seconds
-        self._outbox_bytes = grpc_stream.OUTBOX_BYTES
-        grpc_stream.OUTBOX_BYTES = _OUTBOX_BYTES
+        self._turn_seconds = scheduler.ITERATION_SECONDS
+        scheduler.ITERATION_SECONDS = options.turn_seconds
+        self._outbox_bytes = grpc_stream.BACKLOG_BYTES
+        grpc_stream.BACKLOG_BYTES = _OUTBOX_BYTES
         self._new_letters = auth.new_token_secret
         auth.new_token_secret = lambda: "".join(random.choices(string.ascii_letters, k=16))
         cluster.sync_seconds = lambda: random.uniform(*options.sync_seconds)
@@ -173,8 +173,8 @@ class Simulation:
         self.loop.close()
         checkpoints.PAUSE_SECONDS = self._pause_seconds
         steps.SLICE_BYTES = self._slice_bytes
-        scheduler.TURN_SECONDS = self._turn_seconds
-        grpc_stream.OUTBOX_BYTES = self._outbox_bytes
+        scheduler.ITERATION_SECONDS = self._turn_seconds
+        grpc_stream.BACKLOG_BYTES = self._outbox_bytes
         auth.new_token_secret = self._new_letters
 
     async def _main(self) -> None:

@@ -86,6 +86,7 @@ class Watchdog:
             parts.driver.check_invariants()
             parts.replica.check_invariants()
             parts.scheduler.check_invariants()
+            parts.budget.check_invariants()
             if member.server is not None:
                 member.server.http.clients.connections.check_invariants()
         except AssertionError as error:

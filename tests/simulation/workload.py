@@ -553,7 +553,7 @@ def _lease(parts: Parts) -> LeaseService:
         parts.access,
         parts.replica.applier.lessor,
         parts.leases,
-        next_turn=RequestTasks(parts.scheduler).next_turn,
+        checkpoint=RequestTasks(parts.scheduler).checkpoint,
     )
 
 
@@ -569,5 +569,5 @@ def auth_of(parts: Parts) -> AuthService:
         _revision(parts),
         parts.access,
         parts.passwords,
-        RequestTasks(parts.scheduler).next_turn,
+        RequestTasks(parts.scheduler).checkpoint,
     )

@@ -1,86 +1,67 @@
-"""GrpcConnection: serves a client that speaks gRPC, which is HTTP/2 with protobuf messages.
+"""The asyncio protocol of a gRPC connection.
 
     HEADERS ──► a unary call or a stream     DATA ──► its messages     response ──► DATA, trailers
 
-Many calls run at the same time on one connection. Each call has its own HTTP/2 stream. All answers
-that are ready in one turn of the event loop are sent in one write.
+Each RPC has its own HTTP/2 stream. All responses that become ready in one loop iteration share one
+write. A connection can have 100,000 RPCs, so every loop over them goes through the scheduler.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from math import inf
 
 from esker.node.api.status import RequestFailed
+from esker.node.server.calls import Calls
 from esker.node.server.connections import (
     READ_TIMEOUT_SECONDS,
     WRITE_TIMEOUT_SECONDS,
     ClientConnection,
+    Connections,
     LingeringConnection,
 )
 from esker.node.server.grpc.call import GrpcCall
-from esker.node.server.grpc.http2.connection import Connection, Data, Headers
+from esker.node.server.grpc.http2.connection import NEED_DATA, Connection, Data, Headers
 from esker.node.server.grpc.http2.frames import PREFACE, ErrorCode
-from esker.node.server.grpc.messages import PREFIX_BYTES
 from esker.node.server.grpc.request import (
-    ANSWER_HEAD,
-    OK_TRAILERS,
+    RESPONSE_HEADERS,
     GrpcHead,
     GrpcRules,
-    seconds,
+    parse_timeout,
     trailers,
 )
 from esker.node.server.grpc.stream import GrpcStream
-from esker.node.server.site import Site
-from esker.node.services.methods import Credentials, Unary
-
-WINDOW_EXTRA_BYTES = 64 << 10
-"""A stream's window is this much larger than the largest request, so a client can send a whole
-request without waiting. A window is the amount of data that a client may send without new
-permission.
-"""
+from esker.node.services.methods import Unary
 
 
 class GrpcConnection(ClientConnection):
     """The connection of one gRPC client.
 
-    - `_http2`: handles the frames, windows and headers of HTTP/2.
-    - `_preface`: the part of the client's preface that has not arrived yet. The preface is the
-      fixed text with which HTTP/2 begins.
-    - `_exchanges`: the open calls and streams by the number of their HTTP/2 stream.
-    - `_flushing`: True if the bytes to send will be written at the end of this turn of the event
-      loop.
-    - `_receiving`: True if the scheduler will call `_receive_more`. The socket is not read until
-      then.
-    - `_pinged`: True if the client was pinged and has sent nothing since.
-    - `_user`: the user that the client's certificate names, or an empty text.
+    - `_preface`: the part of the client's preface that is still to come.
+    - `_rpcs`: the open RPCs by stream ID.
+    - `_parsing`: received frames are being parsed, or wait for the scheduler.
+    - `_flushing`: a write is scheduled, or will follow the frames that are being parsed.
+    - `_sweeping`: the last sweep has not finished.
+    - `_pinged`: the client has been pinged and has sent nothing since.
+    - `_user`: the user named by the client's certificate, or an empty string.
     """
 
     __slots__ = (
-        "_exchanges",
-        "_flushing",
-        "_http2",
-        "_pinged",
-        "_preface",
-        "_receiving",
-        "_rules",
-        "_user",
-        "site",
+        *("_flushing", "_http2", "_parsing", "_pinged", "_preface", "_rpcs", "_rules"),
+        *("_sweeping", "_user", "calls"),
     )
 
-    def __init__(self, site: Site, rules: GrpcRules, user: str) -> None:
-        super().__init__(site.connections)
-        self.site = site
-        window = site.calls.message_bytes_max + PREFIX_BYTES + WINDOW_EXTRA_BYTES
-        self._http2 = Connection(
-            rules.parse, site.grpc_heads, window_bytes=window, streams_max=rules.streams_max
-        )
+    def __init__(self, connections: Connections, calls: Calls, rules: GrpcRules, user: str) -> None:
+        super().__init__(connections)
+        self.calls = calls
+        self._http2 = Connection(rules.headers, self.account, streams_max=rules.streams_max)
         self._rules = rules
         self._preface = PREFACE
-        self._exchanges: dict[int, GrpcCall | GrpcStream] = {}
-        self._flushing = self._receiving = self._pinged = False
+        self._rpcs: dict[int, GrpcCall | GrpcStream] = {}
+        self._flushing = self._parsing = self._sweeping = self._pinged = False
         self._user = user
 
-    # -- called by the transport
+    # -- receiving
 
     def data_received(self, data: bytes) -> None:
         if self._preface:
@@ -93,237 +74,213 @@ class GrpcConnection(ClientConnection):
                 return
         self.since = self.connections.now
         self._pinged = False
-        self._receive(data)
+        self._http2.feed(data)
+        if not self._parsing:
+            self._parsing = True
+            self.calls.scheduler.run(self.account, self._parse_frames)
+        if self._parsing:
+            self._update_reading()
 
     def pause_writing(self) -> None:
         super().pause_writing()
-        self._plan_reading()
-        for exchange in list(self._exchanges.values()):
-            exchange.pause()
+        self._update_reading()
 
     def resume_writing(self) -> None:
         super().resume_writing()
-        self._plan_reading()
-        for exchange in list(self._exchanges.values()):
-            exchange.resume()
-        self._plan_flush()
+        self._update_reading()
+        self._schedule_flush()
 
-    def _plan_reading(self, *, behind: bool = False) -> None:
-        """Read from the socket only if the earlier frames are handled and the client reads the
-        answers. Otherwise a client could send frames faster than they are handled, or fill the
-        memory with answers to its pings.
-
-        `behind`: earlier calls of this client still wait in the scheduler.
+    def _update_reading(self) -> None:
+        """Stop reading while frames wait to be parsed or the socket is not writable. Otherwise a
+        client could pile up unparsed frames, or the acknowledgments of its pings.
         """
-        transport, paused = self.transport, behind or self._http2.paused
-        if transport is None or transport.is_closing():
+        if self.transport is not None and not self.transport.is_closing():
+            self._set_reading(not (self._parsing or self.full))
+            self.charge_buffers(self._http2.buffered_bytes)
+
+    def _parse_frames(self) -> None:
+        if self.account.closed:
             return
-        if paused and not self.full and not self._receiving:
-            self._receiving = True
-            self.site.calls.scheduler.later(self, self._receive_more)
-        self._set_reading(not (self._receiving or self.full))
-
-    # -- the client's frames
-
-    def _receive_more(self) -> None:
-        self._receiving = False
-        if self.transport is not None and not self.full:
-            self._receive(b"")
-
-    def _receive(self, data: bytes) -> None:
-        # Only new data can begin a pause. Otherwise a long range request would keep the socket
-        # unread until its last slice, and the member would not see that the client has canceled it.
-        behind = bool(data) and self.site.calls.scheduler.has_work_of(self)
+        scheduler, rpcs = self.calls.scheduler, self._rpcs
         self._flushing = True
-        for event in self._http2.receive(data):
+        while (event := self._http2.next_event()) is not NEED_DATA:
             if type(event) is Headers:
-                self._begin(event)
-            elif (exchange := self._exchanges.get(event.stream)) is None:
-                continue
-            elif type(event) is Data:
-                exchange.feed(event.data, last=event.ended)
-            else:
-                del self._exchanges[event.stream]
-                exchange.abandon()
+                self._start_rpc(event)
+            elif event is not None and event.stream in rpcs:
+                if type(event) is Data:
+                    rpcs[event.stream].feed(event.data, last=event.ended)
+                else:
+                    rpcs.pop(event.stream).abandon()
+            if scheduler.should_yield():
+                scheduler.later(self.account, self._parse_frames)
+                break
+        else:
+            self._parsing = False
         self._flush()
-        if behind or self._http2.paused or not self._reading:
-            self._plan_reading(behind=behind)
+        if not self._reading or self._http2.buffered_bytes:
+            self._update_reading()
 
-    def _begin(self, request: Headers) -> None:
-        number, head, deadline = request.stream, request.head, inf
-        route = head.route
-        if request.timeout and route is not None:
+    def _start_rpc(self, request: Headers) -> None:
+        stream_id, head, deadline = request.stream, request.head, inf
+        if request.timeout and head.route is not None:
             try:
-                deadline = self.site.calls.loop.time() + seconds(request.timeout)
+                deadline = self.calls.loop.time() + parse_timeout(request.timeout)
             except RequestFailed as error:
-                head, route = GrpcHead(None, refusal=error.refusal, status=400), None
-        if route is None:
-            self._refuse(number, head)
+                head = GrpcHead(None, rejection=error.refusal, status=400)
+        if head.route is None:
+            block = RESPONSE_HEADERS
+            if head.status != 200:
+                block = b"\x08\x03%d" % head.status + RESPONSE_HEADERS[1:]
+            self.send(stream_id, b"", b"", block + trailers(head.rejection))
             return
-        route.method.started += 1
+        method, credentials = head.route.method, head.credentials
+        method.started += 1
         if head.version:
-            self.site.calls.counters.count_version(route.method, head.version)
-        exchange: GrpcCall | GrpcStream
-        if isinstance(route.method, Unary):
-            exchange = self._exchanges[number] = GrpcCall(self, number, head, deadline)
+            self.calls.counters.count_version(method, head.version)
+        if self._user:
+            credentials = credentials._replace(common_name=self._user)
+        rpc: GrpcCall | GrpcStream
+        if isinstance(method, Unary):
+            rpc = self._rpcs[stream_id] = GrpcCall(self, stream_id, head, credentials)
         else:
-            exchange = self._exchanges[number] = GrpcStream(self, number, head, deadline)
-            exchange.begin(self.credentials(head))
+            rpc = self._rpcs[stream_id] = GrpcStream(self, stream_id, head)
+            rpc.begin(credentials)
+        rpc.deadline = deadline
         if request.ended:
-            exchange.feed(b"", last=True)
+            rpc.feed(b"", last=True)
 
-    def _refuse(self, number: int, head: GrpcHead) -> None:
-        """Answer a request that calls no method."""
-        assert head.refusal is not None
-        block = ANSWER_HEAD
-        if head.status != 200:
-            block = b"\x08\x03%d" % head.status + ANSWER_HEAD[1:]
-        self.send(number, b"", b"", block + trailers(head.refusal))
+    # -- called by the RPCs
 
-    def credentials(self, head: GrpcHead) -> Credentials:
-        """Return the credentials in the headers, together with the user that the certificate
-        names.
+    def send(self, stream_id: int, headers: bytes, data: bytes, trailers: bytes = b"") -> int:
+        """Send on a stream, and return the size of its backlog. The RPC's `resume` is called when
+        that has drained.
         """
-        if not self._user:
-            return head.credentials
-        return head.credentials._replace(common_name=self._user)
-
-    # -- answers
-
-    def send(self, number: int, head: bytes, data: bytes, end: bytes = b"") -> bool:
-        """Send on an HTTP/2 stream, as `Connection.send` describes."""
+        if self.account.closed:
+            return 0
         if not self._flushing:
-            self._plan_flush()
-        return self._http2.send(number, head, data, end)
+            self._schedule_flush()
+        return self._http2.send(stream_id, headers, data, trailers)
 
-    def answer(self, number: int, head: bytes, message: bytes) -> bool:
-        """Send the whole answer of a unary call that has succeeded. If it fits into one frame and
-        into the client's windows, remove the call and return True.
-
-        If the connection has no other call, no other answer can share the write. So the answer is
-        written at once.
+    def respond(self, stream_id: int, headers: bytes, data: bytes, trailers: bytes) -> bool:
+        """Send the end of a unary response. Unless that leaves a backlog, remove the RPC and return
+        True. The response to the only RPC is written immediately: no other could share the write.
         """
-        sent = self._http2.answer(number, head, message, OK_TRAILERS)
+        alone = not self._flushing and len(self._rpcs) == 1
+        if alone:
+            self._flushing = True
+        sent = not self.send(stream_id, headers, data, trailers)
         if sent:
-            del self._exchanges[number]
-        if self._flushing:
-            return sent
-        if self._exchanges:
-            self._plan_flush()
-        else:
+            del self._rpcs[stream_id]
+        if alone:
             self._flush()
         return sent
 
-    def reset(self, number: int, code: ErrorCode) -> None:
-        """Give up an open call or stream, and tell the client by an error of HTTP/2."""
-        self._exchanges.pop(number).abandon()
-        self._http2.reset(number, code)
-        self._plan_flush()
+    def allow(self, stream_id: int, size: int) -> None:
+        """Let the client send at least `size` more bytes on a stream."""
+        if self._http2.allow(stream_id, size):
+            self._schedule_flush()
 
-    def waiting_bytes(self, number: int) -> int:
-        return self._http2.waiting_bytes(number)
-
-    def waits_for(self, number: int) -> bool:
-        """Return whether the client still waits for the answer to a call."""
-        return number in self._exchanges
-
-    def consume(self, number: int) -> None:
-        """Let the client send more data on a stream, as `Connection.consume` describes."""
-        self._http2.consume(number)
-        if not self._flushing:
-            self._plan_flush()
-
-    def finish(self, number: int) -> None:
-        """Remove a call or a stream whose answer is complete."""
-        self._exchanges.pop(number, None)
+    def remove(self, stream_id: int) -> None:
+        """Forget an RPC that has ended."""
+        self._rpcs.pop(stream_id, None)
         if self.connections.stopping:
-            self._plan_flush()
+            self._schedule_flush()
 
-    def _plan_flush(self) -> None:
+    # -- writing
+
+    def _schedule_flush(self) -> None:
         if not self._flushing:
             self._flushing = True
-            self.site.calls.loop.call_soon(self._flush)
+            self.calls.loop.call_soon(self._flush)
 
     def _flush(self) -> None:
-        """Write the bytes to send, and close the connection if it has reached its end."""
+        """Write the pending frames, and close the connection if it is finished."""
         self._flushing = False
-        transport, http2 = self.transport, self._http2
+        transport, sender = self.transport, self._http2.sender
         if transport is None or transport.is_closing():
             return
-        if not self.full:
-            data = http2.take()
-            if data:
-                transport.write(data)
-            for number in http2.emptied():
-                exchange = self._exchanges.get(number)
-                if exchange is not None and not self.full:
-                    exchange.resume()
-            if http2.sendable and not self.full:
-                self._plan_flush()
-        if http2.failure or (self.connections.stopping and not self.serving):
+        if not self.full and (data := sender.take()):
+            transport.write(data)
+        if self._http2.failure or (self.connections.stopping and not self.serving):
             self._leave()
+        elif sender.backlogged and sender.sendable and not self.full:
+            self._flushing = True
+            self.calls.scheduler.later(self.account, self._send_backlog)
 
-    # -- ways to end the connection
+    def _send_backlog(self) -> None:
+        if not self.full and not self.account.closed:
+            for stream_id in self._http2.send_backlog():
+                if stream_id in self._rpcs:
+                    self._rpcs[stream_id].resume()
+        self._flush()
+
+    # -- timeouts and shutdown
 
     @property
     def serving(self) -> bool:
-        """True while a call runs or its answer is sent. Watches and other endless streams do not
-        count.
-        """
-        exchanges = self._exchanges
+        """Whether an RPC is running or a response is being sent. Endless streams do not count."""
+        backlogged = self._http2.sender.backlogged
         return (
-            any(not each.endless for each in exchanges.values())
-            or self._http2.open_streams > len(exchanges)
+            any(not rpc.endless for rpc in self._rpcs.values())
+            or any(stream_id not in self._rpcs for stream_id in backlogged)
             or super().serving
         )
 
-    def sweep(self, now: float, *, memory_pressure: bool) -> None:
-        if self._receiving:
-            # This member does not read the socket now. That is no inactivity of the client.
-            self.since = now
-        silence, rules = now - self.since, self._rules
+    def sweep(self, now: float) -> None:
+        if self._parsing:
+            self.since = now  # It is the member that is not reading, so the client is not idle.
         if self._preface:
-            if silence > READ_TIMEOUT_SECONDS:
+            if now - self.since > READ_TIMEOUT_SECONDS:
                 self.abort()
-            return
-        for reset in self._http2.tick():
-            if reset.stream in self._exchanges:
-                self._exchanges.pop(reset.stream).abandon()
-        for number, exchange in list(self._exchanges.items()):
-            if now > exchange.deadline:
-                exchange.expire()
-            elif exchange.is_late(now, memory_pressure=memory_pressure):
-                self.reset(number, ErrorCode.CANCEL)
+        elif not self._sweeping:
+            self._sweeping = True
+            self.calls.scheduler.run_steps(self.account, self._sweep_steps(now))
+
+    def _sweep_steps(self, now: float) -> Iterator[None]:
+        for stream_id in self._http2.tick():
+            self._reset(stream_id)
+            yield
+        only_endless = bool(self._rpcs)
+        for stream_id in list(self._rpcs):
+            if (rpc := self._rpcs.get(stream_id)) is not None:
+                only_endless = only_endless and rpc.endless
+                if now > rpc.deadline:
+                    rpc.expire()
+                elif rpc.timed_out(now):
+                    self._reset(stream_id)
+            yield
+        self._sweeping = False
+        silence, rules = now - self.since, self._rules
         if self.full:
-            # A client that only has endless streams may stop reading for as long as it wants. Such
-            # streams then use little memory.
-            endless = [each.endless for each in self._exchanges.values()]
-            if silence > WRITE_TIMEOUT_SECONDS and not (endless and all(endless)):
+            # A client that only watches may stop reading for as long as the budget has room.
+            if silence > WRITE_TIMEOUT_SECONDS and not only_endless:
                 self.abort()
         elif silence > rules.ping_seconds + rules.pong_seconds:
             self.abort()
         elif silence > rules.ping_seconds and not self._pinged:
             self._pinged = True
             self._http2.ping()
+        self.charge_buffers(self._http2.buffered_bytes + self._http2.sender.buffered_bytes)
         self._flush()
 
-    def _deadline(self) -> float:
+    def _reset(self, stream_id: int) -> None:
+        if stream_id in self._rpcs:
+            self._rpcs.pop(stream_id).abandon()
+        self._http2.reset(stream_id, ErrorCode.CANCEL)
+
+    def _read_timeout(self) -> float:
         return inf
 
     def stop(self) -> None:
-        """Ask the client to begin no more calls, because the member stops. Running calls may
-        finish. The connection is closed when no call is left.
-        """
+        """Ask the client to start no more RPCs, and close once the running ones have finished."""
         if self.serving:
-            self._http2.close()
+            self._http2.announce_shutdown()
             self._flush()
         else:
             self._leave()
 
     def _leave(self) -> None:
-        """Tell the client which calls were begun, and close the connection. The client can then
-        repeat its other calls on another connection.
-        """
+        """Send the final GOAWAY and close."""
         transport = self.transport
         if transport is None or transport.is_closing():
             return
@@ -331,11 +288,18 @@ class GrpcConnection(ClientConnection):
             self.abort()
             return
         self._http2.refuse_streams()
-        transport.write(self._http2.take())
+        transport.write(self._http2.sender.take())
         self._set_reading(True)
         self.hand_over(LingeringConnection(self.connections))
 
     def _abandon(self) -> None:
-        exchanges, self._exchanges = self._exchanges, {}
-        for exchange in exchanges.values():
-            exchange.abandon()
+        self.calls.scheduler.run_steps(self.account, self._abandon_steps())
+
+    def _abandon_steps(self) -> Iterator[None]:
+        sender = self._http2.sender
+        for stream in list(sender.backlogged.values()):
+            sender.drop(stream)
+            yield
+        while self._rpcs:
+            self._rpcs.popitem()[1].abandon()
+            yield

@@ -1,145 +1,121 @@
-"""Cuts the data of gRPC calls into messages. Each message has a prefix of 5 bytes.
-
-The data arrive in parts, and a part may end anywhere in a message.
-"""
+"""Splits the data of an RPC into length-prefixed messages, and keeps them within the budget."""
 
 from __future__ import annotations
 
 import zlib
 from collections.abc import Callable
+from math import inf
 from struct import Struct
 from typing import Protocol
 
 from esker.node.api.status import INTERNAL, MessageTooLarge, RequestFailed
-from esker.node.server.connections import Connections
-from esker.node.server.grpc.http2.frames import ErrorCode
-from esker.node.server.grpc.request import GrpcHead
-from esker.node.server.site import Site
-from esker.node.services.methods import Credentials
+from esker.node.runtime.memory import Account, Hold
+from esker.node.server.calls import Calls
+from esker.node.server.connections import (
+    BODY_BYTES_PER_SECOND_MIN,
+    READ_TIMEOUT_SECONDS,
+    Connections,
+)
 
 PREFIX_BYTES = 5
-"""The size of the prefix. It holds a byte that says whether the message is compressed, and the
-length of the message.
-"""
+"""A message starts with a compression flag (1 byte) and its length (4 bytes)."""
 _read_prefix: Callable[[bytes | bytearray, int], tuple[int, ...]] = Struct(">BI").unpack_from
 
 
-class GrpcClient(Protocol):
-    """The connection of a client, as its calls and streams use it. `number` is the number of an
-    HTTP/2 stream.
-    """
+class RpcConnection(Protocol):
+    """What an RPC needs from its `GrpcConnection`, which documents these methods."""
 
-    site: Site
+    calls: Calls
     connections: Connections
-    full: bool
+    account: Account
 
-    def credentials(self, head: GrpcHead) -> Credentials:
-        """Return the credentials in the headers, together with the user that the certificate
-        names.
-        """
+    def send(self, stream_id: int, headers: bytes, data: bytes, trailers: bytes = b"") -> int: ...
 
-    def send(self, number: int, head: bytes, data: bytes, end: bytes = b"") -> bool:
-        """Send on an HTTP/2 stream, as `http2.connection.Connection.send` describes."""
+    def respond(self, stream_id: int, headers: bytes, data: bytes, trailers: bytes) -> bool: ...
 
-    def answer(self, number: int, head: bytes, message: bytes) -> bool:
-        """Send the whole answer of a unary call that has succeeded. If it fits into one frame and
-        into the client's windows, remove the call and return True.
-        """
+    def allow(self, stream_id: int, size: int) -> None: ...
 
-    def reset(self, number: int, code: ErrorCode) -> None:
-        """Give up an open call or stream, and tell the client by an error of HTTP/2."""
-
-    def waiting_bytes(self, number: int) -> int:
-        """Return how many bytes wait in a stream because the client does not allow more data
-        yet.
-        """
-
-    def waits_for(self, number: int) -> bool:
-        """Return whether the client still waits for the answer to a call."""
-
-    def consume(self, number: int) -> None:
-        """Let the client send more data on a stream, because its complete messages are handled."""
-
-    def finish(self, number: int) -> None:
-        """Remove a call or a stream whose answer is complete."""
+    def remove(self, stream_id: int) -> None: ...
 
 
 def whole_message(data: bytes) -> bytes | None:
-    """Return the message if the data of one frame are exactly one message that is not compressed.
-    This is true for nearly all calls. Otherwise return None.
+    """Return the message if one frame's data is exactly one uncompressed message, as it is for
+    nearly every call. A frame is far below the size limit, so that needs no check.
 
-    A frame is far smaller than the limit for a message, so that limit needs no check here.
+    Bypassing `Inbox` saves about 12 % of the CPU time of a get.
     """
     length = len(data) - PREFIX_BYTES
     return data[PREFIX_BYTES:] if length >= 0 and _read_prefix(data, 0) == (0, length) else None
 
 
 class MessageReader:
-    """Cuts received data into messages, and expands compressed messages.
+    """Splits received data into messages.
 
-    A message is expanded only when `take` returns it. A small compressed message can expand to two
-    megabytes, so waiting messages must stay compressed.
-
-    - `_data`: the received data. Those before `_at` belong to messages that were taken.
+    A message is only decompressed by `take`, because 2 KB can expand to 2 MB.
     """
 
-    __slots__ = ("_at", "_data", "_gzip", "_limit")
+    __slots__ = ("_data", "_gzip", "_limit", "_offset")
 
     def __init__(self, limit: int, *, gzip: bool) -> None:
         self._limit = limit
         self._gzip = gzip
         self._data: bytes | bytearray = b""
-        self._at = 0
+        self._offset = 0
 
     @property
-    def waiting(self) -> int:
-        """The size of the data that belong to no message yet."""
-        return len(self._data) - self._at
+    def buffered(self) -> int:
+        """The number of bytes that have not been taken."""
+        return len(self._data) - self._offset
+
+    @property
+    def compressed(self) -> bool:
+        """Whether the next message, which must be complete, is compressed."""
+        return self._gzip and self._data[self._offset] != 0
 
     def feed(self, data: bytes) -> None:
-        waiting = self._data
-        if self._at == len(waiting):
+        buffer = self._data
+        if not buffer:
             self._data = data
-        elif isinstance(waiting, bytearray):
-            del waiting[: self._at]
-            waiting += data
+        elif isinstance(buffer, bytearray):
+            del buffer[: self._offset]
+            buffer += data
         else:
-            self._data = bytearray(memoryview(waiting)[self._at :]) + data
-        self._at = 0
+            self._data = bytearray(memoryview(buffer)[self._offset :]) + data
+        self._offset = 0
 
-    def ready(self) -> bool:
-        """Return whether the next message is complete. Raise RequestFailed or MessageTooLarge if
-        the message cannot be accepted, as soon as its prefix has arrived.
+    def missing(self) -> int:
+        """Return how many more bytes the next message needs, as far as is known: 0 if it is
+        complete. Raises RequestFailed or MessageTooLarge as soon as its prefix has arrived.
         """
-        data, at = self._data, self._at
-        waiting = len(data) - at
-        if waiting < PREFIX_BYTES:
-            return False
-        flag, length = _read_prefix(data, at)
+        buffered = len(self._data) - self._offset
+        if buffered < PREFIX_BYTES:
+            return PREFIX_BYTES - buffered
+        flag, length = _read_prefix(self._data, self._offset)
         if flag:
             self._check_flag(flag)
         if length > self._limit:
             raise MessageTooLarge(length, self._limit)
-        return waiting >= PREFIX_BYTES + length
+        return 0 if buffered >= PREFIX_BYTES + length else PREFIX_BYTES + length - buffered
 
     def take(self) -> bytes:
-        """Return the next message, which must be complete. Raise RequestFailed or MessageTooLarge
-        if it cannot be expanded.
+        """Return the next message, which must be complete. Raises RequestFailed or MessageTooLarge
+        if it cannot be decompressed.
         """
-        data, at = self._data, self._at
-        start = at + PREFIX_BYTES
-        compressed, length = _read_prefix(data, at)
-        self._at = start + length
-        message = bytes(data[start : self._at])
-        return self._expanded(message) if compressed else message
+        data, start = self._data, self._offset + PREFIX_BYTES
+        compressed, length = _read_prefix(data, self._offset)
+        end = self._offset = start + length
+        if end == len(data):
+            self._data, self._offset = b"", 0
+        message = bytes(data[start:end])
+        return self._decompress(message) if compressed else message
 
     def __iter__(self) -> MessageReader:
         return self
 
     def __next__(self) -> bytes:
-        if self.ready():
-            return self.take()
-        raise StopIteration
+        if self.missing():
+            raise StopIteration
+        return self.take()
 
     def _check_flag(self, flag: int) -> None:
         if flag != 1:
@@ -148,14 +124,71 @@ class MessageReader:
             text = "grpc: compressed flag set with identity or empty encoding"
             raise RequestFailed(INTERNAL, text)
 
-    def _expanded(self, message: bytes) -> bytes:
-        unpacker = zlib.decompressobj(wbits=31)
+    def _decompress(self, message: bytes) -> bytes:
+        decompressor = zlib.decompressobj(wbits=31)
         try:
-            expanded = unpacker.decompress(message, self._limit + 1)
+            expanded = decompressor.decompress(message, self._limit + 1)
         except zlib.error as error:
             raise RequestFailed(INTERNAL, f"grpc: failed to decompress: {error}") from None
         if len(expanded) > self._limit:
             raise MessageTooLarge(len(expanded), self._limit)
-        if not unpacker.eof:
+        if not decompressor.eof:
             raise RequestFailed(INTERNAL, "grpc: failed to decompress: unexpected EOF")
         return expanded
+
+
+class Inbox(MessageReader):
+    """The incoming messages of one RPC, charged to its connection's account.
+
+    The client gets the window for a large message only once the whole message is reserved. Clients
+    interleave their requests, so granting it piecemeal could fill the budget with half-received
+    messages, none of which can finish.
+
+    `since` is the time from which the incomplete message has been up to the client.
+    """
+
+    __slots__ = ("hold", "since")
+
+    def __init__(self, account: Account, limit: int, *, gzip: bool) -> None:
+        MessageReader.__init__(self, limit, gzip=gzip)
+        self.hold = Hold(account)
+        self.since = inf
+
+    def charge(self) -> None:
+        """Charge what is buffered, in case it is not taken soon."""
+        if len(self._data) > self.hold.size:
+            self.hold.resize(len(self._data))
+
+    def request_more(self, connection: RpcConnection, stream_id: int) -> None:
+        """Let the client send the rest of the next message, as soon as the budget has room."""
+        if self._offset:
+            self._data, self._offset = bytes(self._data[self._offset :]), 0
+        hold, missing = self.hold, self.missing()
+        size = len(self._data) + missing
+        if not self._data:
+            hold.release()
+            connection.allow(stream_id, 0)
+        elif not hold.waiting and hold.try_resize(size):
+            self.since = min(self.since, connection.connections.now)
+            connection.allow(stream_id, missing)
+        else:
+            self.since = inf
+            hold.wait(size, lambda: self._granted(connection, stream_id))
+            self.charge()
+
+    def _granted(self, connection: RpcConnection, stream_id: int) -> None:
+        self.since = connection.connections.now
+        connection.allow(stream_id, self.hold.size - len(self._data))
+
+    def take(self) -> bytes:
+        self.since = inf
+        self.hold.stop_waiting()
+        return MessageReader.take(self)
+
+    def timed_out(self, now: float) -> bool:
+        """Whether the client is taking too long to send the next message."""
+        return now - self.since > READ_TIMEOUT_SECONDS + self.buffered / BODY_BYTES_PER_SECOND_MIN
+
+    def clear(self) -> None:
+        self._data, self._offset, self.since = b"", 0, inf
+        self.hold.release()

@@ -1,120 +1,105 @@
-"""GrpcStream: serves a stream of messages over gRPC, in one direction or in both.
-
-The session is the object that receives the client's messages and sends the responses
-(`node.services.methods`).
-"""
+"""Carries a streaming RPC over gRPC. `node.server.streams` connects it to the service."""
 
 from __future__ import annotations
 
 from itertools import groupby
+from math import inf
 
 from esker.node.api.status import INTERNAL, ErrorStatus, MalformedMessage, RequestFailed
-from esker.node.server.grpc.messages import GrpcClient, MessageReader
+from esker.node.server.grpc.messages import Inbox, RpcConnection
 from esker.node.server.grpc.request import GrpcHead, trailers
 from esker.node.server.streams import Stream
 
-OUTBOX_BYTES = 64 << 10
-"""The number of bytes that may wait in one stream because the client does not read them. If more
-bytes wait, the stream is full, and the session must not send more responses.
-"""
+BACKLOG_BYTES = 64 << 10
+"""With more unsent data than this, the stream is full until the client has read all of it."""
 _SHORT_BYTES = 1024
-"""The size of the longest message that is joined with its neighbours."""
+"""Messages up to this size are joined with their neighbors."""
 
 
 class GrpcStream(Stream):
-    """One stream of messages.
+    """One streaming RPC.
 
-    - `deadline`: the time at which the client gives up the stream, or infinity.
-    - `_reader`: holds the messages that the session has not received yet.
-    - `_answer`: the headers of the answer. They are sent together with the first response, and then
-      `_answer` is empty.
-    - `_since`: the time when the stream became full.
+    - `deadline`: the time at which the client gives up, or infinity.
+    - `_headers`: the response headers, until they go out with the first message.
+    - `_full_since`: the time at which the stream became full.
     """
 
-    __slots__ = ("_answer", "_connection", "_number", "_reader", "_since", "deadline")
+    __slots__ = ("_connection", "_full_since", "_headers", "_inbox", "_stream_id", "deadline")
 
-    def __init__(
-        self, connection: GrpcClient, number: int, head: GrpcHead, deadline: float
-    ) -> None:
+    def __init__(self, connection: RpcConnection, stream_id: int, head: GrpcHead) -> None:
         assert head.route is not None
-        site = connection.site
-        super().__init__(site.calls, head.route, connection)
+        super().__init__(connection.calls, head.route, connection.account)
+        self.deadline = inf
         self._connection = connection
-        self._number = number
-        self.deadline = deadline
-        self._reader = MessageReader(site.calls.message_bytes_max, gzip=head.gzip)
-        self._answer = head.answer
-        self._since = 0.0
+        self._stream_id = stream_id
+        self._inbox = Inbox(connection.account, connection.calls.message_bytes_max, gzip=head.gzip)
+        self._headers = head.response_headers
+        self._full_since = 0.0
 
     def feed(self, body: bytes, *, last: bool = False) -> None:
-        """Take messages, or parts of messages. With `last`, the client sends no more."""
+        """Take data, which may end in the middle of a message."""
+        if self._finished:
+            return
         self._last = self._last or last
         if body:
-            self._reader.feed(body)
+            self._inbox.feed(body)
         if self._opened:
-            self._messages = self._reader
-            self.read_on()
+            self._messages = self._inbox
+            self._dispatch()
+        self._inbox.charge()
 
-    def _refuse_message(self, error: MalformedMessage) -> None:
+    def _reject_message(self, error: MalformedMessage) -> None:
         text = f"grpc: failed to unmarshal the received message: {error}"
         self.finish(RequestFailed(INTERNAL, text))
 
-    def _read_all(self) -> None:
-        self._connection.consume(self._number)
+    def _request_more(self) -> None:
+        self._inbox.request_more(self._connection, self._stream_id)
 
-    def _write(self, lines: list[bytes]) -> None:
-        connection, number = self._connection, self._number
-        answer, self._answer = self._answer, b""
-        for data in _pieces(lines):
-            connection.send(number, answer, data)
-            answer = b""
-        if connection.full or connection.waiting_bytes(number) > OUTBOX_BYTES:
+    def _write(self, messages: list[bytes]) -> None:
+        headers, self._headers = self._headers, b""
+        backlog = 0
+        for chunk in _chunks(messages):
+            backlog = self._connection.send(self._stream_id, headers, chunk)
+            headers = b""
+        if backlog > BACKLOG_BYTES and not self.full:
+            self._full_since = self._connection.connections.now
             self.pause()
 
     def _write_end(self) -> None:
         self._write_trailers(None)
 
-    def _write_error(self, refusal: ErrorStatus, message: bytes) -> None:
-        self._write_trailers(refusal)
+    def _write_error(self, status: ErrorStatus, message: bytes) -> None:
+        self._write_trailers(status)
 
-    def _write_trailers(self, refusal: ErrorStatus | None) -> None:
-        self._connection.send(self._number, b"", b"", self._answer + trailers(refusal))
+    def _write_trailers(self, status: ErrorStatus | None) -> None:
+        self._connection.send(self._stream_id, b"", b"", self._headers + trailers(status))
 
-    def _over(self) -> None:
-        self._connection.finish(self._number)
+    def _detach(self) -> None:
+        self._connection.remove(self._stream_id)
 
-    def pause(self) -> None:
-        if not self.full:
-            self._since = self._connection.connections.now
-        super().pause()
+    def abandon(self) -> None:
+        super().abandon()
+        self._inbox.clear()
 
-    def resume(self) -> None:
-        """Let the session send responses again, unless too many bytes still wait in this stream.
-
-        When the socket accepts data again, the connection calls this method for all of its streams.
-        But the client might still be ignoring this stream.
-        """
-        if self._connection.waiting_bytes(self._number) <= OUTBOX_BYTES:
-            super().resume()
-
-    def is_late(self, now: float, *, memory_pressure: bool) -> bool:
-        """Return whether the client has left responses unread for too long."""
-        return self.full and now - self._since > self.write_timeout(memory_pressure=memory_pressure)
+    def timed_out(self, now: float) -> bool:
+        """Whether the client is taking too long to read responses, or to finish a message."""
+        if self.full:
+            return now - self._full_since > self.write_timeout
+        return self._inbox.timed_out(now)
 
     def expire(self) -> None:
-        """End the stream with an error, because the client's time limit is over."""
+        """Fail the stream, because its deadline has passed."""
         self.finish(TimeoutError())
 
 
-def _pieces(messages: list[bytes]) -> list[bytes]:
-    """Return the pieces in which messages are sent. Short messages are joined, so that they share
-    frames. Long messages are not copied, because all streams that get the same events use the same
-    bytes.
+def _chunks(messages: list[bytes]) -> list[bytes]:
+    """Join short messages, so that they share frames. Long ones are not copied, because all streams
+    that get the same events share the same bytes.
     """
     if len(messages) == 1:
         return messages
-    pieces: list[bytes] = []
+    chunks: list[bytes] = []
     for short, run in groupby(messages, lambda message: len(message) <= _SHORT_BYTES):
         group = list(run)
-        pieces += [b"".join(group)] if short else group
-    return pieces or [b""]
+        chunks += [b"".join(group)] if short else group
+    return chunks or [b""]

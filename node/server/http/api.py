@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 from aiohttp import HttpVersion11, WSCloseCode, WSMsgType, web
 from aiohttp.http import HttpProcessingError
 
+from esker.mvcc.steps import SLICE_BYTES
 from esker.node.api.status import (
     CANCELED,
     OK,
@@ -19,17 +20,14 @@ from esker.node.api.status import (
     NotFound,
     refusal,
 )
-from esker.node.server.calls import Calls, UnaryCall
-from esker.node.server.connections import (
-    LINGER_SECONDS,
-    PRESSURE_TIMEOUT_SECONDS,
-    WRITE_TIMEOUT_SECONDS,
-)
+from esker.node.kv.reader import response_bytes
+from esker.node.server.calls import UnaryCall
+from esker.node.server.connections import LINGER_SECONDS
 from esker.node.server.http.connection import HttpConnection
 from esker.node.server.http.request import BodyTooLarge, connection_of, credentials_of, read_body
 from esker.node.server.http.stream import JsonStream
 from esker.node.server.routes import Route
-from esker.node.services.methods import Unary
+from esker.node.services.methods import Credentials, Unary
 
 if TYPE_CHECKING:
     from esker.node.server.site import Site
@@ -81,10 +79,10 @@ class JsonApi:
         calls, code = self._calls, CANCELED
         calls.counters.received_bytes += len(body)
         credentials = credentials_of(request, connection, self._site.origins)
-        call = _JsonCall(calls, route)
+        call = _JsonCall(route, connection, credentials)
         try:
             connection.begin(call)
-            calls.scheduler.run(connection, call.begin, calls, route, credentials, body)
+            calls.scheduler.run(connection.account, call.begin, calls, route, body)
             await call.finished
             if call.error is not None:
                 code = call.error.code
@@ -93,6 +91,7 @@ class JsonApi:
                 response = await _start_chunked(request)
                 while (part := await connection.schedule(call.next_slice)) is not None:
                     calls.counters.sent_bytes += len(part)
+                    connection.account.progress += len(part)
                     await response.write(part)
                 code = OK
                 return response
@@ -176,11 +175,12 @@ async def _read_frames(
             # Control frames feed an empty message, so that a flood of pings is subject to the
             # scheduler and to backpressure too.
             body = data if kind in (WSMsgType.TEXT, WSMsgType.BINARY) else b""
-            connection.received(len(body))
+            size = len(body)
+            connection.received_bytes = 0
             stream.feed(body)
             del data, body
             await stream.wait_until_ready()
-            connection.request_bytes = 0
+            connection.received(size)
     stream.abandon()
 
 
@@ -191,29 +191,31 @@ class _JsonCall(UnaryCall):
     cannot account for time spent in a task.
     """
 
-    __slots__ = ("_calls", "_route", "body", "error", "finished", "slices")
+    __slots__ = ("_connection", "_route", "body", "error", "finished", "slices")
 
-    def __init__(self, calls: Calls, route: Route) -> None:
-        super().__init__(self._encode)
-        self._calls = calls
+    def __init__(self, route: Route, connection: HttpConnection, credentials: Credentials) -> None:
+        super().__init__(connection.account, credentials, self._encode)
+        self._connection = connection
         self._route = route
-        self.finished: asyncio.Future[None] = calls.loop.create_future()
+        self.finished: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self.error: ErrorStatus | None = None
         self.slices: Iterator[bytes] | None = None
         self.body = b""
 
     def _encode(self, response: object) -> None:
-        route, memory = self._route, self._calls.memory
+        route = self._route
         if isinstance(response, Exception):
             self.error = route.method.refusal(response)
         else:
             try:
                 if route.slices is not None and (slices := route.slices(response)) is not None:
-                    self.slices = memory.encoded(response, slices)
-                elif len(body := route.encode(response)) > SLICED_BYTES_MIN:
-                    self.slices = memory.pieces(body)
+                    self.slices, size = slices, response_bytes(response)
+                elif (size := len(body := route.encode(response))) > SLICED_BYTES_MIN:
+                    starts = range(0, size, SLICE_BYTES)
+                    self.slices = (body[start : start + SLICE_BYTES] for start in starts)
                 else:
                     self.body = body
+                self._connection.charge_response(size)
             except Exception as error:  # It must not escape into the apply loop that called us.
                 self.error = route.method.refusal(error)
         if not self.finished.cancelled():
@@ -223,10 +225,6 @@ class _JsonCall(UnaryCall):
         if self.slices is None:
             raise ConnectionResetError("the call was abandoned")
         return next(self.slices, None)
-
-    def write_timeout(self, *, memory_pressure: bool) -> float:
-        large = self.slices is not None
-        return PRESSURE_TIMEOUT_SECONDS if large and memory_pressure else WRITE_TIMEOUT_SECONDS
 
     def abandon(self) -> None:
         super().abandon()

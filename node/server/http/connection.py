@@ -11,6 +11,8 @@ import asyncio
 from collections.abc import Callable
 from typing import TypeVar
 
+from esker.node.runtime.callbacks import wait_for_callback
+from esker.node.runtime.memory import SMALL_BYTES, Hold
 from esker.node.runtime.scheduler import Scheduler
 from esker.node.server.connections import (
     BODY_BYTES_PER_SECOND_MIN,
@@ -23,33 +25,26 @@ from esker.node.server.connections import (
 
 T = TypeVar("T")
 
+_HEAD_BYTES = 4096
+"""The assumed size of a request line and its headers, because aiohttp does not report it."""
+_FRAME_HEAD_BYTES = 14
+"""The maximum size of a WebSocket frame header."""
+
 
 class HttpConnection(ClientConnection):
-    """One HTTP/1.1 or WebSocket connection. It is also the client's identity in the scheduler.
+    """One HTTP/1.1 or WebSocket connection.
 
     - `user`: the common name of the client certificate, or "".
     - `tls`, `websocket`: whether the connection is encrypted, and whether it has been upgraded.
     - `announced_bytes`: the length of the body that is being read, or 0.
-
-    These fields and the transport's write buffer are what the connection holds in memory:
-
     - `received_bytes`: received since the last complete request or WebSocket message.
-    - `request_bytes`: the body or message that is being served.
-    - `unsent_bytes`: stream messages that have not reached the transport yet.
-
-    aiohttp also queues up to 32 pipelined requests (see `app.READ_BUFFER_BYTES`).
+    - `_unread_bytes`: received and not yet taken by a handler, including pipelined requests.
+    - `_inbound`: covers these, or the reservation for the body that is being read.
     """
 
     __slots__ = (
-        "_aiohttp",
-        "_scheduler",
-        "announced_bytes",
-        "received_bytes",
-        "request_bytes",
-        "tls",
-        "unsent_bytes",
-        "user",
-        "websocket",
+        *("_aiohttp", "_inbound", "_scheduler", "_unread_bytes"),
+        *("announced_bytes", "received_bytes", "tls", "user", "websocket"),
     )
 
     def __init__(
@@ -60,7 +55,8 @@ class HttpConnection(ClientConnection):
         self._aiohttp = aiohttp
         self.user = user
         self.tls = self.websocket = False
-        self.announced_bytes = self.received_bytes = self.request_bytes = self.unsent_bytes = 0
+        self.announced_bytes = self.received_bytes = self._unread_bytes = 0
+        self._inbound = Hold(self.account)
 
     # -- called by the transport
 
@@ -70,10 +66,25 @@ class HttpConnection(ClientConnection):
         super().connection_made(transport)
 
     def data_received(self, data: bytes) -> None:
-        if not (self.received_bytes or self.announced_bytes or self.full):
-            self.since = self.connections.now
+        if not (self.received_bytes or self.announced_bytes):
+            if not self.full:
+                self.since = self.connections.now
+            if self.exchange is None:
+                self._unread_bytes = 0
         self.received_bytes += len(data)
-        self._aiohttp.data_received(data)
+        self._unread_bytes += len(data)
+        if self._unread_bytes > max(SMALL_BYTES, self._inbound.size):
+            self._inbound.resize(self._unread_bytes)
+        pending = [data]
+        self._scheduler.run(self.account, self._parse, pending)
+        if pending and self.transport is not None and self.transport.is_reading():
+            self._set_reading(False)
+
+    def _parse(self, pending: list[bytes]) -> None:
+        data = pending.pop()
+        if self.transport is not None and not self.transport.is_closing():
+            self._set_reading(True)  # Before aiohttp gets the chance to pause.
+            self._aiohttp.data_received(data)
 
     def pause_writing(self) -> None:
         self._aiohttp.pause_writing()
@@ -86,14 +97,27 @@ class HttpConnection(ClientConnection):
 
     def connection_lost(self, exc: Exception | None) -> None:
         super().connection_lost(exc)
+        self._inbound.release()
         self._aiohttp.connection_lost(exc)  # Cancels the handler.
 
     # -- called by the handlers
 
+    async def reserve(self, size: int) -> None:
+        """Wait until the memory budget has room for a request body. Meanwhile aiohttp's buffer
+        fills up, and it stops reading.
+        """
+        inbound = self._inbound
+        if size > inbound.size and not inbound.try_resize(size):
+            await wait_for_callback(lambda granted: inbound.wait(size, granted))
+            self.since = self.connections.now
+
     def received(self, size: int) -> None:
         """Record that a complete request body or WebSocket message has been read."""
+        head = _FRAME_HEAD_BYTES if self.websocket else _HEAD_BYTES
         self.announced_bytes = self.received_bytes = 0
-        self.request_bytes = size
+        self._unread_bytes = max(0, self._unread_bytes - size - head)
+        if self._inbound.size:
+            self._inbound.resize(self._unread_bytes)
 
     def begin(self, exchange: Exchange) -> None:
         """Make `exchange` the request in progress, until `end` is called."""
@@ -105,7 +129,7 @@ class HttpConnection(ClientConnection):
     def end(self) -> None:
         """Release the request in progress, and cancel it if it has not finished."""
         self._abandon()
-        self.request_bytes = self.unsent_bytes = 0
+        self.charge_response(0)
         if not self.full:
             self.since = self.connections.now
 
@@ -120,21 +144,22 @@ class HttpConnection(ClientConnection):
                 except Exception as error:
                     result.set_exception(error)
 
-        self._scheduler.later(self, run)
+        self._scheduler.later(self.account, run)
         return result
 
     # -- timeouts and shutdown
 
-    def sweep(self, now: float, *, memory_pressure: bool) -> None:
+    def sweep(self, now: float) -> None:
+        self.charge_buffers(0)
         endless = self.exchange is not None and self.exchange.endless and not self.websocket
-        if endless and self.transport is not None and not self.transport.is_reading():
+        if endless and self._reading and self.transport and not self.transport.is_reading():
             # Pipelined requests have piled up behind a watch. They would never be served, and with
             # reading paused we would not notice a disconnect.
             self.abort()
-        else:
-            super().sweep(now, memory_pressure=memory_pressure)
+        elif not self._inbound.waiting:
+            super().sweep(now)
 
-    def _deadline(self) -> float:
+    def _read_timeout(self) -> float:
         size = max(self.received_bytes, self.announced_bytes)
         return READ_TIMEOUT_SECONDS + size / BODY_BYTES_PER_SECOND_MIN if size else IDLE_SECONDS
 

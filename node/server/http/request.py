@@ -6,6 +6,7 @@ from typing import cast
 
 from aiohttp import web
 
+from esker.node.runtime.memory import SMALL_BYTES
 from esker.node.server.http.connection import HttpConnection
 from esker.node.server.http.origins import OriginPolicy
 from esker.node.services.methods import Credentials
@@ -32,6 +33,8 @@ async def read_body(request: web.Request, connection: HttpConnection, limit: int
     if length > limit:
         raise BodyTooLarge(length)
     connection.announced_bytes = length or 1
+    if length > SMALL_BYTES:
+        await connection.reserve(length)
     body = bytearray()
     while not content.at_eof():
         body += await content.readany()

@@ -24,12 +24,16 @@ class JsonStream(Stream):
     - `rejection`: the error, if it came before any response.
     """
 
-    __slots__ = ("_changed", "_connection", "_outbox", "_ready", "_sent", "complete", "rejection")
+    __slots__ = (
+        *("_changed", "_connection", "_outbox", "_outbox_bytes", "_ready", "_sent"),
+        *("complete", "rejection"),
+    )
 
     def __init__(self, calls: Calls, route: Route, connection: HttpConnection) -> None:
-        super().__init__(calls, route, connection)
+        super().__init__(calls, route, connection.account)
         self._connection = connection
         self._outbox: deque[bytes] = deque()
+        self._outbox_bytes = 0
         self._changed = asyncio.Event()
         self._ready = asyncio.Event()
         self._sent = self.complete = False
@@ -48,13 +52,17 @@ class JsonStream(Stream):
             else:
                 await self._changed.wait()
         message = self._outbox.popleft()
-        self._connection.unsent_bytes -= len(message)
+        self._charge_outbox(-len(message))
         return message
 
     async def wait_until_ready(self) -> None:
         """Wait until the session has consumed everything passed to `begin` or `feed`."""
         await self._ready.wait()
         self._ready.clear()
+
+    def _charge_outbox(self, growth: int) -> None:
+        self._outbox_bytes += growth
+        self._connection.charge_response(self._outbox_bytes)
 
     # -- called by the connection
 
@@ -65,16 +73,16 @@ class JsonStream(Stream):
         super().abandon()
         if not self.complete:
             self._outbox.clear()
-            self._connection.unsent_bytes = 0
+            self._charge_outbox(-self._outbox_bytes)
         self._changed.set()
 
     # -- called by `Stream`
 
-    def _write(self, lines: list[bytes]) -> None:
+    def _write(self, messages: list[bytes]) -> None:
         self._sent = True
-        self._outbox += lines
-        self._connection.unsent_bytes += sum(map(len, lines))
-        if self._connection.unsent_bytes > OUTBOX_BYTES_MAX:
+        self._outbox += messages
+        self._charge_outbox(sum(map(len, messages)))
+        if self._outbox_bytes > OUTBOX_BYTES_MAX:
             self.pause()
         self._changed.set()
 
@@ -82,14 +90,14 @@ class JsonStream(Stream):
         self.complete = True
         self._changed.set()
 
-    def _write_error(self, refusal: ErrorStatus, message: bytes) -> None:
+    def _write_error(self, status: ErrorStatus, message: bytes) -> None:
         if not self._sent:
-            self.rejection = refusal
+            self.rejection = status
         self._write([message])
         self._write_end()
 
-    def _read_all(self) -> None:
+    def _request_more(self) -> None:
         self._ready.set()
 
-    def _over(self) -> None:
+    def _detach(self) -> None:
         """The handler releases the connection once it has drained the outbox."""

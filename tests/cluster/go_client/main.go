@@ -3,6 +3,7 @@
 //
 //	go_client tour URL                     use each part of the client once
 //	go_client snapshot URL                 write a snapshot to standard output
+//	go_client burst URL                    800 concurrent responses, then requests, of 1 MB each
 //	go_client failover LEADER FOLLOWER...  hold a watch and a lock while the leader is killed
 package main
 
@@ -12,6 +13,8 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"strings"
+	"sync"
 	"time"
 
 	"go.etcd.io/etcd/clientv3"
@@ -33,10 +36,36 @@ func main() {
 		tour(client)
 	case "snapshot":
 		must(io.Copy(os.Stdout, must(client.Snapshot(ctx))))
+	case "burst":
+		burst(client)
 	case "failover":
 		failover(client, urls)
 	default:
 		panic("unknown command: " + command)
+	}
+}
+
+// burst asks for more memory than the member's budget, on a single connection.
+func burst(client *clientv3.Client) {
+	large := strings.Repeat("x", 1000000)
+	must(client.Put(ctx, "large", large))
+	unequal := clientv3.Compare(clientv3.Value("large"), "!=", large)
+	for _, work := range []func() bool{
+		func() bool { return value(client.Get(ctx, "large")) == large },
+		func() bool { return !must(client.Txn(ctx).If(unequal).Commit()).Succeeded },
+	} {
+		var group sync.WaitGroup
+		for number := 0; number < 800; number++ {
+			group.Add(1)
+			go func(work func() bool) {
+				defer group.Done()
+				if !work() {
+					panic("wrong response")
+				}
+			}(work)
+		}
+		group.Wait()
+		fmt.Println("800 succeeded")
 	}
 }
 

@@ -47,13 +47,13 @@ from esker.node.api.messages import (
     TxnResponse,
 )
 from esker.node.apply.responses import MembersResponse
-from esker.node.kv.memory_budget import LargeAnswers
 from esker.node.lease.renewal import TimeToLiveReply
 from esker.node.net.peer_rpc import PeerMethod
 from esker.node.replication.validate import check
 from esker.node.replication.validate_txn import check_txn
 from esker.node.runtime.callbacks import wait_for_result
 from esker.node.runtime.histograms import Histograms
+from esker.node.runtime.memory import MemoryBudget
 from esker.node.runtime.scheduler import Scheduler
 from esker.node.space.samples import SpaceSamples
 from esker.raft.net.transport import PeerCounters
@@ -273,7 +273,9 @@ class FakeServer:
         self.scheduler = Scheduler(
             lambda work: asyncio.get_running_loop().call_soon(work), now=lambda: 0.0
         )
-        self.answers = LargeAnswers(lambda go_on, result: go_on(result))
+        self.budget = MemoryBudget(
+            512 << 20, lambda work: asyncio.get_running_loop().call_soon(work), now=lambda: 0.0
+        )
         self.consensus = self.reader = self
         self.compactor = SimpleNamespace(rows_deleted=0, barrier=lambda done: done())
         self.installing = False

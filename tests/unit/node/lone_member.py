@@ -25,6 +25,7 @@ from esker.node.net.peer_rpc import PeerRpc
 from esker.node.replication.proposals import Proposals
 from esker.node.replication.replica import Replica
 from esker.node.runtime.histograms import Histograms
+from esker.node.runtime.scheduler import Scheduler
 from esker.node.storage.bootstrap import MemberIdentity
 from esker.node.storage.compactor import Compactor
 from esker.raft.core.types import Role, SoftState
@@ -106,11 +107,14 @@ class LoneMember:
         self.driver: Any = LoneDriver(replica)
         transport: Any = SimpleNamespace(counters={})
         elsewhere: Any = _Elsewhere()
+        loop = asyncio.get_running_loop()
+        scheduler = Scheduler(loop.call_soon, loop.time)
         self.parts = compose(
             NodeConfig(bcrypt_cost=4, **settings),
             MemberIdentity(MEMBER, 17, "", []),
             replica=replica,
-            watches=Watches(replica, call_soon=asyncio.get_running_loop().call_soon),
+            scheduler=scheduler,
+            watches=Watches(replica, scheduler=scheduler),
             driver=self.driver,
             transport=transport,
             peer_rpc=PeerRpc(transport),

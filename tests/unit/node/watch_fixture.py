@@ -13,6 +13,7 @@ from esker.node.api.errors import PermissionDenied, UserEmpty
 from esker.node.apply.requests import Identity
 from esker.node.codec.json_codec import JsonCodec
 from esker.node.kv.watches import Watches
+from esker.node.runtime.scheduler import Scheduler
 from esker.node.services.methods import Credentials
 from esker.node.services.watch import WatchSession
 from tests.memory_backend import MemoryBackend
@@ -86,6 +87,7 @@ class WatchBench:
 
     def __init__(self, limits: Limits | None = None) -> None:
         self.loop = FakeLoop()
+        self.time = self.step_seconds = 0.0
         self.server: Any = FakeServer()
         self.store = Store(MemoryBackend())
         for _ in self.store.restore():
@@ -93,9 +95,14 @@ class WatchBench:
         self.server.store = self.store
         self.auth = self.server.auth = FakeAuth()
         self.watches = self.server.watches = Watches(
-            self.server, call_soon=self.loop.call_soon, limits=limits
+            self.server, scheduler=Scheduler(self.loop.call_soon, self._now), limits=limits
         )
         self.sweep()
+
+    def _now(self) -> float:
+        """Each look at the clock takes `step_seconds`."""
+        self.time += self.step_seconds
+        return self.time
 
     def sweep(self) -> None:
         self.watches.sweep((self.auth.enabled, self.auth.revision))

@@ -1,4 +1,1 @@
-"""HTTP/2 for gRPC: only the parts that gRPC needs, without sockets and without asyncio.
-
-`hpack` decodes headers. `connection` turns received bytes into events, and answers into bytes.
-"""
+"""The server side of HTTP/2 (RFC 9113), as far as gRPC needs it. No sockets and no asyncio."""

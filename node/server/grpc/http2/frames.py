@@ -1,6 +1,6 @@
-"""The frames of HTTP/2 (RFC 9113, section 4): 9 bytes of header, then the payload.
+"""HTTP/2 frames (RFC 9113, sections 4 and 6): a 9-byte header, then the payload.
 
-length (3 bytes)  kind (1)  flags (1)  stream (4)  payload ...
+length (3 bytes)  kind (1)  flags (1)  stream ID (4)  payload ...
 """
 
 from __future__ import annotations
@@ -9,19 +9,16 @@ from enum import IntEnum
 from struct import Struct
 
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
-"""The first bytes that a client of HTTP/2 sends. No request in HTTP/1.1 begins with them, so the
-server can tell the protocols apart.
-"""
+"""The first bytes from an HTTP/2 client. No HTTP/1.1 request starts this way."""
 
 HEADER = Struct(">IBI")
-"""The header of a frame: `length << 8 | kind`, the flags, and the number of the stream. The length
-and the kind share a field here, because `struct` has no number of 3 bytes.
-"""
+"""`length << 8 | kind`, flags and stream ID. `struct` has no 3-byte integer."""
 HEADER_BYTES = HEADER.size
 FRAME_BYTES = 16384
-"""The size of the largest payload that each client must accept by RFC 9113. The server neither
-sends nor accepts larger payloads.
-"""
+"""The default maximum payload. The server neither sends nor accepts larger frames."""
+DEFAULT_WINDOW = 65535
+WINDOW_MAX = 2**31 - 1
+_SETTING = Struct(">HI")
 
 
 class Kind(IntEnum):
@@ -38,9 +35,7 @@ class Kind(IntEnum):
 
 
 DATA, HEADERS = int(Kind.DATA), int(Kind.HEADERS)
-"""The kinds that each call uses, as plain numbers. Python 3.11 needs ten times as long to find the
-member of an enum.
-"""
+"""Plain integers for the hot path: looking up an enum member takes ten times as long."""
 
 END_STREAM = ACK = 0x1
 END_HEADERS = 0x4
@@ -71,10 +66,10 @@ class ErrorCode(IntEnum):
 
 
 class ConnectionFailed(Exception):
-    """Raised for an error that ends the whole connection."""
+    """A connection error (RFC 9113, section 5.4.1)."""
 
-    def __init__(self, code: ErrorCode, text: str) -> None:
-        super().__init__(text)
+    def __init__(self, code: ErrorCode, message: str) -> None:
+        super().__init__(message)
         self.code = code
 
 
@@ -82,11 +77,66 @@ def frame(kind: int, flags: int, stream: int, payload: bytes | memoryview = b"")
     return HEADER.pack(len(payload) << 8 | kind, flags, stream) + payload
 
 
-def number(value: int) -> bytes:
-    """Return the payload of a WINDOW_UPDATE or RST_STREAM frame."""
-    return value.to_bytes(4)
+def window_update(stream: int, increment: int) -> bytes:
+    return frame(Kind.WINDOW_UPDATE, 0, stream, increment.to_bytes(4))
+
+
+def rst_stream(stream: int, code: ErrorCode) -> bytes:
+    return frame(Kind.RST_STREAM, 0, stream, code.to_bytes(4))
+
+
+def go_away(last_stream: int, code: ErrorCode, message: str) -> bytes:
+    return frame(Kind.GOAWAY, 0, 0, last_stream.to_bytes(4) + code.to_bytes(4) + message.encode())
 
 
 def settings(values: dict[Setting, int]) -> bytes:
     """Return the payload of a SETTINGS frame."""
-    return b"".join([key.to_bytes(2) + value.to_bytes(4) for key, value in values.items()])
+    return b"".join([_SETTING.pack(*item) for item in values.items()])
+
+
+# The functions below raise ConnectionFailed.
+
+_CONTROL_FRAMES: dict[int, tuple[bool | None, range]] = {
+    Kind.PRIORITY: (True, range(5, 6)),
+    Kind.RST_STREAM: (True, range(4, 5)),
+    Kind.SETTINGS: (False, range(0, FRAME_BYTES, _SETTING.size)),
+    Kind.PING: (False, range(8, 9)),
+    Kind.GOAWAY: (False, range(8, FRAME_BYTES + 1)),
+    Kind.WINDOW_UPDATE: (None, range(4, 5)),
+}
+"""Whether each kind of frame belongs to a stream (None: it may), and its valid lengths."""
+
+
+def validate_control_frame(kind: int, stream: int, length: int) -> None:
+    if kind in _CONTROL_FRAMES:
+        on_stream, lengths = _CONTROL_FRAMES[kind]
+        if on_stream is not None and on_stream != bool(stream):
+            message = f"{Kind(kind).name} frame on stream {stream}"
+            raise ConnectionFailed(ErrorCode.PROTOCOL_ERROR, message)
+        if length not in lengths:
+            message = f"{Kind(kind).name} frame of {length} bytes"
+            raise ConnectionFailed(ErrorCode.FRAME_SIZE_ERROR, message)
+    elif kind == Kind.PUSH_PROMISE:
+        raise ConnectionFailed(ErrorCode.PROTOCOL_ERROR, "a client must not push")
+
+
+def parse_settings(payload: bytes) -> dict[int, int]:
+    values = {}
+    for key, value in _SETTING.iter_unpack(payload):
+        if key == Setting.INITIAL_WINDOW_SIZE and value > WINDOW_MAX:
+            raise ConnectionFailed(ErrorCode.FLOW_CONTROL_ERROR, f"window of {value} bytes")
+        if (key == Setting.ENABLE_PUSH and value > 1) or (
+            key == Setting.MAX_FRAME_SIZE and not FRAME_BYTES <= value < 1 << 24
+        ):
+            message = f"invalid {Setting(key).name}: {value}"
+            raise ConnectionFailed(ErrorCode.PROTOCOL_ERROR, message)
+        values[key] = value
+    return values
+
+
+def strip_padding(payload: bytes) -> bytes:
+    if not payload:
+        raise ConnectionFailed(ErrorCode.FRAME_SIZE_ERROR, "padded frame without a pad length")
+    if payload[0] >= len(payload):
+        raise ConnectionFailed(ErrorCode.PROTOCOL_ERROR, "padding is longer than the payload")
+    return payload[1 : len(payload) - payload[0]]

@@ -1,8 +1,7 @@
-"""Guard: ends the connection of a client that sends very many frames without any use.
+"""Closes the connection of a client that floods it with frames that carry no request.
 
-Each frame is cheap, but a client can send a million of them per second. Only frames that gRPC
-clients send rarely or never are limited. RST_STREAM and WINDOW_UPDATE are not: ordinary clients
-send thousands in a burst, and neither costs more than the call that it belongs to.
+Only frames that gRPC clients rarely or never send are limited. RST_STREAM and WINDOW_UPDATE are
+not: ordinary clients send thousands in a burst, and neither costs more than the RPC it belongs to.
 """
 
 from __future__ import annotations
@@ -10,24 +9,21 @@ from __future__ import annotations
 from esker.node.server.grpc.http2.frames import ConnectionFailed, ErrorCode
 
 FRAMES_MAX = 1000
-"""The greatest number of CONTINUATION, empty and unknown frames in a second. The
-count begins again whenever the server sends data.
-"""
+"""CONTINUATION, PRIORITY, empty and unknown frames per second. Sending data resets the count."""
 PINGS_MAX = 100
-"""The greatest number of pings in a second. The count begins again when the server sends data."""
+"""Pings per second. Sending data resets the count."""
 SETTINGS_MAX = 100
-"""The greatest number of SETTINGS frames in a second. Clients use them to tune their windows."""
+"""SETTINGS frames per second. Clients use them to tune their windows."""
 
 
 class Guard:
-    """Counts the useless frames of one connection. Each method raises ConnectionFailed if there
-    are too many.
-    """
+    """The frame counters of one connection. The `count_` methods raise ConnectionFailed."""
 
-    __slots__ = ("_frames", "_pings", "_settings")
+    __slots__ = ("_frames", "_pings", "_second_over", "_settings")
 
     def __init__(self) -> None:
         self._frames = self._pings = self._settings = 0
+        self._second_over = False
 
     def count_frame(self) -> None:
         self._frames += 1
@@ -37,7 +33,7 @@ class Guard:
     def count_ping(self) -> None:
         self._pings += 1
         if self._pings > PINGS_MAX:
-            # Go clients know this text. They then send pings less often.
+            # Go clients recognize this string and ping less often.
             raise ConnectionFailed(ErrorCode.ENHANCE_YOUR_CALM, "too_many_pings")
 
     def count_settings(self) -> None:
@@ -46,9 +42,17 @@ class Guard:
             raise ConnectionFailed(ErrorCode.ENHANCE_YOUR_CALM, "too many changes of settings")
 
     def data_sent(self) -> None:
-        """Allow new pings, because clients answer data with them."""
+        """Allow more pings: clients ping after receiving data, to estimate the bandwidth."""
         self._frames = self._pings = 0
 
-    def renew(self) -> None:
-        """Allow new frames of each kind. Call this about once a second."""
-        self._frames = self._pings = self._settings = 0
+    def tick(self) -> None:
+        """Call this once a second."""
+        self._second_over = True
+
+    def data_received(self) -> None:
+        """Start a new second if one is due. Frames count toward the second in which they were read,
+        or a flood would go unnoticed on a member that is too busy to parse it within a second.
+        """
+        if self._second_over:
+            self._second_over = False
+            self._frames = self._pings = self._settings = 0

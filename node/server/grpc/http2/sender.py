@@ -1,218 +1,219 @@
-"""The sending half of an HTTP/2 connection: makes frames, and respects the windows of the client.
-
-A window is the amount of data that the client allows at present, on one stream or on the whole
-connection.
-"""
+"""The sending half of an HTTP/2 connection: framing and outbound flow control."""
 
 from __future__ import annotations
 
-from collections import deque
+from collections import OrderedDict, deque
 from collections.abc import Iterable
-from itertools import islice
 
 import msgspec
 
+from esker.node.runtime.memory import Account, Hold
 from esker.node.server.grpc.http2.frames import (
     DATA,
+    DEFAULT_WINDOW,
     END_HEADERS,
     END_STREAM,
     FRAME_BYTES,
-    HEADER,
     HEADERS,
+    WINDOW_MAX,
     frame,
 )
 
-DEFAULT_WINDOW = 65535
-"""The amount of data that each side may send at first, on each stream and on the connection."""
-WINDOW_MAX = 2**31 - 1
-TURN_BYTES = 1 << 20
-"""The size of the data that one connection sends in one turn of the event loop. Then other
-connections get their turn.
-"""
+WRITE_BYTES_MAX = 1 << 20
+"""The data in one write to the socket. The rest stays in its stream, where it is not copied."""
 _FRAME_COST = 2048
-"""A shorter frame counts as this many bytes, because making it takes as long."""
-_ROUND = 100
-_LAST_FLAGS = END_HEADERS | END_STREAM
+"""A shorter backlog frame counts as this many bytes, because it takes as long to build."""
+_CHUNK_OVERHEAD_BYTES = 256
+"""The memory of a memoryview and its slot in a backlog."""
+_EMPTY_TABLE = b"\x20"
+"""The HPACK instruction that sets the size of the header table to 0."""
+
+
+class Backlog:
+    """The data of one stream that could not be sent yet.
+
+    - `hold`: its memory. A partly sent chunk counts in full, because none of it can be freed.
+    - `offset`: the bytes of the first chunk that have been sent.
+    - `trailers`: sent after the data, if the response is complete.
+    - `stalled_seconds`: the time since the client last accepted any of it.
+    """
+
+    __slots__ = ("chunks", "hold", "offset", "stalled_seconds", "trailers")
+
+    def __init__(self, account: Account) -> None:
+        self.chunks: deque[memoryview] = deque()
+        self.hold = Hold(account)
+        self.offset = self.stalled_seconds = 0
+        self.trailers = b""
 
 
 class Http2Stream(msgspec.Struct, eq=False, gc=False):
     """An open stream.
 
-    - `window`: the number of bytes that may be sent now. A change of the client's settings can
-      make it negative.
-    - `waiting`: data that may not be sent yet. Their size is `waiting_bytes`, and `trailers`
-      follow them.
-    - `finished`: the trailers were sent. Trailers are header fields that end the stream.
-    - `ended`: the client sends nothing more.
-    - `received`: the received bytes that the server has not yet added back to the client's window.
-    - `stalled`: the number of seconds for which the last part of an answer has waited, because the
-      client does not enlarge its window.
+    - `send_window`: can become negative when the client changes its settings.
+    - `remaining_length`: the part of `content-length` that is still to come, if there was one.
+    - `request_ended`, `response_ended`: END_STREAM has been received, or sent.
     """
 
-    number: int
-    window: int
-    ended: bool
-    waiting: deque[memoryview] | None = None
-    waiting_bytes: int = 0
-    trailers: bytes = b""
-    finished: bool = False
-    received: int = 0
-    stalled: int = 0
+    id: int
+    send_window: int
+    request_ended: bool
+    remaining_length: int | None
+    receive_window: int = DEFAULT_WINDOW
+    response_ended: bool = False
+    backlog: Backlog | None = None
 
 
 class Sender:
-    """Collects the bytes to send. If a window is too small for some data, these data wait in their
-    stream, and other streams go on.
+    """Collects outgoing frames. A stream whose window is closed does not block the others.
 
-    - `_window`: the number of bytes that may be sent on the connection now.
-    - `_initial_window`: the window of a new stream.
-    - `_turn_bytes`: the number of bytes that may still be sent in this turn of the event loop.
-    - `_ready`: the streams that have waiting data and an open window. The first stream sends next.
+    - `initial_window`: the send window of a new stream.
+    - `backlogged`: the streams that have a backlog.
+    - `_ready`: those of them whose window is open, in round-robin order.
+    - `_room`: the data that still fits into the next write.
+    - `_block_prefix`: goes in front of the next header block.
     """
 
-    __slots__ = ("_initial_window", "_out", "_ready", "_turn_bytes", "_window")
+    __slots__ = (
+        *("_account", "_block_prefix", "_out", "_ready", "_room", "_window"),
+        *("backlogged", "initial_window"),
+    )
 
-    def __init__(self) -> None:
+    def __init__(self, account: Account) -> None:
+        self.initial_window = self._window = DEFAULT_WINDOW
+        self.backlogged: dict[int, Http2Stream] = {}
+        self._account = account
         self._out: list[bytes] = []
-        self._window = self._initial_window = DEFAULT_WINDOW
-        self._turn_bytes = TURN_BYTES
-        self._ready: dict[int, Http2Stream] = {}
+        self._room = WRITE_BYTES_MAX
+        self._ready: OrderedDict[int, Http2Stream] = OrderedDict()
+        self._block_prefix = b""
 
     @property
     def sendable(self) -> bool:
-        """True if waiting data may be sent in the next turn of the event loop."""
+        """Whether the windows allow some backlog to be sent."""
         return self._window > 0 and len(self._ready) > 0
 
+    @property
+    def buffered_bytes(self) -> int:
+        return sum(map(len, self._out))
+
     def take(self) -> bytes:
-        """Return the bytes to send in this turn of the event loop."""
+        """Return the frames for the next write."""
         out, self._out = self._out, []
-        self._turn_bytes = TURN_BYTES
-        return out[0] if len(out) == 1 else b"".join(out)
+        self._room = WRITE_BYTES_MAX
+        return b"".join(out)
 
     def control(self, data: bytes) -> None:
-        """Send a frame that needs no window."""
+        """Send a frame that is not subject to flow control."""
         self._out.append(data)
 
-    def new_stream(self, number: int, ended: bool) -> Http2Stream:
-        return Http2Stream(number, self._initial_window, ended)
-
-    def send(self, stream: Http2Stream, head: bytes, data: bytes, trailers: bytes) -> bool:
-        """Send as `Connection.send` describes. Return whether the trailers were sent."""
-        number, size = stream.number, len(data)
-        if head:
-            self._out.append(frame(HEADERS, END_HEADERS, number, head))
-        if size:
-            allowed = size <= FRAME_BYTES and size <= stream.window and size <= self._window
-            if allowed and size <= self._turn_bytes and not stream.waiting:
-                self._window -= size
-                self._turn_bytes -= size
-                stream.window -= size
-                self._out.append(frame(DATA, 0, number, data))
-            else:
-                self._wait(stream, data)
-        if trailers:
-            if stream.waiting:
-                stream.trailers = trailers
-            else:
-                self._finish(stream, trailers)
-        return stream.finished
-
-    def send_whole(self, stream: Http2Stream, head: bytes, data: bytes, trailers: bytes) -> bool:
-        """Send the three frames of a short answer, on a stream that has sent nothing yet. If the
-        data would have to wait, send nothing and return False.
-
-        Nearly all answers are of this kind, so this method takes fewer steps than `send`.
+    def disable_header_table(self) -> None:
+        """Acknowledge the client's limit on the header table, which this server never uses. A
+        client that has lowered the limit rejects the next block otherwise (RFC 7541, section 4.2).
         """
-        number, size = stream.number, len(data)
-        fits = size <= FRAME_BYTES and size <= stream.window and size <= self._window
-        if not fits or size > self._turn_bytes:
-            return False
-        self._window -= size
-        self._turn_bytes -= size
-        pack = HEADER.pack
-        self._out += (
-            pack(len(head) << 8 | HEADERS, END_HEADERS, number),
-            head,
-            pack(size << 8 | DATA, 0, number),
-            data,
-            pack(len(trailers) << 8 | HEADERS, _LAST_FLAGS, number),
-            trailers,
-        )
-        return True
+        self._block_prefix = _EMPTY_TABLE
 
-    def _wait(self, stream: Http2Stream, data: bytes) -> None:
-        if stream.waiting is None:
-            stream.waiting = deque()
-        stream.waiting.append(memoryview(data))
-        stream.waiting_bytes += len(data)
-        self._set_ready(stream)
-
-    def _set_ready(self, stream: Http2Stream) -> None:
-        if stream.waiting and stream.window > 0:
-            self._ready[stream.number] = stream
-
-    def send_waiting(self) -> list[Http2Stream]:
-        """Send waiting data as far as the windows and this turn of the event loop allow. The
-        streams take turns, with one frame each.
-
-        Return the streams that have nothing left to send.
-        """
-        emptied: list[Http2Stream] = []
-        while self.sendable and self._turn_bytes > 0:
-            for number, stream in list(islice(self._ready.items(), _ROUND)):
-                if self._window <= 0 or self._turn_bytes <= 0:
-                    break
-                del self._ready[number]
-                self._send_part(stream)
-                if stream.waiting:
-                    self._set_ready(stream)
-                    continue
-                if stream.trailers:
-                    self._finish(stream, stream.trailers)
-                emptied.append(stream)
-        return emptied
-
-    def _send_part(self, stream: Http2Stream) -> None:
-        assert stream.waiting, f"stream {stream.number} has no waiting data"
-        first = stream.waiting.popleft()
-        data = first[: min(FRAME_BYTES, self._window, stream.window)]
+    def send(self, stream: Http2Stream, headers: bytes, data: bytes, trailers: bytes) -> None:
+        """See `Connection.send`."""
         size = len(data)
-        if len(first) > size:
-            stream.waiting.appendleft(first[size:])
-        stream.waiting_bytes -= size
-        stream.window -= size
-        stream.stalled = 0
-        self._window -= size
-        self._turn_bytes -= max(size, _FRAME_COST)
-        self._out.append(frame(DATA, 0, stream.number, data))
+        if headers:
+            self._send_block(stream, END_HEADERS, headers)
+        if size:
+            fits = size <= FRAME_BYTES and size <= stream.send_window and size <= self._window
+            if fits and size <= self._room and stream.backlog is None:
+                self._window -= size
+                self._room -= size
+                stream.send_window -= size
+                self._out.append(frame(DATA, 0, stream.id, data))
+            else:
+                self._defer(stream, data)
+        if trailers:
+            if stream.backlog is not None:
+                stream.backlog.trailers = trailers
+            else:
+                self._send_block(stream, END_HEADERS | END_STREAM, trailers)
+                stream.response_ended = True
 
-    def _finish(self, stream: Http2Stream, trailers: bytes) -> None:
-        self._out.append(frame(HEADERS, _LAST_FLAGS, stream.number, trailers))
-        stream.finished = True
+    def _send_block(self, stream: Http2Stream, flags: int, block: bytes) -> None:
+        if self._block_prefix:
+            block, self._block_prefix = self._block_prefix + block, b""
+        self._out.append(frame(HEADERS, flags, stream.id, block))
+
+    def _defer(self, stream: Http2Stream, data: bytes) -> None:
+        backlog = stream.backlog
+        if backlog is None:
+            backlog = stream.backlog = Backlog(self._account)
+            self.backlogged[stream.id] = stream
+        backlog.chunks.append(memoryview(data))
+        backlog.hold.resize(backlog.hold.size + len(data) + _CHUNK_OVERHEAD_BYTES)
+        self._update_ready(stream)
+
+    def _update_ready(self, stream: Http2Stream) -> None:
+        if stream.backlog is not None and stream.send_window > 0:
+            self._ready[stream.id] = stream
+        else:
+            self._ready.pop(stream.id, None)
+
+    def send_backlog(self) -> list[Http2Stream]:
+        """Fill the next write, one frame per stream in turn. Return the streams that drained."""
+        drained: list[Http2Stream] = []
+        while self._room > 0 and self.sendable:
+            _, stream = self._ready.popitem(last=False)
+            backlog = stream.backlog
+            assert backlog is not None, stream.id
+            self._send_frame(stream, backlog)
+            if backlog.chunks:
+                self._update_ready(stream)
+            else:
+                self.drop(stream)
+                self.send(stream, b"", b"", backlog.trailers)
+                drained.append(stream)
+        return drained
+
+    def _send_frame(self, stream: Http2Stream, backlog: Backlog) -> None:
+        chunk, start = backlog.chunks[0], backlog.offset
+        data = chunk[start : start + min(FRAME_BYTES, self._window, stream.send_window)]
+        size = len(data)
+        self._out.append(frame(DATA, 0, stream.id, data))
+        self._window -= size
+        self._room -= max(size, _FRAME_COST)
+        self._account.progress += size
+        stream.send_window -= size
+        backlog.stalled_seconds = 0
+        backlog.offset += size
+        if backlog.offset == len(chunk):
+            backlog.chunks.popleft()
+            backlog.offset = 0
+            backlog.hold.resize(backlog.hold.size - len(chunk) - _CHUNK_OVERHEAD_BYTES)
+
+    def tick(self, timeout_seconds: int) -> list[int]:
+        """Count a second. Return the streams whose complete response has stalled for too long."""
+        expired = []
+        for stream in self.backlogged.values():
+            if stream.backlog is not None and stream.backlog.trailers:
+                stream.backlog.stalled_seconds += 1
+                if stream.backlog.stalled_seconds > timeout_seconds:
+                    expired.append(stream.id)
+        return expired
 
     def drop(self, stream: Http2Stream) -> None:
-        """Drop the waiting data of a stream that has ended early."""
-        self._ready.pop(stream.number, None)
+        """Free the backlog of a stream."""
+        if stream.backlog is not None:
+            stream.backlog.hold.release()
+            stream.backlog = None
+            del self.backlogged[stream.id]
+            self._ready.pop(stream.id, None)
 
-    def allow(self, stream: Http2Stream | None, more: int) -> bool:
-        """Enlarge the window of a stream or, without a stream, of the connection. Return False
-        if the window is now larger than HTTP/2 allows.
-        """
+    def grow_window(self, stream: Http2Stream | None, increment: int) -> bool:
+        """Apply a WINDOW_UPDATE to a stream, or to the connection. Return False on overflow."""
         if stream is None:
-            self._window += more
+            self._window += increment
             return self._window <= WINDOW_MAX
-        stream.window += more
-        self._set_ready(stream)
-        return stream.window <= WINDOW_MAX
+        stream.send_window += increment
+        self._update_ready(stream)
+        return stream.send_window <= WINDOW_MAX
 
-    def resize(self, window: int, streams: Iterable[Http2Stream]) -> None:
-        """Set the window of new streams, because the client has changed it. The windows of open
-        streams change by the same amount.
-        """
-        for stream in streams:
-            stream.window += window - self._initial_window
-            if stream.window > 0:
-                self._set_ready(stream)
-            else:
-                self._ready.pop(stream.number, None)
-        self._initial_window = window
+    def set_initial_window(self, window: int, streams: Iterable[Http2Stream]) -> bool:
+        """Apply INITIAL_WINDOW_SIZE, also to the open streams. Return False on overflow."""
+        change, self.initial_window = window - self.initial_window, window
+        return not change or all(self.grow_window(stream, change) for stream in streams)

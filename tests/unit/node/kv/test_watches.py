@@ -16,6 +16,7 @@ from esker.mvcc.store import Store
 from esker.node.api.errors import StoppedWaiting
 from esker.node.kv import watches as watches_module
 from esker.node.kv.watches import PROGRESS_MS, Watches
+from esker.node.runtime.scheduler import ITERATION_SECONDS, Scheduler
 from tests.memory_backend import MemoryBackend
 from tests.unit.node.watch_fixture import WatchBench
 
@@ -23,18 +24,16 @@ from tests.unit.node.watch_fixture import WatchBench
 class Counter:
     """A receiver that only counts."""
 
-    def __init__(self, watches: Watches, size: int = 1) -> None:
+    def __init__(self, watches: Watches) -> None:
         self.full = False
         self.flushes = 0
         self.taken = 0
-        self.size = size
         self.subscription = watches.subscribe(self)
         self.subscription.stream.watch(WatchOptions(b"a"))
 
-    def flush(self) -> int:
+    def flush(self) -> None:
         self.flushes += 1
         self.taken += len(self.subscription.stream.take())
-        return self.size
 
 
 def put(store: Store, key: bytes = b"a") -> int:
@@ -62,14 +61,14 @@ def test_a_write_without_watchers_schedules_no_flush() -> None:
     assert [counter.flushes for counter in counters] == [1] * 5
 
 
-@pytest.mark.parametrize(("streams", "size", "turns"), [(450, 1, 3), (9, 1 << 20, 2)])
-def test_a_long_flush_is_cut(streams: int, size: int, turns: int) -> None:
+def test_a_long_flush_yields_to_the_event_loop() -> None:
     bench = WatchBench()
-    counters = [Counter(bench.watches, size) for _ in range(streams)]
+    counters = [Counter(bench.watches) for _ in range(450)]
     bench.loop.run()
     bench.put(b"a")
-    assert bench.loop.run() == turns
-    assert [counter.flushes for counter in counters] == [2] * streams
+    bench.step_seconds = ITERATION_SECONDS / 100
+    assert bench.loop.run() == 5
+    assert [counter.flushes for counter in counters] == [2] * 450
 
 
 def test_a_full_receiver_is_not_flushed_and_does_not_delay_others() -> None:
@@ -125,7 +124,7 @@ def replica_of(store: Store) -> Any:
 async def running(store: Store, **options: Any) -> AsyncIterator[Watches]:
     watches = Watches(
         options.pop("replica", replica_of(store)),
-        call_soon=asyncio.get_running_loop().call_soon,
+        scheduler=Scheduler(asyncio.get_running_loop().call_soon, float),
         **options,
     )
     task = asyncio.ensure_future(watches.run())
@@ -211,7 +210,6 @@ async def test_after_a_stop_no_part_of_the_member_waits_for_events() -> None:
 
 async def test_idle_watchers_are_notified_of_progress(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(watches_module, "PROGRESS_MS_MIN", 1)
-    monkeypatch.setattr(watches_module, "PROGRESS_STREAMS", 2)
     store = filled(1)
     async with running(store, progress_ms=1, jitter=0.5) as watches:
         counters = [Counter(watches) for _ in range(5)]
@@ -227,5 +225,7 @@ async def test_idle_watchers_are_notified_of_progress(monkeypatch: pytest.Monkey
 def test_the_interval_of_progress_has_a_minimum(given: int, used: int) -> None:
     store = filled(0)
     for jitter in (0, 0.5, 1):
-        watches = Watches(replica_of(store), call_soon=print, progress_ms=given, jitter=jitter)
+        watches = Watches(
+            replica_of(store), scheduler=Scheduler(print, float), progress_ms=given, jitter=jitter
+        )
         assert watches.progress_seconds == pytest.approx(used * (1 + jitter / 10) / 1e3)

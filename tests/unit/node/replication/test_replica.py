@@ -115,7 +115,7 @@ async def test_a_change_of_the_configuration_is_committed_without_a_later_entry(
 
 async def test_many_entries_take_several_loop_iterations(monkeypatch: pytest.MonkeyPatch) -> None:
     """Each of them is short, but together they would stop the event loop for too long."""
-    monkeypatch.setattr("esker.node.replication.replica.TURN_SECONDS", 0.0)
+    monkeypatch.setattr("esker.node.replication.replica.ITERATION_SECONDS", 0.0)
     replica = LoneMember().parts.replica
     requests = [PutRequest(b"%d" % number) for number in range(3)]
     entries = [

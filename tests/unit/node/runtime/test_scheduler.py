@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import Any
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from esker.node.runtime.scheduler import TURN_SECONDS, Scheduler
+from esker.node.runtime.scheduler import ITERATION_SECONDS, Scheduler
 
-QUARTER = TURN_SECONDS * 0.26
+QUARTER = ITERATION_SECONDS * 0.26
 """The time of a piece of work of which four fit into a turn."""
 
 
@@ -21,7 +22,7 @@ class Loop:
         self.now = 0.0
         self.done: list[str] = []
         self._soon: list[Callable[[], None]] = []
-        self.scheduler = Scheduler(self._soon.append, lambda: self.now)
+        self.scheduler: Any = Scheduler(self._soon.append, lambda: self.now)
 
     def work(self, name: str, seconds: float = QUARTER) -> None:
         self.now += seconds
@@ -75,11 +76,19 @@ def test_long_work_gets_one_slice_in_each_turn_and_keeps_its_client() -> None:
 
     def next_slice() -> None:
         loop.work(str(loop.scheduler.client), 0.0)
-        loop.scheduler.call_soon(next_slice)
+        loop.scheduler.later(loop.scheduler.client, next_slice)
 
     loop.scheduler.run("a", next_slice)
     assert (loop.done.pop(), loop.scheduler.client) == ("a", None)
     assert [loop.turn() for _ in range(3)] == ["a", "a", "a"]
+
+
+def test_a_loop_yields_early_only_if_another_client_is_queued() -> None:
+    loop = Loop()
+    loop.scheduler.later("a", loop.scheduler.run_steps, "a", map(loop.work, "123456789"))
+    assert loop.turn() == "1 2 3 4"
+    loop.scheduler.later("b", loop.work, "b")
+    assert [loop.turn(), loop.turn()] == ["5 b", "6 7 8 9"]
 
 
 def test_an_error_reaches_the_loop_and_the_other_work_goes_on() -> None:
@@ -91,7 +100,7 @@ def test_an_error_reaches_the_loop_and_the_other_work_goes_on() -> None:
     assert loop.turn() == "b1"
 
 
-@given(st.lists(st.lists(st.tuples(st.sampled_from("abc"), st.floats(0, TURN_SECONDS)))))
+@given(st.lists(st.lists(st.tuples(st.sampled_from("abc"), st.floats(0, ITERATION_SECONDS)))))
 def test_all_work_runs_once_in_its_order_and_turns_are_short(
     turns: list[list[tuple[str, float]]],
 ) -> None:
@@ -105,5 +114,5 @@ def test_all_work_runs_once_in_its_order_and_turns_are_short(
             loop.scheduler.run(client, loop.work, asked[-1], seconds)
         done += loop.turn().split()
         # Each of the three periods may be exceeded by one piece of work.
-        assert loop.now - begun <= 6.001 * TURN_SECONDS
+        assert loop.now - begun <= 6.001 * ITERATION_SECONDS
     assert sorted(done, key=lambda name: name[0]) == sorted(asked, key=lambda name: name[0])

@@ -113,7 +113,7 @@ class Wire:
     def __init__(self, member: LoneMember, greeting: bytes = PREFACE + settings()) -> None:
         self.site = member.client_port.http.clients
         self.transport = FakeTransport()
-        self._decoder = hpack.Decoder()
+        self.decoder = hpack.Decoder()
         self._connection = Sniffer(self.site)
         self._connection.connection_made(self.transport)  # type: ignore[arg-type]
         self._read = 0
@@ -133,7 +133,7 @@ class Wire:
     def sweep(self, seconds: float) -> None:
         """Do the work that a member does once a second, `seconds` from now."""
         now = asyncio.get_running_loop().time() + seconds
-        self.site.connections.sweep(now, memory_pressure=False)
+        self.site.connections.sweep(now)
 
     def frames(self) -> list[Frame]:
         """Return the frames that the member has written since the last call."""
@@ -153,7 +153,7 @@ class Wire:
     def _value(self, kind: Kind, payload: bytes) -> Any:
         match kind:
             case Kind.HEADERS:
-                return dict(self._decoder.decode(payload))
+                return dict(self.decoder.decode(payload))
             case Kind.SETTINGS:
                 parts = [payload[at : at + 6] for at in range(0, len(payload), 6)]
                 return {

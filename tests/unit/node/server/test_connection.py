@@ -16,7 +16,7 @@ import pytest
 from esker.mvcc.kv import KeyValue
 from esker.node.api.errors import NoLeader
 from esker.node.api.status import CANCELED, OK
-from esker.node.server.connections import PRESSURE_TIMEOUT_SECONDS, WRITE_TIMEOUT_SECONDS
+from esker.node.server.connections import WRITE_TIMEOUT_SECONDS
 from tests.unit.node.fake_server import FakeServer
 from tests.unit.node.lone_member import LoneMember
 from tests.unit.node.raw_http import HEADER, b64, get, post, put
@@ -54,9 +54,9 @@ class Link:
         self.writer.write(raw)
         await until(lambda: self.connection.received_bytes == expected)
 
-    def survives(self, seconds: float, *, memory_pressure: bool = False) -> bool:
+    def survives(self, seconds: float) -> bool:
         """Run the timeouts as if `seconds` had passed since the start of the test."""
-        self.connections.sweep(self._start + seconds, memory_pressure=memory_pressure)
+        self.connections.sweep(self._start + seconds)
         self.connections.check_invariants()
         return not self.connection.transport.is_closing()
 
@@ -164,7 +164,7 @@ async def test_a_disconnect_cancels_the_call_and_the_pipeline(link: Link) -> Non
     await until(lambda: link.handled("/v3/kv/put") == {OK: 0, CANCELED: 1})
     link.server.release()  # This runs inside apply, so it must not raise.
     assert [request.key for request in link.server.asked] == [b"a"]
-    assert link.connections.open == set()
+    assert not link.connections.open
 
 
 async def test_a_bug_in_a_handler_is_logged_and_returns_500(
@@ -333,22 +333,20 @@ async def test_a_large_response_is_counted_until_it_is_sent(link: Link) -> None:
     link.add_keys(20, b"x" * 1_000_000)
     link.writer.write(LARGE_RANGE)
     await until(lambda: link.connection.full)
-    assert link.server.answers.size > 0
+    assert link.server.budget.data > 0
     assert len((await link.ask(b""))[0].json()["kvs"]) == 20
-    assert link.server.answers.size == 0
+    assert link.server.budget.data == 0
 
 
 @pytest.mark.usefixtures("no_collector")
-@pytest.mark.parametrize("memory_pressure", [False, True])
-async def test_a_client_that_stops_reading_times_out(link: Link, memory_pressure: bool) -> None:
+async def test_a_client_that_stops_reading_times_out(link: Link) -> None:
     link.add_keys(20, b"x" * 1_000_000)
     link.writer.write(LARGE_RANGE)
     await until(lambda: link.connection.full)
-    timeout = PRESSURE_TIMEOUT_SECONDS if memory_pressure else WRITE_TIMEOUT_SECONDS
-    assert link.survives(timeout - 1, memory_pressure=memory_pressure)
-    assert not link.survives(timeout + 1, memory_pressure=memory_pressure)
+    assert link.survives(WRITE_TIMEOUT_SECONDS - 1)
+    assert not link.survives(WRITE_TIMEOUT_SECONDS + 1)
     await until(lambda: link.handled("/v3/kv/range") == {OK: 0, CANCELED: 1})
-    assert link.server.answers.size == 0
+    assert link.server.budget.data == 0
 
 
 # -- shutdown

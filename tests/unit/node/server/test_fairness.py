@@ -30,12 +30,6 @@ from tests.unit.node.server.grpc_wire import (
 )
 
 
-@pytest.fixture
-def no_time(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Give the scheduler no time, so that each piece of work uses up a turn."""
-    monkeypatch.setattr("esker.node.runtime.scheduler.TURN_SECONDS", 0.0)
-
-
 def ended(frames: Iterable[Frame]) -> int:
     """Return how many calls have got their trailers."""
     return sum(each.kind == "HEADERS" and "grpc-status" in each.value for each in frames)
@@ -113,12 +107,13 @@ async def test_messages_of_many_streams_take_many_turns() -> None:
     wire = Wire(member)
     wire.send(b"".join(begin(each, WATCH_PATH) + data(each, create) for each in range(1, 21, 2)))
     assert member.parts.watches.store.status().watchers <= 1
-    await wire.read()
+    for _ in range(4):
+        await wire.read()
     assert member.parts.watches.store.status().watchers == 10
 
 
 @pytest.mark.usefixtures("no_time")
-async def test_a_request_waits_compressed() -> None:
+async def test_one_compressed_request_is_expanded_at_a_time() -> None:
     """A request of 2 KB can expand to 2 MB, which takes 10 ms."""
     packed = gzip.compress(prefixed(m.PutRequest(b"a", bytes(1_000_000)))[5:])
     message = b"\1" + len(packed).to_bytes(4) + packed
@@ -127,9 +122,8 @@ async def test_a_request_waits_compressed() -> None:
         b"".join(
             begin(each, PUT_PATH, grpc_encoding="gzip")
             + frame(Kind.DATA, END_STREAM, each, message)
-            for each in (1, 3, 5, 7)
-        ),
-        frame(Kind.RST_STREAM, 0, 7, bytes(4)),
+            for each in (1, 3, 5)
+        )
     )
     assert wire.site.calls.counters.received_bytes < 2_000_000
     assert ended(await wire.read()) == 3
@@ -177,10 +171,11 @@ async def test_long_lists_of_leases_wait_for_each_other(monkeypatch: pytest.Monk
     member = LoneMember()
     await member.change(*[m.LeaseGrantRequest(60, number) for number in range(1, 21)])
     monkeypatch.setattr("esker.mvcc.steps.SLICE_BYTES", 1000)
-    monkeypatch.setattr("esker.node.services.lease.LISTS_MAX", 2)
+    monkeypatch.setattr("esker.node.services.lease.SLICE_BYTES", 300 << 20)  # Only one fits.
     wire = Wire(member)
     for streams, expected in (((1, 3, 5), ["", "", ""]), ((7,), [""])):
         wire.send(*(call(each, "etcdserverpb.Lease/LeaseLeases", b"") for each in streams))
         headers = [each for _ in range(5) for each in await wire.headers()]
+        assert member.parts.budget.data == 0
         trailers = [each for each in headers if "grpc-status" in each]
         assert [each.get("grpc-message", "") for each in trailers] == expected

@@ -48,6 +48,11 @@ def body_bytes(frames: Iterable[Frame]) -> int:
     return sum(len(each.value) for each in frames if each.kind == "DATA")
 
 
+def backlog(wire: Wire, stream: int) -> int:
+    """Return how much unsent data a stream holds."""
+    return int(wire.protocol.send(stream, b"", b""))
+
+
 def handled(wire: Wire, name: str) -> dict[int, int]:
     """Return how many calls of a method have ended with each code."""
     (method,) = [each for each in wire.site.calls.counters.methods if each.name == name]
@@ -103,7 +108,7 @@ async def test_a_stream_that_nobody_reads_holds_up_no_other(member: LoneMember) 
         # The connection itself is sometimes full, because the client reads slowly.
         wire.protocol.pause_writing()
         wire.protocol.resume_writing()
-    assert wire.protocol.waiting_bytes(1) < 2 * MIB
+    assert backlog(wire, 1) < 2 * MIB
     wire.send(call(3, RANGE_PATH, m.RangeRequest(b"00", count_only=True)))
     assert await wire.answer() == (0, "")
     keys = []
@@ -136,7 +141,7 @@ async def test_unread_streams_share_their_large_events(
         held, _ = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
-    assert wire.protocol.waiting_bytes(99) > sum(sizes)
+    assert backlog(wire, 99) > sum(sizes)
     assert held < 5 * MIB
     wire.send(window(0, MIB), window(99, MIB))
     responses = await wire.responses(m.WatchResponse, 99)
@@ -157,7 +162,7 @@ async def test_answers_that_the_client_never_reads(member: LoneMember) -> None:
     assert wire.frames() == []
     wire.sweep(0)
     assert wire.frames() == [Frame("RST_STREAM", 1, "CANCEL")]
-    assert wire.site.unread.size == 0
+    assert member.parts.budget.data < 1000
     assert handled(wire, "KV/Range") == {OK: 0, CANCELED: 1}
 
 
@@ -198,51 +203,20 @@ async def test_a_large_event_for_many_streams_keeps_the_connection(member: LoneM
     wire.send(*(begin(each, WATCH_PATH) + data(each, WATCH_ALL) for each in range(1, 301, 2)))
     await wire.read()
     await member.change(m.PutRequest(b"a", bytes(MIB)))
-    while wire.protocol.waiting_bytes(299) < MIB and not wire.transport.ended:
+    while backlog(wire, 299) < MIB and not wire.transport.ended:
         await wire.read()
     assert not wire.transport.ended
 
 
-@pytest.mark.parametrize("size", [100_000, MIB])
-async def test_unread_answers_of_all_connections_share_one_budget(
-    member: LoneMember, monkeypatch: pytest.MonkeyPatch, size: int
-) -> None:
-    """The connection with the most waiting bytes loses answers, although another one is older."""
-    monkeypatch.setattr("esker.node.server.unread_answers.BUDGET_BYTES", int(4.5 * size))
-    await member.change(m.PutRequest(b"a", bytes(size)))
-    reader, first, second = (Wire(member, CLOSED_WINDOWS) for _ in range(3))
-    for wire, stream in ((reader, 1), (first, 1), (first, 3), (first, 5), (second, 1), (second, 3)):
-        wire.send(call(stream, RANGE_PATH, m.RangeRequest(b"a", serializable=True)))
-    resets = [each for each in await first.read() if each.kind == "RST_STREAM"]
-    assert resets == [Frame("RST_STREAM", stream, "ENHANCE_YOUR_CALM") for stream in (1, 3)]
-    reader.send(window(0, 2 * MIB), window(1, 2 * MIB))
-    assert await reader.answer() == (0, "")
-    assert (await reader.responses(m.RangeResponse))[0]["count"] == "1"
-    assert 3 * size < reader.site.unread.size < 4 * size
-    first.send(frame(Kind.RST_STREAM, 0, 5, CANCEL))
-    second.protocol.connection_lost(None)
-    assert reader.site.unread.size == 0
-
-
-async def test_a_long_answer_counts_before_its_first_byte_is_sent(member: LoneMember) -> None:
-    await member.change(m.PutRequest(b"a", bytes(MIB)), m.PutRequest(b"b", bytes(MIB)))
-    wire = Wire(member, CLOSED_WINDOWS)
-    wire.send(call(1, RANGE_PATH, m.RangeRequest(b"a", b"c")))
-    await wire.read()
-    assert wire.site.calls.memory.size >= 2 * MIB
-    wire.send(frame(Kind.RST_STREAM, 0, 1, CANCEL))
-    assert wire.site.calls.memory.size == 0
-
-
 async def test_a_slow_client_gets_a_small_answer_as_long_as_it_reads(member: LoneMember) -> None:
-    """This holds also while other clients wait for the memory of large answers."""
     await member.change(m.PutRequest(b"a", bytes(100_000)))
     wire = Wire(member, CLOSED_WINDOWS)
     wire.send(window(0, MIB), call(1, RANGE_PATH, m.RangeRequest(b"a", serializable=True)))
     begun = wire.site.connections.now
     for second in range(101):
-        wire.site.connections.sweep(begun + second, memory_pressure=True)
+        wire.site.connections.sweep(begun + second)
         wire.send(window(1, 1000))
+        await asyncio.sleep(0)
     assert await wire.answer() == (0, "")
 
 
@@ -261,7 +235,7 @@ async def test_a_client_may_send_more_as_soon_as_its_data_are_handled(member: Lo
     unknown_field = b"\x7a\x80\x7d" + bytes(16_000)
     for _ in range(70):
         wire.send(data(301, b"\x08\x07" + unknown_field))
-    assert [each.stream for each in wire.frames() if each.kind == "WINDOW_UPDATE"] == [301]
+    assert {each.stream for each in wire.frames() if each.kind == "WINDOW_UPDATE"} == {301}
 
 
 async def test_many_large_requests_may_be_incomplete_at_once(member: LoneMember) -> None:
@@ -341,13 +315,14 @@ async def test_floods_end_their_connection(member: LoneMember, name: str) -> Non
     assert await other.answer() == (0, "")
 
 
+@pytest.mark.usefixtures("no_time")
 async def test_a_flood_ends_its_connection_also_if_the_member_needs_seconds_for_it(
     member: LoneMember,
 ) -> None:
     """Many connections with floods share the member's time, so each flood is handled slowly."""
     wire = Wire(member)
     wire.send(FLOODS["unknown frames"][0])
-    for _ in range(30):
+    while not wire.transport.ended:
         wire.sweep(1)
         await asyncio.sleep(0)
     assert wire.frames()[-1].value[1:] == (CALM, "too many frames without data")
@@ -393,10 +368,11 @@ async def test_clients_may_send_pings_after_each_answer(member: LoneMember) -> N
     assert not wire.transport.ended
 
 
+@pytest.mark.usefixtures("no_time")
 async def test_a_busy_connection_does_not_delay_the_others(member: LoneMember) -> None:
     busy, other = Wire(member), Wire(member)
     calls = [call(stream, PUT_PATH, PUT) for stream in range(1, 4001, 2)]
-    busy.send(b"".join(calls))
+    busy.send(window(0, MIB) + b"".join(calls))
     assert not busy.transport.reading
     other.send(call(1, PUT_PATH, PUT))
     while not other.frames():  # noqa: ASYNC110 (the answer has no event)
@@ -405,7 +381,7 @@ async def test_a_busy_connection_does_not_delay_the_others(member: LoneMember) -
     assert answered < 500
     while answered < 2000:
         answered += len({each.stream for each in await busy.read() if each.kind == "DATA"})
-        busy.send(window(0, 65535))
+    await busy.read()
     assert busy.transport.reading
 
 

@@ -15,7 +15,6 @@ import pytest
 from esker.node.api import messages as m
 from esker.node.api.log_messages import UserAddRequest
 from esker.node.member.client_port import ClientPort
-from esker.node.server.calls import ENDS_PER_TURN
 from esker.node.server.grpc.http2.frames import PREFACE, Kind, frame
 from tests.unit.node.auth_fixture import HASH
 from tests.unit.node.fake_server import FakeServer
@@ -232,16 +231,19 @@ async def test_a_stream_that_needs_a_leader_ends_after_a_long_time_without_one(
     assert await patient.read() == []
 
 
-async def test_many_streams_without_a_leader_end_in_several_turns(member: LoneMember) -> None:
-    wire, numbers = Wire(member), range(1, 2 * (ENDS_PER_TURN + 11), 2)
-    wire.send(*[begin(number, WATCH_PATH, hasleader="true") for number in numbers])
+async def test_many_streams_without_a_leader_end_over_several_iterations(
+    member: LoneMember, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    wire = Wire(member)
+    wire.send(*[begin(number, WATCH_PATH, hasleader="true") for number in range(1, 12, 2)])
     await wire.read()
     wire.send(frame(Kind.RST_STREAM, 0, 1, bytes(4)))
-    assert len(wire.site.calls.needing_leader) == ENDS_PER_TURN + 10
+    assert len(wire.site.calls.needing_leader) == 5
+    monkeypatch.setattr(member.parts.scheduler, "should_yield", lambda: True)
     member.parts.consensus.leaderless = True
     member.client_port.sweep()
-    assert len(wire.site.calls.needing_leader) == 10
-    assert [each["grpc-status"] for each in await wire.headers()] == ["14"] * (ENDS_PER_TURN + 10)
+    assert len(wire.site.calls.needing_leader) == 4
+    assert [each["grpc-status"] for each in await wire.headers()] == ["14"] * 5
 
 
 async def test_a_malformed_message_ends_its_stream(member: LoneMember) -> None:
@@ -284,7 +286,7 @@ async def server(tmp_path: Path) -> FakeServer:
     return server
 
 
-def connected(server: FakeServer, greeting: bytes = PREFACE) -> Wire:
+def connected(server: FakeServer, greeting: bytes = PREFACE + settings()) -> Wire:
     port = ClientPort(server)  # type: ignore[arg-type]
     return Wire(SimpleNamespace(client_port=port), greeting)  # type: ignore[arg-type]
 
@@ -307,7 +309,7 @@ async def test_a_snapshot_that_the_client_does_not_read_is_given_up(server: Fake
     wire = connected(server, PREFACE + settings(INITIAL_WINDOW_SIZE=9))
     server.database.path.write_bytes(bytes(1 << 20))
     wire.send(begin(1, SNAPSHOT_PATH), data(1, m.EmptyMessage(), END_STREAM))
-    while not wire.protocol.waiting_bytes(1):  # noqa: ASYNC110 (the stream has no event)
+    while not server.budget.data:  # noqa: ASYNC110 (the stream has no event)
         await asyncio.sleep(0)
     await wire.read()
     wire.sweep(0)

@@ -56,7 +56,6 @@ async def test_the_settings_come_as_soon_as_the_preface_is_complete(member: Lone
                 0,
                 {
                     "HEADER_TABLE_SIZE": 0,
-                    "INITIAL_WINDOW_SIZE": (2 << 20) + (64 << 10) + 5,
                     "MAX_HEADER_LIST_SIZE": 64 << 10,
                 },
             ),
@@ -78,7 +77,11 @@ async def test_frames_that_ask_for_nothing(member: LoneMember) -> None:
     assert wire.frames() == [Frame("PING", 0, b"12345678", ACK)]
     wire.send(settings(MAX_FRAME_SIZE=1 << 20, MAX_CONCURRENT_STREAMS=0))
     assert wire.frames() == [Frame("SETTINGS", 0, {}, ACK)]
-    goaway, unknown, priority = frame(7, 0, 0, bytes(8)), frame(99, 255, 3, b"x"), frame(2, 0, 1)
+    goaway, unknown, priority = (
+        frame(7, 0, 0, bytes(8)),
+        frame(99, 255, 3, b"x"),
+        frame(2, 0, 1, bytes(5)),
+    )
     wire.send(goaway + unknown + priority + frame(Kind.SETTINGS, ACK, 0) + window(0, 9))
     assert wire.frames() == []
     wire.send(call(1, PUT_PATH, PUT))
@@ -105,6 +108,23 @@ async def test_frames_that_ask_for_nothing(member: LoneMember) -> None:
         (frame(Kind.SETTINGS, 0, 0, b"short"), "FRAME_SIZE_ERROR"),
         (frame(Kind.DATA, 0, 1, bytes(16385)), "FRAME_SIZE_ERROR"),
         (frame(Kind.HEADERS, END_HEADERS, 1, b"\xff"), "COMPRESSION_ERROR"),
+        (frame(Kind.HEADERS, END_HEADERS, 1, b"\x20" * 3), "COMPRESSION_ERROR"),
+        (frame(Kind.HEADERS, END_HEADERS | 0x20, 1, b"abc"), "FRAME_SIZE_ERROR"),
+        (begin(3, PUT_PATH) + data(2, PUT), "PROTOCOL_ERROR"),
+        (begin(3, PUT_PATH) + window(2, 1), "PROTOCOL_ERROR"),
+        (frame(Kind.PRIORITY, 0, 0, bytes(5)), "PROTOCOL_ERROR"),
+        (frame(Kind.PRIORITY, 0, 1, bytes(4)), "FRAME_SIZE_ERROR"),
+        (frame(Kind.GOAWAY, 0, 1, bytes(8)), "PROTOCOL_ERROR"),
+        (frame(Kind.GOAWAY, 0, 0, bytes(7)), "FRAME_SIZE_ERROR"),
+        (frame(Kind.PING, 0, 1, bytes(8)), "PROTOCOL_ERROR"),
+        (frame(Kind.SETTINGS, ACK, 0, bytes(6)), "FRAME_SIZE_ERROR"),
+        (settings(ENABLE_PUSH=2), "PROTOCOL_ERROR"),
+        (settings(MAX_FRAME_SIZE=16383), "PROTOCOL_ERROR"),
+        (settings(MAX_FRAME_SIZE=1 << 24), "PROTOCOL_ERROR"),
+        (
+            begin(1, PUT_PATH) + window(1, 1) + settings(INITIAL_WINDOW_SIZE=2**31 - 1),
+            "FLOW_CONTROL_ERROR",
+        ),
     ],
 )
 async def test_errors_that_end_the_connection(member: LoneMember, sent: bytes, code: str) -> None:
@@ -122,7 +142,8 @@ async def test_errors_that_end_the_connection(member: LoneMember, sent: bytes, c
         (window(1, 0), "PROTOCOL_ERROR"),
         (frame(Kind.DATA, END_STREAM, 1) + data(1, PUT), "STREAM_CLOSED"),
         (begin(1, PUT_PATH), "PROTOCOL_ERROR"),
-        (begin(1, WATCH_PATH, END_STREAM) + begin(1, WATCH_PATH, END_STREAM), "PROTOCOL_ERROR"),
+        (begin(1, WATCH_PATH, END_STREAM), "PROTOCOL_ERROR"),
+        (frame(Kind.HEADERS, END_HEADERS | END_STREAM, 1) * 2, "STREAM_CLOSED"),
     ],
 )
 async def test_errors_that_end_one_stream(member: LoneMember, sent: bytes, code: str) -> None:

@@ -53,7 +53,7 @@ class Streams:
 
     def sweep(self, seconds: float) -> None:
         connections = self.port.http.clients.connections
-        connections.sweep(connections.now + seconds, memory_pressure=False)
+        connections.sweep(connections.now + seconds)
 
     async def close(self) -> None:
         for writer in self.writers:
@@ -444,7 +444,7 @@ async def test_a_flood_of_frames_yields_to_the_event_loop(
     frame: bytes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Empty frames cost the client almost nothing, so they must go through the scheduler."""
-    monkeypatch.setattr("esker.node.runtime.scheduler.TURN_SECONDS", 0.0)
+    monkeypatch.setattr("esker.node.runtime.scheduler.ITERATION_SECONDS", 0.0)
     member = LoneMember()
     await member.start()
     reader, writer = await asyncio.open_connection(*member.address)

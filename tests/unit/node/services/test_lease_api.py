@@ -77,7 +77,7 @@ def service(server: FakeServer) -> LeaseService:
         server.auth,
         server.lessor,
         server.leases,
-        next_turn=partial(asyncio.sleep, 0),
+        checkpoint=partial(asyncio.sleep, 0),
     )
 
 

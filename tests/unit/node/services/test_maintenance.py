@@ -15,7 +15,7 @@ async def test_the_number_of_raised_alarms_is_limited() -> None:
         await member.change(AlarmRequest(AlarmAction.ACTIVATE, number, AlarmType.NOSPACE))
     alarm = {"memberID": "5000", "alarm": "NOSPACE"}
     status, answer = await member.ask("/maintenance/alarm", {"action": "ACTIVATE", **alarm})
-    assert (status, answer["message"]) == (400, "etcdserver: 1000 alarms are raised already")
+    assert (status, answer["message"]) == (400, "etcdserver: 1000 alarms are already raised")
     status, answer = await member.ask("/maintenance/alarm", {"action": "GET"})
     assert (status, len(answer["alarms"])) == (200, ALARMS_MAX)
     first = {"memberID": "1", "alarm": "NOSPACE"}

@@ -22,6 +22,7 @@ def test_the_events_of_a_large_transaction_are_encoded_in_slices(streams: int) -
     bench.turn()
     keys = [b"k%05d" % number for number in range(20_000)]
     bench.put(*keys)
+    bench.step_seconds = 0.002
     while bench.watches.store.behind:
         bench.watches.store.catch_up()
     slices = [0]
@@ -58,6 +59,7 @@ def test_the_permissions_of_very_many_watchers_are_checked_again_in_slices() -> 
     bench.auth.check_range = counting  # type: ignore[method-assign]
     bench.auth.may["ann"] = {b"b"}
     bench.auth.revision = 2
+    bench.step_seconds = 0.00002
     bench.sweep()
     bench.put(b"a")
     turns = [(0, 0)]

@@ -1,0 +1,145 @@
+"""The three rules of the memory budget."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from random import Random
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from esker.node.runtime.memory import SMALL_BYTES, STALL_SECONDS, Account, Hold, MemoryBudget
+
+MIB = 1 << 20
+
+
+class Bench:
+    """A budget of 100 MiB, so the high-water mark is at 50 MiB."""
+
+    def __init__(self) -> None:
+        self._soon: list[Callable[[], None]] = []
+        self.budget = MemoryBudget(100 * MIB, self._soon.append, lambda: 0.0)
+        self.evicted: list[str] = []
+        self.granted: list[Hold] = []
+
+    def account(self, name: str) -> Account:
+        account = Account(self.budget)
+        account.open(name, lambda: self.evicted.append(name))
+        return account
+
+    def ask(self, account: Account, size: int) -> Hold:
+        hold = Hold(account)
+        if hold.try_resize(size):
+            self.granted.append(hold)
+        else:
+            hold.wait(size, partial(self.granted.append, hold))
+        return hold
+
+    def run(self) -> None:
+        while self._soon:
+            self._soon.pop(0)()
+        self.budget.check_invariants()
+
+    def sweep(self, seconds: int) -> None:
+        for _ in range(seconds):
+            self.budget.sweep()
+            self.run()
+
+
+def test_a_heavy_client_waits_while_a_light_one_continues() -> None:
+    bench = Bench()
+    heavy, light = bench.account("heavy"), bench.account("light")
+    holds = [bench.ask(heavy, 10 * MIB) for _ in range(8)]
+    assert bench.granted == holds[:6], "five fit, and the sixth gets the overdraft"
+    assert not bench.ask(heavy, SMALL_BYTES).waiting
+    assert not bench.ask(light, 12 * MIB).waiting
+    assert bench.ask(light, MIB).waiting, "its fair share is 12.5 MiB"
+    holds[5].release()
+    bench.run()
+    assert [hold.waiting for hold in holds[6:]] == [False, True]
+
+
+def test_the_overdraft_goes_to_each_waiting_client_in_turn() -> None:
+    bench = Bench()
+    first, second = bench.account("first"), bench.account("second")
+    holds = [bench.ask(account, 300 * MIB) for account in (first, first, first, second)]
+    for _ in holds:
+        bench.run()
+        assert bench.budget.used == 300 * MIB
+        bench.granted[-1].release()
+    assert (bench.granted, bench.evicted) == ([holds[at] for at in (0, 1, 3, 2)], [])
+
+
+def test_a_huge_response_to_a_write_does_not_close_its_connection() -> None:
+    bench = Bench()
+    bench.ask(bench.account("reader"), 60 * MIB)
+    Hold(bench.account("writer")).resize(300 * MIB)
+    bench.run()
+    assert bench.evicted == []
+
+
+def test_the_heaviest_clients_are_evicted_over_the_limit(caplog: pytest.LogCaptureFixture) -> None:
+    bench = Bench()
+    for name, size in (("a", 30), ("b", 45), ("c", 40), ("d", 35), ("e", 1)):
+        bench.account(name).charge(size * MIB)
+    bench.run()
+    assert (bench.evicted, bench.budget.evictions_total) == (["b", "c"], 2)
+    assert "closing the connection of b" in caplog.text
+
+
+def test_a_stalled_client_is_evicted_only_when_another_client_waits() -> None:
+    bench = Bench()
+    stalled, other = bench.account("stalled"), bench.account("other")
+    bench.ask(bench.account("slow watcher"), MIB)
+    for _ in range(8):
+        bench.ask(stalled, 10 * MIB)
+    bench.sweep(3 * STALL_SECONDS)
+    assert bench.evicted == []
+    bench.ask(other, 20 * MIB)
+    bench.sweep(1)
+    assert bench.evicted == ["stalled"]
+
+
+@pytest.mark.parametrize(("rate", "evicted"), [(2 * MIB, []), (1000, ["reader"])])
+def test_a_trickle_does_not_count_as_progress(rate: int, evicted: list[str]) -> None:
+    bench = Bench()
+    reader = bench.account("reader")
+    bench.ask(reader, 60 * MIB)
+    bench.ask(bench.account("other"), 20 * MIB)
+    for _ in range(3 * STALL_SECONDS):
+        reader.progress += rate
+        bench.sweep(1)
+    assert bench.evicted == evicted
+
+
+def test_a_read_that_waits_halfway_is_not_stalled() -> None:
+    bench = Bench()
+    partial_read, running = bench.ask(bench.account("a"), 45 * MIB), bench.account("b")
+    bench.ask(running, 30 * MIB)
+    partial_read.wait(46 * MIB, print)
+    bench.ask(bench.account("c"), 20 * MIB)
+    for _ in range(3 * STALL_SECONDS):
+        running.progress += 10 * MIB
+        bench.sweep(1)
+    assert bench.evicted == []
+
+
+@given(
+    st.lists(st.tuples(st.integers(0, 3), st.sampled_from([1, MIB, 11 * MIB, 200 * MIB]))),
+    st.randoms(),
+)
+def test_every_request_is_granted_within_the_limit(
+    requests: list[tuple[int, int]], random: Random
+) -> None:
+    bench = Bench()
+    accounts = [bench.account(str(number)) for number in range(4)]
+    holds = [bench.ask(accounts[number], size) for number, size in requests]
+    for _ in holds:
+        bench.run()
+        overdraft = bench.budget.overdraft
+        assert bench.budget.used - (overdraft.size if overdraft else 0) <= bench.budget.limit
+        random.shuffle(bench.granted)
+        bench.granted.pop().release()
+    assert (bench.budget.used, bench.evicted) == (0, [])

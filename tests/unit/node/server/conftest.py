@@ -1,0 +1,17 @@
+"""Fixtures for the tests of the client port."""
+
+from __future__ import annotations
+
+import pytest
+
+
+@pytest.fixture(autouse=True)
+def unlimited_time(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Keep the scheduler from deferring work just because the machine is busy."""
+    monkeypatch.setattr("esker.node.runtime.scheduler.ITERATION_SECONDS", 3600.0)
+
+
+@pytest.fixture
+def no_time(unlimited_time: None, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Make each piece of work use up a loop iteration."""
+    monkeypatch.setattr("esker.node.runtime.scheduler.ITERATION_SECONDS", 0.0)

@@ -1,0 +1,285 @@
+"""What a member charges to the memory budget, and how each kind of work waits for it."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from collections.abc import AsyncIterator, Callable
+from typing import Any
+
+import pytest
+
+from esker.node.api import messages as m
+from esker.node.api.messages import CompactionRequest, PutRequest
+from esker.node.runtime.memory import STALL_SECONDS
+from esker.node.server.grpc.http2.frames import FRAME_BYTES, PREFACE, Kind, frame
+from tests.unit.node.lone_member import LoneMember
+from tests.unit.node.raw_http import b64, post
+from tests.unit.node.server.grpc_wire import (
+    END_STREAM,
+    PUT,
+    PUT_PATH,
+    RANGE_PATH,
+    WATCH_PATH,
+    Wire,
+    begin,
+    call,
+    data,
+    prefixed,
+    settings,
+    window,
+)
+
+MIB = 1 << 20
+LIMIT = 8 * MIB
+CLOSED_WINDOWS = PREFACE + settings(INITIAL_WINDOW_SIZE=0)
+OPEN_WINDOWS = settings(INITIAL_WINDOW_SIZE=1 << 30) + window(0, 1 << 30)
+
+
+def in_frames(stream: int, body: bytes) -> list[bytes]:
+    starts = range(0, len(body), FRAME_BYTES)
+    return [frame(Kind.DATA, 0, stream, body[at : at + FRAME_BYTES]) for at in starts]
+
+
+async def statuses(member: LoneMember, wire: Wire, count: int) -> list[str]:
+    """Wait for `count` RPCs to end, and check that the budget is respected meanwhile."""
+    found: list[str] = []
+    async with asyncio.timeout(30):
+        while len(found) < count:
+            found += [each["grpc-status"] for each in await wire.headers() if "grpc-status" in each]
+            assert member.parts.budget.used < LIMIT
+    return found
+
+
+def watch(key: bytes, **options: Any) -> m.WatchRequest:
+    return m.WatchRequest(create_request=m.WatchCreateRequest(key, **options))
+
+
+# -- gRPC
+
+
+@pytest.mark.parametrize("range_end", [b"", b"b"])
+async def test_large_reads_wait_and_all_succeed(range_end: bytes) -> None:
+    member = LoneMember(client_memory_bytes=LIMIT)
+    await member.change(PutRequest(b"a", bytes(500_000)))
+    heavy, light = Wire(member, CLOSED_WINDOWS), Wire(member, PREFACE + OPEN_WINDOWS)
+    heavy.send(*(call(n, RANGE_PATH, m.RangeRequest(b"a", range_end)) for n in range(1, 60, 2)))
+    await heavy.read()
+    assert LIMIT // 3 < member.parts.budget.used < LIMIT and member.parts.budget.waiting
+    light.send(call(1, RANGE_PATH, m.RangeRequest(b"a")))
+    assert await statuses(member, light, 1) == ["0"]
+    heavy.send(OPEN_WINDOWS)
+    assert await statuses(member, heavy, 30) == ["0"] * 30
+    assert member.parts.budget.data == 0
+
+
+async def test_reads_do_not_wait_for_the_memory_of_their_own_requests() -> None:
+    member = LoneMember(client_memory_bytes=LIMIT)
+    await member.change(PutRequest(b"a", bytes(100_000)))
+    member.driver.confirms = False
+    wire = Wire(member, PREFACE + OPEN_WINDOWS)
+    compare = m.Compare(key=b"k" * 60_000, target=m.CompareTarget.VERSION)
+    txn = m.TxnRequest([compare], [m.RequestOp(request_range=m.RangeRequest(b"a"))])
+    for stream in range(1, 160, 2):
+        wire.send(begin(stream, "etcdserverpb.KV/Txn"), *in_frames(stream, prefixed(txn)))
+        wire.send(frame(Kind.DATA, END_STREAM, stream))
+    assert member.parts.budget.overdraft is not None
+    member.driver.confirms = True
+    member.driver.confirm()
+    assert await statuses(member, wire, 80) == ["0"] * 80
+
+
+async def test_large_requests_get_their_window_as_memory_becomes_free() -> None:
+    member = LoneMember(client_memory_bytes=LIMIT)
+    wire, body = Wire(member), prefixed(PutRequest(b"a", bytes(MIB)))
+    for stream in range(1, 24, 2):
+        wire.send(begin(stream, PUT_PATH), *in_frames(stream, body[:65535]))
+    rounds = []
+    while allowed := {f.stream for f in await wire.read() if f.kind == "WINDOW_UPDATE"} - {0}:
+        rounds.append(len(allowed))
+        assert member.parts.budget.used < LIMIT
+        for stream in allowed:
+            wire.send(*in_frames(stream, body[65535:]), frame(Kind.DATA, END_STREAM, stream))
+    assert max(rounds) <= 5 and member.driver.commit_index == sum(rounds) == 12
+
+
+async def test_watchers_that_wait_for_memory_miss_no_event() -> None:
+    member = LoneMember(client_memory_bytes=LIMIT)
+    history = asyncio.create_task(member.parts.watches.run())
+    wire, streams = Wire(member, CLOSED_WINDOWS), range(1, 24, 2)
+    wire.send(*(begin(each, WATCH_PATH) + data(each, watch(b"a")) for each in streams))
+    for _ in range(3):
+        await member.change(PutRequest(b"a", bytes(400_000)))
+        await wire.read()
+    assert member.parts.budget.used < LIMIT and member.parts.watches.store.status().slow_watchers
+    wire.send(OPEN_WINDOWS)
+    for stream in streams:
+        revisions: list[str] = []
+        async with asyncio.timeout(30):
+            while len(revisions) < 3:
+                for response in await wire.responses(m.WatchResponse, stream):
+                    revisions += [each["kv"]["mod_revision"] for each in response.get("events", [])]
+        assert revisions == ["2", "3", "4"]
+    assert member.parts.budget.data == 0
+    history.cancel()
+
+
+async def test_a_revision_that_is_larger_than_the_budget_is_delivered() -> None:
+    member = LoneMember(client_memory_bytes=LIMIT)
+    history = asyncio.create_task(member.parts.watches.run())
+    await member.change(*(PutRequest(b"k%02d" % number, bytes(MIB)) for number in range(10)))
+    wire = Wire(member, PREFACE + OPEN_WINDOWS)
+    wire.send(begin(1, WATCH_PATH), data(1, watch(b"k", range_end=b"l", prev_kv=True)))
+    await wire.responses(m.WatchResponse)
+    await member.change(m.DeleteRangeRequest(b"k", b"l"))
+    async with asyncio.timeout(30):
+        while not (responses := await wire.responses(m.WatchResponse)):
+            assert not wire.transport.closed
+    assert [len(each["prev_kv"]["value"]) > MIB for each in responses[0]["events"]] == [True] * 10
+    history.cancel()
+
+
+@pytest.mark.parametrize("kind", ["streams", "calls", "watcher keys"])
+async def test_overhead_beyond_the_budget_closes_the_heaviest_connection(kind: str) -> None:
+    member = LoneMember(client_memory_bytes=LIMIT)
+    light, heavy = Wire(member), Wire(member)
+    light.send(begin(1, WATCH_PATH), data(1, watch(b"a")))
+    await light.read()
+    if kind == "watcher keys":
+        heavy.send(begin(1, WATCH_PATH), *(data(1, watch(bytes(16_000))) for _ in range(600)))
+    else:
+        path = WATCH_PATH if kind == "streams" else PUT_PATH
+        heavy.send(b"".join(begin(stream, path) for stream in range(1, 6000, 2)))
+    await heavy.read()
+    assert (heavy.transport.closed, light.transport.closed) == ("abort", "")
+    light.send(call(3, PUT_PATH, PUT))
+    assert await light.answer() == (0, "")
+    for wire in (heavy, light):
+        wire.protocol.connection_lost(None)
+    await light.read()
+    assert member.parts.budget.used == 0
+
+
+async def test_a_canceled_proposal_stays_charged_until_it_is_applied() -> None:
+    member = LoneMember()
+    member.driver.applies = False
+    wire = Wire(member)
+    wire.send(call(1, PUT_PATH, PutRequest(b"a", bytes(10_000))))
+    wire.protocol.connection_lost(None)
+    assert member.parts.budget.data > 10_000
+    member.driver.applies = True
+    member.driver.apply()
+    assert member.parts.budget.used == 0
+
+
+async def test_a_half_sent_stream_message_times_out() -> None:
+    member = LoneMember()
+    wire = Wire(member)
+    wire.send(begin(1, WATCH_PATH), begin(3, WATCH_PATH))
+    wire.send(frame(Kind.DATA, 0, 3, prefixed(watch(b"a"))[:-1]))
+    wire.sweep(11)
+    assert [each[:3] for each in await wire.read()] == [("RST_STREAM", 3, "CANCEL")]
+    assert member.parts.budget.data == 0
+
+
+# -- HTTP
+
+
+@pytest.fixture
+async def member(no_collector: None) -> AsyncIterator[LoneMember]:
+    member = LoneMember()
+    await member.start()
+    await member.change(*(PutRequest(b"k%02d" % n, bytes(500_000)) for n in range(40)))
+    yield member
+    await member.stop()
+
+
+EVERYTHING = {"key": b64(b"k"), "range_end": b64(b"l")}
+
+
+async def until(condition: Callable[[], Any]) -> None:
+    async with asyncio.timeout(10):
+        while not condition():  # noqa: ASYNC110 (there is no event to wait for)
+            await asyncio.sleep(0)
+
+
+def ask_and_read_nothing(member: LoneMember) -> socket.socket:
+    connection = socket.socket()
+    connection.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
+    connection.connect(member.address)
+    connection.sendall(post("/v3/kv/range", EVERYTHING))
+    return connection
+
+
+@pytest.mark.parametrize("when", ["reading", "sending"])
+async def test_a_client_that_leaves_takes_no_memory(member: LoneMember, when: str) -> None:
+    budget = member.parts.budget
+    connection = ask_and_read_nothing(member)
+    await until(lambda: budget.data > (MIB if when == "reading" else 19_000_000))
+    connection.close()
+    await until(lambda: budget.data == 0)
+
+
+async def test_a_failed_range_takes_no_memory(member: LoneMember) -> None:
+    """Its history ends, or the state is replaced, while it is read."""
+    parts = member.parts
+    budget = parts.budget
+
+    async def asked(meanwhile: Callable[[], Any]) -> tuple[int, Any]:
+        request = {**EVERYTHING, "revision": parts.replica.store.current_rev}
+        asking = asyncio.create_task(member.ask("/kv/range", request))
+        await until(lambda: budget.data > MIB)
+        meanwhile()
+        answer: tuple[int, Any] = await asking
+        await until(lambda: budget.data == 0)
+        return answer
+
+    def compact() -> None:
+        parts.consensus.propose(PutRequest(b"x", b""), lambda _: None)
+        parts.consensus.propose(
+            CompactionRequest(parts.replica.store.current_rev + 1), lambda _: None
+        )
+
+    status, answer = await asked(compact)
+    assert (status, answer["code"]) == (400, 11)
+    status, answer = await asked(lambda: setattr(parts.replica, "installing", True))
+    assert answer["message"] == "etcdserver: leader changed"
+
+
+@pytest.mark.parametrize("revision", [1, 9999])
+async def test_a_txn_that_names_a_missing_revision_fails_after_a_long_compare(
+    member: LoneMember, revision: int
+) -> None:
+    """It must not restart forever, like a read that a compaction has overtaken."""
+    await member.change(CompactionRequest(5))
+    compare = {"key": b64(b"k00"), "target": "VALUE", "result": "NOT_EQUAL", "value": ""}
+    read = {"request_range": {"key": b64(b"k00"), "revision": revision}}
+    async with asyncio.timeout(10):
+        status, answer = await member.ask("/kv/txn", {"compare": [compare], "success": [read]})
+    assert (status, answer["code"]) == (400, 11)
+
+
+async def test_a_stalled_response_makes_way_for_a_waiting_read(member: LoneMember) -> None:
+    budget = member.parts.budget
+    budget.limit = LIMIT
+    with ask_and_read_nothing(member):
+        await until(lambda: budget.data > 19_000_000)
+        with ask_and_read_nothing(member):
+            await until(lambda: any(account.waiters for account in budget.waiting))
+            status, answer = await member.ask("/kv/range", EVERYTHING | {"keys_only": True})
+            assert (status, len(answer["kvs"]), budget.evictions_total) == (200, 40, 0)
+            while not budget.evictions_total:
+                for _ in range(STALL_SECONDS + 1):
+                    budget.sweep()
+                await asyncio.sleep(0)
+            await until(lambda: not any(account.waiters for account in budget.waiting))
+            assert budget.evictions_total == 1
+    await until(lambda: budget.data == 0)
+
+
+async def test_large_request_bodies_wait_and_all_succeed(member: LoneMember) -> None:
+    member.parts.budget.limit = 2 * LIMIT
+    put = {"key": b64(b"a"), "value": b64(bytes(MIB))}
+    results = await asyncio.gather(*(member.ask("/kv/put", put) for _ in range(20)))
+    assert [status for status, _ in results] == [200] * 20
+    await until(lambda: member.parts.budget.data == 0)
