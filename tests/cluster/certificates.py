@@ -25,7 +25,18 @@ class Authority:
         self._key = ec.generate_private_key(ec.SECP256R1())
         self._name = _named(name)
         constraints = x509.BasicConstraints(ca=True, path_length=0)
-        builder = _builder(self._name, self._name, self._key.public_key())
+        usage = x509.KeyUsage(
+            key_cert_sign=True,
+            crl_sign=True,
+            digital_signature=False,
+            content_commitment=False,
+            key_encipherment=False,
+            data_encipherment=False,
+            key_agreement=False,
+            encipher_only=False,
+            decipher_only=False,
+        )
+        builder = self._builder(self._name, self._key).add_extension(usage, critical=True)
         signed = builder.add_extension(constraints, critical=True).sign(self._key, hashes.SHA256())
         self.certificate.write_bytes(signed.public_bytes(serialization.Encoding.PEM))
 
@@ -35,7 +46,7 @@ class Authority:
         """Issue a certificate for a server or a client on loopback. Returns (certificate, key)."""
         key = ec.generate_private_key(ec.SECP256R1())
         names = x509.SubjectAlternativeName([x509.IPAddress(LOOPBACK), x509.DNSName(host)])
-        builder = _builder(_named(name), self._name, key.public_key(), expired=expired)
+        builder = self._builder(_named(name), key, expired=expired)
         signed = builder.add_extension(names, critical=False).sign(self._key, hashes.SHA256())
         certificate, private = self.directory / f"{name}.pem", self.directory / f"{name}-key.pem"
         certificate.write_bytes(signed.public_bytes(serialization.Encoding.PEM))
@@ -62,25 +73,25 @@ class Authority:
         path.write_bytes(signed.public_bytes(serialization.Encoding.PEM))
         return path
 
+    def _builder(
+        self, subject: x509.Name, key: ec.EllipticCurvePrivateKey, *, expired: bool = False
+    ) -> x509.CertificateBuilder:
+        now = datetime.datetime.now(datetime.UTC) - (1.5 * LIFETIME if expired else 0 * LIFETIME)
+        # Since Python 3.13, default TLS contexts require both key identifiers.
+        subject_id = x509.SubjectKeyIdentifier.from_public_key(key.public_key())
+        issuer_id = x509.AuthorityKeyIdentifier.from_issuer_public_key(self._key.public_key())
+        return (
+            x509.CertificateBuilder()
+            .subject_name(subject)
+            .issuer_name(self._name)
+            .public_key(key.public_key())
+            .serial_number(x509.random_serial_number())
+            .not_valid_before(now - LIFETIME)
+            .not_valid_after(now + LIFETIME)
+            .add_extension(subject_id, critical=False)
+            .add_extension(issuer_id, critical=False)
+        )
+
 
 def _named(name: str) -> x509.Name:
     return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
-
-
-def _builder(
-    subject: x509.Name,
-    issuer: x509.Name,
-    key: ec.EllipticCurvePublicKey,
-    *,
-    expired: bool = False,
-) -> x509.CertificateBuilder:
-    now = datetime.datetime.now(datetime.UTC) - (1.5 * LIFETIME if expired else 0 * LIFETIME)
-    return (
-        x509.CertificateBuilder()
-        .subject_name(subject)
-        .issuer_name(issuer)
-        .public_key(key)
-        .serial_number(x509.random_serial_number())
-        .not_valid_before(now - LIFETIME)
-        .not_valid_after(now + LIFETIME)
-    )

@@ -1,13 +1,14 @@
-"""Any bytes to any path over real connections: the answer has etcd's form, and a refused request
-changes nothing.
+"""Fuzzes every JSON API path over real connections.
 
-The bodies are made from the fields of each path's message and then damaged. They are sent in one
-piece, in chunks, and over WebSockets. A path that is missing in the table fails the first test.
+Errors must have etcd's form, never be internal, and leave the state unchanged. Single requests are
+generated from each path's message type, damaged, and sent whole, chunked or over a WebSocket.
+Sequences of mostly valid requests then explore how users, leases, locks and watches interact.
 """
 
 from __future__ import annotations
 
 import asyncio
+import base64
 import json
 import logging
 import re
@@ -23,82 +24,26 @@ from hypothesis import strategies as st
 
 from esker.node.api import log_messages as log
 from esker.node.api import messages as m
+from esker.node.api.fields import Field, FieldKind
 from esker.node.api.status import HTTP_STATUS
-from tests.property.test_json_codec import texts
+from tests.examples import examples
+from tests.property.test_json_codec import objects, texts
+from tests.unit.node.auth_fixture import HASH
 from tests.unit.node.lone_member import LoneMember
 
 EXAMPLES = settings.default.max_examples // 4  # type: ignore[union-attr]
 SECONDS = 5.0
 MOMENT = 0.02
 
-MESSAGES: dict[str, dict[str, type]] = {
-    "kv": {
-        "range": m.RangeRequest,
-        "put": m.PutRequest,
-        "deleterange": m.DeleteRangeRequest,
-        "txn": m.TxnRequest,
-        "compaction": m.CompactionRequest,
-        "lease/revoke": m.LeaseRevokeRequest,
-        "lease/timetolive": m.LeaseTimeToLiveRequest,
-        "lease/leases": m.EmptyMessage,
-    },
-    "lease": {
-        "grant": m.LeaseGrantRequest,
-        "revoke": m.LeaseRevokeRequest,
-        "timetolive": m.LeaseTimeToLiveRequest,
-        "leases": m.EmptyMessage,
-        "keepalive": m.LeaseKeepAliveRequest,
-    },
-    "cluster": {
-        "member/add": m.MemberAddRequest,
-        "member/list": m.MemberListRequest,
-        "member/promote": m.MemberPromoteRequest,
-        "member/remove": m.MemberRemoveRequest,
-        "member/update": m.MemberUpdateRequest,
-    },
-    "maintenance": {
-        "alarm": m.AlarmRequest,
-        "status": m.EmptyMessage,
-        "defragment": m.EmptyMessage,
-        "hash": m.EmptyMessage,
-        "hashkv": m.HashKVRequest,
-        "downgrade": m.DowngradeRequest,
-        "quota": m.QuotaRequest,
-        "space": m.SpaceRequest,
-        "transfer-leadership": m.MoveLeaderRequest,
-        "snapshot": m.EmptyMessage,
-        "member/status": m.MemberRequest,
-        "member/defragment": m.MemberRequest,
-    },
-    "auth": {
-        "enable": m.AuthEnableRequest,
-        "disable": m.AuthDisableRequest,
-        "status": m.EmptyMessage,
-        "authenticate": m.AuthenticateRequest,
-        "user/add": m.AuthUserAddRequest,
-        "user/get": m.AuthUserGetRequest,
-        "user/list": m.EmptyMessage,
-        "user/delete": m.AuthUserDeleteRequest,
-        "user/changepw": m.AuthUserChangePasswordRequest,
-        "user/grant": m.AuthUserGrantRoleRequest,
-        "user/revoke": m.AuthUserRevokeRoleRequest,
-        "role/add": m.AuthRoleAddRequest,
-        "role/get": m.AuthRoleGetRequest,
-        "role/list": m.EmptyMessage,
-        "role/delete": m.AuthRoleDeleteRequest,
-        "role/grant": m.AuthRoleGrantPermissionRequest,
-        "role/revoke": m.AuthRoleRevokePermissionRequest,
-    },
-    "lock": {"lock": m.LockRequest, "unlock": m.UnlockRequest},
-    "election": {
-        "campaign": m.CampaignRequest,
-        "proclaim": m.ProclaimRequest,
-        "leader": m.LeaderRequest,
-        "resign": m.ResignRequest,
-        "observe": m.LeaderRequest,
-    },
-    "watch": {"": m.WatchRequest},
-}
+
+async def _request_types() -> dict[str, type]:
+    routes = LoneMember().client_port.routes
+    return {path: route.method.request for path, route in routes.items() if path[:4] == "/v3/"}
+
+
+REQUESTS = asyncio.run(_request_types())
+"""The request type of every API path."""
+SERVICES = sorted({path.split("/")[2] for path in REQUESTS})
 WAIT = ("/v3/lock/lock", "/v3/election/campaign", "/v3/election/observe", "/v3/kv/compaction")
 """Some calls may wait for other clients without an answer. The rows of a compaction disappear
 from the memory backend at the end of the next entry.
@@ -135,10 +80,6 @@ NUMBERS = [
     b"NaN",
     b"1E-999999",
 ]
-
-
-def path_of(service: str, name: str) -> str:
-    return f"/v3/{service}/{name}".rstrip("/")
 
 
 @cache
@@ -305,8 +246,10 @@ class Stage:
         self.runner.close()
 
 
-def request(path: str, body: bytes, way: str) -> bytes:
+def request(path: str, body: bytes, way: str, token: str = "") -> bytes:
     head = f"POST {path} HTTP/1.1\r\nHost: localhost\r\n"
+    if token:
+        head += f"Authorization: {token}\r\n"
     if way == "chunked":
         framed = b"%x\r\n%b\r\n" % (len(body), body) if body else b""
         return f"{head}Transfer-Encoding: chunked\r\n\r\n".encode() + framed + b"0\r\n\r\n"
@@ -356,7 +299,7 @@ def stage() -> Iterator[Stage]:
         yield stage
 
 
-def check_refused(path: str, answer: Answer) -> None:
+def check_error(path: str, answer: Answer) -> None:
     """An error must have etcd's text, and must not be an internal one."""
     body = answer.body
     if "error" in body and isinstance(body["error"], dict):  # the last message of a stream
@@ -365,30 +308,99 @@ def check_refused(path: str, answer: Answer) -> None:
     code = body["code"]
     assert answer.status == HTTP_STATUS[code], answer
     if answer.status >= 500:
-        opaque = path.startswith(("/v3/lock/", "/v3/election/"))
+        # As in etcd, these report some of the caller's errors as UNKNOWN.
+        opaque = path.startswith(("/v3/lock/", "/v3/election/", "/v3/auth/authenticate"))
         assert code == 15 or (code == 2 and opaque), answer
 
 
-def test_the_table_has_every_path(stage: Stage) -> None:
-    known = set(stage.member.client_port.routes)
-    ours = {path_of(s, name) for s, names in MESSAGES.items() for name in names}
-    assert {path for path in known if path.startswith("/v3/")} == ours
+def test_all_paths_are_fuzzed() -> None:
+    assert set(REQUESTS) >= {*WAIT, *STREAMS}
+    assert len(REQUESTS) > 44
 
 
-@pytest.mark.parametrize("service", MESSAGES)
+@pytest.mark.parametrize("service", SERVICES)
 @settings(max_examples=EXAMPLES)
 @given(data=st.data())
 def test_any_body(service: str, stage: Stage, data: st.DataObject) -> None:
-    name, message = data.draw(st.sampled_from(sorted(MESSAGES[service].items())), label="call")
-    body = data.draw(bodies(message), label="body")
+    paths = sorted(path for path in REQUESTS if path.split("/")[2] == service)
+    path = data.draw(st.sampled_from(paths), label="path")
+    body = data.draw(bodies(REQUESTS[path]), label="body")
     way = data.draw(st.sampled_from(["plain", "plain", "browser", "chunked"]), label="way")
-    path = path_of(service, name)
     before = stage.state()
     answer = stage.ask(path, request(path, body, way))
     if answer is not None and answer.status != 200:
-        check_refused(path, answer)
+        check_error(path, answer)
         assert stage.state() == before
     stage.settle()
+
+
+KEYS = st.sampled_from([b"", b"\0", b"a", b"b", b"a/7", b"z" * 300])
+STRINGS = st.sampled_from(
+    ["", "root", "ann", "x" * 256, "\0", "\ud800", "é", "http://a:1", "3.5.0"]
+)
+INTEGERS = st.sampled_from([0, 1, 2, 7, -1, 60, 2**31, 2**63 - 1, -(2**63), "1", "7", "-1"])
+JUNK = st.sampled_from(
+    [None, True, 1.5, 2**64, -(2**70), "x", "*", [], {}, [None], [[]], {"key": {}}, "9" * 400]
+)
+ACCOUNTS = (
+    log.UserAddRequest("root", HASH),
+    m.AuthUserGrantRoleRequest("root", "root"),
+    log.UserAddRequest("ann", HASH),
+    m.AuthRoleAddRequest("own"),
+    m.AuthUserGrantRoleRequest("ann", "own"),
+    m.AuthRoleGrantPermissionRequest("own", m.Permission(m.PermissionType.READWRITE, b"a", b"b")),
+    m.AuthEnableRequest(),
+)
+
+
+def plausible(field: Field, depth: int) -> st.SearchStrategy[Any]:
+    """Values from small pools, so that requests run into each other's keys, users and leases."""
+    one: st.SearchStrategy[Any]
+    match field.kind:
+        case FieldKind.BYTES:
+            one = KEYS.map(lambda key: base64.b64encode(key).decode())
+        case FieldKind.BOOL:
+            one = st.booleans()
+        case FieldKind.STRING:
+            one = STRINGS
+        case FieldKind.ENUM:
+            one = st.sampled_from([0, 1, 2, 9, *field.of.__members__])
+        case FieldKind.MESSAGE:
+            one = objects(field.of, depth - 1, plausible) if depth else st.just({})
+        case _:
+            one = INTEGERS
+    valid = st.lists(one, max_size=3) if field.repeated else one
+    return st.integers(0, 19).flatmap(lambda die: JUNK if die == 19 else valid)
+
+
+CALLS = st.sampled_from(sorted(REQUESTS)).flatmap(
+    lambda path: st.tuples(
+        st.just(path),
+        objects(REQUESTS[path], 3, plausible),
+        st.sampled_from(["plain", "chunked"]),
+        st.sampled_from(["", "root", "ann", "bogus"]),
+    )
+)
+
+
+@settings(max_examples=examples(60))
+@given(calls=st.lists(CALLS, min_size=1, max_size=12), auth=st.booleans())
+def test_any_sequence_of_requests(calls: list[tuple[str, Any, str, str]], auth: bool) -> None:
+    with staged() as stage:
+        run, member = stage.runner.run, stage.member
+        stage.settle()  # A leader serves leases only after applying an entry of its term.
+        tokens = {"bogus": "bogus.7"}
+        if auth:
+            run(member.change(*ACCOUNTS))
+            tokens |= {user: run(member.record_login(user)) for user in ("root", "ann")}
+        for path, body, way, user in calls:
+            raw = request(path, json.dumps(body).encode(), way, tokens.get(user, ""))
+            response = stage.ask(path, raw)
+            if response is not None and response.status != 200:
+                check_error(path, response)
+            elif response is not None and path not in STREAMS:
+                assert "error" not in response.body, response
+    assert stage.faults == []
 
 
 FRAMES = st.one_of(
@@ -441,7 +453,7 @@ def test_any_token(locked: Stage, token: bytes, way: str) -> None:
     before = locked.state()
     answer = locked.ask(path, raw)
     assert answer is not None and answer.status in (400, 401)
-    check_refused(path, answer)
+    check_error(path, answer)
     assert locked.state() == before
     assert locked.faults == []
 

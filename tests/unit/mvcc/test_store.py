@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gc
 import random
+import sys
 
 import pytest
 
@@ -124,7 +125,8 @@ def test_events_between_revisions():
 
 def test_no_per_key_object_is_tracked_by_the_garbage_collector():
     store = filled()
-    assert not gc.is_tracked(store.index.entries)
+    if sys.version_info < (3, 14):  # Later versions track every dict, whatever it holds.
+        assert not gc.is_tracked(store.index.entries)
     for entry in store.index.entries.values():
         assert not gc.is_tracked(entry)
         assert not gc.is_tracked(entry.past)

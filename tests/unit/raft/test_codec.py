@@ -90,9 +90,9 @@ def test_random_bytes_are_rejected_or_decode_to_a_message(data: bytes) -> None:
 def test_deeply_nested_bytes_are_rejected() -> None:
     """This also holds for a field that this version does not know."""
     fields = msgspec.msgpack.encode([2] + [0] * 5 + [[], 0, None, False, 0, 0, False])
-    deep = b"\xdc\x00\x0e" + fields[1:] + b"\x91" * 50_000 + b"\x90"
+    deep = b"\xdc\x00\x0e" + fields[1:] + b"\x91" * 1_000_000 + b"\x90"
     assert codec.decode_message(fields) == Message(type=2)
-    with pytest.raises(StepRejected, match="recursion"):
+    with pytest.raises(StepRejected, match=r"recursion|Stack overflow"):
         codec.decode_message(deep)
 
 

@@ -43,7 +43,7 @@ async def test_a_question_is_answered(calls: PeerRpc) -> None:
         (PeerMethod.HASH_KV, b"\x81\xa4name\x01"),
         (PeerMethod.HASH_KV, b"\x81\xa4name\xa2\xff\xfe"),
         (PeerMethod.HASH_KV, b"\x81\xa7numbers\xdd\xff\xff\xff\xff"),
-        (PeerMethod.HASH_KV, b"\x81\xa1x" + b"\x91" * 50_000 + b"\x90"),
+        pytest.param(PeerMethod.HASH_KV, b"\x81\xa1x" + b"\x91" * 1_000_000 + b"\x90", id="deep"),
     ],
 )
 async def test_a_question_that_cannot_be_decoded_is_refused(
