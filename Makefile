@@ -70,7 +70,7 @@ docker: ## build the image and test the compose file, including faults
 
 constraints: ## pin the latest versions in constraints.txt; use the oldest supported Python
 	$(PYTHON) -m venv --clear build/constraints
-	build/constraints/bin/python -m pip install --quiet --no-compile --editable '.[dev,docs]'
+	build/constraints/bin/python -m pip install --quiet --no-compile --editable '.[dev,docs,fuzz]'
 	echo '# The versions that CI and the image use. Regenerate with `make constraints`.' >build/pins
 	build/constraints/bin/python -m pip freeze --exclude-editable >>build/pins
 	mv build/pins constraints.txt

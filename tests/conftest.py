@@ -28,6 +28,7 @@ FOLDER_MARKERS = {
     TESTS / "cluster": "slow",
     TESTS / "browser": "extended",
     TESTS / "docker": "extended",
+    TESTS / "fuzz": "extended",
 }
 """Folders without fast tests, and the marker that all their tests get."""
 
