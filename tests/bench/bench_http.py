@@ -1,11 +1,8 @@
-"""The cost of a request in the HTTP server alone, with a service behind it that answers at once.
+"""The cost of a request in the HTTP server alone, in front of a service that responds immediately.
 
     python -m tests.bench.bench_http [seconds per row]
 
-An estimate: a request takes two system calls (about 10 us together on loopback), a wake-up
-of the event loop (6 us), and for a put 3 us of JSON and parsing: some 20 us, so one core serves
-50,000 requests/s. The table shows the CPU time per request of the server process, which other work
-on the machine disturbs little.
+The table shows the server's CPU time per request, which other load on the machine barely affects.
 """
 
 from __future__ import annotations

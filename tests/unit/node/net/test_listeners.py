@@ -31,7 +31,7 @@ async def greeting_at(family: socket.AddressFamily, address: object) -> bytes:
 
 @pytest.mark.skipif(not socket.has_dualstack_ipv6(), reason="needs IPv6")
 @pytest.mark.parametrize("host", ["[::]", "0.0.0.0"])
-async def test_all_addresses_are_those_of_both_kinds(host: str) -> None:
+async def test_a_wildcard_address_serves_ipv4_and_ipv6(host: str) -> None:
     listener = await listen(f"http://{host}:0", Greeting, None, full=lambda: False)
     port = listener.sockets[0].getsockname()[1]
     assert await greeting_at(socket.AF_INET, ("127.0.0.1", port)) == b"hello"
@@ -39,7 +39,7 @@ async def test_all_addresses_are_those_of_both_kinds(host: str) -> None:
     listener.close()
 
 
-async def test_unix_socket_replaces_that_of_an_earlier_process(tmp_path: Path) -> None:
+async def test_a_stale_unix_socket_is_replaced(tmp_path: Path) -> None:
     path = tmp_path / "s"
     for _ in range(2):
         listener = await listen(f"unix://{path}", Greeting, None, full=lambda: False)
@@ -47,7 +47,7 @@ async def test_unix_socket_replaces_that_of_an_earlier_process(tmp_path: Path) -
         listener.close()
 
 
-async def test_unix_socket_replaces_no_other_file(tmp_path: Path) -> None:
+async def test_a_regular_file_is_not_replaced(tmp_path: Path) -> None:
     path = tmp_path / "s"
     path.write_text("precious")
     with pytest.raises(OSError, match="in use"):

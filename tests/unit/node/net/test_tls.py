@@ -46,7 +46,7 @@ def test_common_name_is_the_last_one() -> None:
     assert common_name({}) == ""
 
 
-def test_common_name_that_peers_must_have(files: dict[str, str]) -> None:
+def test_allowed_common_name(files: dict[str, str]) -> None:
     config = config_of(files, peer_cert_allowed_cn=("member",))
     for side in (peer_listener(config), peer_dialer(config)):
         assert side is not None
@@ -75,7 +75,7 @@ NAMES = [
 
 
 @pytest.mark.parametrize(("wanted", "name", "good"), NAMES)
-def test_host_name_that_certificates_must_be_for(
+def test_allowed_hostname(
     files: dict[str, str], wanted: str, name: tuple[str, str], good: bool
 ) -> None:
     config = config_of(
@@ -87,7 +87,7 @@ def test_host_name_that_certificates_must_be_for(
         assert side.name_mismatch(shown(wanted)) == f"its certificate is not valid for {wanted!r}"
 
 
-def test_common_name_is_a_user_only_where_asked_for(files: dict[str, str]) -> None:
+def test_the_common_name_is_a_user_only_with_client_cert_auth(files: dict[str, str]) -> None:
     class Transport:
         def get_extra_info(self, name: str) -> Any:
             return shown("alice") if name == "peercert" else None
@@ -97,7 +97,7 @@ def test_common_name_is_a_user_only_where_asked_for(files: dict[str, str]) -> No
         assert side is not None and side.user_of(Transport()) == user  # type: ignore[arg-type]
 
 
-def test_context_is_made_anew_when_a_file_has_changed(
+def test_the_context_is_reloaded_when_a_file_changes(
     authority: Authority, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     certificate, key = tmp_path / "cert.pem", tmp_path / "key.pem"
@@ -167,14 +167,14 @@ HTTPS = [
 
 
 @pytest.mark.parametrize(("arguments", "fault"), REFUSED, ids=[" ".join(row[0]) for row in REFUSED])
-def test_flags_that_are_refused(arguments: list[str], fault: str, authority: Authority) -> None:
+def test_invalid_flags(arguments: list[str], fault: str, authority: Authority) -> None:
     given = [argument.replace("CERT", str(authority.certificate)) for argument in arguments]
     with pytest.raises(ConfigError) as caught:
         load([*HTTPS, *given], {})
     assert fault in str(caught.value)
 
 
-def test_revocation_list_that_is_none(files: dict[str, str], tmp_path: Path) -> None:
+def test_an_invalid_crl(files: dict[str, str], tmp_path: Path) -> None:
     empty = tmp_path / "empty.pem"
     empty.write_bytes(b"")
     for path in (str(empty), files["cert_file"]):
@@ -191,7 +191,7 @@ def test_one_of_several_names(files: dict[str, str]) -> None:
     assert side.name_mismatch(shown("carol")).endswith("is 'carol', not 'alice' or 'bob'")
 
 
-def test_another_certificate_for_opened_connections(
+def test_a_separate_peer_client_certificate(
     files: dict[str, str], authority: Authority, tmp_path: Path
 ) -> None:
     certificate, key = authority.issue("caller")
@@ -203,7 +203,7 @@ def test_another_certificate_for_opened_connections(
         peer_dialer(config_of(files, **missing))
 
 
-def test_certificates_that_a_member_makes(files: dict[str, str], tmp_path: Path) -> None:
+def test_auto_tls(files: dict[str, str], tmp_path: Path) -> None:
     settings: dict[str, Any] = {"data_dir": str(tmp_path), "auto_tls": True, "peer_auto_tls": True}
     config = with_auto_tls(NodeConfig(**settings))
     assert config.cert_file == str(tmp_path / "fixtures/client/cert.pem")

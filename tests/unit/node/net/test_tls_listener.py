@@ -119,7 +119,7 @@ async def no_connection(one: Sockets, two: Sockets | None, scheme: str = "https"
     await stopped(dialing, listening)
 
 
-def test_certificates_of_another_authority(run: Run, ours: Authority, tmp_path: Path) -> None:
+def test_certificates_from_another_ca(run: Run, ours: Authority, tmp_path: Path) -> None:
     theirs = Authority(tmp_path)
     members = peer_sockets(config_of(ours))
     run(no_connection, members, peer_sockets(config_of(theirs)))
@@ -128,7 +128,7 @@ def test_certificates_of_another_authority(run: Run, ours: Authority, tmp_path: 
     run(no_connection, peer_sockets(config_of(ours, theirs)), peer_sockets(config_of(theirs)))
 
 
-def test_certificate_with_a_name_that_members_do_not_have(
+def test_a_certificate_with_a_disallowed_name(
     run: Run, ours: Authority, caplog: pytest.LogCaptureFixture
 ) -> None:
     usual, strict = config_of(ours), config_of(ours, peer_cert_allowed_cn=("somebody",))
@@ -161,7 +161,7 @@ async def plain_connection(sockets: Sockets) -> None:
     await stopped(one, two)
 
 
-def test_both_sides_log_why_a_connection_without_tls_is_refused(
+def test_both_sides_log_why_a_plaintext_connection_is_rejected(
     run: Run, ours: Authority, caplog: pytest.LogCaptureFixture
 ) -> None:
     run(plain_connection, peer_sockets(config_of(ours)))
@@ -184,7 +184,7 @@ async def too_many(sockets: Sockets) -> None:
     await stopped(one, two)
 
 
-def test_connections_in_their_handshake_are_bounded(
+def test_pending_handshakes_are_bounded(
     run: Run, ours: Authority, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("esker.node.net.tls_listener.PENDING_MAX", 3)
@@ -253,7 +253,7 @@ def test_slow_handshakes_delay_no_other_connection(
 
 
 def call(port: int, context: ssl.SSLContext) -> str:
-    """The error that a client sees who shakes hands, sends a request and reads the answer."""
+    """Handshake, send a request and read; return the error that the client sees."""
     try:
         with (
             socket.create_connection(("127.0.0.1", port), 10) as plain,

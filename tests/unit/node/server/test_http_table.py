@@ -1,4 +1,4 @@
-"""Every route with every method: one table with all answers."""
+"""Every path with every HTTP method."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.unit.node.server.test_server import Answer, Client, started
 
 
 def paths(version: str = "/v3/") -> list[str]:
-    """Of all calls, in the order of the table."""
+    """Return the paths of all RPCs."""
     return [version + path[1:] for each in PATHS_OF.values() for path in each]
 
 
@@ -29,7 +29,7 @@ async def client() -> AsyncIterator[Client]:
 
 
 async def ask_all(client: Client, method: str, targets: list[str], *headers: str) -> list[Answer]:
-    """On one connection, one after the other."""
+    """Pipeline one request per target."""
     more = "".join(f"{header}\r\n" for header in ("Host: here", *headers))
     raw = "".join(f"{method} {target} HTTP/1.1\r\n{more}\r\n" for target in targets)
     return await client.ask(raw.encode(), answers=len(targets))
@@ -65,7 +65,7 @@ async def test_no_call_has_a_trailing_slash_or_another_prefix(client: Client, me
         assert answer.status == 404
 
 
-async def test_options_are_answered_everywhere(client: Client) -> None:
+async def test_options_succeeds_on_every_path(client: Client) -> None:
     asked = [*PATHS, "/", "/nothing", "/health", "/version", "/metrics", "/v3"]
     for answer in await ask_all(client, "OPTIONS", asked, "Origin: http://browser"):
         assert (answer.status, answer.body) == (200, b"")
@@ -74,7 +74,7 @@ async def test_options_are_answered_everywhere(client: Client) -> None:
         assert answer.headers["Access-Control-Allow-Headers"]
 
 
-async def test_the_whitelist_of_hosts_is_for_everything() -> None:
+async def test_the_host_whitelist_covers_every_path() -> None:
     client = await started(FakeServer(FakeConfig(host_whitelist=("good.example",))))
     asked = [*PATHS, "/", "/nothing", "/health", "/version", "/metrics", "/v3"]
     for method in ("POST", "GET", "OPTIONS"):
@@ -100,7 +100,7 @@ async def test_bytes_after_the_message_are_ignored(client: Client) -> None:
     assert answer.status == 200
 
 
-async def test_heads_beyond_the_limit_are_refused(client: Client) -> None:
+async def test_oversized_headers_are_rejected(client: Client) -> None:
     for header in ("X-Long: " + "a" * 9000, "a" * 9000 + ": x"):
         answer = await client.until_closed(post("/v3/kv/range", {"key": "YQ=="}, header))
         assert answer.split(b" ", 2)[1] == b"400"

@@ -46,7 +46,7 @@ from tests.unit.node.raw_http import HEADER, b64, get, post, put
 
 
 class Answer:
-    """An HTTP answer, as parsed from the bytes."""
+    """A parsed HTTP response."""
 
     def __init__(self, status: int, headers: dict[str, str], body: bytes) -> None:
         self.status = status
@@ -78,7 +78,7 @@ class Client:
         self.address = address
 
     async def ask(self, *pieces: bytes, answers: int = 1) -> list[Answer]:
-        """Send on a new connection, read so many answers, close."""
+        """Send `pieces` on a new connection, and read that many responses."""
         reader, writer = await asyncio.open_connection(*self.address)
         try:
             for piece in pieces:
@@ -174,7 +174,7 @@ def old(path: str, body: Any) -> bytes:
 WAYS = [plain, from_a_page, patient, in_chunks, last, old]
 
 
-async def test_every_way_to_write_a_request_has_the_same_answer() -> None:
+async def test_the_response_does_not_depend_on_how_the_request_is_framed() -> None:
     clients = [await started(FakeServer()) for _ in WAYS]
     for call in CALLS:
         answers = []
@@ -209,7 +209,7 @@ SMUGGLED = [
 
 
 @pytest.mark.parametrize("raw", SMUGGLED, ids=[repr(raw[60:110]) for raw in SMUGGLED])
-async def test_ambiguous_requests_are_refused(
+async def test_ambiguous_requests_are_rejected(
     client: Client, raw: bytes, caplog: pytest.LogCaptureFixture
 ) -> None:
     assert (await client.until_closed(raw + put(b"b"))).split()[1] == b"400"
@@ -226,7 +226,7 @@ async def test_ambiguous_requests_are_refused(
     ),
     cuts=st.lists(st.integers(0, 2000), max_size=5),
 )
-def test_any_pipeline_cut_anywhere_is_answered_as_one_by_one(
+def test_a_pipeline_split_anywhere_matches_separate_requests(
     calls: list[tuple[tuple[str, Any], Any]], cuts: list[int]
 ) -> None:
     async def run() -> None:
@@ -259,7 +259,7 @@ async def test_calls_are_posts(client: Client, method: str) -> None:
     assert answer.json()["message"] == "Method Not Allowed"
 
 
-async def test_the_pages_around_the_calls(client: Client) -> None:
+async def test_endpoints_outside_the_api(client: Client) -> None:
     options = await client.get("/v3/kv/range", "OPTIONS")
     assert (options.status, options.body) == (200, b"")
     assert "Content-Type" not in options.headers
@@ -280,7 +280,7 @@ async def test_the_pages_around_the_calls(client: Client) -> None:
 
 
 @pytest.mark.parametrize("path", ["/health", "/version", "/debug/vars", "/livez"])
-async def test_pages_answer_no_head_requests(client: Client, path: str) -> None:
+async def test_pages_reject_head_requests(client: Client, path: str) -> None:
     assert (await client.get(path)).status == 200
     answer = await client.until_closed(
         f"HEAD {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n".encode()
@@ -289,13 +289,13 @@ async def test_pages_answer_no_head_requests(client: Client, path: str) -> None:
     assert b"Allow: GET\r\n" in answer
 
 
-async def test_a_content_encoding_is_not_looked_at(client: Client) -> None:
+async def test_content_encoding_is_ignored(client: Client) -> None:
     (answer,) = await client.ask(post("/v3/kv/range", {"key": "YQ=="}, "Content-Encoding: gzip"))
     assert answer.status == 200
 
 
 @pytest.mark.parametrize("body", [b"{", b"[]", b"1"])
-async def test_a_stream_reads_its_message(client: Client, body: bytes) -> None:
+async def test_a_server_stream_rejects_a_malformed_request(client: Client, body: bytes) -> None:
     (answer,) = await client.ask(post("/v3/maintenance/snapshot", body))
     assert (answer.status, answer.json()["code"]) == (400, 3)
 
@@ -348,7 +348,7 @@ def database(client: Client, tmp_path: Path) -> FakeDatabase:
     return client.server.database
 
 
-async def test_long_work(client: Client, database: FakeDatabase) -> None:
+async def test_maintenance_calls(client: Client, database: FakeDatabase) -> None:
     path = "/v3/maintenance/"
     for extra in ([], ["Origin: http://browser"]):
         (answer,) = await client.ask(post(path + "defragment", {}, *extra))
@@ -370,7 +370,7 @@ async def test_long_work(client: Client, database: FakeDatabase) -> None:
     assert client.server.transferred == [2**64 - 1] * 2
 
 
-async def test_long_work_that_fails(client: Client, database: FakeDatabase) -> None:
+async def test_maintenance_errors(client: Client, database: FakeDatabase) -> None:
     for failure, status, code in (
         (NotLeader(), 400, 9),
         (Compacted(1, 2), 400, 11),
@@ -432,7 +432,7 @@ async def test_snapshot_stream(client: Client, database: FakeDatabase) -> None:
     assert database.closed == 1
 
 
-async def test_stop_answers_what_is_being_served() -> None:
+async def test_stop_waits_for_requests_in_progress() -> None:
     client = await started(FakeServer(hold=True))
     pending = asyncio.create_task(client.ask(put(b"a")))
     await client.server.asked_times(1)
@@ -445,7 +445,7 @@ async def test_stop_answers_what_is_being_served() -> None:
         await client.ask(put(b"a"))
 
 
-async def test_stop_does_not_wait_for_ever() -> None:
+async def test_stop_does_not_wait_forever() -> None:
     client = await started(FakeServer(hold=True))
     asked = [put(b"a"), post("/v3/kv/put", {"key": "YQ=="}, "Origin: http://browser")]
     pending = [asyncio.create_task(client.until_closed(raw)) for raw in asked]
@@ -483,7 +483,7 @@ async def test_metrics_only_listener() -> None:
 
 @pytest.fixture(scope="module")
 def tls(tmp_path_factory: pytest.TempPathFactory) -> tuple[Tls, ssl.SSLContext]:
-    """(listener's side, client's context) around a certificate of its own."""
+    """A listener's TLS configuration and a client context that trusts its certificate."""
     key = ec.generate_private_key(ec.SECP256R1())
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "here")])
     now = datetime.now(UTC)
@@ -516,7 +516,7 @@ LOOPS = pytest.mark.parametrize("loop", [asyncio.new_event_loop, uvloop.new_even
 @pytest.mark.parametrize("secure", [False, True], ids=["plain", "tls"])
 @LOOPS
 def test_every_kind_of_transport(loop: Any, secure: bool, tls: tuple[Tls, ssl.SSLContext]) -> None:
-    """Large requests and answers, a change of protocol, and the end of an idle connection."""
+    """Large requests and responses, a malformed request, and an idle connection at shutdown."""
 
     async def run() -> None:
         server: Any = FakeServer()
@@ -650,8 +650,10 @@ def test_an_idle_grpc_connection_with_a_watch_needs_little_memory(
 
 
 @LOOPS
-def test_handshakes_under_way_count(loop: Any, tls: tuple[Tls, ssl.SSLContext]) -> None:
-    """Silent connections count for the limit. They are closed when other clients need the place."""
+def test_pending_handshakes_count_toward_the_limit(
+    loop: Any, tls: tuple[Tls, ssl.SSLContext]
+) -> None:
+    """Silent connections are dropped when other clients need their slots."""
 
     async def run() -> None:
         server: Any = FakeServer()

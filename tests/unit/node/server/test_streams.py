@@ -1,4 +1,4 @@
-"""Streams over real sockets: in the answer to a request, and over WebSockets."""
+"""Streams over real sockets: in an HTTP response, and over WebSockets."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ class Streams:
         return reader
 
     async def opened(self, count: int = 1) -> Any:
-        """The newest session, once there are so many."""
+        """Wait for `count` sessions, and return the latest."""
         await until(lambda: len(self.echo.sessions) >= count)
         return self.echo.sessions[-1]
 
@@ -97,7 +97,7 @@ PLAIN = post(PATH, b'{"n":1}{"n":2}')
 
 
 @pytest.mark.parametrize("raw", [PLAIN, *ODD])
-async def test_either_way_a_stream_looks_the_same(streams: Streams, raw: bytes) -> None:
+async def test_each_response_is_one_chunk(streams: Streams, raw: bytes) -> None:
     reader = await streams.send(raw)
     head = await soon(reader.readuntil(b"\r\n\r\n"))
     if b"100 Continue" in head:
@@ -123,7 +123,7 @@ async def test_either_way_a_stream_looks_the_same(streams: Streams, raw: bytes) 
     assert streams.echo.handled == {OK: 1}
 
 
-async def test_old_http_has_no_chunks(streams: Streams) -> None:
+async def test_http_1_0_has_no_chunks(streams: Streams) -> None:
     reader = await streams.send(PLAIN.replace(b"HTTP/1.1", b"HTTP/1.0"))
     session = await streams.opened()
     await until(lambda: "end" in session.happened)
@@ -213,7 +213,7 @@ async def test_errors_of_a_session(streams: Streams) -> None:
 
 
 @pytest.mark.parametrize("raw", [PLAIN, ODD[0]])
-async def test_a_client_that_leaves(streams: Streams, raw: bytes) -> None:
+async def test_a_disconnect_closes_the_session(streams: Streams, raw: bytes) -> None:
     await streams.send(raw)
     session = await streams.opened()
     await until(lambda: "end" in session.happened)
@@ -225,7 +225,7 @@ async def test_a_client_that_leaves(streams: Streams, raw: bytes) -> None:
 
 @pytest.mark.parametrize("raw", [PLAIN, ODD[0]])
 async def test_a_client_that_does_not_read(streams: Streams, raw: bytes) -> None:
-    """It costs what its socket holds and what was sent at once, and is told when it reads on."""
+    """The session is paused, and resumed when the client catches up."""
     reader = await streams.send(raw)
     session = await streams.opened()
     sent, message = 0, "x" * WRITTEN_BYTES
@@ -257,7 +257,7 @@ async def test_stopping_ends_streams_without_their_last_chunk(streams: Streams, 
 
 
 @pytest.mark.parametrize("raw", [PLAIN, ODD[0]])
-async def test_stopping_waits_for_no_reader(streams: Streams, raw: bytes) -> None:
+async def test_stopping_does_not_wait_for_a_slow_reader(streams: Streams, raw: bytes) -> None:
     await streams.send(raw)
     streams.writers[0].transport.pause_reading()
     session = await streams.opened()
@@ -268,7 +268,7 @@ async def test_stopping_waits_for_no_reader(streams: Streams, raw: bytes) -> Non
     assert session.happened[-1] == "close"
 
 
-async def test_a_websocket_is_a_conversation(streams: Streams) -> None:
+async def test_a_websocket_is_bidirectional(streams: Streams) -> None:
     async with streams.client.ws_connect(PATH) as socket:
         for n in range(3):
             await socket.send_str(json.dumps({"n": n}))
@@ -373,7 +373,7 @@ async def test_server_streams_take_a_websocket(streams: Streams) -> None:
     assert snapshot.method.handled == {OK: 1, 3: 1}
 
 
-async def test_a_client_that_leaves_a_silent_server_stream(streams: Streams) -> None:
+async def test_a_disconnect_cancels_a_silent_server_stream(streams: Streams) -> None:
     begun, ended = asyncio.Event(), asyncio.Event()
 
     async def silence(_request: Any, _caller: Any) -> AsyncIterator[Any]:
@@ -406,7 +406,7 @@ async def test_only_streams_take_websockets(streams: Streams, path: str, status:
 
 
 @pytest.mark.parametrize("missing", ["Connection: Upgrade", "Sec-WebSocket-Version: 13"])
-async def test_half_a_handshake(streams: Streams, missing: str) -> None:
+async def test_an_incomplete_handshake(streams: Streams, missing: str) -> None:
     lines = ["Upgrade: websocket", "Connection: Upgrade", "Sec-WebSocket-Version: 13"]
     lines.remove(missing)
     raw = f"GET {PATH} HTTP/1.1\r\nHost: x\r\n" + "\r\n".join(lines) + "\r\n\r\n"
@@ -433,7 +433,7 @@ async def test_a_websocket_that_breaks_the_protocol(
     assert streams.echo.happened == ["close"]
 
 
-async def test_a_ping_is_answered(streams: Streams) -> None:
+async def test_a_ping_gets_a_pong(streams: Streams) -> None:
     reader = await streams.send(UPGRADE + b"\x89\x82\0\0\0\0hi")
     await soon(reader.readuntil(b"\r\n\r\n"))
     assert await soon(reader.readexactly(4)) == b"\x8a\x02hi"
@@ -460,8 +460,8 @@ async def test_a_flood_of_frames_yields_to_the_event_loop(
     await member.stop()
 
 
-async def test_a_client_that_reads_no_answers_is_not_read(streams: Streams) -> None:
-    """Each message comes in a frame of its own. The answers must not pile up."""
+async def test_a_websocket_is_not_read_while_its_client_does_not_read(streams: Streams) -> None:
+    """Otherwise the responses would pile up in memory."""
     question = json.dumps({"text": "x" * 60_000}).encode()
     frame = b"\x81\xfe" + len(question).to_bytes(2, "big") + bytes(4) + question
     reader = await streams.send(UPGRADE)
