@@ -54,6 +54,7 @@ def serve(pipe: Connection) -> None:
         server: Any = FakeServer()
         client_port = ClientPort(server)
         ((_, port),) = await client_port.start(["http://127.0.0.1:0"])
+        await client_port.http.clients.load_app()
         pipe.send(port)
 
         def asked() -> None:

@@ -276,11 +276,13 @@ def test_killed_streams_leave_nothing_behind(cluster: Cluster) -> None:
             Watching(member.client_url, [create_prefix(b"key/", start_revision=1)], read=False)
             for _ in range(60)
         ]
+        # A request whose connection is reset before its handler starts is never counted.
+        wait_until("all are open", lambda: gauges(member)[1] == 60)
         cluster.wait_leader().client.put(b"key/00", b"x" * 10_000)
         chance.shuffle(streams)
         for stream in streams:
             stream.kill()
-    wait_until("nothing is left", lambda: gauges(member) == [0] * 4)
+        wait_until("nothing is left", lambda: gauges(member) == [0] * 4)
     numbers = member.client.metrics()
     assert (
         sum(

@@ -17,8 +17,9 @@ from aiohttp import HttpVersion11, web
 from aiohttp.http import HttpProcessingError, RawRequestMessage
 from aiohttp.typedefs import Handler
 
-from esker.node.server.connections import LINGER_SECONDS, Exchange
+from esker.node.server.connections import LINGER_SECONDS
 from esker.node.server.http.api import JsonApi
+from esker.node.server.http.connection import PageRequest
 from esker.node.server.http.console import Console
 from esker.node.server.http.pages import Pages, not_found, redirect
 from esker.node.server.http.request import connection_of
@@ -106,13 +107,6 @@ def _build_app(site: Site) -> web.Application:
     return app
 
 
-class _Page(Exchange):
-    """A request that is not an RPC. Shutdown waits for it like for any other."""
-
-    def abandon(self) -> None:
-        """Nothing to release: aiohttp cancels the handler."""
-
-
 class _Gateway:
     """The steps that every request goes through before and after its handler."""
 
@@ -137,7 +131,7 @@ class _Gateway:
                 response = await handler(request)
             else:
                 connection.received(0)  # aiohttp discards the body, if there is one.
-                connection.begin(_Page())
+                connection.begin(PageRequest())
                 # RPCs yield through the scheduler. Since Python 3.12 aiohttp starts handlers
                 # eagerly, so a pipeline of other requests would never yield to the event loop.
                 await asyncio.sleep(0)

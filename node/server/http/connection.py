@@ -168,3 +168,29 @@ class HttpConnection(ClientConnection):
             self._abandon()  # The handler sends a close frame.
         else:
             super().stop()
+
+    def eof_received(self) -> bool:
+        """Treat EOF as a disconnect, which cancels an RPC. But a probe such as `nc -N` half-closes
+        right after its request, before aiohttp has even started the handler, so let a page finish.
+        """
+        if self.tls or not self._page_pending():  # asyncio's TLS does not support half-close.
+            return False
+        self._close_after_page(attempts=100)
+        return True
+
+    def _page_pending(self) -> bool:
+        exchange = self.exchange
+        return self.received_bytes > 0 if exchange is None else isinstance(exchange, PageRequest)
+
+    def _close_after_page(self, attempts: int) -> None:
+        if attempts and self.transport is not None and self._page_pending():
+            asyncio.get_running_loop().call_later(0.01, self._close_after_page, attempts - 1)
+        else:
+            self.close()
+
+
+class PageRequest(Exchange):
+    """A request that is not an RPC. Shutdown waits for it like for any other."""
+
+    def abandon(self) -> None:
+        """Nothing to release: aiohttp cancels the handler."""

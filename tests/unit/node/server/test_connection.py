@@ -211,6 +211,19 @@ async def test_the_last_request_of_a_connection(link: Link, raw: bytes) -> None:
     assert await soon(link.reader.read()) == b""
 
 
+async def test_a_probe_that_half_closes_gets_its_response(link: Link) -> None:
+    link.writer.write(b"GET /health HTTP/1.1\r\nHost: x\r\n\r\n")
+    link.writer.write_eof()
+    assert (await soon(link.reader.read())).startswith(b"HTTP/1.1 200")
+
+
+async def test_a_half_close_still_cancels_a_call(link: Link) -> None:
+    link.server.hold = True
+    link.writer.write(put(b"a"))
+    link.writer.write_eof()
+    await until(lambda: link.handled("/v3/kv/put") == {OK: 0, CANCELED: 1})
+
+
 # -- bad clients
 
 
