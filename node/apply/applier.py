@@ -75,6 +75,7 @@ from esker.node.apply.responses import AuthTokenResponse, MembersResponse
 from esker.node.apply.txn import (
     check_kept,
     check_lease,
+    conditional_put,
     delete_steps,
     end_steps,
     execute_put,
@@ -216,6 +217,8 @@ class Applier:
                     self.auth.check(identity_of(data), request)
                 if self.alarms.nospace or self.alarms.corrupt:
                     self.alarms.check(request)
+                if type(request) is TxnRequest and (put := conditional_put(self.store, request)):
+                    return self._put_as_txn(put)
                 steps = self._steps.get(type(request))
                 if steps is None:
                     return self._execute[type(request)](request)
@@ -264,6 +267,11 @@ class Applier:
         if writing.lease_changes:
             self.lessor.follow(writing.lease_changes)
         return PutResponse(writing.end(), prev_kv if request.prev_kv else None)
+
+    def _put_as_txn(self, request: PutRequest) -> TxnResponse:
+        response = self._put(request)
+        self.store.counts.txns += 1
+        return TxnResponse(response.revision, True, [response])
 
     def _delete_range(self, request: DeleteRangeRequest) -> Steps[DeleteRangeResponse]:
         writing = self.store.write()

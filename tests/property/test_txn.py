@@ -138,7 +138,7 @@ def test_requests_agree_with_the_model(requests: list[Request], decoded: bool) -
         PutRequest(b"c", lease=0, ignore_lease=True),
     ],
 )
-def test_repeating_a_compare_does_not_change_a_txn(target: int, put: PutRequest) -> None:
+def test_a_conditional_put_matches_the_general_path(target: int, put: PutRequest) -> None:
     """The key a has the numbers and the value of the compare, b has others, and c is missing."""
 
     def effects(compares: list[Compare]) -> tuple[object, ...]:
@@ -152,6 +152,7 @@ def test_repeating_a_compare_does_not_change_a_txn(target: int, put: PutRequest)
 
     for relation, key, end in product(range(4), (b"a", b"b", b"c"), (b"", b"\0")):
         compare = Compare(relation, target, key, 1, 2, 2, b"1", 7, end)
+        # Repeating the compare means the same, but forces the general path.
         assert effects([compare]) == effects([compare, compare]), compare
 
 
