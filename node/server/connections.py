@@ -252,7 +252,8 @@ class ClientConnection(asyncio.Protocol):
 
     def close(self) -> None:
         """Close after flushing the write buffer."""
-        if self.transport is not None:
+        # Since Python 3.12, closing a TLS transport twice breaks its other methods.
+        if self.transport is not None and not self.transport.is_closing():
             self.transport.close()
 
     def abort(self) -> None:

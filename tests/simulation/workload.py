@@ -211,7 +211,7 @@ def _through_gate(operation: Operation, service: Service, access: Access) -> Met
             except RequestError as error:
                 told(error)
 
-        if gate.behind(credentials):
+        if gate.must_catch_up(credentials):
             gate.catch_up(credentials, lambda _: asyncio.get_running_loop().call_soon(admitted))
         else:
             admitted()
