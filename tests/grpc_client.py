@@ -1,13 +1,11 @@
-"""A small gRPC client without sockets and without asyncio: received bytes go in, and the bytes to
-send come out.
+"""A small sans-I/O gRPC client: feed it received bytes, and take the bytes to send.
 
     stream = client.begin("etcdserverpb.KV/Put")
     client.send(stream, message, last=True)
     transport.write(client.take())
     for part in client.receive(data): ...          a Message or an End
 
-Tests use it to drive the connections of members that run without a network. It sends no more than
-such tests need: small requests, which never fill the window that a member allows.
+It drives members that run without a network. It respects no send window, so requests must be small.
 """
 
 from __future__ import annotations
@@ -34,7 +32,7 @@ from esker.node.server.grpc.http2.frames import (
 from esker.node.server.grpc.messages import MessageReader
 from esker.node.server.grpc.request import literal
 
-ANSWER_BYTES_MAX = 1 << 30
+RESPONSE_BYTES_MAX = 1 << 30
 
 _PSEUDO_HEADERS = b"\x20\x83\x86" + literal(b":authority", b"member")
 """No header table, `:method POST`, `:scheme http`, and the authority."""
@@ -43,14 +41,14 @@ _CODES = {ErrorCode.CANCEL: CANCELED, ErrorCode.REFUSED_STREAM: UNAVAILABLE}
 
 
 class Message(NamedTuple):
-    """A message of an answer."""
+    """One response message."""
 
     stream: int
     data: bytes
 
 
 class End(NamedTuple):
-    """The end of an answer. With `refused`, the member has not begun to serve the call."""
+    """The end of an RPC. `refused` means that the member never started processing it."""
 
     stream: int
     code: int
@@ -64,16 +62,28 @@ def request_head(path: str, token: str = "") -> bytes:
     return head + literal(b"token", token.encode()) if token else head
 
 
-class GrpcClient:
-    """One connection of a client.
+def split_frames(data: bytes) -> tuple[list[tuple[int, int, int, bytes]], bytes]:
+    """Return the complete frames as (kind, flags, stream, payload), and the remaining bytes."""
+    found, at = [], 0
+    while len(data) - at >= frames.HEADER_BYTES:
+        first, flags, stream = frames.HEADER.unpack_from(data, at)
+        start = at + frames.HEADER_BYTES
+        end = start + (first >> 8)
+        if end > len(data):
+            break
+        found.append((first & 255, flags, stream, data[start:end]))
+        at = end
+    return found, data[at:]
 
-    - `window`: the number of bytes that the member may send on a stream before the client has read
-      them.
-    - `closing`: the member has asked the client to begin no more calls.
-    - `_readers`: the reader of each open stream.
-    - `_unread`: the number of unread bytes of each stream that the client does not read at present.
-    - `_windows`: the number of bytes that the member may send now, on each open stream and on the
-      whole connection (stream 0).
+
+class GrpcClient:
+    """One client connection.
+
+    - `window`: the initial flow-control window of each stream.
+    - `closing`: the member has sent GOAWAY.
+    - `_readers`: the message reader of each open stream.
+    - `_unread`: bytes received on each stream that the client has stopped reading.
+    - `_windows`: what the member may still send, per stream and for the connection (stream 0).
     """
 
     def __init__(self, window: int = DEFAULT_WINDOW) -> None:
@@ -96,10 +106,10 @@ class GrpcClient:
     # -- calls
 
     def begin(self, path: str, token: str = "") -> int:
-        """Begin a call, and return the number of its stream."""
+        """Start an RPC and return its stream ID."""
         self._last += 2
         self._out.append(frame(Kind.HEADERS, END_HEADERS, self._last, request_head(path, token)))
-        self._readers[self._last] = MessageReader(ANSWER_BYTES_MAX, gzip=False)
+        self._readers[self._last] = MessageReader(RESPONSE_BYTES_MAX, gzip=False)
         self._windows[self._last] = self._window
         return self._last
 
@@ -112,16 +122,16 @@ class GrpcClient:
             self._out.append(frame(Kind.DATA, flags, stream, part))
 
     def cancel(self, stream: int) -> None:
-        """Give up a call, unless its answer has ended."""
+        """Cancel an RPC, unless it has already ended."""
         if self._forget(stream):
             self._out.append(frames.rst_stream(stream, ErrorCode.CANCEL))
 
     def stop_reading(self, stream: int) -> None:
-        """Allow the member no more data on this stream than it may send already."""
+        """Stop sending window updates for this stream."""
         self._unread.setdefault(stream, 0)
 
     def read_on(self, stream: int) -> None:
-        """Allow the member to send more data on this stream again."""
+        """Resume sending window updates for this stream."""
         self._allow(stream, self._unread.pop(stream, 0))
 
     def _forget(self, stream: int) -> bool:
@@ -134,19 +144,13 @@ class GrpcClient:
             self._windows[stream] += size
             self._out.append(frames.window_update(stream, size))
 
-    # -- answers
+    # -- responses
 
     def receive(self, data: bytes) -> Iterator[Message | End]:
-        """Take bytes from the member, and yield the parts of answers in them."""
-        self._buffer += data
-        while len(self._buffer) >= frames.HEADER_BYTES:
-            first, flags, stream = frames.HEADER.unpack_from(self._buffer)
-            kind = first & 255
-            end = frames.HEADER_BYTES + (first >> 8)
-            if len(self._buffer) < end:
-                return
-            payload, self._buffer = self._buffer[frames.HEADER_BYTES : end], self._buffer[end:]
-            yield from self._frame(kind, flags, stream, payload)
+        """Consume bytes from the member, and yield the messages and statuses they complete."""
+        received, self._buffer = split_frames(self._buffer + data)
+        for each in received:
+            yield from self._frame(*each)
 
     def _data(self, stream: int, payload: bytes) -> Iterator[Message]:
         size = len(payload)

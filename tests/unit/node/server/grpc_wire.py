@@ -1,6 +1,4 @@
-"""A gRPC client that writes and reads the frames of HTTP/2 itself. There is no network between this
-client and the member: bytes go in, and written bytes come out.
-"""
+"""Sends hand-built HTTP/2 frames to a member without a network, and shows the frames it writes."""
 
 from __future__ import annotations
 
@@ -13,7 +11,9 @@ from google.protobuf.json_format import MessageToDict
 from esker.node.api import messages as m
 from esker.node.codec import protobuf
 from esker.node.server.grpc.http2.frames import PREFACE, ErrorCode, Kind, Setting, frame
+from esker.node.server.grpc.request import literal
 from esker.node.server.sniffer import Sniffer
+from tests.grpc_client import split_frames
 from tests.protobuf_messages import google
 from tests.unit.node.lone_member import LoneMember
 from tests.unit.node.server.connection_fixture import FakeTransport
@@ -37,22 +37,8 @@ class Frame(NamedTuple):
 
 def block(headers: dict[str, str | bytes]) -> bytes:
     """Return headers as a header block, without Huffman codes and without a table."""
-    texts = [each for name, value in headers.items() for each in (name, value)]
-    encoded = [text if isinstance(text, bytes) else text.encode() for text in texts]
-    parts = [length(each) + each for each in encoded]
-    return b"".join([b"\0" + name + value for name, value in zip(*[iter(parts)] * 2, strict=True)])
-
-
-def length(text: bytes) -> bytes:
-    """Return the length of a text as HPACK writes it."""
-    size = len(text) - 127
-    if size < 0:
-        return bytes([len(text)])
-    parts = b"\x7f"
-    while size > 127:
-        parts += bytes([size & 127 | 128])
-        size >>= 7
-    return parts + bytes([size])
+    encoded = {name: v if isinstance(v, bytes) else v.encode() for name, v in headers.items()}
+    return b"".join(literal(name.encode(), value) for name, value in encoded.items())
 
 
 def head(path: str, **more: str | bytes) -> dict[str, str | bytes]:
@@ -139,15 +125,12 @@ class Wire:
         """Return the frames that the member has written since the last call."""
         found = []
         written = self.transport.written
-        while self._read < len(written):
-            at = self._read + 9
-            size, kind = int.from_bytes(written[at - 9 : at - 6]), Kind(written[at - 6])
-            stream = int.from_bytes(written[at - 4 : at])
-            value = self._value(kind, written[at : at + size])
-            found.append(Frame(kind.name, stream, value, written[at - 5]))
+        received, rest = split_frames(bytes(written[self._read :]))
+        self._read = len(written) - len(rest)
+        for kind, flags, stream, payload in received:
+            found.append(Frame(Kind(kind).name, stream, self._value(Kind(kind), payload), flags))
             if kind == Kind.DATA:
-                self._unread[stream] = self._unread.get(stream, b"") + value
-            self._read = at + size
+                self._unread[stream] = self._unread.get(stream, b"") + payload
         return found
 
     def _value(self, kind: Kind, payload: bytes) -> Any:
