@@ -342,7 +342,7 @@ INTEGERS = st.sampled_from([0, 1, 2, 7, -1, 60, 2**31, 2**63 - 1, -(2**63), "1",
 JUNK = st.sampled_from(
     [None, True, 1.5, 2**64, -(2**70), "x", "*", [], {}, [None], [[]], {"key": {}}, "9" * 400]
 )
-ACCOUNTS = (
+USERS = (
     log.UserAddRequest("root", HASH),
     m.AuthUserGrantRoleRequest("root", "root"),
     log.UserAddRequest("ann", HASH),
@@ -391,7 +391,7 @@ def test_any_sequence_of_requests(calls: list[tuple[str, Any, str, str]], auth: 
         stage.settle()  # A leader serves leases only after applying an entry of its term.
         tokens = {"bogus": "bogus.7"}
         if auth:
-            run(member.change(*ACCOUNTS))
+            run(member.change(*USERS))
             tokens |= {user: run(member.record_login(user)) for user in ("root", "ann")}
         for path, body, way, user in calls:
             raw = request(path, json.dumps(body).encode(), way, tokens.get(user, ""))

@@ -48,8 +48,8 @@ from esker.node.server.sniffer import Sniffer
 from esker.node.services.methods import Duplex, Method, Unary
 from tests.examples import examples
 from tests.grpc_client import End, GrpcClient, Message
+from tests.property.test_hostile_requests import USERS
 from tests.property.test_protobuf import any_message
-from tests.property.test_requests import USERS
 from tests.protobuf_messages import google
 from tests.simulation.sim_loop import SimLoop
 from tests.unit.node.lone_member import LoneMember
