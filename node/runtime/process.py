@@ -13,6 +13,8 @@ import sys
 
 OPEN_FILES_FALLBACK = 10_240
 """macOS reports an unlimited hard limit, but may reject a soft limit above OPEN_MAX."""
+OPEN_FILES_MIN = 256
+"""The member reserves 150 for itself, so a much lower limit would leave none for clients."""
 STACK_BYTES, STACK_BYTES_MIN = 8 << 20, 1 << 20
 """Decoding a deeply nested request recurses in C, where a stack overflow is a segfault."""
 
@@ -28,6 +30,8 @@ def prepare_process() -> None:
         _raise_soft_limit(resource.RLIMIT_NOFILE, sys.maxsize)
     except (ValueError, OSError):
         _raise_soft_limit(resource.RLIMIT_NOFILE, OPEN_FILES_FALLBACK)
+    if soft_limit(resource.RLIMIT_NOFILE) < OPEN_FILES_MIN:
+        raise LimitTooLow("the limit on open files is below 256; raise `ulimit -Hn` or LimitNOFILE=")
     if soft_limit(resource.RLIMIT_STACK) < STACK_BYTES_MIN:
         _raise_soft_limit(resource.RLIMIT_STACK, STACK_BYTES)
     if soft_limit(resource.RLIMIT_STACK) < STACK_BYTES_MIN:

@@ -60,10 +60,10 @@ def test_the_soft_limit_of_open_files_is_raised(new_cluster: NewCluster) -> None
 
 
 def test_connections_over_the_hard_limit_are_logged(new_cluster: NewCluster) -> None:
-    member = limited(new_cluster, "--nofile=200")
+    member = limited(new_cluster, "--nofile=256")
     host, port = member.client_url.removeprefix("http://").split(":")
     with ExitStack() as connections:
-        for _ in range(100):
+        for _ in range(150):
             connections.enter_context(socket.create_connection((host, int(port))))
         wait_until("a warning", lambda: "LimitNOFILE" in member.log())
     assert member.log().count("LimitNOFILE") == 1
@@ -83,12 +83,15 @@ def test_other_resource_limits(new_cluster: NewCluster, option: str) -> None:
     assert member.stop() == 0
 
 
-def test_a_stack_that_a_request_could_overflow_is_rejected(new_cluster: NewCluster) -> None:
+@pytest.mark.parametrize(
+    ("option", "hint"), [(f"--stack={256 << 10}", "LimitSTACK="), ("--nofile=128", "LimitNOFILE=")]
+)
+def test_a_limit_that_is_too_low_is_rejected(new_cluster: NewCluster, option: str, hint: str) -> None:
     member = new_cluster(1)[0]
-    member.command = ("prlimit", f"--stack={256 << 10}", *Member.command)
+    member.command = ("prlimit", option, *Member.command)
     member.start()
     assert member.wait_exit() == 1
-    assert "LimitSTACK=" in member.log()
+    assert hint in member.log()
 
 
 @pytest.mark.parametrize("pattern", [".", "member/wal/*.wal", "member/backend/*/data.mdb"])
