@@ -31,7 +31,9 @@ def prepare_process() -> None:
     except (ValueError, OSError):
         _raise_soft_limit(resource.RLIMIT_NOFILE, OPEN_FILES_FALLBACK)
     if soft_limit(resource.RLIMIT_NOFILE) < OPEN_FILES_MIN:
-        raise LimitTooLow("the limit on open files is below 256; raise `ulimit -Hn` or LimitNOFILE=")
+        raise LimitTooLow(
+            "the limit on open files is below 256; raise `ulimit -Hn` or LimitNOFILE="
+        )
     if soft_limit(resource.RLIMIT_STACK) < STACK_BYTES_MIN:
         _raise_soft_limit(resource.RLIMIT_STACK, STACK_BYTES)
     if soft_limit(resource.RLIMIT_STACK) < STACK_BYTES_MIN:

@@ -86,7 +86,9 @@ def test_other_resource_limits(new_cluster: NewCluster, option: str) -> None:
 @pytest.mark.parametrize(
     ("option", "hint"), [(f"--stack={256 << 10}", "LimitSTACK="), ("--nofile=128", "LimitNOFILE=")]
 )
-def test_a_limit_that_is_too_low_is_rejected(new_cluster: NewCluster, option: str, hint: str) -> None:
+def test_a_limit_that_is_too_low_is_rejected(
+    new_cluster: NewCluster, option: str, hint: str
+) -> None:
     member = new_cluster(1)[0]
     member.command = ("prlimit", option, *Member.command)
     member.start()
