@@ -169,8 +169,8 @@ class _Read:
             self._fail(error)
         else:
             size = len(response.kvs[0].value) if response.kvs else 0
-            if self._reserve(size):
-                self._finish(response)
+            if size <= SMALL_BYTES or self._reserve(size):
+                self._done(response)
             else:
                 self._wait(size, self._restart)
 

@@ -67,12 +67,16 @@ class Account:
         self.budget.accounts[self] = None
 
     def charge(self, size: int) -> None:
-        """Add overhead, or give it back if `size` is negative."""
+        """Add overhead. `size` may be negative."""
         budget = self.budget
         self.overhead += size
         budget.overhead += size
         if budget.overhead + budget.data > budget.limit:
             budget.schedule_check()
+
+    def refund(self, size: int) -> None:
+        self.overhead -= size
+        self.budget.overhead -= size
 
     def close(self) -> None:
         """Stop granting memory to this account. Idempotent."""

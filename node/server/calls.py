@@ -155,7 +155,7 @@ class UnaryCall(Exchange):
         hold = self._hold
         if hold.size or hold.account.waiters:
             hold.release()
-        hold.account.charge(-self._overhead)
+        hold.account.refund(self._overhead)
         self._overhead = 0
 
     def abandon(self) -> None:

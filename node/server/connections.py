@@ -273,7 +273,7 @@ class ClientConnection(asyncio.Protocol):
         self.transport = None
         self.connections.open.pop(self, None)
         self.account.close()
-        self.account.charge(-self._base_bytes - self._buffer_bytes)
+        self.account.refund(self._base_bytes + self._buffer_bytes)
         self._base_bytes = self._buffer_bytes = 0
         self._unsent.release()
         self._abandon()

@@ -198,7 +198,7 @@ class Stream(Exchange, ABC):
             self._closed = True
             self._count(CANCELED)
             self._calls.needing_leader.pop(self, None)
-            self._charge(-self._overhead)
+            self._account.refund(self._overhead)
             # Break the reference cycle, so that both are freed without the garbage collector.
             session, self._session = self._session, _NO_SESSION
             session.close()

@@ -124,7 +124,8 @@ class GrpcCall:
         except Exception as error:
             self._abort(error)
             return
-        self._send_last(len(body), self._head.response_headers, prefix(len(body)) + body)
+        size = len(body)
+        self._send_last(size, self._head.response_headers, prefix(size) + body)
 
     def _encode(self, work: LongWork[list[bytes]]) -> None:
         """Encode a large response, one slice per loop iteration. Nothing can be sent until the end,

@@ -42,7 +42,7 @@ def whole_message(data: bytes) -> bytes | None:
     """Return the message if one frame's data is exactly one uncompressed message, as it is for
     nearly every call. A frame is far below the size limit, so that needs no check.
 
-    Bypassing `Inbox` saves about 12 % of the CPU time of a get.
+    Bypassing `Inbox` saves 12 to 20 % of the CPU time of a get.
     """
     length = len(data) - PREFIX_BYTES
     return data[PREFIX_BYTES:] if length >= 0 and _read_prefix(data, 0) == (0, length) else None

@@ -58,6 +58,7 @@ one round trip to a distant client.
 WRITE_TIMEOUT_SECONDS = 60
 """How long a client may go without accepting any of a complete response."""
 
+_read_header = HEADER.unpack_from
 _PRIORITY_BYTES = 5
 _SHUTDOWN_PING = b"goodbye."
 
@@ -151,16 +152,21 @@ class Connection:
         buffer, start = self._buffer, self._offset + HEADER_BYTES
         try:
             if len(buffer) >= start:
-                first, flags, stream_id = HEADER.unpack_from(buffer, self._offset)
-                length = first >> 8
+                first, flags, stream_id = _read_header(buffer, self._offset)
+                length, kind = first >> 8, first & 255
                 if length > FRAME_BYTES:
                     raise _size_error(f"frame of {length} bytes")
                 end = start + length
                 if end <= len(buffer):
                     self._offset = end
-                    return self._frame(
-                        first & 255, flags, stream_id & WINDOW_MAX, buffer[start:end]
-                    )
+                    stream_id &= WINDOW_MAX
+                    if self._block is not None or self._last_id < 0:
+                        self._check_sequence(kind, flags)
+                    if kind == DATA:
+                        return self._data(flags, stream_id, buffer[start:end])
+                    if kind == HEADERS:
+                        return self._headers(flags, stream_id, buffer[start:end])
+                    return self._control_frame(kind, flags, stream_id, buffer[start:end])
         except ConnectionFailed as failure:
             self.failure = str(failure)
             self.sender.control(frames.go_away(max(self._last_id, 0), failure.code, self.failure))
@@ -168,15 +174,13 @@ class Connection:
         self._buffer, self._offset = buffer[self._offset :], 0
         return NEED_DATA
 
-    def _frame(self, kind: int, flags: int, stream_id: int, payload: bytes) -> Event | None:
+    def _check_sequence(self, kind: int, flags: int) -> None:
         if self._block is not None and kind != Kind.CONTINUATION:
             raise _protocol_error("frame inside a header block")
         if self._last_id < 0 and (kind != Kind.SETTINGS or flags & ACK):
             raise _protocol_error("the first frame must be SETTINGS")
-        if kind == DATA:
-            return self._data(flags, stream_id, payload)
-        if kind == HEADERS:
-            return self._headers(flags, stream_id, payload)
+
+    def _control_frame(self, kind: int, flags: int, stream_id: int, payload: bytes) -> Event | None:
         frames.validate_control_frame(kind, stream_id, len(payload))
         match kind:
             case Kind.WINDOW_UPDATE:
@@ -203,7 +207,8 @@ class Connection:
         return stream
 
     def _data(self, flags: int, stream_id: int, payload: bytes) -> Event | None:
-        stream, size, ended = self._find(stream_id), len(payload), bool(flags & END_STREAM)
+        stream = self._streams.get(stream_id) or self._find(stream_id)
+        size, ended = len(payload), flags & END_STREAM != 0
         # Data for a closed stream counts too, or the connection's window would shrink over time.
         self._unacknowledged += size
         if self._unacknowledged >= CONNECTION_WINDOW // 2:
@@ -237,7 +242,7 @@ class Connection:
                 raise _size_error("HEADERS frame is too short")
             block = block[_PRIORITY_BYTES:]
         if flags & END_HEADERS:
-            return self._header_block(stream_id, block, bool(flags & END_STREAM))
+            return self._header_block(stream_id, block, flags & END_STREAM != 0)
         self._block = stream_id, bool(flags & END_STREAM), bytearray(block)
         return None
 
@@ -260,9 +265,10 @@ class Connection:
             if stream_id <= self._last_id:
                 return self._trailers(stream_id, headers.decode(self._decoder, block), ended)
             self._last_id = stream_id
-            (head, length), timeout = self._parser.parse(self._decoder, block)
+            parsed, timeout = self._parser.parse(self._decoder, block)
         except MalformedRequest:
             return self._stream_error(stream_id, ErrorCode.PROTOCOL_ERROR)
+        length = parsed.content_length
         if ended and length:
             return self._stream_error(stream_id, ErrorCode.PROTOCOL_ERROR)
         refusing = self._shutdown is not None and self._shutdown is _Shutdown.REFUSING
@@ -270,7 +276,7 @@ class Connection:
             return self._stream_error(stream_id, ErrorCode.REFUSED_STREAM)
         window = self.sender.initial_window
         self._streams[stream_id] = Http2Stream(stream_id, window, ended, length)
-        return Headers(stream_id, head, timeout, ended)
+        return Headers(stream_id, parsed.head, timeout, ended)
 
     def _trailers(self, stream_id: int, fields: headers.Fields, ended: bool) -> Event | None:
         stream = self._streams.get(stream_id)

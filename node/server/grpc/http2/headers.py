@@ -6,9 +6,10 @@ import logging
 import re
 from collections.abc import Callable
 from functools import lru_cache
-from typing import Any, NamedTuple
+from typing import Any
 
 import hpack
+import msgspec
 from hpack.huffman_table import decode_huffman
 
 from esker.node.server.grpc.http2.frames import ConnectionFailed, ErrorCode
@@ -44,7 +45,7 @@ class MalformedRequest(Exception):
     """The request violates RFC 9113, section 8. Its stream is reset."""
 
 
-class ParsedHeaders(NamedTuple):
+class ParsedHeaders(msgspec.Struct, frozen=True):
     """`head` is what the application's parser returned."""
 
     head: Any
@@ -130,7 +131,7 @@ class HeaderParser:
 
         Raises ConnectionFailed or MalformedRequest.
         """
-        if decoder.header_table_size == 0:
+        if decoder.header_table.maxsize == 0:
             parsed = self._cache.get(block)
             if parsed is not None:
                 return parsed, b""
@@ -142,7 +143,7 @@ class HeaderParser:
         content_length = validate_request(fields)
         parsed = ParsedHeaders(self._parse(fields), content_length)
         timeouts = [value for name, value in fields if name == _TIMEOUT]
-        if decoder.header_table_size == 0 and len(block) <= _CACHED_BLOCK_BYTES_MAX:
+        if decoder.header_table.maxsize == 0 and len(block) <= _CACHED_BLOCK_BYTES_MAX:
             self._store(block, timeouts, parsed)
         return parsed, timeouts[0] if timeouts else b""
 

@@ -25,6 +25,7 @@ _FRAME_COST = 2048
 """A shorter backlog frame counts as this many bytes, because it takes as long to build."""
 _CHUNK_OVERHEAD_BYTES = 256
 """The memory of a memoryview and its slot in a backlog."""
+_LAST = END_HEADERS | END_STREAM
 _EMPTY_TABLE = b"\x20"
 """The HPACK instruction that sets the size of the header table to 0."""
 
@@ -71,7 +72,7 @@ class Sender:
     - `backlogged`: the streams that have a backlog.
     - `_ready`: those of them whose window is open, in round-robin order.
     - `_room`: the data that still fits into the next write.
-    - `_block_prefix`: goes in front of the next header block.
+    - `_block_prefix`: goes in front of every header block.
     """
 
     __slots__ = (
@@ -117,7 +118,7 @@ class Sender:
         """See `Connection.send`."""
         size = len(data)
         if headers:
-            self._send_block(stream, END_HEADERS, headers)
+            self._out.append(frame(HEADERS, END_HEADERS, stream.id, self._block_prefix + headers))
         if size:
             fits = size <= FRAME_BYTES and size <= stream.send_window and size <= self._window
             if fits and size <= self._room and stream.backlog is None:
@@ -131,13 +132,8 @@ class Sender:
             if stream.backlog is not None:
                 stream.backlog.trailers = trailers
             else:
-                self._send_block(stream, END_HEADERS | END_STREAM, trailers)
+                self._out.append(frame(HEADERS, _LAST, stream.id, self._block_prefix + trailers))
                 stream.response_ended = True
-
-    def _send_block(self, stream: Http2Stream, flags: int, block: bytes) -> None:
-        if self._block_prefix:
-            block, self._block_prefix = self._block_prefix + block, b""
-        self._out.append(frame(HEADERS, flags, stream.id, block))
 
     def _defer(self, stream: Http2Stream, data: bytes) -> None:
         backlog = stream.backlog
