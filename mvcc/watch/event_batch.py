@@ -20,8 +20,8 @@ from esker.mvcc.store import Store
 from esker.mvcc.watch.watcher import Limits, Watcher
 from esker.mvcc.watch.watcher_group import WatchedRange, WatcherGroup
 
-_FIRST_ROWS = 16
-"""Rows in the first read of history. At up to 1.5 MiB per row, that is at most 24 MiB."""
+_FIRST_ROWS = 4
+"""Rows in the first read of history. At up to 1.5 MiB per row, that is at most 6 MiB."""
 
 
 class EventBatch:

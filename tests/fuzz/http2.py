@@ -157,5 +157,6 @@ def run(data: bytes) -> None:
 
 
 if __name__ == "__main__":
-    atheris.Setup(sys.argv, run)
+    # Long scripts from the start: a stream needs several steps to reach its interesting states.
+    atheris.Setup([sys.argv[0], "-len_control=0", "-max_len=400", *sys.argv[1:]], run)
     atheris.Fuzz()

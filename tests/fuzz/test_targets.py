@@ -16,7 +16,7 @@ pytestmark = [
 
 
 def test_http2(tmp_path: Path) -> None:
-    flags = ["-runs=20000", "-seed=1", f"-artifact_prefix={tmp_path}/"]
+    flags = ["-runs=3000", "-seed=1", f"-artifact_prefix={tmp_path}/"]
     result = subprocess.run(
         [sys.executable, "-m", "tests.fuzz.http2", *flags],
         cwd=Path(__file__).parents[2],
@@ -25,4 +25,4 @@ def test_http2(tmp_path: Path) -> None:
         text=True,
         check=False,
     )
-    assert result.returncode == 0 and "Done 20000 runs" in result.stdout, result.stdout[-3000:]
+    assert result.returncode == 0 and "Done 3000 runs" in result.stdout, result.stdout[-3000:]

@@ -1,4 +1,4 @@
-"""Reader: a read in slices is answered once, with the state of one revision, although writes,
+"""Reader: a sliced read gets one response, with the state of one revision, although writes,
 compactions and errors come between the slices.
 """
 
@@ -19,7 +19,7 @@ EVERYTHING = RangeRequest(b"\0", b"\0", serializable=True)
 
 
 class Caller:
-    """Asks a member with many keys, and collects its answers."""
+    """Reads from a member with many keys, and collects the responses."""
 
     def __init__(self) -> None:
         self.member = LoneMember()
@@ -75,7 +75,7 @@ async def test_a_txn_reads_one_revision_however_long_it_takes(caller: Caller) ->
 
 
 @pytest.mark.parametrize("request_", [EVERYTHING, both()], ids=["range", "txn"])
-async def test_a_compaction_between_makes_it_begin_anew(
+async def test_a_compaction_between_slices_restarts_the_read(
     caller: Caller, request_: RangeRequest | TxnRequest
 ) -> None:
     """A client that asks for the present is never told that it is compacted."""
@@ -95,7 +95,7 @@ async def test_a_revision_that_is_compacted_meanwhile_is_gone(caller: Caller) ->
     assert isinstance(await caller.answer(), Compacted)
 
 
-async def test_a_client_that_has_left_gets_no_answer(caller: Caller) -> None:
+async def test_a_canceled_read_gets_no_response(caller: Caller) -> None:
     give_up = caller.ask(both())
     give_up()
     for _ in range(100):
@@ -103,7 +103,7 @@ async def test_a_client_that_has_left_gets_no_answer(caller: Caller) -> None:
     assert caller.answers == []
 
 
-async def test_a_damaged_page_is_answered_and_ends_the_member(
+async def test_a_damaged_page_fails_the_read_and_stops_the_member(
     caller: Caller, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     caller.ask(EVERYTHING)

@@ -42,7 +42,7 @@ def put(store: Store, key: bytes = b"a") -> int:
     return txn.end()
 
 
-def test_many_writes_of_one_turn_are_one_flush() -> None:
+def test_the_writes_of_one_iteration_share_a_flush() -> None:
     bench = WatchBench()
     counter = Counter(bench.watches)
     for _ in range(10):
@@ -143,7 +143,7 @@ def filled(writes: int) -> Store:
     return store
 
 
-async def test_history_is_read_at_once() -> None:
+async def test_history_is_read_without_delay() -> None:
     async with running(filled(3000)) as watches:
         revisions: list[int] = []
         notices = watches.notices(WatchOptions(b"a", start_rev=1))

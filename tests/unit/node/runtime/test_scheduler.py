@@ -1,4 +1,4 @@
-"""The order in which the work of clients runs, and how much of it runs in one turn of the loop."""
+"""The order in which the work of clients runs, and how much of it runs in one loop iteration."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from esker.node.runtime.scheduler import ITERATION_SECONDS, Scheduler
 
 QUARTER = ITERATION_SECONDS * 0.26
-"""The time of a piece of work of which four fit into a turn."""
+"""The time of a piece of work of which four fit into an iteration."""
 
 
 class Loop:
@@ -29,7 +29,7 @@ class Loop:
         self.done.append(name)
 
     def turn(self) -> str:
-        """Run the next turn, and return the names of the work since the last call."""
+        """Run the next iteration, and return the names of the work since the last call."""
         due, self._soon[:] = list(self._soon), []
         for call in due:
             call()
@@ -51,7 +51,7 @@ def test_the_clients_are_served_in_rotation() -> None:
     assert loop.idle
 
 
-def test_work_runs_at_once_after_a_long_pause() -> None:
+def test_work_runs_immediately_after_a_long_pause() -> None:
     loop = Loop()
     for _ in range(3):
         loop.now += 60
@@ -71,7 +71,7 @@ def test_a_client_with_waiting_work_does_not_delay_the_new_work_of_another() -> 
     assert loop.done == ["b"]
 
 
-def test_long_work_gets_one_slice_in_each_turn_and_keeps_its_client() -> None:
+def test_long_work_gets_one_slice_per_iteration_and_keeps_its_client() -> None:
     loop = Loop()
 
     def next_slice() -> None:
@@ -91,7 +91,7 @@ def test_a_loop_yields_early_only_if_another_client_is_queued() -> None:
     assert [loop.turn(), loop.turn()] == ["5 b", "6 7 8 9"]
 
 
-def test_an_error_reaches_the_loop_and_the_other_work_goes_on() -> None:
+def test_an_error_reaches_the_loop_and_other_work_continues() -> None:
     loop = Loop()
     loop.scheduler.later("a", lambda: 1 / 0)
     loop.scheduler.later("b", loop.work, "b1")
@@ -101,7 +101,7 @@ def test_an_error_reaches_the_loop_and_the_other_work_goes_on() -> None:
 
 
 @given(st.lists(st.lists(st.tuples(st.sampled_from("abc"), st.floats(0, ITERATION_SECONDS)))))
-def test_all_work_runs_once_in_its_order_and_turns_are_short(
+def test_all_work_runs_once_in_order_and_iterations_are_short(
     turns: list[list[tuple[str, float]]],
 ) -> None:
     loop = Loop()

@@ -21,7 +21,7 @@ from tests.unit.node.server.connection_fixture import FakeTransport
 ACK = END_STREAM = 1
 END_HEADERS = 4
 TURNS = 30
-"""The turns of the event loop in which a member answers every request of these tests."""
+"""Enough loop iterations for a member to respond to any request in these tests."""
 
 
 class Frame(NamedTuple):
@@ -94,7 +94,7 @@ def decoded(message: bytes, response: type) -> dict[str, Any]:
 
 
 class Wire:
-    """One connection. `greeting` is sent at first, and its answer is read."""
+    """One connection. `greeting` is sent first, and the reply to it is consumed."""
 
     def __init__(self, member: LoneMember, greeting: bytes = PREFACE + settings()) -> None:
         self.site = member.client_port.http.clients

@@ -47,8 +47,8 @@ def ended(frames: Iterable[Frame]) -> int:
     ],
     ids=["serializable", "linearizable", "range", "leases", "users"],
 )
-async def test_expensive_calls_of_one_client_take_many_turns(path: str, message: object) -> None:
-    """Here each piece of work uses up a turn. If all calls ran in one turn, a thousand reads of
+async def test_expensive_calls_are_spread_over_loop_iterations(path: str, message: object) -> None:
+    """Here each piece of work uses up an iteration. If all calls ran in one, a thousand reads of
     a large value would cause an election.
     """
     member = LoneMember()
@@ -83,7 +83,7 @@ async def test_a_connection_is_not_read_while_its_earlier_calls_wait() -> None:
 
 
 @pytest.mark.usefixtures("no_time")
-async def test_requests_of_many_json_connections_take_many_turns() -> None:
+async def test_json_requests_are_spread_over_loop_iterations() -> None:
     site = LoneMember().client_port.http.clients
     await site.load_app()
     transports = [FakeTransport() for _ in range(10)]
@@ -101,7 +101,7 @@ async def test_requests_of_many_json_connections_take_many_turns() -> None:
 
 
 @pytest.mark.usefixtures("no_time")
-async def test_messages_of_many_streams_take_many_turns() -> None:
+async def test_stream_messages_are_spread_over_loop_iterations() -> None:
     member = LoneMember()
     create = m.WatchRequest(create_request=m.WatchCreateRequest(b"a"))
     wire = Wire(member)

@@ -33,7 +33,7 @@ class GrpcClient:
         return await method(google(type(request))(**wanted), timeout=5, **options)
 
     async def error(self, path: str, request: Any, **options: Any) -> tuple[Any, str]:
-        """The code and the text of a refusal."""
+        """The code and message of an error."""
         with pytest.raises(grpc.aio.AioRpcError) as caught:
             await self.call(path, request, m.RevisionResponse, **options)
         return caught.value.code(), caught.value.details()

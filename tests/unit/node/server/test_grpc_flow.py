@@ -59,10 +59,10 @@ def handled(wire: Wire, name: str) -> dict[int, int]:
     return method.handled
 
 
-# -- answers
+# -- responses
 
 
-async def test_an_answer_waits_for_the_windows_of_the_client(member: LoneMember) -> None:
+async def test_a_response_waits_for_flow_control(member: LoneMember) -> None:
     await member.change(m.PutRequest(b"a", bytes(100_000)))
     wire = Wire(member)
     wire.send(call(1, RANGE_PATH, m.RangeRequest(b"a")))
@@ -151,8 +151,8 @@ async def test_unread_streams_share_their_large_events(
     assert revisions == [str(each + 2) for each in range(len(sizes))]
 
 
-async def test_answers_that_the_client_never_reads(member: LoneMember) -> None:
-    """Their memory is free again after a minute, although the client still answers pings."""
+async def test_unread_responses_time_out(member: LoneMember) -> None:
+    """Their memory is free again after a minute, although the client still responds to pings."""
     await member.change(m.PutRequest(b"a", bytes(1000)))
     wire = Wire(member, CLOSED_WINDOWS)
     wire.send(call(1, RANGE_PATH, m.RangeRequest(b"a")), begin(3, WATCH_PATH), data(3, WATCH_ALL))
@@ -166,7 +166,7 @@ async def test_answers_that_the_client_never_reads(member: LoneMember) -> None:
     assert handled(wire, "KV/Range") == {OK: 0, CANCELED: 1}
 
 
-async def test_calls_that_end_without_an_answer_are_counted_as_canceled(member: LoneMember) -> None:
+async def test_calls_without_a_response_count_as_canceled(member: LoneMember) -> None:
     wire = Wire(member)
     wire.send(call(1, PUT_PATH, PUT), frame(Kind.RST_STREAM, 0, 1, CANCEL), call(3, PUT_PATH, PUT))
     assert await wire.answer() == (0, "")
@@ -176,7 +176,7 @@ async def test_calls_that_end_without_an_answer_are_counted_as_canceled(member: 
     assert handled(wire, "KV/Put") == {OK: 1, CANCELED: 3}
 
 
-async def test_answers_share_a_write_and_a_lone_answer_does_not_wait(member: LoneMember) -> None:
+async def test_responses_share_a_write_and_a_lone_one_is_immediate(member: LoneMember) -> None:
     member.driver.applies = False
     lone, busy = Wire(member), Wire(member)
     lone.send(call(1, PUT_PATH, PUT))
@@ -189,8 +189,8 @@ async def test_answers_share_a_write_and_a_lone_answer_does_not_wait(member: Lon
     assert busy.transport.writes == writes + 1
 
 
-async def test_a_lone_answer_to_a_connection_that_just_ended_is_dropped(member: LoneMember) -> None:
-    """The answer comes from inside apply, where an error would end the member."""
+async def test_a_response_to_a_closed_connection_is_dropped(member: LoneMember) -> None:
+    """The response comes from inside apply, where an exception would stop the member."""
     wire = Wire(member)
     wire.send(call(1, PUT_PATH, PUT))
     wire.transport.abort()
@@ -208,7 +208,7 @@ async def test_a_large_event_for_many_streams_keeps_the_connection(member: LoneM
     assert not wire.transport.ended
 
 
-async def test_a_slow_client_gets_a_small_answer_as_long_as_it_reads(member: LoneMember) -> None:
+async def test_a_slow_reader_gets_its_whole_response(member: LoneMember) -> None:
     await member.change(m.PutRequest(b"a", bytes(100_000)))
     wire = Wire(member, CLOSED_WINDOWS)
     wire.send(window(0, MIB), call(1, RANGE_PATH, m.RangeRequest(b"a", serializable=True)))
@@ -238,7 +238,7 @@ async def test_a_client_may_send_more_as_soon_as_its_data_are_handled(member: Lo
     assert {each.stream for each in wire.frames() if each.kind == "WINDOW_UPDATE"} == {301}
 
 
-async def test_many_large_requests_may_be_incomplete_at_once(member: LoneMember) -> None:
+async def test_many_large_requests_can_be_interleaved(member: LoneMember) -> None:
     """Go's gRPC client interleaves the frames of concurrent calls."""
     wire, streams = Wire(member), range(1, 301, 2)
     for stream in streams:
@@ -354,7 +354,7 @@ async def test_a_burst_of_cancellations_keeps_the_connection(member: LoneMember,
     assert member.parts.watches.store.status().streams == 0
 
 
-async def test_clients_may_send_pings_after_each_answer(member: LoneMember) -> None:
+async def test_clients_may_ping_after_each_response(member: LoneMember) -> None:
     """Go clients do so to measure the connection."""
     wire = Wire(member)
     ping = frame(Kind.PING, 0, 0, bytes(8))
@@ -375,7 +375,7 @@ async def test_a_busy_connection_does_not_delay_the_others(member: LoneMember) -
     busy.send(window(0, MIB) + b"".join(calls))
     assert not busy.transport.reading
     other.send(call(1, PUT_PATH, PUT))
-    while not other.frames():  # noqa: ASYNC110 (the answer has no event)
+    while not other.frames():  # noqa: ASYNC110 (there is no event to wait for)
         await asyncio.sleep(0)
     answered = len({each.stream for each in busy.frames() if each.kind == "DATA"})
     assert answered < 500
@@ -385,7 +385,7 @@ async def test_a_busy_connection_does_not_delay_the_others(member: LoneMember) -
     assert busy.transport.reading
 
 
-async def test_too_many_open_calls_are_refused(member: LoneMember) -> None:
+async def test_max_concurrent_streams_is_enforced(member: LoneMember) -> None:
     member = LoneMember(max_concurrent_streams=2)
     wire = Wire(member, b"")
     wire.send(PREFACE + settings())

@@ -305,7 +305,7 @@ async def test_a_snapshot(server: FakeServer) -> None:
     assert server.database.closed == 1
 
 
-async def test_a_snapshot_that_the_client_does_not_read_is_given_up(server: FakeServer) -> None:
+async def test_an_unread_snapshot_times_out(server: FakeServer) -> None:
     wire = connected(server, PREFACE + settings(INITIAL_WINDOW_SIZE=9))
     server.database.path.write_bytes(bytes(1 << 20))
     wire.send(begin(1, SNAPSHOT_PATH), data(1, m.EmptyMessage(), END_STREAM))

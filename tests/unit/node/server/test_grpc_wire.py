@@ -1,4 +1,4 @@
-"""The frames of gRPC calls: requests, answers, errors, time limits, and the end of a connection."""
+"""The frames of gRPC calls: requests, responses, errors, timeouts and shutdown."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ async def test_a_client_that_never_completes_its_preface(member: LoneMember) -> 
     assert wire.transport.closed
 
 
-async def test_frames_that_ask_for_nothing(member: LoneMember) -> None:
+async def test_frames_without_a_request(member: LoneMember) -> None:
     wire = Wire(member)
     wire.send(frame(Kind.PING, 0, 0, b"12345678"))
     assert wire.frames() == [Frame("PING", 0, b"12345678", ACK)]
@@ -154,7 +154,7 @@ async def test_errors_that_end_one_stream(member: LoneMember, sent: bytes, code:
     assert await wire.answer() == (0, "")
 
 
-# -- requests and answers
+# -- requests and responses
 
 
 async def test_a_put_byte_by_byte(member: LoneMember) -> None:
@@ -181,9 +181,7 @@ async def test_a_request_in_many_frames(member: LoneMember) -> None:
 
 
 @pytest.mark.parametrize("kind", ["application/grpc+proto", "application/grpc;charset=utf-8"])
-async def test_the_answer_has_the_content_type_of_the_request(
-    member: LoneMember, kind: str
-) -> None:
+async def test_the_response_echoes_the_content_type(member: LoneMember, kind: str) -> None:
     wire = Wire(member)
     wire.send(call(1, PUT_PATH, PUT, content_type=kind))
     wire.send(call(3, PUT_PATH, m.PutRequest(), content_type=kind))
@@ -191,7 +189,7 @@ async def test_the_answer_has_the_content_type_of_the_request(
     assert [answer["content-type"] for answer in answers] == [kind, kind]
 
 
-REFUSED_HEADERS: list[tuple[str, dict[str, str | bytes], str, int, str]] = [
+REJECTED_HEADERS: list[tuple[str, dict[str, str | bytes], str, int, str]] = [
     (PUT_PATH, {"content-type": "text/plain"}, "415", 3, 'content-type "text/plain"'),
     (PUT_PATH, {"content-type": ""}, "415", 3, 'invalid gRPC request content-type ""'),
     (PUT_PATH, {":method": "GET"}, "405", 13, ':method "GET" which should be POST'),
@@ -208,11 +206,11 @@ REFUSED_HEADERS: list[tuple[str, dict[str, str | bytes], str, int, str]] = [
 ]
 
 
-@pytest.mark.parametrize("refused", REFUSED_HEADERS, ids=lambda refused: refused[-1])
-async def test_refused_headers(
+@pytest.mark.parametrize("refused", REJECTED_HEADERS, ids=lambda refused: refused[-1])
+async def test_rejected_headers(
     member: LoneMember, refused: tuple[str, dict[str, str | bytes], str, int, str]
 ) -> None:
-    """The second request finds the remembered headers of the first one."""
+    """The second request hits the header cache."""
     path, headers, status, code, text = refused
     wire = Wire(member)
     wire.send(frame(Kind.HEADERS, END_HEADERS | END_STREAM, 1, b"\x20" + block(head("a/B"))))
@@ -228,7 +226,7 @@ async def test_refused_headers(
         assert reset == ("RST_STREAM", stream, "NO_ERROR", 0)
 
 
-async def test_an_invalid_timeout_does_not_spoil_the_remembered_headers(member: LoneMember) -> None:
+async def test_an_invalid_timeout_does_not_poison_the_header_cache(member: LoneMember) -> None:
     wire = Wire(member)
     wire.send(frame(Kind.HEADERS, END_HEADERS | END_STREAM, 1, b"\x20" + block(head("a/B"))))
     answers = []
@@ -288,7 +286,7 @@ async def test_nested_transactions(member: LoneMember, depth: int, code: int) ->
     assert await wire.answer() == (0, "")
 
 
-async def test_a_message_is_refused_as_soon_as_its_length_is_known(member: LoneMember) -> None:
+async def test_an_oversized_message_is_rejected_at_its_prefix(member: LoneMember) -> None:
     wire = Wire(member)
     wire.send(begin(1, PUT_PATH), frame(Kind.DATA, 0, 1, b"\0\0\x21\x91\xc8"))
     answer, reset = await wire.read()
@@ -350,7 +348,7 @@ async def test_zero_switches_the_pings_off(setting: str) -> None:
 
 
 async def test_trailers_of_a_call_that_has_ended_are_ignored(member: LoneMember) -> None:
-    """The client has sent them before it read the refusal. Its other calls must go on."""
+    """The client sent them before it saw the rejection. Its other calls must continue."""
     wire = Wire(member)
     wire.send(begin(1, "no.Such/Method"))
     assert (await wire.answer())[0] == 12
@@ -370,7 +368,7 @@ async def test_names_that_are_not_utf8_stay_different(member: LoneMember) -> Non
 # -- the end of the member
 
 
-async def test_idle_connections_end_at_once_when_the_member_stops(member: LoneMember) -> None:
+async def test_idle_connections_close_immediately_on_shutdown(member: LoneMember) -> None:
     idle, watching = Wire(member), Wire(member)
     watching.send(begin(1, WATCH_PATH))
     stopping = asyncio.create_task(member.client_port.stop(5))

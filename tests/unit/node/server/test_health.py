@@ -109,7 +109,7 @@ async def test_single_checks() -> None:
     assert await health.report("livez", only="linearizable_read") is None
 
 
-async def test_an_answer_after_the_client_is_gone_is_dropped() -> None:
+async def test_a_result_after_a_disconnect_is_dropped() -> None:
     server = FakeServer(hold=True)
     asking = asyncio.create_task(health_of(server).health())
     await server.asked_times(1)

@@ -1,4 +1,4 @@
-"""A member without a leader refuses requests with the header `Grpc-Metadata-hasleader: true`."""
+"""A member without a leader rejects requests with the header `Grpc-Metadata-hasleader: true`."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ async def told(member: LoneMember, row: Row, **headers: str) -> tuple[int, str]:
 
 
 @pytest.mark.parametrize("row", TABLE, ids=lambda row: row.path)
-async def test_every_route_refuses(member: LoneMember, row: Row) -> None:
+async def test_every_route_rejects_the_request(member: LoneMember, row: Row) -> None:
     member.driver.leader = 0
     for way in ({}, {"Connection": "close"}):
         assert await told(member, row, Grpc_Metadata_hasleader="true", **way) == NO_LEADER
@@ -52,7 +52,7 @@ async def test_an_election_without_a_winner_ends_with_the_error(member: LoneMemb
     assert await told(member, read, Grpc_Metadata_hasleader="true") == NO_LEADER
     await asyncio.sleep(0.01)
     assert not member.parts.consensus.electing, "the request has not waited"
-    member.driver.confirm()  # The late answer of a leader must not answer the request again.
+    member.driver.confirm()  # A leader's late confirmation must not cause a second response.
     assert await told(member, read) == (200, "")
 
 

@@ -263,7 +263,7 @@ async def test_permitted_requests_pass(member: LoneMember, row: Row) -> None:
 
 
 @pytest.mark.parametrize("row", TABLE, ids=lambda row: f"{row.path[1:]}-{row.need.name}")
-async def test_refused_requests_change_nothing(member: LoneMember, row: Row) -> None:
+async def test_rejected_requests_change_nothing(member: LoneMember, row: Row) -> None:
     def state() -> object:
         parts, store = member.parts, member.auth.store
         return (
@@ -303,7 +303,7 @@ async def test_keys_are_checked_before_the_user(member: LoneMember, token: str) 
 
 
 @pytest.mark.parametrize("row", TABLE, ids=lambda row: f"{row.path[1:]}-{row.need.name}")
-async def test_while_off_nobody_is_asked(member: LoneMember, row: Row) -> None:
+async def test_no_credentials_are_needed_with_auth_disabled(member: LoneMember, row: Row) -> None:
     for token in ("", "root.8"):
         await member.change(AuthDisableRequest())
         assert told(await member.ask(row.path, row.body, token)) == ""

@@ -50,7 +50,7 @@ from tests.unit.node.auth_fixture import HASH
 from tests.unit.node.lone_member import LoneMember
 
 TURNS = 12
-"""More turns of the loop than a claim takes."""
+"""More loop iterations than a claim takes."""
 
 
 def value_of(response: LeaderResponse) -> bytes:
@@ -157,8 +157,10 @@ async def test_a_leader_that_names_no_lease_keeps_its_own() -> None:
     assert (kv.value, kv.lease) == (b"2", 7)
 
 
-async def test_a_claim_without_a_key_is_refused_before_the_log() -> None:
-    """A leader ignores forwarded requests that no member could apply, so no answer would come."""
+async def test_a_claim_without_a_key_is_rejected_before_the_log() -> None:
+    """A leader ignores forwarded requests that no member could apply, so there would be no
+    response.
+    """
     member = LoneMember()
     await member.change(PutRequest(b"k", b"v"))
     before = member.driver.commit_index
@@ -178,7 +180,7 @@ async def test_a_claim_without_a_key_is_refused_before_the_log() -> None:
 
 @pytest.mark.parametrize("lease", [8, 0])
 @pytest.mark.parametrize("after", range(TURNS + 6))
-async def test_a_member_that_stops_answers_waiting_clients_and_deletes_their_keys(
+async def test_shutdown_fails_waiting_clients_and_deletes_their_keys(
     after: int, lease: int
 ) -> None:
     member = LoneMember()
@@ -223,7 +225,7 @@ async def test_a_member_that_stops_ends_the_streams_of_observers(led: bool) -> N
 
 
 @pytest.mark.parametrize("path", ["/lock/lock", "/election/campaign", "/election/observe"])
-async def test_a_stopping_member_answers_waiting_clients(path: str) -> None:
+async def test_a_stopping_member_responds_to_waiting_clients(path: str) -> None:
     member = LoneMember()
     await member.start()
     if path != "/election/observe":

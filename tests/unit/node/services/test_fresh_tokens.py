@@ -97,7 +97,7 @@ async def test_a_websocket_waits_for_its_token(member: Lagging) -> None:
 
 
 @pytest.mark.parametrize("index", [0, 1, 10**18])
-async def test_a_forged_token_is_refused_once_leadership_is_confirmed(
+async def test_a_forged_token_is_rejected_once_leadership_is_confirmed(
     member: Lagging, index: int
 ) -> None:
     forged = f"{new_token_secret()}.{member.driver.commit_index + index}"
@@ -118,7 +118,7 @@ async def test_a_client_that_disconnects_meanwhile_is_not_served(member: Lagging
     assert member.parts.replica.store.range(b"k").kvs[0].value == b"v"
 
 
-async def test_without_a_leader_it_is_refused_in_the_end(member: Lagging) -> None:
+async def test_without_a_leader_a_fresh_token_is_eventually_rejected(member: Lagging) -> None:
     member.driver.confirms = False
     asked = asyncio.create_task(member.ask("/kv/range", RANGE, member.fresh_token()))
     while not asked.done():

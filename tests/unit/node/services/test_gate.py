@@ -73,7 +73,7 @@ def test_access_by_credentials(credentials: Credentials, public: Any, user: Any,
 
 
 @pytest.mark.parametrize("access", Access)
-def test_while_off_nobody_is_asked(access: Access) -> None:
+def test_no_credentials_are_needed_with_auth_disabled(access: Access) -> None:
     gate = Gate(CONSENSUS, SimpleNamespace(enabled=False))  # type: ignore[arg-type]
     for credentials in (NOBODY, Credentials("bogus"), Credentials("", "mallory")):
         assert gate.admit(access, credentials) is None

@@ -82,7 +82,7 @@ def service(server: FakeServer) -> LeaseService:
 
 
 def ask(serve: Any, request: Any, caller: Identity | None = None) -> Any:
-    """Return the answer of a call that is answered at once."""
+    """Return the result of a call that completes immediately."""
     answers: list[Any] = []
     serve(request, caller, answers.append)
     (answer,) = answers
@@ -155,7 +155,7 @@ async def test_keys_and_leases_need_permission_to_read_the_keys() -> None:
 
 
 def test_very_many_leases_are_listed_in_slices() -> None:
-    """Each turn of the event loop checks the permissions for the keys of a few leases."""
+    """Each loop iteration checks the permissions for the keys of a few leases."""
     server, auth = FakeServer(), FakeAuth()
     server.auth = auth
     server.lessor.granted = dict.fromkeys(range(10_000), 60)
@@ -172,7 +172,7 @@ def test_very_many_leases_are_listed_in_slices() -> None:
 # -- the stream
 
 
-def test_a_leader_answers_each_message_at_once() -> None:
+def test_a_leader_renews_immediately() -> None:
     session, sink = stream(FakeServer(), 7, 8)
     tell(session, 7, 9, end=False)
     assert sink.responses == [(7, 60), (9, 0)]
@@ -181,7 +181,7 @@ def test_a_leader_answers_each_message_at_once() -> None:
     assert sink.errors == [None]
 
 
-async def test_messages_that_wait_for_the_leader_are_sent_together_and_answered_in_order() -> None:
+async def test_forwarded_renewals_are_batched_and_stay_in_order() -> None:
     server = FakeServer()
     server.leases.away = True
     server.leases.answer = asyncio.get_running_loop().create_future()
@@ -198,7 +198,7 @@ async def test_messages_that_wait_for_the_leader_are_sent_together_and_answered_
     assert sink.errors == [None]
 
 
-async def test_an_error_of_the_leader_ends_the_stream_after_the_answers_before_it() -> None:
+async def test_a_leader_error_ends_the_stream_after_earlier_responses() -> None:
     server = FakeServer()
     session, sink = stream(server, 7)
     tell(session, 7, end=False)
@@ -211,7 +211,7 @@ async def test_an_error_of_the_leader_ends_the_stream_after_the_answers_before_i
     assert sink.errors[:1] == [errors.RequestTimedOut]
 
 
-async def test_a_client_that_leaves_is_not_answered() -> None:
+async def test_a_disconnected_client_gets_no_response() -> None:
     server = FakeServer()
     server.leases.away = True
     server.leases.answer = asyncio.get_running_loop().create_future()

@@ -31,7 +31,7 @@ def service(server: Any) -> MemberMaintenance:
     return MemberMaintenance(server, own, server.other_members)
 
 
-async def test_a_member_answers_for_itself(server: Any) -> None:
+async def test_a_request_for_this_member_is_served_locally(server: Any) -> None:
     members = service(server)
     status = await members.status(MemberRequest(server.member_id), None)
     assert status.dbSizeQuota == server.quota.bytes
@@ -39,7 +39,7 @@ async def test_a_member_answers_for_itself(server: Any) -> None:
     assert server.other_members.asked == []
 
 
-async def test_another_member_is_asked(server: Any) -> None:
+async def test_a_request_for_another_member_is_forwarded(server: Any) -> None:
     members = service(server)
     assert (await members.status(MemberRequest(5), None)).dbSizeQuota == server.quota.bytes
     assert await members.defragment(MemberRequest(5), None) == EmptyMessage()

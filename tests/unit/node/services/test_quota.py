@@ -59,7 +59,7 @@ async def test_a_larger_quota_makes_a_full_member_writable(
     assert status == 200
 
 
-async def test_a_refused_quota_changes_nothing(member: LoneMember) -> None:
+async def test_a_rejected_quota_changes_nothing(member: LoneMember) -> None:
     body = {"action": "SET", "quota": "64"}
     status, answer = await member.ask("/maintenance/quota", body)
     text = "etcdserver: a quota of 64 bytes is not between 1 MiB and 32 GiB"

@@ -31,7 +31,7 @@ async def test_the_result_or_the_error_is_told() -> None:
     assert isinstance(results[1], ValueError)
 
 
-async def test_a_task_that_is_cancelled_before_it_begins_answers_nothing() -> None:
+async def test_a_task_canceled_before_it_starts_does_not_respond() -> None:
     tasks, results = new_tasks(), list[object]()
     work = answered(1)
     tasks.run(work, results.append)()

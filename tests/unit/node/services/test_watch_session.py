@@ -141,7 +141,7 @@ def test_the_id_of_no_watcher_is_an_id_like_others() -> None:
     assert heard[0]["events"][0]["kv"]["key"] == "YQ=="
 
 
-def test_large_answers_are_split_for_clients_that_allow_fragments() -> None:
+def test_large_responses_are_fragmented_on_request() -> None:
     bench = WatchBench(Limits(fragment_bytes=500_000))
     bench.put(b"a1", b"a2", b"a3", value=b"v" * 200_000)
     for fragment, sizes in ((True, [2, 1]), (False, [3])):
@@ -199,7 +199,7 @@ NO_PERMISSION = "PermissionDenied desc = etcdserver: permission denied"
 NO_TOKEN = "InvalidArgument desc = etcdserver: user name is empty"
 
 
-def test_a_watcher_begins_only_with_permission() -> None:
+def test_creating_a_watcher_requires_permission() -> None:
     bench = WatchBench()
     bench.auth.enabled = True
     bench.auth.may["ann"] = {b"a"}
@@ -301,7 +301,7 @@ def test_a_new_watcher_with_the_id_of_a_revoked_one_gets_events() -> None:
 
 @pytest.mark.parametrize("watch_id", [4, -1])
 def test_a_watcher_with_the_id_of_an_ended_one_needs_permission_too(watch_id: int) -> None:
-    """The session gets all three requests before it sends the first answer."""
+    """The session gets all three requests before it sends the first response."""
     bench = WatchBench()
     bench.auth.enabled = True
     bench.auth.may["ann"] = {b"a", b"b"}

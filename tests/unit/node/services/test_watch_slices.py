@@ -14,7 +14,7 @@ from tests.unit.node.watch_fixture import WatchBench
 
 @pytest.mark.parametrize("streams", [1, 30])
 def test_the_events_of_a_large_transaction_are_encoded_in_slices(streams: int) -> None:
-    """All streams share the work, and each turn of the event loop does a small part of it."""
+    """All streams share the work, and each loop iteration does a small part of it."""
     bench = WatchBench()
     sessions = [bench.session() for _ in range(streams)]
     for session, _ in sessions:
