@@ -7,10 +7,10 @@ from esker.raft.wal.replay import CorruptWal, replay_directory
 
 
 def verify(disk: Disk, path: str) -> list[str]:
-    """The faults of the log at `path`, with one line of text for each fault.
+    """Return one line per problem in the WAL at `path`.
 
-    This function only reads, and takes no lock. It also reports a torn tail, although opening the
-    log would cut it off.
+    This is read-only and takes no lock. It also reports a torn tail, which opening the WAL would
+    truncate.
     """
     try:
         replay = replay_directory(disk, path)

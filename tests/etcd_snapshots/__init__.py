@@ -20,7 +20,7 @@ HASH_KV = {
     "mixed-3.6": 1553524358,
     "kubernetes-3.6": 1027872469,
 }
-"""The HashKV that etcd answers after a restore of the file."""
+"""The HashKV that etcd returns after restoring the file."""
 
 
 def unpack(name: str, directory: Path) -> Path:

@@ -51,7 +51,7 @@ _FOR_USERS = (
     LeaseGrantRequest,
     LeaseRevokeRequest,
 )
-"""The requests that need only rights over keys. All other requests need the role root."""
+"""Requests that only need key permissions. All others require the root role."""
 
 KeysOf = Callable[[int], list[bytes]]
 """Returns the keys that are attached to a lease."""
@@ -90,7 +90,7 @@ class Accounts:
     # -- permissions
 
     def check(self, caller: Caller, request: Any, keys_of: KeysOf) -> None:
-        """Raise Rejected unless the log may execute `request` at this place."""
+        """Raise Rejected unless `request` is authorized at this point in the log."""
         if not self.enabled or caller == CLUSTER:
             return
         if caller is None:
@@ -113,15 +113,16 @@ class Accounts:
         )
 
     def holds(self, name: str, login: int) -> bool:
-        """Whether the login of `name` at the entry `login` is still valid."""
+        """Whether the login that `name` made at log index `login` is still valid."""
         user = self.users.get(name)
         return user is not None and login > max(user.since, self.off_since)
 
     # -- changes
 
     def after(self, index: int, request: Any) -> Accounts:
-        """The accounts after the entry `index`. Raises Rejected. No client of the simulation asks
-        to remove root's access.
+        """Return the accounts after entry `index`, or raise Rejected.
+
+        Simulated clients never try to remove root's access.
         """
         changed = deepcopy(self)
         _CHANGES[type(request)](changed, request, index)
@@ -230,20 +231,18 @@ _CHANGES: dict[type, Any] = {
     AuthRoleRevokePermissionRequest: Accounts._revoke,
 }
 CHANGES = tuple(_CHANGES)
-"""The requests that are about users, roles and logins."""
+"""Requests that manage users, roles and logins."""
 
 
 def _needs(request: Any, keys_of: KeysOf) -> Iterator[Need]:
-    """A txn needs the rights of both its branches, because the answer tells which branch was
-    taken.
-    """
+    """A txn needs permission for both branches, because the response reveals which one ran."""
     if isinstance(request, RangeRequest | Compare):
         yield Need(False, request.key, request.range_end)
     elif isinstance(request, PutRequest):
         yield Need(True, request.key, b"")
         if request.prev_kv:
             yield Need(False, request.key, b"")
-        # A put with a lease also decides when the other keys of that lease end.
+        # A put with a lease also affects when the lease's other keys expire.
         yield from (Need(True, key, b"") for key in keys_of(request.lease))
     elif isinstance(request, DeleteRangeRequest):
         yield Need(True, request.key, request.range_end)
@@ -259,8 +258,9 @@ def _needs(request: Any, keys_of: KeysOf) -> Iterator[Need]:
 
 
 def _covered(need: Need, granted: list[tuple[tuple[bytes, bytes], int]]) -> bool:
-    """Look for a key in the range that no permission covers. The first such key is the start of the
-    range, or the end of a permission.
+    """Look for a key in the range that no permission covers.
+
+    The first such key is either the start of the range or the end of a permission.
     """
     of_use = (
         PermissionType.READWRITE,

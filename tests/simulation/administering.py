@@ -40,7 +40,7 @@ _TRY_AGAIN = (
     errors.AuthOldRevision,
     errors.UnsupportedForLearner,
 )
-"""Refusals that have nothing to do with the request itself."""
+"""Errors that are unrelated to the request's content."""
 
 
 class Administrator(Client):
@@ -78,9 +78,7 @@ class Administrator(Client):
         await self._prove()
 
     async def _insist(self, requests: list[AuthRequest]) -> None:
-        """Send the requests one after the other, and repeat each until it is done, or refused
-        because of its content.
-        """
+        """Send the requests in order, retrying each until it succeeds or is rejected as invalid."""
         for request in requests:
             while self.running:
                 result = await self._administer(request)
@@ -101,7 +99,7 @@ class Administrator(Client):
         )
 
     async def _prove(self) -> None:
-        """Show after the faults that root can still administer."""
+        """Verify that root still has admin access after the faults."""
         for _ in range(_PROOF_TRIES):
             result = await self._administer(AuthRoleAddRequest("last"))
             if isinstance(result, RevisionResponse | errors.RoleExists):
@@ -109,7 +107,7 @@ class Administrator(Client):
             await self.rest(0.5)
         raise Violation(f"liveness: root cannot administer after healing: {result!r}")
 
-    # -- the kinds of change
+    # -- kinds of change
 
     def _beginning(self) -> list[AuthRequest]:
         requests: list[AuthRequest] = [self._user(ROOT), AuthUserGrantRoleRequest(ROOT, ROOT)]
@@ -127,9 +125,7 @@ class Administrator(Client):
         return [UserChangePasswordRequest(name, self.random.choice(_HASHES))]
 
     def _grant(self, role: str = "") -> list[AuthRequest]:
-        """Grant some keys, or all of them, since most requests of the clients are about several
-        keys.
-        """
+        """Grant access to many keys or all of them, since most client requests span several."""
         random = self.random
         role = role or random.choice(_ROLES)
         first, last = sorted((random.choice(self._keys), random.choice(self._keys)))
@@ -149,15 +145,13 @@ class Administrator(Client):
         return [AuthUserRevokeRoleRequest(self.random.choice(USERS), self.random.choice(_ROLES))]
 
     def _new_user(self) -> list[AuthRequest]:
-        """Delete a user and create another with the same name."""
+        """Delete a user and recreate it under the same name."""
         name = self.random.choice(USERS)
         role = self.random.choice(_ROLES)
         return [AuthUserDeleteRequest(name), self._user(name), AuthUserGrantRoleRequest(name, role)]
 
     def _new_role(self) -> list[AuthRequest]:
-        """Delete a role and create another with the same name. Users that had the old role do not
-        have the new one.
-        """
+        """Delete a role and recreate it. Users of the old role do not inherit the new one."""
         role, user = self.random.choice(_ROLES), self.random.choice(USERS)
         made = [AuthRoleDeleteRequest(role), AuthRoleAddRequest(role), *self._grant(role)]
         return [*made, AuthUserGrantRoleRequest(user, role)]

@@ -33,10 +33,10 @@ from tests.simulation.watching import Hearing, WatchLog
 
 _WRITES = ("put", "delete", "txn", "compact", "grant", "revoke", "administer")
 _REPEATABLE = ("compact", "revoke", "administer")
-"""Writes with equal content, which cannot be told apart in the log."""
+"""Identical writes, which are indistinguishable in the log."""
 _READS = ("range", "serializable", "read txn", "serializable txn")
 _FRESH = (*_WRITES, "range", "read txn")
-"""Operations that must see everything that was complete before they began."""
+"""Operations that must observe everything that completed before they started."""
 
 
 class Story:
@@ -48,7 +48,7 @@ class Story:
         self.responses: dict[int, Any] = {}
         self.indices: dict[bytes, list[int]] = {}
         self.accounts: list[tuple[int, Accounts]] = [(0, self.model.accounts)]
-        """The index from which on these accounts were valid."""
+        """The index at which these accounts took effect."""
         self.compactions: list[tuple[int, int]] = []
         """(index, revision) of the compactions that were accepted."""
         self.values: dict[bytes, int] = {}
@@ -63,7 +63,7 @@ class Story:
         model = self.model
         response = self.responses[entry.index] = model.apply(entry.index, entry.term, entry.data)
         _, request = decode(entry.data)
-        # In this case the member may have proposed the request a second time.
+        # The member may have proposed the request twice in this case.
         if response != "AuthOldRevision":
             self.indices.setdefault(_body(request), []).append(entry.index)
         if model.accounts is not self.accounts[-1][1]:
@@ -101,7 +101,7 @@ def _body(request: Any) -> bytes:
 
 
 def _as_sent(response: Any, *, nested: bool = False) -> Any:
-    """The response without the revisions of nested transactions, which clients do not get."""
+    """Strip the revisions of nested transactions, which clients never see."""
     if not isinstance(response, TxnResponse):
         return response
     responses = [_as_sent(each, nested=True) for each in response.responses]
@@ -118,8 +118,8 @@ def _agree(result: Any, response: Any) -> bool:
 
 
 def check_operations(story: Story) -> None:
-    """Every answer agrees with the one history, and it is not older than any answer that was
-    complete before the question was asked.
+    """Every response matches the single history, and is at least as recent as any response that
+    completed before its request was sent.
     """
     for operation in story.history.operations:
         if operation.name in _WRITES:
@@ -132,8 +132,10 @@ def check_operations(story: Story) -> None:
 
 
 def _check_write(story: Story, operation: Operation) -> None:
-    """A write is in the log at most once. An acknowledged write is there exactly once, between its
-    question and its answer. A refused write has no effect.
+    """A write appears in the log at most once.
+
+    An acknowledged write appears exactly once, between its request and its response. A rejected
+    write has no effect.
     """
     indices = story.indices.get(_body(_as_proposed(operation)), [])
     repeatable = operation.name in _REPEATABLE
@@ -156,7 +158,7 @@ def _check_write(story: Story, operation: Operation) -> None:
 
 
 def _as_proposed(operation: Operation) -> Any:
-    """The request as it stands in the log. The lease service raises a TTL to its minimum."""
+    """The request as logged: the lease service rounds a short TTL up to the minimum."""
     return operation.request
 
 
@@ -180,9 +182,7 @@ def _check_read(story: Story, operation: Operation) -> None:
 
 
 def _check_refused_read(story: Story, operation: Operation) -> None:
-    """A member may refuse a read because of a compaction only if a client has asked for that
-    compaction.
-    """
+    """A read may fail as compacted only if some client requested that compaction."""
     request, result = operation.request, operation.result
     if isinstance(result, Compacted) and isinstance(request, RangeRequest):
         if not any(revision > request.revision for _, revision in story.compactions):
@@ -192,7 +192,7 @@ def _check_refused_read(story: Story, operation: Operation) -> None:
 
 
 def _check_lock(story: Story, operation: Operation) -> None:
-    """A client that got the lock was the first in the queue at the revision of the answer."""
+    """A client that acquired the lock was first in the queue at the response's revision."""
     held = operation.result
     if operation.ended is None or isinstance(held, Exception):
         return
@@ -201,9 +201,7 @@ def _check_lock(story: Story, operation: Operation) -> None:
 
 
 def _check_real_time(story: Story) -> None:
-    """An operation sees everything that was complete before it began: revisions, places in the log,
-    compactions.
-    """
+    """An operation observes every revision, log index and compaction that preceded its start."""
     moments: list[tuple[int, bool, Operation]] = []
     for operation in story.history.operations:
         if operation.ended is not None and not isinstance(operation.result, Exception):
@@ -250,8 +248,9 @@ def _told(operation: Operation | None) -> str:
 
 
 def check_watches(story: Story, logs: list[WatchLog], final: int) -> None:
-    """A watch delivers every matching event once, in order, and whole transactions, over all
-    reconnections. Its revisions never go backwards.
+    """A watch delivers each matching event exactly once and in order, even across reconnects.
+
+    It never splits a transaction, and its revisions never go backwards.
     """
     for log in logs:
         due = 0
@@ -316,7 +315,7 @@ def _watch(log: WatchLog) -> str:
     return f"of {log.client} on [{log.key!r}, {log.range_end!r})"
 
 
-# -- the rows that compactions leave
+# -- rows that survive compaction
 
 
 class Rest(NamedTuple):
@@ -328,8 +327,8 @@ class Rest(NamedTuple):
 
 
 def check_rows(story: Story, rest: Rest) -> None:
-    """The rows are exactly those after the compacted revision, those of keys that were alive at it,
-    and the tombstones of keys that were deleted at just this revision.
+    """Exactly these rows remain: those after the compacted revision, those of keys that were live
+    at it, and the tombstones written at that very revision.
     """
     compacted = rest.compacted
     expected = set()
@@ -377,7 +376,7 @@ def check_leases(story: Story, *, margin: float = 0.002) -> None:
 
 
 def _expiries(story: Story) -> dict[int, float]:
-    """The time at which each lease ended, without those that a client revoked."""
+    """When each lease ended, excluding leases that a client revoked."""
     ends: dict[int, float] = {}
     for entry in story.history.entries.values():
         if entry.type == EntryType.NORMAL and isinstance(entry.result, LeaseRevokeResponse):
@@ -387,12 +386,12 @@ def _expiries(story: Story) -> dict[int, float]:
     return ends
 
 
-# -- rights
+# -- permissions
 
 
 def check_rights(story: Story) -> None:
-    """The user of each request was logged in, and had the right to it at its place in the log, or
-    at the moment of the answer. No user was refused a request that its rights allow.
+    """Every request came from a logged-in user who was authorized at its log index, or at the time
+    of the response. No authorized request was denied.
     """
     for operation in story.history.operations:
         if operation.user == ROOT and isinstance(operation.result, PermissionDenied):
@@ -406,9 +405,7 @@ def check_rights(story: Story) -> None:
 
 
 def _check_login(story: Story, operation: Operation) -> None:
-    """A client gets a token only for the password that was valid at the token's place in the
-    log.
-    """
+    """A token is only issued for the password that was valid at the token's log index."""
     if not isinstance(operation.result, str):
         return
     letters, _, index = operation.result.partition(".")
@@ -461,8 +458,9 @@ def _login(token: str) -> int:
 
 
 def check_hearings(story: Story, hearings: list[Hearing]) -> None:
-    """A watch tells its user nothing that this user may not read. It ends when that right ends, and
-    not before.
+    """A watch reveals nothing that its user may not read.
+
+    It is canceled when the permission is revoked, and no earlier.
     """
     for hearing in hearings:
         span = RangeRequest(hearing.key, hearing.range_end)

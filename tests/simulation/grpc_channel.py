@@ -19,9 +19,7 @@ from tests.simulation.sim_cluster import SimMember
 
 _WIRE_SECONDS = 0.001
 _WINDOW_BYTES = 100
-"""The data that a member may send before the client has read them. This window is small, so that
-many answers wait for the client.
-"""
+"""The flow-control window. It is small, so that responses often block on the client."""
 
 METHODS: dict[type, tuple[str, type]] = {
     m.RangeRequest: ("etcdserverpb.KV/Range", m.RangeResponse),
@@ -35,10 +33,10 @@ METHODS: dict[type, tuple[str, type]] = {
     m.LockRequest: ("v3lockpb.Lock/Lock", m.LockResponse),
     m.UnlockRequest: ("v3lockpb.Lock/Unlock", m.RevisionResponse),
 }
-"""The path of the method and the type of its response, by the type of the request."""
+"""The method path and response type for each request type."""
 
 Heard = Callable[[Message | End], None]
-"""Takes the parts of an answer."""
+"""A callback that receives the parts of a response."""
 
 
 class Channel:
@@ -49,16 +47,14 @@ class Channel:
         self._connections: dict[str, Connection] = {}
 
     def to(self, member: SimMember) -> Connection:
-        """Return a connection to the present process of the member."""
+        """Return a connection to the member's current process."""
         connection = self._connections.get(member.name)
         if connection is None or not connection.usable:
             connection = self._connections[member.name] = Connection(member, self._random)
         return connection
 
     async def ask(self, member: SimMember, request: Any) -> Any:
-        """Send a request, and return the response or the error. If the connection ends before the
-        answer, return an End.
-        """
+        """Send a request and return the response or error, or an End if the connection closes."""
         path, response = METHODS[type(request)]
         connection = self.to(member)
         answer: asyncio.Future[End] = asyncio.get_running_loop().create_future()
@@ -125,7 +121,7 @@ class Connection:
         self._flush()
 
     def cancel(self, stream: int) -> None:
-        """Give up a call, unless it has ended."""
+        """Cancel a call, unless it has already ended."""
         self._heard.pop(stream, None)
         self._http2.cancel(stream)
         self._flush()
@@ -144,7 +140,7 @@ class Connection:
             self._carry(self._arrive_at_member, piece, to_member=True)
 
     def to_client(self, data: bytes) -> None:
-        """Carry bytes of the member to the client. No bytes stand for the end of the connection."""
+        """Deliver bytes from the member to the client. Empty bytes mean EOF."""
         for piece in self._pieces(data) if data else (data,):
             self._carry(self._arrive_at_client, piece, to_member=False)
 
@@ -243,7 +239,7 @@ class _MemberEnd(asyncio.Transport):
 
 
 def _error(end: End) -> Exception:
-    """The error that a member has answered with."""
+    """The error that the member returned."""
     if end.code == INTERNAL:
         raise Violation(f"gRPC: a member has met an unexpected error: {end}")
     return _ERRORS.get(end.text) or OutcomeUnknown(end.text)
@@ -259,6 +255,6 @@ _ERRORS: dict[str, Exception] = {
     refusal(error).text: error for error in (Compacted(0, 0), FutureRevision(0, 0))
 }
 for _kind in (RequestError, Retryable, OutcomeUnknown):
-    # Two errors can have the same text, although one of them says that nothing has changed. The
-    # client must then assume that its request may still be applied. So these errors come last.
+    # Two errors can share a message even though only one guarantees that nothing changed. The
+    # client must then assume that its request may still be applied, so those errors come last.
     _ERRORS |= dict(_errors(_kind))

@@ -34,12 +34,10 @@ class Applied:
     type: EntryType
     data: bytes
     committed_in: int
-    """The term in which the entry was committed, or a later one: the term of the first member that
-    applied it.
-    """
+    """The term of the first member that applied the entry: the commit term, or a later one."""
     at: float
     number: int
-    """The number of the event, to compare it with the events of operations."""
+    """The event's sequence number, for ordering it relative to operations."""
     result: Any = None
     effects: int = 0
     revision: int = 0
@@ -86,14 +84,14 @@ class History:
         self.leaders: dict[int, tuple[int, str]] = {}
         self.operations: list[Operation] = []
         self.tokens: dict[str, str] = {}
-        """The token that the clients of each user present, since one of them has logged in."""
+        """The token that each user's clients share, once one of them has logged in."""
         self.now: Callable[[], float] = lambda: 0.0
         self.stop: Callable[[], None] = lambda: None
         self.violation: Violation | None = None
         self._promises = Promises(self.violated)
 
     def violated(self, what: str) -> NoReturn:
-        """End the run here, however the member handles the error."""
+        """Fail the run, even if the member catches the error."""
         if self.violation is None:
             self.violation = Violation(what)
         self.stop()
@@ -101,11 +99,11 @@ class History:
 
     @property
     def compacted(self) -> int:
-        """The newest compacted revision that a member has applied; -1: none."""
+        """The highest compacted revision that any member has applied, or -1."""
         last = self.entries.get(self.last_index)
         return last.compacted if last is not None and last.executed else -1
 
-    # -- reports of the members
+    # -- events from members
 
     def opened(self, member: SimMember, parts: Parts) -> None:
         """Observe a new process."""
@@ -133,11 +131,11 @@ class History:
         def apply_normal(
             index: int, term: int, data: bytes, request: Any = None, *, needs_result: bool = True
         ) -> Any:
-            # Ask for the result of every entry, so that the results of all members can be compared.
+            # Request the result of every entry, so that results can be compared across members.
             nonlocal effects
             backend.effects = effects
             result = normal(index, term, data, request)
-            # Between two slices of an entry, a compaction writes to the same backend.
+            # A compaction may write to the same backend between two slices of an entry.
             effects = backend.effects if result is UNFINISHED else 0
             if result is not UNFINISHED:
                 self._executed(member, index, result, backend.effects)
@@ -184,9 +182,7 @@ class History:
         first.members.append(member.name)
 
     def _check_id(self, entry: CommittedEntry, kind: EntryType) -> None:
-        """An id names one request for ever. Otherwise a client could get the answer to another
-        client's request.
-        """
+        """Request IDs are never reused, or a client could receive another client's response."""
         if kind != EntryType.NORMAL or not entry.data:
             self.kinds[kind.name] += 1
             return
@@ -244,7 +240,7 @@ class History:
                     f" {index} of term {entry.term}, which {entry.members} have applied"
                 )
 
-    # -- reports of the clients
+    # -- events from clients
 
     def begin(self, client: str, member: str, name: str, request: Any) -> Operation:
         begun = self.journal.note("ask", client, member, name, request)
@@ -254,7 +250,7 @@ class History:
         return operation
 
     def end(self, operation: Operation, result: Any) -> None:
-        """Note an answer, or an error that says that nothing has changed."""
+        """Record a response, or an error that guarantees the request had no effect."""
         told = repr(result) if not isinstance(result, Exception) else _error(result)
         operation.ended = self.journal.note("answer", operation.client, operation.number, told)
         operation.ended_at = self.now()
@@ -262,9 +258,7 @@ class History:
 
 
 def check_membership(member: SimMember, parts: Parts) -> None:
-    """The rows of the members, the configuration stored beside them, and the configuration in raft
-    are the same.
-    """
+    """The member table, the stored configuration and Raft's configuration all agree."""
     members = parts.replica.applier.members
     voters = tuple(sorted(each.ID for each in members.list() if not each.isLearner))
     learners = tuple(sorted(each.ID for each in members.list() if each.isLearner))

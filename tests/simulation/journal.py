@@ -23,8 +23,9 @@ class Journal:
         self.number = 0
 
     def note(self, kind: str, who: str, *facts: Any) -> int:
-        """Returns the event's number, ascending. Facts must print the same in every process, so
-        they hold no addresses and no sets.
+        """Record an event and return its sequence number.
+
+        Facts must print identically in every process, so they cannot contain addresses or sets.
         """
         self.number += 1
         self.counts[kind] += 1
@@ -37,7 +38,7 @@ class Journal:
 
     @property
     def digest(self) -> str:
-        """The digests of two runs are equal if the same events happened at the same times."""
+        """Two runs have the same digest if the same events happened at the same times."""
         return self._digest.hexdigest()
 
     def last(self, kinds_left_out: tuple[str, ...] = ()) -> list[str]:

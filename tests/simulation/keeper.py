@@ -94,7 +94,7 @@ class Keeper:
         return not isinstance(result, Exception) and result is not LOST
 
     async def keep(self) -> None:
-        """Restart ended members, start added ones, and promote learners that have caught up."""
+        """Restart exited members, start new ones, and promote learners that have caught up."""
         while True:
             await asyncio.sleep(_KEEPER_SECONDS)
             now = self.cluster.loop.time()
@@ -107,7 +107,7 @@ class Keeper:
 
     def _keep_one(self, member: SimMember, now: float) -> None:
         if isinstance(member.failure, WalError | BootstrapError) and member.name in self.broken:
-            # The member refuses to start, as it must. The next look at the membership replaces it.
+            # The member correctly fails to start. The next membership check replaces it.
             return
         due = self._restart_at.setdefault(member.name, now + self._downtime())
         if now >= due or self.healing:
@@ -128,7 +128,7 @@ class Keeper:
 
     async def _follow_membership(self) -> None:
         """Start added members, retire removed ones, promote learners, and replace broken ones."""
-        # Without the added member there may be no leader, so ask the member that has applied most.
+        # There may be no leader until the new member starts, so ask the most up-to-date member.
         living = self.cluster.living()
         leader = self.cluster.leader or max(
             living, key=lambda member: member.parts.consensus.applied_index, default=None
@@ -162,14 +162,14 @@ class Keeper:
             await self.at(leader, "promote", lambda parts: parts.member_changes.promote(number))
 
     def _retire(self, member: SimMember) -> None:
-        """Stop a member that was removed for good. Its process may not know of the removal yet."""
+        """Permanently stop a removed member, which may not know about its removal yet."""
         self.history.journal.note("retire", member.name)
         self._retired[member.name] = None
         member.crash(power=False)
         del self.cluster.members[member.name]
 
     def explains(self, member: SimMember) -> None:
-        """Raise a Violation when a process ended by itself and no fault explains it."""
+        """Raise Violation if a process exited and no injected fault explains it."""
         failure, name = member.failure, member.name
         if failure is None:
             number = member.number
@@ -189,7 +189,7 @@ class Keeper:
     # -- healing
 
     def heal(self) -> None:
-        """From here on no fault happens."""
+        """Stop injecting faults."""
         self.healing = True
         network = self.cluster.network
         network.heal()
@@ -203,13 +203,13 @@ class Keeper:
             member.disk.free = ROOM
 
     def ask_to_stop(self, member: SimMember) -> None:
-        """Stop the member for good."""
+        """Stop the member permanently."""
         self.asked_to_stop[member.name] = None
         self._retired[member.name] = None
         member.call(member.shutdown.stop)
 
     async def clear_alarms(self) -> None:
-        """Free space, then lift the alarm, as an operator would."""
+        """Free up space and disarm the alarm, as an operator would."""
         leader = self.cluster.leader
         if leader is None:
             return

@@ -46,7 +46,7 @@ class Nemesis:
         self._clients = 0
 
     async def run(self) -> None:
-        """Inject one fault after the other, sometimes two at the same time, until cancelled."""
+        """Keep injecting faults, occasionally two at a time, until cancelled."""
         kinds = list(self.options.faults)
         weights = list(self.options.faults.values())
         async with asyncio.TaskGroup() as tasks:
@@ -162,7 +162,7 @@ class Nemesis:
         network.clogged.pop(link, None)
 
     def _a_client(self, timeout: float) -> KvClient:
-        """A new client, which writes values that no other client writes."""
+        """Return a new client whose values are unique to it."""
         self._clients += 1
         name = f"nemesis-{self._clients}"
         client = KvClient(self.cluster, self.history, self.random, name, self.options)
@@ -175,10 +175,10 @@ class Nemesis:
         return [link for n in self._ids() if n != own for link in ((own, n), (n, own))]
 
     async def _depose(self) -> Any:
-        """Replace a leader that cannot know it.
+        """Depose a leader without its knowledge.
 
-        The old leader is cut off, and in some runs paused as well. Its answers to clients must not
-        be older than the answers that other members have given meanwhile.
+        The old leader is partitioned, and in some runs paused as well. It must not serve responses
+        that are staler than those the other members have served in the meantime.
         """
         leader = self.cluster.leader
         others = [each for each in self.cluster.living() if each is not leader]
@@ -191,8 +191,8 @@ class Nemesis:
             cut = tasks.create_task(self._cut(self._around(leader), paused + 2.0))
             if paused:
                 leader.pause(paused)
-            # A member that still waits for the old leader answers late; a short timeout lets the
-            # writer move on to the next member.
+            # A member that is still waiting for the old leader responds slowly; a short timeout
+            # lets the writer fail over to the next one.
             writer = self._a_client(0.1)
             while not cut.done():
                 written = await writer._put(self.random.choice(others))
@@ -204,7 +204,7 @@ class Nemesis:
         return None
 
     async def _leave_behind(self) -> Any:
-        """Let a running follower fall behind until it needs a snapshot."""
+        """Make a running follower lag until it needs a snapshot."""
         leader = self.cluster.leader
         member = self.cluster.some(each for each in self.cluster.living() if each is not leader)
         if leader is None or member is None:
@@ -213,7 +213,7 @@ class Nemesis:
         return None
 
     async def _outrun(self, member: SimMember, leader: SimMember) -> None:
-        """Cut `member` off, and write until the leader's log no longer reaches back to it."""
+        """Partition `member`, and write until the leader has compacted the entries it needs."""
         log = leader.parts.driver._node.raft.log
         async with asyncio.TaskGroup() as tasks:
             cut = tasks.create_task(self._cut(self._around(member), 6.0))
@@ -267,9 +267,7 @@ class Nemesis:
         return None
 
     def _expendable(self) -> SimMember | None:
-        """A follower whose disk may be lost: all voters are well, so the others remain
-        a majority.
-        """
+        """Pick a follower that can lose its disk. All voters must be healthy, to keep quorum."""
         listed = self.cluster.leader.members.list() if self.cluster.leader else []
         voters = [each.ID for each in listed if not each.isLearner]
         followers = [
@@ -280,7 +278,7 @@ class Nemesis:
         if self.keeper.broken or len(voters) < 3 or len(followers) < len(voters) - 1:
             return None
         if any(name in self.cluster.members for name in self.keeper.to_be_removed):
-            # Another member is about to be removed, and this one would cost the majority.
+            # Another member is about to be removed, so losing this one would break quorum.
             return None
         return self.cluster.some(followers)
 
@@ -297,8 +295,9 @@ class Nemesis:
         return self._flip(member, f"/{member.name}/member", self.random.choice((1, 1, 3)))
 
     async def _damage_snapshot(self) -> Any:
-        """Flip a bit of a received snapshot that the log builds on and the database does not
-        contain yet: the member is killed between the two steps.
+        """Corrupt a received snapshot that the log already depends on.
+
+        The member is killed after it logs the snapshot, but before it installs it in the database.
         """
         member, leader = self._expendable(), self.cluster.leader
         if member is None or leader is None:
@@ -316,7 +315,7 @@ class Nemesis:
         return False
 
     def _flip(self, member: SimMember, folder: str, bits: int) -> bool:
-        """Flip bits in files of a stopped member. Return False if the folder has no data."""
+        """Flip bits in a stopped member's files. Return False if the directory has no data."""
         disk = member.disk
         files = [path for path in disk.files_below(folder) if disk.size(path)]
         for _ in range(bits if files else 0):
@@ -346,8 +345,8 @@ class Nemesis:
         return None
 
     async def _compact(self) -> Any:
-        """Compact at a recent revision, sometimes exactly at a deletion: the compaction must not
-        forget that the key is deleted.
+        """Compact at a recent revision, sometimes exactly at a deletion, whose tombstone must
+        survive.
         """
         member = self.cluster.some()
         if member is None:

@@ -35,9 +35,7 @@ from tests.simulation.swarm import draw
 BUGS: dict[str, Bug] = {**planted_bugs.BUGS, **planted_rights.BUGS, **planted_grpc.BUGS}
 
 _BROKEN_PATCH = ("NameError(", "AttributeError(", "TypeError(", "UnboundLocalError(")
-"""Errors that show that the changed code does not run. The bug must be written anew; the seed has
-found nothing.
-"""
+"""Errors that mean the mutated code is broken. The seed caught nothing; rewrite the bug."""
 
 _INVARIANTS = (
     ("election safety", "one leader a term"),
@@ -93,7 +91,7 @@ class Catch(NamedTuple):
 
 @contextmanager
 def planted(bug: Bug) -> Iterator[None]:
-    """Run the body with the bug in this process. Raises CannotPlant before anything is changed."""
+    """Plant the bug in this process for the block. CannotPlant is raised before any change."""
     changed = [(function_of(change), _wrong_code(change)) for change in bug.changes]
     with ExitStack() as undo:
         for function, code in changed:
@@ -103,7 +101,7 @@ def planted(bug: Bug) -> Iterator[None]:
 
 
 def function_of(change: Change) -> FunctionType:
-    """The present function that `change` names. Raises CannotPlant if there is none."""
+    """Look up the function that `change` targets. Raises CannotPlant if it does not exist."""
     module, _, path = change.function.partition(":")
     owner: Any = importlib.import_module(f"esker.{module}")
     for name in path.split("."):
@@ -117,8 +115,9 @@ def function_of(change: Change) -> FunctionType:
 
 
 def _wrong_code(change: Change) -> CodeType:
-    """The code object of the function with the change. It replaces the original code object, so
-    callers that already hold the function run the bug as well.
+    """Compile the mutated function and return its code object.
+
+    It replaces the original code object, so existing references to the function run the bug too.
     """
     function = function_of(change)
     source = textwrap.dedent(inspect.getsource(function))
@@ -148,7 +147,7 @@ def hunt(bug: Bug, seeds: Iterable[int]) -> Catch:
         with planted(bug):
             report = run_bounded(seed)
         if not report.problem or NoEnd.__name__ in report.problem:
-            continue  # An endless loop shows no broken invariant.
+            continue  # An infinite loop is not an invariant violation.
         broken = next((kind for kind in _BROKEN_PATCH if kind in report.problem), None)
         if broken is not None:
             raise CannotPlant(f"{bug.name} does not run: {report.problem[:1500]}")
@@ -159,14 +158,15 @@ def hunt(bug: Bug, seeds: Iterable[int]) -> Catch:
 
 
 def invariant(report: Report) -> str:
-    """The name of the invariant that the report says is broken."""
+    """The name of the invariant that the report shows was violated."""
     found = [(report.problem.find(sign), name) for sign, name in _INVARIANTS]
     return min((where for where in found if where[0] >= 0), default=(0, "?"))[1]
 
 
 def seeds_of(bug: Bug, *, known: bool) -> list[int]:
-    """The seeds to try; with `known`, the seed that found the bug last comes first. Seeds that
-    cannot show the bug are left out.
+    """The seeds to try, skipping those that cannot expose the bug.
+
+    With `known`, the seed that last caught it comes first.
     """
     seeds = list(range(bug.within))
     if bug.needs:
@@ -177,7 +177,7 @@ def seeds_of(bug: Bug, *, known: bool) -> list[int]:
 
 
 def hunt_named(name: str, seeds: list[int]) -> Catch:
-    """Hunt one bug. Runs in a process of its own."""
+    """Search for a seed that catches one bug. Runs in its own process."""
     logging.disable(logging.CRITICAL)
     return hunt(BUGS[name], seeds)
 
@@ -188,7 +188,7 @@ def record_seed(name: str, seed: int) -> None:
     for path in Path(__file__).parent.glob("planted_*.py"):
         source, found = pattern.subn(rf"\g<1>{seed}", path.read_text(), count=1)
         if found:
-            # Replace the file atomically, because new worker processes import it meanwhile.
+            # Replace the file atomically, because new workers may be importing it.
             path.with_suffix(".new").write_text(source)
             path.with_suffix(".new").replace(path)
             return

@@ -39,9 +39,7 @@ class Promises:
         self._names: dict[int, str] = {}
 
     def opened(self, member: SimMember, parts: Parts) -> None:
-        """A process has read its disk. The disk must contain all that the member
-        promised before.
-        """
+        """Check that a restarted member's disk contains everything it promised earlier."""
         raft, name = parts.driver._node.raft, member.name
         self._names[parts.consensus.member_id] = name
         if raft.term < self._terms.get(name, 0) and not member.disk.flipped:
@@ -98,8 +96,8 @@ class Promises:
             )
 
     def _leads(self, name: str, raft: Raft) -> None:
-        """A leader commits only through entries of its own term, and counts itself only for entries
-        that its own disk holds.
+        """A leader only commits by counting replicas of entries from its own term, and only counts
+        itself once they are on its disk.
         """
         log, committed = raft.log, raft.log.committed
         base = self._bases.setdefault((name, raft.term), committed)
@@ -117,9 +115,7 @@ class Promises:
             )
 
     def _check_quorum(self, name: str, raft: Raft) -> None:
-        """Newly committed entries are on the disks of a majority. The check is skipped at the
-        moment in which the voters change.
-        """
+        """Newly committed entries are durable on a quorum. Skipped when the voter set changes."""
         committed, voters = raft.log.committed, frozenset(raft.tracker.conf.voters)
         before = self._counted.get((name, raft.term))
         self._counted[name, raft.term] = committed, voters

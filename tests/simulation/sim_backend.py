@@ -23,7 +23,7 @@ from esker.raft.wal.disk import Disk
 from tests.memory_backend import MemoryBackend, MemoryRows
 
 IDLE_SECONDS = 1.0
-"""After this time without a commit the last commit is synced."""
+"""The last commit is synced after this much idle time."""
 
 DEFRAG_SECONDS_MAX = 5.0
 
@@ -48,7 +48,7 @@ class Platter:
         self.unsynced.append(batch)
 
     def sync(self, count: int | None = None) -> None:
-        """Make the oldest `count` commits durable; all of them without `count`."""
+        """Make the oldest `count` commits durable (default: all)."""
         for batch in self.unsynced[:count]:
             self._synced.write(batch)
             self._applied = (batch.index, batch.term)
@@ -106,8 +106,7 @@ class SimBackend(MemoryBackend):
         on_commit: Callable[[CommitStats], None] = lambda stats: None,
         hit: Callable[[str], None] = lambda name: None,
     ) -> None:
-        # LMDB syncs a database when it opens it, because an earlier process may have left commits
-        # in the page cache.
+        # LMDB syncs on open, because a previous process may have left commits in the page cache.
         platter.sync()
         super().__init__(platter.rows(), platter.applied, hold=True)
         self._platter = platter
@@ -138,7 +137,7 @@ class SimBackend(MemoryBackend):
         """All rows of a table, committed or not."""
         return self.range(table, b"", b"\xff" * 40, 0)
 
-    # When a batch is closed
+    # Closing batches
 
     def end_entries(self, index: int, term: int) -> None:
         super().end_entries(index, term)
@@ -166,7 +165,7 @@ class SimBackend(MemoryBackend):
 
     def _commit(self) -> None:
         self._committing = False
-        # A batch never closes inside an entry: the end of the entry begins the next commit.
+        # A batch never closes mid-entry: the next commit starts when the entry ends.
         if self._dead or self._in_entry or self._rebuilding == "install":
             return
         self._hit("backend.before_commit")
@@ -190,13 +189,13 @@ class SimBackend(MemoryBackend):
         self._dead = True
 
     def close(self) -> None:
-        """Write and sync all complete entries, but not an entry that is half done."""
+        """Write and sync all complete entries, leaving out a partially applied one."""
         if not self._dead and not self._in_entry:
             self._platter.commit(self._close_batch())
             self._platter.sync()
         self._dead = True
 
-    # Whole states
+    # Snapshots
 
     def snapshot(self, owner: str = "snapshot") -> MemoryRows:
         return self._platter.rows()
@@ -263,7 +262,7 @@ class SimStateCopy:
 
 
 def faults_in(disk: Disk) -> Callable[[str, Snapshot], list[str]]:
-    """Return a function that lists the faults of a received state file."""
+    """Return a function that lists the problems in a received state file."""
 
     def faults(path: str, snapshot: Snapshot) -> list[str]:
         try:

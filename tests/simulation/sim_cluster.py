@@ -32,7 +32,7 @@ from tests.simulation.sim_wal import SimWal
 TOKEN = "simulated"
 SEGMENT_BYTES = 16 << 10
 RESERVE_BYTES = 4 << 10
-"""The size of the log's reserve file. Both sizes are small, so that every run cuts and deletes
+"""The size of the WAL's reserve file. Both sizes are small, so that every run rotates and deletes
 segments.
 """
 
@@ -45,25 +45,26 @@ _SMALL_LIMITS = Limits(
     slice_bytes=300,
     fragment_bytes=150,
 )
-"""Limits of watches that are so small that queues fill up, history is read in many slices, and
-messages are sent in fragments.
+"""Tiny watch limits, so that queues fill up, history is read in many slices, and messages are
+fragmented.
 """
 
 _JOINING_TRIES = 60
 _JOINING_PAUSE_SECONDS = 0.5
 _STALL_SECONDS_MAX = 4.0
-"""The longest time for one write. It ends even if the fault that slows the disk down goes on."""
+"""The maximum duration of one write, so that it completes even while the disk stays slow."""
 
 
 class Observer(Protocol):
     """Receives events from inside the members."""
 
     def opened(self, member: SimMember, parts: Parts) -> None:
-        """A process has read its disk and is about to take part in the cluster."""
+        """Called when a process has read its disk and is about to join the cluster."""
 
     def ended(self, member: SimMember, left: list[str]) -> None:
-        """A process has ended by itself, for the reason in `member.failure`; `left` names its
-        unfinished tasks.
+        """Called when a process exits on its own.
+
+        The reason is in `member.failure`, and `left` names its unfinished tasks.
         """
 
 
@@ -113,13 +114,13 @@ class SimMember:
         self.member: RunningMember | None = None
         self.shutdown = Shutdown()
         self.state: Parts | None = None
-        """The parts of the newest process that has started raft."""
+        """The components of the latest process that started Raft."""
         self.failure: BaseException | None = None
         self.number = 0
         self.calls: dict[asyncio.Task[None], None] = {}
-        """The requests of clients that wait for their answer in a task."""
+        """In-flight client requests, each waiting for its response in a task."""
         self.server: ClientPort | None = None
-        """Serves the clients that speak gRPC, from the first such client on."""
+        """Serves gRPC clients. Created when the first one connects."""
         self.hits: dict[str, int] = {}
         self.kill_at: tuple[str, int] | None = None
         self.kill_with_power = False
@@ -132,13 +133,13 @@ class SimMember:
 
     @property
     def parts(self) -> Parts:
-        """The parts of a process that has started raft."""
+        """The components of a process that has started Raft."""
         assert self.state is not None
         return self.state
 
     @property
     def members(self) -> Members:
-        """The members of the cluster, as this member knows them."""
+        """This member's view of the membership."""
         return self.parts.replica.applier.members
 
     @property
@@ -147,7 +148,7 @@ class SimMember:
         return self.alive and self.state is not None
 
     def start(self) -> None:
-        """Start a process on the present contents of the disk."""
+        """Start a process from whatever is currently on the disk."""
         assert self.down, f"{self.name} runs"
         self.down = False
         self.life = Life(self.name)
@@ -172,7 +173,7 @@ class SimMember:
         life.alive = False
         self.listening = False
         cluster = self.cluster
-        # The first task is this one, which is no leak.
+        # The first task is the current one, so it is not a leak.
         left = [str(task.get_coro()) for task in life.unfinished()[1:]]
         cluster.observer.ended(self, left)
         cluster.journal.note("end", self.name, type(self.failure).__name__)
@@ -180,7 +181,7 @@ class SimMember:
         cluster.later(self._buried, life, False)
 
     def pause(self, seconds: float) -> bool:
-        """Pause the process as SIGSTOP does, for so many seconds; False if it is paused already."""
+        """Pause the process for a while, like SIGSTOP. Return False if it is already paused."""
         now = self.cluster.loop.time()
         if self.life.frozen_until > now:
             return False
@@ -188,9 +189,7 @@ class SimMember:
         return True
 
     def crash(self, *, power: bool) -> None:
-        """End the process as kill -9 does, or by a power cut, which also loses all
-        unsynced writes.
-        """
+        """Kill the process, like kill -9. A power loss also drops all unsynced writes."""
         if self.alive:
             self._die(power=power)
 
@@ -224,8 +223,9 @@ class SimMember:
         self.down = True
 
     def call(self, method: Callable[..., Any], *args: Any) -> None:
-        """Call a method inside the member's process, as the arrival of a client's bytes would. A
-        paused process runs it when it goes on.
+        """Call a method inside the member's process, as an incoming request would.
+
+        A paused process runs it when it resumes.
         """
         self.cluster.loop.call_soon(method, *args, context=self.life.context())
 
@@ -242,7 +242,7 @@ class SimMember:
 
         def begin() -> None:
             if not self.listening:
-                return  # The process was paused, and has stopped before it ran this call.
+                return  # The process was paused, and exited before this call ran.
             task = loop.create_task(run())
             self.calls[task] = None
             task.add_done_callback(lambda task: self.calls.pop(task, None))
@@ -250,13 +250,13 @@ class SimMember:
         self.call(begin)
 
     def accept(self, transport: asyncio.Transport) -> None:
-        """Accept the connection of a client that speaks gRPC. Runs in the member's process."""
+        """Accept a gRPC connection. Runs in the member's process."""
         if not self.listening:
             transport.close()
             return
         if self.server is None:
             self.server = ClientPort(self.parts)
-            # Without a URL this opens no socket. It only begins to look for silent clients.
+            # With no URL this opens no socket; it only starts the check for idle clients.
             self.cluster.loop.create_task(self.server.start([]))
         connection = Sniffer(self.server.http.clients)
         transport.set_protocol(connection)
@@ -310,7 +310,7 @@ class SimMember:
         )
 
     def _slowed(self, seconds: float) -> float:
-        """The time that the disk takes, with the present slowness."""
+        """The disk latency, scaled by the current slowness."""
         return min(seconds * self.slowness, _STALL_SECONDS_MAX)
 
     def _hit(self, name: str) -> None:
@@ -326,7 +326,7 @@ class SimMember:
             raise Killed(name)
 
     async def _find_cluster(self, config: NodeConfig, _tls: Any) -> MemberIdentity | None:
-        """Replaces the one of `node.membership.join`: reads the members' lists directly."""
+        """Stands in for `node.membership.join`'s version, reading member lists directly."""
         if config.initial_cluster_state != "existing" or self.disk.exists(f"/{self.name}/member"):
             return None
         own = sorted(config.initial_cluster[config.name])
@@ -368,7 +368,7 @@ class SimCluster:
         self.members: dict[str, SimMember] = {}
 
     def found(self, size: int, settings: list[str]) -> None:
-        """Add the first members of the cluster. They are not started yet."""
+        """Add the initial members, without starting them."""
         names = [f"m{number}" for number in range(1, size + 1)]
         first = ",".join(f"{name}={peer_url(name)}" for name in names)
         for name in names:
@@ -376,7 +376,7 @@ class SimCluster:
             self.members[name] = SimMember(self, name, own)
 
     def joining(self, name: str, settings: list[str]) -> SimMember:
-        """Add a member whose peer URL the cluster knows already. It is not started yet."""
+        """Add a member whose peer URL the cluster already knows, without starting it."""
         others = [member.name for member in self.members.values()]
         known = ",".join(f"{each}={peer_url(each)}" for each in (*others, name))
         place = [f"--initial-cluster={known}", "--initial-cluster-state=existing"]
@@ -384,7 +384,7 @@ class SimCluster:
         return member
 
     def later(self, method: Callable[..., Any], *args: Any) -> None:
-        """Call a method after the present turn of the loop, outside of every process."""
+        """Call a method in the next loop iteration, outside any member's process."""
         self.loop.call_soon(method, *args, context=self.network.context)
 
     def living(self) -> list[SimMember]:
@@ -392,7 +392,7 @@ class SimCluster:
         return [member for member in self.members.values() if member.serving]
 
     def some(self, members: Iterable[SimMember] | None = None) -> SimMember | None:
-        """A random living member; the leader more often than the others."""
+        """Pick a random live member, favoring the leader."""
         living = list(self.living() if members is None else members)
         leader = self.leader
         if leader in living and self.random.random() < 0.3:
@@ -401,7 +401,7 @@ class SimCluster:
 
     @property
     def leader(self) -> SimMember | None:
-        """The member that believes to lead in the highest term."""
+        """Of the members that consider themselves leader, the one with the highest term."""
         leaders = [member for member in self.living() if member.parts.consensus.is_leader]
         return max(leaders, key=lambda member: member.parts.consensus.term, default=None)
 

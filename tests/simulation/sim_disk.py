@@ -17,7 +17,7 @@ class SimDisk(FaultyDisk):
         super().__init__()
         self.off = False
         self.flipped = False
-        """Whether a fault has changed any bit."""
+        """Whether a fault has flipped any bit."""
         self.on_change: Callable[[int], None] = lambda number: None
         self.on_cut: Callable[[], None] = lambda: None
 
@@ -36,7 +36,7 @@ class SimDisk(FaultyDisk):
         self.flipped = True
 
     def files_below(self, path: str) -> list[str]:
-        """The paths of all files, ascending."""
+        """All file paths, sorted."""
         found: list[str] = []
         for name in self.list(path):
             inner = f"{path}/{name}"

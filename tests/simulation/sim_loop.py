@@ -39,20 +39,21 @@ class Life:
         self._tasks_max = 100
 
     def own(self, task: asyncio.Task[Any]) -> None:
-        """Remember a task that was created in this life."""
+        """Track a task created in this life."""
         self._tasks.append(task)
         if len(self._tasks) > self._tasks_max:
             self._tasks = self.unfinished()
             self._tasks_max = 2 * len(self._tasks) + 100
 
     def unfinished(self) -> list[asyncio.Task[Any]]:
-        """The unfinished tasks, in the order of their creation."""
+        """The unfinished tasks, in creation order."""
         return [task for task in self._tasks if not task.done()]
 
     def bury(self) -> None:
-        """Close the unfinished tasks of a dead life now. Otherwise the garbage collector would
-        close them at a random time, and the effects of their `finally` clauses would differ from
-        run to run.
+        """Close a dead life's unfinished tasks now.
+
+        Left to the garbage collector, their `finally` clauses would run at unpredictable times and
+        make the run nondeterministic.
         """
         assert not self.alive, f"{self.name} lives"
         left, self._tasks = self.unfinished(), []
@@ -60,18 +61,16 @@ class Life:
             self.context().run(_close, task)
 
     def freeze(self, until: float) -> None:
-        """Run no callback of this life before `until`."""
+        """Defer all of this life's callbacks until `until`."""
         self.frozen_until, self._late = until, 0
 
     def resumes_at(self) -> float:
-        """The time for the next delayed callback. Callbacks keep the order in which they
-        were due.
-        """
+        """The time for the next deferred callback, which preserves their original order."""
         self._late += 1
         return self.frozen_until + self._late * 1e-9
 
     def context(self) -> contextvars.Context:
-        """The context to start the member in: all that runs in it belongs to this life."""
+        """The context to start the member in. Everything that runs in it belongs to this life."""
         context = contextvars.copy_context()
         context.run(_LIFE.set, self)
         return context
@@ -87,8 +86,9 @@ class Killed(BaseException):
 
 
 def _close(task: asyncio.Task[Any]) -> None:
-    """Close a task's coroutines, the innermost first. A coroutine may await again while it is
-    closed, and the coroutine that awaits it must not notice.
+    """Close a task's coroutines, innermost first.
+
+    A coroutine may await again while it is being closed, and its caller must not notice.
     """
     outermost: Any = task.get_coro()
     for _ in range(1000):
@@ -103,7 +103,7 @@ def _close(task: asyncio.Task[Any]) -> None:
 
 
 class Deadlock(Exception):
-    """No timer is left, so nothing would ever happen again."""
+    """No timers remain, so the simulation can never make progress."""
 
 
 class SimLoop(base_events.BaseEventLoop):
@@ -125,7 +125,7 @@ class SimLoop(base_events.BaseEventLoop):
     def time(self) -> float:
         return self._now
 
-    # -- the interface of a selector, for BaseEventLoop
+    # -- the selector interface, for BaseEventLoop
 
     def select(self, timeout: float | None) -> list[Any]:
         if timeout is None:
@@ -184,11 +184,11 @@ class SimLoop(base_events.BaseEventLoop):
         return future
 
     async def subprocess_exec(self, *_arguments: Any, **_options: Any) -> Any:
-        """Refuse to start a process, as a machine without memory does."""
+        """Fail to spawn a process, as if the machine were out of memory."""
         raise OSError(errno.ENOMEM, os.strerror(errno.ENOMEM))
 
     def set_exception_handler(self, handler: Any) -> None:
-        """Set the handler of the life that calls this."""
+        """Set the handler for the calling life."""
         life = _LIFE.get()
         assert life is not None, "only members bring handlers"
         life.handler = handler
@@ -202,7 +202,7 @@ class SimLoop(base_events.BaseEventLoop):
     call_exception_handler = default_exception_handler
 
     def _asyncgen_finalizer_hook(self, agen: Any) -> None:
-        """Do nothing: the time at which the garbage collector runs must not influence the run."""
+        """Do nothing: garbage collection timing must not affect the run."""
 
 
 def _task(loop: asyncio.AbstractEventLoop, coroutine: Any, **kwargs: Any) -> asyncio.Task[Any]:
@@ -211,7 +211,7 @@ def _task(loop: asyncio.AbstractEventLoop, coroutine: Any, **kwargs: Any) -> asy
     life = context.get(_LIFE) if context is not None else _LIFE.get()
     if life is not None:
         life.own(task)
-    # A task whose life has ended stays pending forever, which is no error here.
+    # A task whose life has ended stays pending forever, which is expected here.
     task._log_destroy_pending = False  # type: ignore[attr-defined]
     return task
 
@@ -247,8 +247,6 @@ class _Call:
             (life.handler or SimLoop.default_exception_handler)(loop, context)
 
     def _run_late(self) -> None:
-        """A delayed callback has a new handle. A caller that cancelled it meanwhile cancelled the
-        first handle, so this looks at that one.
-        """
+        """Check the original handle: deferring creates a new one, but callers cancel the old one."""
         if self.handle is None or not self.handle.cancelled():
             self.run()

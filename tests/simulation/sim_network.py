@@ -33,9 +33,9 @@ SNAPSHOT_CHUNK = 4096
 _FROZEN_POLL_SECONDS = 0.05
 _RESEND_SECONDS = 0.2
 _BROKEN_SECONDS = 0.5
-"""The time after which a caller notices that the connection is broken."""
+"""How long a caller takes to notice a broken connection."""
 _REDIAL_SECONDS = 1.0
-"""The time after which a refused member tries again."""
+"""How long a rejected member waits before it retries."""
 
 
 @dataclass
@@ -48,7 +48,7 @@ class LinkFaults:
     duplicate: float = 0.0
     reorder: float = 0.0
     slow: float = 0.0
-    """The probability of a delay that is a hundred times as long."""
+    """The probability that a delay is 100 times longer than usual."""
 
 
 @dataclass
@@ -62,8 +62,8 @@ class Network:
     clogged: dict[tuple[int, int], float] = field(default_factory=dict)
     endpoints: dict[int, SimTransport] = field(default_factory=dict)
     context: contextvars.Context = field(default_factory=contextvars.copy_context)
-    """The context of messages under way. It belongs to no process, so a message arrives even if its
-    sender has died.
+    """The context for in-flight messages. It belongs to no process, so a message arrives even if
+    its sender has died.
     """
 
     def cut_link(self, sender: int, receiver: int) -> None:
@@ -71,15 +71,16 @@ class Network:
         self.cut.add((sender, receiver))
 
     def heal(self) -> None:
-        """Repair all links. Delayed messages stay delayed, but hold back no later ones."""
+        """Heal all links. Delayed messages stay delayed, but no longer hold up later ones."""
         self.cut.clear()
         self.clogged.clear()
         for endpoint in self.endpoints.values():
             endpoint.arrival.clear()
 
     def ended(self, member: int, *, told: bool) -> None:
-        """The process of `member` has ended. With `told` its machine still runs and refuses
-        connections, so that the peers notice at once.
+        """Record that `member`'s process has exited.
+
+        With `told`, its machine is still up and refuses connections, so peers notice immediately.
         """
         endpoint = self.endpoints.pop(member, None)
         if endpoint is None or not told:
@@ -117,11 +118,9 @@ class SimTransport:
         self._receiver: MessageReceiver
         self._peers: dict[int, float] = {}
         self._to_describe: set[int] = set()
-        """The peers that do not have the present description of the membership."""
+        """The peers that have not received the current membership description."""
         self.arrival: dict[int, float] = {}
-        """By receiver: the arrival time of the latest message. No later message may arrive before
-        it.
-        """
+        """The latest arrival time per receiver. Later messages must not arrive before it."""
         self._told_unreachable: dict[int, float] = {}
         self._tasks: dict[asyncio.Task[None], None] = {}
         self._asked: dict[asyncio.Future[bytes], int] = {}
@@ -142,7 +141,7 @@ class SimTransport:
         await asyncio.gather(*tasks, return_exceptions=True)
 
     def _follow(self) -> None:
-        """Follow the membership. The simulation finds members by their ids, not by their URLs."""
+        """Track the membership. The simulation addresses members by ID, not by URL."""
         peers = self.membership.peers
         for member in [each for each in self._peers if each not in peers]:
             del self._peers[member]
@@ -202,7 +201,7 @@ class SimTransport:
         network.endpoints[to].take(self, data, description)
 
     def take(self, sender: SimTransport, data: bytes, description: bytes = b"") -> None:
-        """Take bytes from the network, and hand them to this member within its own process."""
+        """Deliver bytes from the network to this member, inside its own process."""
         cluster, member, membership = self._identity
         hello = Hello(VERSION, StreamKind.MESSAGES, cluster, sender._member, member)
         verdict = judge(self._identity, hello)
@@ -215,7 +214,7 @@ class SimTransport:
             sender.refused_by(self, verdict)
 
     def refused_by(self, peer: SimTransport, verdict: Verdict) -> None:
-        """`peer` refuses this member's connection. If it does not know this member, it learns from
+        """`peer` rejects this member's connection. If it does not know this member, it learns from
         the end of the handshake.
         """
         now, to = self._loop.time(), peer._member
@@ -235,7 +234,7 @@ class SimTransport:
         self._receiver.receive(decode_message(data))
 
     def _lost(self, to: int) -> None:
-        """The connection may be broken, and the next one begins with a description."""
+        """The connection may have broken, so the next one starts with a description."""
         self._to_describe.add(to)
         now = self._loop.time()
         if now - self._told_unreachable.get(to, -1.0) >= 0.1:
@@ -243,7 +242,7 @@ class SimTransport:
             self._receiver.unreachable(to)
 
     def refused(self, member: int) -> None:
-        """The process of `member` has ended, and its machine refuses connections."""
+        """`member`'s process has exited, and its machine refuses connections."""
         if member in self._peers:
             network = self._network
             seconds = network.latency(member, self._member)
@@ -255,9 +254,7 @@ class SimTransport:
         self._spawn(self._stream(message, source))
 
     async def _stream(self, message: Message, source: SnapshotSource) -> None:
-        """Send a snapshot in chunks. The network may delay each chunk, and a lost chunk ends the
-        stream.
-        """
+        """Send a snapshot in chunks. Any chunk may be delayed, and a lost one aborts the stream."""
         to, ok = message.to, False
         try:
             ok = await self._send_chunks(message, source)
@@ -346,7 +343,7 @@ class SimTransport:
         if peer is None or answer.done():
             return
         if not network.reaches(sender, member):
-            # TCP sends the data again until the caller gives the connection up.
+            # TCP retransmits until the caller abandons the connection.
             self._loop.call_later(_RESEND_SECONDS, self._ask, member, kind, body, answer)
             return
 
@@ -357,7 +354,7 @@ class SimTransport:
                 result = error
             peer._reply(self, answer, result)
 
-        # A paused process receives the call when it goes on.
+        # A paused process receives the call when it resumes.
         self._loop.call_soon(lambda: peer._spawn(served()), context=peer._context)
 
     def _reply(
@@ -383,6 +380,6 @@ class SimTransport:
             return
         if isinstance(result, CallFailed):
             answer.set_exception(result)
-            answer.exception()  # Mark the error as retrieved: the caller may have died meanwhile.
+            answer.exception()  # Mark the error as retrieved, in case the caller has died.
         else:
             answer.set_result(result)

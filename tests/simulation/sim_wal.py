@@ -65,7 +65,7 @@ class SimWal:
             self._begin()
 
     async def stop(self) -> None:
-        """Write the waiting jobs at once, and close the log."""
+        """Flush the queued jobs immediately and close the log."""
         if self._waiting:
             self._write()
         self._wal.close()

@@ -52,21 +52,21 @@ SECONDS = 8.0
 """The default duration of the faults, in simulated seconds."""
 _HEALING_SECONDS = 40.0
 _CALM_SECONDS = 4.0
-"""The time after the last write in which watchers must receive its events."""
+"""How long after the last write watchers may take to receive its events."""
 _LAST_EVENTS = 60
 _PROGRESS_SEEDS = 20
-"""The number of seeds between two lines of progress, if the output is no terminal."""
+"""The number of seeds between progress lines when the output is not a terminal."""
 _REFUSALS = ("NoSpace", "KeyNotFound", "Compacted", "FutureRevision")
-"""Errors that count as answers."""
+"""Errors that count as valid responses."""
 _TABLES = (
     *("key", "lease", "alarm", "members", "members_removed", "cluster"),
     *("auth", "auth_users", "auth_roles"),
 )
-"""All tables, except the one that stores how far a member has applied the log."""
+"""All tables except the one that stores the applied index."""
 _OUTBOX_BYTES = 200
-"""The limit for unsent events in a gRPC stream. It is so small that watches have to pause."""
+"""The limit on unsent events per gRPC stream. It is tiny, to force watches to pause."""
 _REAL_SECONDS = 30
-"""The limit of CPU time for one seed of many: a run that takes longer is an endless loop."""
+"""The CPU time limit per seed in a batch. A longer run is treated as an infinite loop."""
 
 
 class NoEnd(KeyboardInterrupt):
@@ -161,9 +161,7 @@ class Simulation:
             raise Violation(f"an unhandled error: {error!r}\n{where}")
 
     def _end_all(self) -> None:
-        """End all processes and close their tasks, so that the garbage collector finds nothing of
-        this run later.
-        """
+        """Kill all processes and close their tasks, leaving nothing for the garbage collector."""
         for member in self.everybody:
             member.crash(power=False)
         for life in [member.life for member in self.everybody] + [self.life]:
@@ -220,8 +218,8 @@ class Simulation:
         await self._joined(working)
         self.watchdog.look()
         for member in cluster.living():
-            # A compaction deletes a few rows and then pauses for 50 ms. With hundreds of rows left,
-            # these pauses would only lengthen the run.
+            # A compaction pauses for 50 ms after every few rows. With hundreds of rows left, that
+            # would only slow the run down.
             member.parts.replica.compactor._pause = 0.0
         await self._until("all compactions are finished", self._compacted)
         self._compare_states()
@@ -232,7 +230,7 @@ class Simulation:
         self._check_history()
 
     async def _watched(self, coroutine: object) -> None:
-        """Let an error of the simulation itself end the run."""
+        """Fail the run on an error in the simulation itself."""
         try:
             await coroutine  # type: ignore[misc]
         except Exception as error:
@@ -259,9 +257,7 @@ class Simulation:
             self._give_names()
 
     def _give_names(self) -> None:
-        """Choose a user for each client. Most clients are root; the others have the rights of their
-        roles.
-        """
+        """Assign a user to each client. Most are root; the rest are limited by their roles."""
         for each in self.clients:
             if isinstance(each, Listener):
                 each.user = self.random.choice(USERS)
@@ -273,7 +269,7 @@ class Simulation:
             await task
 
     async def _converge(self, when: str) -> None:
-        """Wait until every member runs and has applied the same entries."""
+        """Wait until all members are running and have applied the same entries."""
         await self._until(f"all have one state {when}", self._converged)
 
     def _converged(self) -> bool:
@@ -296,7 +292,7 @@ class Simulation:
         prover.timeout = 8.0
         members = self.cluster.members
         for member in list(members.values()):
-            # A member that was removed during the faults may learn of its removal only now.
+            # A member that was removed during the faults may only find out now.
             await self._until(
                 f"{member.name} serves", lambda m=member: m.serving or m.name not in members
             )
@@ -317,7 +313,7 @@ class Simulation:
                     raise Violation(f"liveness: {member.name} answers {result!r} after healing")
 
     async def _leases_end(self) -> None:
-        """No client renews its lease any more, so all leases must end."""
+        """Clients have stopped renewing their leases, so all leases must expire."""
         members = self.cluster.living
         await self._until(
             "no lease is left",
@@ -325,8 +321,9 @@ class Simulation:
         )
 
     def _compacted(self) -> bool:
-        """Whether no compaction is unfinished and all members have applied the same entries. An
-        automatic compaction may have reached only some members so far.
+        """Whether all compactions have finished and all members have applied the same entries.
+
+        An automatic compaction may not have reached every member yet.
         """
         living = self.cluster.living()
         applied = {member.parts.consensus.applied_index for member in living}
@@ -365,7 +362,7 @@ class Simulation:
     async def _until(
         self, what: str, holds: Callable[[], bool], seconds: float = _HEALING_SECONDS
     ) -> None:
-        """Wait until `holds` is true. Raises Violation if that takes too long."""
+        """Wait until `holds` is true. Raises Violation on timeout."""
         deadline = self.loop.time() + seconds
         while not holds():
             if self.loop.time() > deadline:
@@ -387,7 +384,7 @@ class Simulation:
 
 
 def _state(member: SimMember) -> tuple[object, ...]:
-    """The state of a member, for the message of a failure."""
+    """Describe a member's state for a failure message."""
     if not member.serving:
         return member.name, "runs" if member.alive else "down", repr(member.failure)
     parts = member.parts
@@ -404,7 +401,7 @@ def _wrapped(error: Exception) -> Violation:
 
 
 def run(seed: int, seconds: float = SECONDS, tell: Callable[[str], None] | None = None) -> Report:
-    """Run one seed. Returns what went wrong in the report instead of raising it."""
+    """Run one seed. Failures are returned in the report, not raised."""
     report = Report(seed)
     started = time.process_time()
     simulation = Simulation(seed, seconds, tell)
@@ -436,7 +433,7 @@ def run(seed: int, seconds: float = SECONDS, tell: Callable[[str], None] | None 
 
 
 def run_bounded(seed: int, seconds: float = SECONDS) -> Report:
-    """Like `run`, but disables logging and reports an endless loop as a problem."""
+    """Like `run`, but disables logging and reports an infinite loop as a problem."""
     logging.disable(logging.CRITICAL)
 
     def give_up(_signal: int, _frame: object) -> None:
@@ -451,11 +448,11 @@ def run_bounded(seed: int, seconds: float = SECONDS) -> Report:
 
 
 def run_many(seeds: range, seconds: float, jobs: int) -> list[Report]:
-    """Run many seeds. Failed ones are printed as soon as they end."""
+    """Run many seeds, printing failures as they occur."""
     reports: list[Report] = []
     total: Counter[str] = Counter()
     started = time.monotonic()
-    # The pool of concurrent.futures can hang when it replaces a process.
+    # The concurrent.futures pool can hang when it replaces a worker.
     with multiprocessing.get_context("spawn").Pool(jobs, maxtasksperchild=25) as pool:
         for report in pool.imap(partial(run_bounded, seconds=seconds), seeds):
             reports.append(report)

@@ -71,16 +71,16 @@ class Options:
     settings: list[str] = field(default_factory=list)
 
     def speaks_grpc(self, client: str) -> bool:
-        """Whether the client with this name speaks gRPC. The others call the services directly."""
+        """Whether the named client uses gRPC. The others call the services directly."""
         return self.grpc and client[-1] not in "13579"
 
     def lines(self) -> list[str]:
-        """The options as lines of a report."""
+        """Format the options for a report."""
         return [f"{name}: {value}" for name, value in vars(self).items()]
 
 
 def draw(seed: int, random: Random) -> Options:
-    # Computed from the seed instead of drawn, so that the other seeds keep their meaning.
+    # Derived from the seed rather than drawn, so that other seeds still produce the same runs.
     accounts = seed % 4 == 3
     kinds = random.sample(FAULTS, random.randint(3, len(FAULTS)))
     faults = {kind: random.choice((1, 1, 2, 4)) for kind in kinds}
@@ -101,9 +101,9 @@ def draw(seed: int, random: Random) -> Options:
         sync_seconds=random.choice(((0.0005, 0.002), (0.002, 0.02), (0.0, 0.1))),
         commit_seconds=random.choice(((0.001, 0.005), (0.01, 0.3))),
         segment_bytes=random.choice((4 << 10, 16 << 10, 64 << 10)),
-        # Entries and reads of a few keys take several turns of the loop then.
+        # This makes even small entries and reads span several loop iterations.
         slice_bytes=300 if seed % 3 == 1 else 1 << 18,
-        # Work takes no time here. Only without any time does the scheduler let clients wait.
+        # Work takes no simulated time, so the scheduler only defers clients if its budget is zero.
         turn_seconds=0.0 if seed % 4 == 2 else 0.01,
         truncation_pause=random.choice((0.1, 0.1, 2.0, 30.0)),
         administrators=1 if accounts else 0,
@@ -114,9 +114,7 @@ def draw(seed: int, random: Random) -> Options:
 
 
 def _links(random: Random) -> LinkFaults:
-    """Draw the faults of the network. Some runs have a good network, because other bugs appear
-    there.
-    """
+    """Draw the network faults. Some runs get a healthy network, which exposes different bugs."""
     if random.random() < 0.3:
         return LinkFaults(delay=random.choice((0.0002, 0.005)), jitter=0.001)
     return LinkFaults(

@@ -21,7 +21,7 @@ SETTINGS = ["--heartbeat-interval=20", "--election-timeout=200", "--strict-recon
 
 
 class SilentObserver:
-    """Ignores what happens to the members."""
+    """An observer that ignores all events."""
 
     def opened(self, member: SimMember, parts: Parts) -> None:
         pass
@@ -37,9 +37,7 @@ async def until(holds: Callable[[], object], poll_seconds: float = 0.05) -> None
 
 
 async def founded(cluster: SimCluster, size: int, *more: str) -> SimMember:
-    """Start a cluster, wait until all members serve, and return the leader. `more` are
-    additional settings.
-    """
+    """Start a cluster with the extra settings `more`, wait until it serves, and return the leader."""
     cluster.found(size, [*SETTINGS, *more])
     for each in cluster.members.values():
         each.start()
@@ -49,7 +47,7 @@ async def founded(cluster: SimCluster, size: int, *more: str) -> SimMember:
 
 
 async def changed(cluster: SimCluster, change: Callable[[Parts], Awaitable[object]]) -> None:
-    """Let the leader execute an operator's call."""
+    """Run an admin call on the leader."""
     leader = cluster.leader
     assert leader is not None
     future: asyncio.Future[object] = cluster.loop.create_future()
@@ -97,9 +95,7 @@ async def led_by_a_new_member(cluster: SimCluster) -> None:
 
 
 async def all_known_members_replaced(cluster: SimCluster) -> None:
-    """All members that the returning member knows were removed meanwhile, and the others need
-    its vote.
-    """
+    """Every peer that the returning member knows has been removed, and the new ones need its vote."""
     await founded(cluster, 3)
     away, *old = cluster.members.values()
     await until(lambda: ORIGIN in away.platter.rows().tables[CLUSTER])
@@ -124,7 +120,7 @@ async def all_known_members_replaced(cluster: SimCluster) -> None:
 
 
 async def removed_leader_loses_power(cluster: SimCluster) -> None:
-    """A removed leader loses its power as soon as it stops leading."""
+    """A removed leader suffers a power loss as soon as it steps down."""
     leader = await founded(cluster, 2)
     (other,) = (each for each in cluster.members.values() if each is not leader)
     other.slowness = 20.0
@@ -138,8 +134,9 @@ async def removed_leader_loses_power(cluster: SimCluster) -> None:
 
 
 async def removal_lost_in_power_cut(cluster: SimCluster) -> None:
-    """The remaining member forgets the removal of its leader in a power cut. It needs the vote
-    or the word of the removed member, which is started again, too.
+    """A power loss makes the remaining member forget that its leader was removed.
+
+    It needs a vote or a message from the removed member, which is restarted too.
     """
     leader = await founded(cluster, 2)
     (other,) = (each for each in cluster.members.values() if each is not leader)
@@ -157,8 +154,8 @@ async def removal_lost_in_power_cut(cluster: SimCluster) -> None:
 
 
 async def removal_survives_power_cut(cluster: SimCluster, *, leads: bool) -> None:
-    """A member that told another of its removal still knows it after a power cut, since the
-    removed member is gone and cannot help.
+    """Once a member has told a peer that it was removed, the removal must survive a power loss,
+    because that peer is gone and cannot help.
     """
     leader = await founded(cluster, 2)
     (other,) = (each for each in cluster.members.values() if each is not leader)
@@ -174,9 +171,10 @@ async def removal_survives_power_cut(cluster: SimCluster, *, leads: bool) -> Non
 
 
 async def leader_succeeded_at_once(cluster: SimCluster) -> None:
-    """The others elect a successor of a removed leader without waiting for an election timeout,
-    which is longer than this test. The client gets its answer, although the leader is slow and
-    closes the connection first.
+    """A removed leader is replaced without an election timeout, which would outlast this test.
+
+    The client still gets its response, even though the leader is slow and closes the connection
+    first.
     """
     leader = await founded(cluster, 3, "--election-timeout=50000")
     leader.slowness = 20.0

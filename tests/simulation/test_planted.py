@@ -20,7 +20,7 @@ rest of this file. `make planted-seeds` checks them.
 
 @pytest.fixture(scope="module")
 def process() -> Iterator[ProcessPoolExecutor]:
-    """A process for the bugs: it stops endless loops, and no bug outlives it."""
+    """A worker process, so that infinite loops can be stopped and no bug leaks into other tests."""
     with ProcessPoolExecutor(1) as pool:
         yield pool
 
@@ -29,9 +29,7 @@ def process() -> Iterator[ProcessPoolExecutor]:
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("name", [name for name in BUGS if name not in RARE])
 def test_a_planted_bug_is_caught(process: ProcessPoolExecutor, name: str) -> None:
-    """Start with the seed that found the bug before; if the random draws have changed since,
-    search from 0.
-    """
+    """Try the seed that last caught the bug. If the random draws have changed, search from 0."""
     bug = BUGS[name]
     seeds = planted.seeds_of(bug, known=True)
     catch = process.submit(planted.hunt_named, name, seeds).result()

@@ -39,8 +39,9 @@ class Watchdog:
         self._check_logs(living)
 
     def _check_growth(self, member: SimMember) -> None:
-        """Check that no index and no revision of a process falls. A restart may lower them, because
-        it loses all that was not durable.
+        """Check that a process's indexes and revisions never decrease.
+
+        They may after a restart, which loses everything that was not durable.
         """
         parts = member.parts
         store = parts.replica.store
@@ -51,7 +52,7 @@ class Watchdog:
             ("compacted revision", store.compact_rev),
         ):
             self._grows((member.name, member.lives, what), value, self._seen)
-        # An installed snapshot may come from a member whose compaction is less far.
+        # An installed snapshot may come from a member whose compaction is lagging.
         known, finished = self._finished.get(member.name, (store, -1))
         if known is store and store.finished_compact_rev < finished:
             raise Violation(
@@ -99,9 +100,7 @@ class Watchdog:
             raise Violation(f"{member.name} knows a CORRUPT alarm: {corrupt}")
 
     def _check_logs(self, living: list[SimMember]) -> None:
-        """Check the log matching property: if two logs have an entry of the same index and term,
-        they are equal up to that entry.
-        """
+        """Check log matching: logs that share an index and term are identical up to that entry."""
         logs = [(member, _entries(member)) for member in living]
         for place, (one, ours) in enumerate(logs):
             for other, theirs in logs[place + 1 :]:

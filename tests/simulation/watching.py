@@ -81,22 +81,22 @@ class _Stream:
         return not self._life.alive
 
     def request_progress(self) -> None:
-        """Ask up to which revision the client has received all events."""
+        """Request a progress notification."""
         raise NotImplementedError
 
     def read_on(self) -> None:
-        """Read the responses again."""
+        """Resume reading responses."""
         self.deaf = False
 
     def stop_reading(self) -> None:
         self.deaf = True
 
     def close(self) -> None:
-        """End the stream."""
+        """Close the stream."""
         raise NotImplementedError
 
     def _joined(self, response: WatchMessage) -> WatchMessage | None:
-        """The response with all events of its message; None while fragments are missing."""
+        """Reassemble a fragmented response. Return None while fragments are missing."""
         if response.notice is None:
             return response
         self._fragments += response.notice.events
@@ -114,7 +114,7 @@ class _DirectStream(_Stream):
     """
 
     def __init__(self, client: Watcher, member: SimMember, log: WatchLog) -> None:
-        """Begin a watch. Runs in the member's process."""
+        """Start a watch. Runs in the member's process."""
         super().__init__(client, member)
         self._loop = client.cluster.loop
         self._context = client.cluster.network.context
@@ -242,7 +242,7 @@ class Watcher(Client):
         self.logs: list[WatchLog] = []
         self.running = True
         self.calm = False
-        """Whether to keep the present connection and read all events."""
+        """Whether to stay on the current connection and read all events."""
         self._stream: _Stream | None = None
         self._listening: object = None
         self._received: deque[WatchMessage] = deque()
@@ -275,9 +275,7 @@ class Watcher(Client):
         return last.revision if last is not None and last.executed else 1
 
     async def _listen(self, log: WatchLog) -> None:
-        """Watch over one connection until it breaks, the client gives it up, or the member ends the
-        watch.
-        """
+        """Watch over one connection until it breaks, the client leaves, or the watch is canceled."""
         member = self.pick()
         if not member.listening:
             await self.rest(0.1)
@@ -305,7 +303,7 @@ class Watcher(Client):
         self._stream = _DirectStream(self, member, log)
 
     def receive(self, stream: _Stream, responses: list[WatchMessage]) -> None:
-        """Take responses from the network."""
+        """Receive responses from the network."""
         if stream is self._stream:
             self._received.extend(responses)
             self._ready.set()
@@ -328,7 +326,7 @@ class Watcher(Client):
                     return
 
     def _fidget(self) -> None:
-        """Sometimes stop reading, go on reading, or ask for the progress."""
+        """Randomly stop reading, resume reading, or request progress."""
         stream = self._stream
         if stream is None:
             return
@@ -340,8 +338,8 @@ class Watcher(Client):
             stream.stop_reading()
 
     def _note(self, log: WatchLog, response: WatchMessage) -> bool:
-        """Write a response into the log. Returns False if the member has ended the watch; the
-        client then opens it again at a revision that is allowed.
+        """Record a response. Return False if the member canceled the watch, in which case the
+        client reopens it at a valid revision.
         """
         note = self.history.journal.note
         if response.created:
@@ -385,9 +383,7 @@ class Hearing:
     closed: bool = False
 
     def open(self) -> None:
-        """Open the stream, within the member's process. If that process was paused, `close` may run
-        first.
-        """
+        """Open the stream inside the member's process. If it is paused, `close` may run first."""
         if self.closed:
             return
         parts, credentials = self.parts, Credentials(self.token)
@@ -403,7 +399,7 @@ class Hearing:
     # -- node.services.methods.Sink
 
     def encode_ahead(self, _notice: Notice) -> bool:
-        """Nothing is encoded here, so nothing has to be encoded before it is sent."""
+        """Do nothing: this sink does not encode responses."""
         return True
 
     def send(self, responses: Sequence[WatchMessage]) -> None:

@@ -97,7 +97,7 @@ class Client:
         self.channel = Channel(random) if grpc else None
 
     def pick(self) -> SimMember:
-        """A random member, as a client with a list of addresses would choose."""
+        """Pick a random member, like a client with a list of endpoints."""
         return self.random.choice(list(self.cluster.members.values()))
 
     async def ask(
@@ -108,9 +108,9 @@ class Client:
         service: Service,
         access: Access = Access.USER,
     ) -> Any:
-        """Send a request, and write it into the history as an operation. Returns the response, the
-        error, or LOST. If the member does not know the client's token, the client logs in for the
-        next request.
+        """Send a request and record it in the history. Return the response, the error, or LOST.
+
+        If the member rejects the token, the client logs in again before its next request.
         """
         operation = self.history.begin(self.name, member.name, name, request)
         operation.user = self.user
@@ -129,7 +129,7 @@ class Client:
         return result
 
     async def _log_in(self, member: SimMember) -> None:
-        """Log in. The password changes during the run, so this tries all of them."""
+        """Log in, trying every password, because it changes during the run."""
         for password in PASSWORDS:
             token = await self.ask(
                 member,
@@ -146,7 +146,7 @@ class Client:
                 return
 
     async def call(self, member: SimMember, method: Method) -> Any:
-        """Send a request without writing it into the history."""
+        """Send a request without recording it in the history."""
         loop = self.cluster.loop
         answer: asyncio.Future[Any] = loop.create_future()
         context = self.cluster.network.context
@@ -178,7 +178,7 @@ class Client:
             return LOST
 
     async def call_over_grpc(self, channel: Channel, member: SimMember, request: Any) -> Any:
-        """Send a request over gRPC without writing it into the history."""
+        """Send a request over gRPC without recording it in the history."""
         try:
             async with asyncio.timeout(self.timeout):
                 result = await channel.ask(member, request)
@@ -193,9 +193,7 @@ class Client:
 
 
 def _through_gate(operation: Operation, service: Service, access: Access) -> Method:
-    """Return the call that a connection makes for a request: identify the user, then call the
-    service.
-    """
+    """Return the call that a connection would make: identify the user, then invoke the service."""
     credentials = Credentials(operation.token)
 
     def serve(parts: Parts, done: Done) -> None:
@@ -237,8 +235,8 @@ class KvClient(Client):
     async def run(self) -> None:
         random = self.random
         kinds = (self._put, self._get, self._range, self._delete, self._txn, self._read_txn)
-        # A client that writes waits while there is no leader. A client that mostly reads sees the
-        # answers of a leader that has been replaced.
+        # Writers block while there is no leader, so it takes a read-heavy client to catch stale
+        # responses from a deposed one.
         weights = random.choice(((8, 5, 4, 2, 5, 1), (8, 5, 4, 2, 5, 1), (1, 20, 4, 0, 0, 4)))
         while self.running:
             member = self.pick()
@@ -256,7 +254,7 @@ class KvClient(Client):
         for kv in getattr(result, "kvs", ()):
             self._known[kv.key] = kv.mod_revision, kv.version
 
-    # -- the operations
+    # -- operations
 
     def _put(self, member: SimMember) -> Awaitable[Any]:
         request = self._a_put(self._key())
@@ -319,7 +317,7 @@ class KvClient(Client):
             Access.ROOT,
         )
 
-    # -- requests: each write differs from all others in its contents
+    # -- requests: every write has unique contents
 
     def _unique(self) -> bytes:
         self._made += 1
@@ -364,8 +362,7 @@ class KvClient(Client):
         if self.random.random() < 0.3:
             key, last = sorted((key, self._key()))
             end = last
-        # No key lies in the added part of the range. Its bytes only distinguish this request from
-        # others.
+        # The added part of the range contains no keys. It only makes this request unique.
         end = (end or key) + b"\0" + self._unique()
         return DeleteRangeRequest(key, end, prev_kv=self.random.random() < 0.5)
 
@@ -382,10 +379,9 @@ class KvClient(Client):
         return compare if self.channel is None else self._with_one_operand(compare)
 
     def _with_one_operand(self, compare: Compare) -> Compare:
-        """The compare as protobuf can carry it, with the operand of its target alone.
+        """The compare as protobuf can represent it, with only its target's operand.
 
-        No key lies in the last part of its range. The bytes of the range's end only distinguish
-        this request from others.
+        The tail of its range contains no keys. The range end only makes this request unique.
         """
         operand = ("version", "create_revision", "mod_revision", "value", "lease")[compare.target]
         return Compare(
@@ -397,9 +393,7 @@ class KvClient(Client):
         )
 
     def _a_txn(self, depth: int) -> TxnRequest:
-        """A random transaction. If it would be refused because it writes a key twice, another one
-        is drawn.
-        """
+        """Draw a random transaction, retrying if it would be rejected for writing a key twice."""
         while True:
             request = TxnRequest(
                 [self._a_compare() for _ in range(self.random.randint(1, 2))],
@@ -445,7 +439,7 @@ class Lessee(Client):
             await self.rest(_REST_SECONDS)
 
     async def grant(self, member: SimMember, ttl: int) -> Any:
-        """Grant a lease with an id that no client has used before."""
+        """Grant a lease with a previously unused ID."""
         self._made += 1
         number = (int.from_bytes(self.name.encode()) << 20) + self._made
         request = LeaseGrantRequest(ttl, number)
@@ -460,7 +454,7 @@ class Lessee(Client):
             value = b"%d-%d" % (lease.ID, number)
             put = PutRequest(key, value, lease.ID)
             if random.random() < 0.3:
-                # This keeps the lease that the key has, if the key exists.
+                # This keeps the key's current lease, if the key exists.
                 put = PutRequest(key, value, ignore_lease=True)
             await self.ask(
                 self.pick(), "put", put, lambda s, caller, done, p=put: _kv(s).put(p, caller, done)

@@ -77,9 +77,7 @@ def parse(text: str) -> list[Block]:
 
 
 def run_file(path: Path, run: Callable[[Command], list[str]]) -> None:
-    """Run each block. Raises AssertionError with the expected and the actual output of the first
-    block that differs.
-    """
+    """Run each block. Raises AssertionError with both outputs for the first one that differs."""
     rewritten: list[str] = []
     blocks = parse(path.read_text(encoding="utf-8"))
     assert blocks, f"{path} has no commands"

@@ -33,7 +33,7 @@ CHANGE_LETTERS = {
 
 
 class Write:
-    """One Ready whose data are not on the disk yet."""
+    """A Ready that has not been persisted yet."""
 
     def __init__(self, ready: Ready) -> None:
         self.mark: AppendMark = ready.mark
@@ -44,7 +44,7 @@ class Write:
 
 
 class Node:
-    """A core with its log and the work that is pending for it."""
+    """A Raft core with its log and pending work."""
 
     def __init__(self, config: Config, storage: MemoryStorage, note: list[str]) -> None:
         self.config = config
@@ -118,13 +118,11 @@ class RaftEnv:
         self.nodes[member] = Node(config, storage, self.out)
 
     def do_restart(self, command: Command) -> None:
-        """restart 1: the member keeps its written data, and loses all that was only taken,
-        applied or sent.
-        """
+        """restart 1: keeps what was written, and loses what was only taken, applied or sent."""
         member = command.integer(0)
         old = self.nodes[member]
         assert not old.writes, "a trace writes everything before a restart"
-        # The state machine of a trace is as durable as its newest snapshot.
+        # In a trace, the state machine is only durable up to its latest snapshot.
         snapshot = old.storage._snapshot
         config = replace(old.config, applied=snapshot.index)
         self.out.clear()
@@ -184,9 +182,7 @@ class RaftEnv:
     # --- outputs
 
     def do_take(self, command: Command) -> None:
-        """take 1: print the next Ready and send its messages. Its write and its committed
-        entries wait.
-        """
+        """take 1: print the next Ready and send its messages, but do not write or apply it yet."""
         self.verbose = True
         self._take(command.integer(0))
         self.verbose = False
@@ -210,23 +206,21 @@ class RaftEnv:
                 self._ready(int(word))
 
     def do_deliver(self, command: Command) -> None:
-        """deliver 1 2 [from=3]: deliver the messages that wait for these members, in order"""
+        """deliver 1 2 [from=3]: deliver the messages queued for these members, in order"""
         targets = [int(word) for word in command.words if word != "quiet"]
         sender = command.option("from", 0)
         for message in self._take_due(targets, [sender] if sender else list(self.nodes)):
             self._step(message)
 
     def do_drop(self, command: Command) -> None:
-        """drop 1 2 [from=3]: lose the messages that wait for these members"""
+        """drop 1 2 [from=3]: drop the messages queued for these members"""
         targets = [int(word) for word in command.words if word != "quiet"]
         sender = command.option("from", 0)
         for message in self._take_due(targets, [sender] if sender else list(self.nodes)):
             self.out.append("lost " + describe_message(message))
 
     def do_stabilize(self, command: Command) -> None:
-        """stabilize [1 2]: let these members (or all) work and exchange messages until no work
-        is left.
-        """
+        """stabilize [1 2]: run these members (default: all) until no work or messages remain."""
         members = [int(word) for word in command.words if word != "quiet"] or list(self.nodes)
         while True:
             before = len(self.out)
@@ -238,11 +232,11 @@ class RaftEnv:
                 return
 
     def do_network(self, command: Command) -> None:
-        """network: the waiting messages"""
+        """network: the queued messages"""
         self.out += [describe_message(message) for message in self.network]
 
     def do_status(self, command: Command) -> None:
-        """status 1 2: the state of these members; for a leader also that of its peers"""
+        """status 1 2: the state of these members, including a leader's view of its peers"""
         for word in command.words:
             status = status_of(self.nodes[int(word)].core)
             line = f"{status.id}: {status.role.name.lower()} of term {status.term}"
