@@ -18,9 +18,7 @@ from tests.cluster.harness import ROOT, Cluster, Member, wait_until
 
 CONFIG = ROOT / "cluster-configs" / "chaos.toml"
 SMALL_DISK_BYTES = 224 << 20
-"""The log takes 64 MiB for its first segment and 64 MiB for its reserve before the first entry
-arrives.
-"""
+"""The WAL preallocates 64 MiB for its first segment and another 64 MiB for its reserve."""
 ASK_SECONDS = 1.0
 HEALTHY_SECONDS = 60.0
 
@@ -54,8 +52,8 @@ class Arena:
                 "initial-cluster": initial,
                 "initial-advertise-peer-urls": urls[member.name],
                 "watch-progress-notify-interval": "1s",
-                # The members compare their data all the time. A CORRUPT alarm without a cause is an
-                # anomaly, too.
+                # Members compare hashes continuously, and an unexplained CORRUPT alarm is an
+                # anomaly too.
                 "corrupt-check-time": "1s",
                 "compact-hash-check-enabled": "true",
                 "compact-hash-check-time": "500ms",
@@ -74,9 +72,7 @@ class Arena:
         return network
 
     def _mount(self) -> Path | None:
-        """Mount a small file system in memory for the first member. Returns None where that is
-        not allowed.
-        """
+        """Mount a small tmpfs for the first member. Return None if that is not permitted."""
         place = self.root / "small-disk"
         place.mkdir(parents=True)
         options = f"size={SMALL_DISK_BYTES}"
@@ -107,7 +103,7 @@ class Arena:
         }
 
     def known_leader(self) -> Member | None:
-        """The member that answers, within a short time, that it leads."""
+        """The member that promptly reports itself as leader."""
         for member in self.cluster.running():
             with suppress(ApiError, *NO_ANSWER):
                 status = self.ask(member, "maintenance/status", {}, ASK_SECONDS)
@@ -153,7 +149,7 @@ class Arena:
             client.close()
 
     def insist(self, member: Member, path: str, body: dict[str, Any], what: str) -> Any:
-        """Repeat a request until the cluster answers it."""
+        """Retry a request until the cluster responds."""
         answers: list[Any] = []
 
         def answered() -> bool:

@@ -6,24 +6,26 @@ import random
 from pathlib import Path
 
 TAIL_BYTES = 8
-"""Less than the header of a record, so these bytes always belong to the last record alone."""
+"""Shorter than a record header, so these bytes always belong to the last record."""
 
 
 def segments(data_dir: Path) -> list[Path]:
-    """The log's files, the oldest first."""
+    """The WAL segments, oldest first."""
     return sorted((data_dir / "member" / "wal").glob("*-*.wal"))
 
 
 def end_of_data(path: Path) -> int:
-    """The offset behind the last record. Segments are filled from the front and end in zeros,
-    and no record ends with a zero byte.
+    """The offset just past the last record.
+
+    Segments are zero-padded at the end, and no record ends in a zero byte.
     """
     return len(path.read_bytes().rstrip(b"\0"))
 
 
 def tear(data_dir: Path) -> str:
-    """Remove the last bytes of the last write. This is only right after a member has died before
-    a sync, since any other tail may have been acknowledged.
+    """Tear off the end of the last write.
+
+    Only valid if the member died before fsync, since any other tail may have been acknowledged.
     """
     path = segments(data_dir)[-1]
     end = end_of_data(path)
@@ -34,7 +36,7 @@ def tear(data_dir: Path) -> str:
 
 
 def append_garbage(data_dir: Path, chance: random.Random) -> str:
-    """Append the beginning of an unfinished record to the log."""
+    """Append a partial record to the WAL."""
     path = segments(data_dir)[-1]
     end = end_of_data(path)
     with path.open("r+b") as file:
@@ -53,6 +55,6 @@ def flip(path: Path, offset: int, bit: int = 0) -> None:
 
 
 def database(data_dir: Path) -> Path:
-    """The database file of the generation in use."""
+    """The database file of the current generation."""
     backend = data_dir / "member" / "backend"
     return backend / (backend / "CURRENT").read_text().strip() / "data.mdb"

@@ -100,7 +100,7 @@ def pause_all(arena: Arena) -> Iterator[str]:
 
 @fault
 def rolling_restart(arena: Arena) -> Iterator[str]:
-    """Restart the members one after the other, as an upgrade does."""
+    """Do a rolling restart, as in an upgrade."""
     order = arena.chance.sample(arena.cluster.members, len(arena.cluster))
     for member in order:
         code = member.stop()
@@ -186,7 +186,7 @@ def ring(arena: Arena) -> Iterator[str]:
 
 @fault
 def resets(arena: Arena) -> Iterator[str]:
-    """Close all peer connections at once, several times."""
+    """Drop all peer connections simultaneously, several times."""
     total = 0
     for _ in range(5):
         total += arena.links.reset()
@@ -223,9 +223,7 @@ def slow_disk(arena: Arena) -> Iterator[str]:
 
 @fault
 def full_disk(arena: Arena) -> Iterator[str]:
-    """Fill the first member's disk. The member may go on or stop, but must not give a
-    wrong answer.
-    """
+    """Fill the first member's disk. It may keep running or exit, but must not return wrong data."""
     if arena.small_disk is None:
         raise NotHere("only root may mount a small file system")
     member = arena.cluster[0]
@@ -233,7 +231,7 @@ def full_disk(arena: Arena) -> Iterator[str]:
     with suppress(OSError), ballast.open("wb", buffering=0) as file:
         while file.write(bytes(1 << 16)):
             continue
-    # A running member has reserved its space already. A starting member must free some.
+    # A running member has already preallocated its space. A starting one must free some.
     if arena.chance.random() < 0.5:
         _restart(member)
     yield f"{member.name}, {shutil.disk_usage(arena.small_disk).free} bytes left"
@@ -241,7 +239,7 @@ def full_disk(arena: Arena) -> Iterator[str]:
 
 
 def _faulty_disk(arena: Arena, member: Member) -> FaultyDisk:
-    """Restart a member on a disk that can fail, but does not yet."""
+    """Restart a member on a fault-injecting disk that is still healthy."""
     try:
         disk = FaultyDisk(arena.root, member)
     except NoLibrary as error:
@@ -254,8 +252,9 @@ def _faulty_disk(arena: Arena, member: Member) -> FaultyDisk:
 
 
 def _failing(arena: Arena, calls: int, errors: tuple[int, ...]) -> Iterator[str]:
-    """Let one or all of the next calls fail. The member must end in both cases, because it
-    cannot know which data are on the disk.
+    """Fail the next call, or all further calls.
+
+    Either way the member must exit, because it cannot know what reached the disk.
     """
     member, place, error = arena.anybody(), arena.chance.choice(PLACES), arena.chance.choice(errors)
     passes = arena.chance.choice((0, 1, 5, 70))
@@ -280,19 +279,19 @@ def _failing(arena: Arena, calls: int, errors: tuple[int, ...]) -> Iterator[str]
 
 @fault
 def failing_sync(arena: Arena) -> Iterator[str]:
-    """A sync fails, and the data that it should have written are lost."""
+    """An fsync fails, and the data it should have flushed is lost."""
     yield from _failing(arena, SYNCS, (errno.EIO,))
 
 
 @fault
 def failing_write(arena: Arena) -> Iterator[str]:
-    """A write fails after its first half."""
+    """A write fails halfway through."""
     yield from _failing(arena, WRITES, (errno.EIO, errno.ENOSPC))
 
 
 @fault
 def delayed_disk(arena: Arena) -> Iterator[str]:
-    """Delay each sync of the log and of the store. The member must stay up."""
+    """Delay every WAL and database fsync. The member must stay up."""
     member = arena.anybody()
     disk = _faulty_disk(arena, member)
     disk.delay(SYNCS, member.data_dir, 50, 500)
@@ -304,7 +303,7 @@ def delayed_disk(arena: Arena) -> Iterator[str]:
 
 @fault
 def torn_tail(arena: Arena) -> Iterator[str]:
-    """Cut the power before a sync, so that the last write is on the disk only in part."""
+    """Cut the power before an fsync, leaving a torn write."""
     member = arena.anybody()
     _restart(member, f"wal.before_sync=exit@{arena.chance.randrange(2, 30)}")
     _wait_death(member)
@@ -338,7 +337,7 @@ def _wait_death(member: Member) -> None:
 
 
 def die_at(name: str) -> Fault:
-    """Kill a member at a failpoint, after bringing the cluster to where that code runs."""
+    """Drive the cluster to a failpoint, and kill a member there."""
     area = name.partition(".")[0]
     if area in ("install", "snapshot"):
         return _die_of_a_snapshot(name)
@@ -358,7 +357,7 @@ def die_at(name: str) -> Fault:
 
 
 def _die_of_a_snapshot(name: str) -> Fault:
-    """Let a member start without data, and kill the sender or the receiver of its snapshot."""
+    """Start a member with no data, and kill the sender or the receiver of its snapshot."""
 
     def at_failpoint(arena: Arena) -> Iterator[str]:
         armed = f"{name}=exit"
@@ -385,7 +384,7 @@ def _die_of_a_snapshot(name: str) -> Fault:
 
 
 def _led(arena: Arena, member: Member) -> bool:
-    """Whether `member` leads. If it does not, ask the leader to hand over."""
+    """Whether `member` is the leader. If not, request a leadership transfer."""
     leader = arena.known_leader()
     if leader is not None and leader is not member:
         arena.ask(leader, "maintenance/transfer-leadership", {"targetID": member.id}, 5.0)
@@ -393,9 +392,7 @@ def _led(arena: Arena, member: Member) -> bool:
 
 
 def _reach(arena: Arena, victim: Member, area: str) -> None:
-    """Send the request that leads to the failpoint. The member may die of it, or may have died
-    before.
-    """
+    """Send the request that triggers the failpoint. The member may die, or already be dead."""
     if area not in ("compaction", "defrag"):
         return
     with suppress(AssertionError):
@@ -412,8 +409,8 @@ def _reach(arena: Arena, victim: Member, area: str) -> None:
 
 @fault
 def replace_member(arena: Arena) -> Iterator[str]:
-    """Replace a member that has lost its disk: remove it, add it under a new id, and let it
-    receive a snapshot.
+    """Replace a member that lost its disk: remove it, re-add it under a new ID, and let it catch up
+    from a snapshot.
     """
     member = arena.anybody()
     asked = arena.others(member)[0]
@@ -446,7 +443,7 @@ def ids(arena: Arena, asked: Member) -> dict[int, list[str]]:
 
 
 def remove(arena: Arena, asked: Member, number: int) -> None:
-    """Remove a member. If the answer is lost, the member list tells whether it is removed."""
+    """Remove a member. If the response is lost, check the member list for the outcome."""
 
     def gone() -> bool:
         if number in ids(arena, asked):
@@ -498,13 +495,11 @@ def clock_steps(arena: Arena) -> Iterator[str]:
 
 LINKS = ("bridge", "ring", "isolate-one", "deaf-leader", "slow-links", "lossy-links", "slow-disk")
 DEATHS = ("kill-one", "kill-leader", "kill-majority", "kill-all", "pause-leader", "garbage-tail")
-"""Faults that combine with each other, because none needs a healthy cluster to be injected or
-repaired.
-"""
+"""Faults that can overlap, because none needs a healthy cluster to be injected or repaired."""
 
 
 def together(one: Fault, other: Fault) -> Fault:
-    """Inject the second fault while the first one lasts."""
+    """Inject the second fault while the first is active."""
 
     def both(arena: Arena) -> Iterator[str]:
         outer, inner = one(arena), other(arena)

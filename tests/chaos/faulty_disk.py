@@ -36,7 +36,7 @@ class NoLibrary(Exception):
 
 
 def build(directory: Path) -> Path:
-    """Compile the library into `directory`, unless it is there."""
+    """Compile the library into `directory`, unless it already exists."""
     library = directory / "faulty-disk.so"
     if library.exists():
         return library
@@ -76,9 +76,7 @@ class FaultyDisk:
     def fail(
         self, calls: int, place: Path, error: int = errno.EIO, *, passes: int = 0, times: int = 1
     ) -> None:
-        """Let `times` of the given calls on files below `place` fail, after `passes` successful
-        ones.
-        """
+        """Fail `times` of the given calls on files under `place`, after `passes` successes."""
         self._arm(place, calls, error, passes, times, 0, 0, True)
 
     def delay(self, calls: int, place: Path, from_ms: int, to_ms: int) -> None:
@@ -113,8 +111,9 @@ class FaultyDisk:
 
 
 def last_words(log: str, place: Path, error: int) -> list[str]:
-    """The fatal log lines of a member that ended because of its disk. Each names the file and
-    the error, and none is a traceback.
+    """The fatal log lines of a member that exited on a disk error.
+
+    Each must name the file and the error, and none may be a traceback.
     """
     assert "Traceback" not in log, log[-4000:]
     said = [line for line in log.splitlines() if "level=fatal" in line]

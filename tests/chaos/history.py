@@ -19,7 +19,7 @@ from typing import Any, NamedTuple
 from tests.chaos.model import Action, Answer, Compare, Request, Row
 
 GRPC_MARK = "-grpc"
-"""The end of the names of clients that speak gRPC."""
+"""The name suffix of gRPC clients."""
 
 
 def now() -> int:

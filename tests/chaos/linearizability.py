@@ -88,7 +88,7 @@ class _Search:
             self.left -= 1
 
     def put_back(self, number: int) -> None:
-        """Undo `take`. Operations must be put back in the reverse order."""
+        """Undo `take`. Operations must be restored in reverse order."""
         if self.calls[number].returned is not None:
             self._link(2 * number + 2)
             self.left += 1
@@ -110,7 +110,7 @@ class _Search:
 def check(
     calls: Sequence[Call], step: Step, state: Hashable, steps_max: int = STEPS_MAX
 ) -> Judgement:
-    """Judge one history. `step(state, request)` returns the next state and the answer."""
+    """Check one history. `step(state, request)` returns the next state and the response."""
     search = _Search(calls)
     seen: set[tuple[int, Hashable]] = set()
     taken: list[tuple[int, Hashable]] = []
@@ -137,8 +137,7 @@ def check(
             else:
                 node = search.next[node]
             continue
-        # This is the return of an operation that was not taken, or the end: the last one taken was
-        # wrong.
+        # We reached the end, or the return of an operation that was not taken, so backtrack.
         if not taken:
             return Judgement(Verdict.ILLEGAL, steps, longest)
         number, state = taken.pop()

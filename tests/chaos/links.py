@@ -29,9 +29,7 @@ CHUNK_BYTES = 16 * 1024
 RETRANSMISSION_SECONDS = 0.2
 CALL_SECONDS = 10.0
 STRANGER = ""
-"""The caller is no present member: it is a new member that looks for the cluster, or a process
-that has ended.
-"""
+"""The caller is not a current member: it is still joining, or its process has exited."""
 
 Pair = tuple[str, str]
 Connecting = Coroutine[Any, Any, tuple[asyncio.StreamReader, asyncio.StreamWriter]]
@@ -82,9 +80,7 @@ class Links:
         return result.result(CALL_SECONDS)
 
     def add(self, name: str, url: str) -> str:
-        """Start a relay to the member `name`, which listens at `url`. Returns the URL for the
-        other members.
-        """
+        """Start a relay to member `name`, which listens at `url`. Return the URL for its peers."""
         target = urlsplit(url)
         assert target.hostname and target.port, url
         host, port = target.hostname, target.port
@@ -107,18 +103,18 @@ class Links:
     # -- faults
 
     def cut(self, pairs: Iterable[Pair]) -> None:
-        """Let nothing pass in these directions until `heal`."""
+        """Block all traffic in these directions until `heal`."""
         chosen = list(pairs)
         self._call(lambda: [self._link(pair).open.clear() for pair in chosen])
 
     def slow(self, pairs: Iterable[Pair], seconds: float) -> None:
-        """Delay each piece of data by half of `seconds` up to `seconds`."""
+        """Delay each chunk by between half of `seconds` and `seconds`."""
         chosen = list(pairs)
         self._call(lambda: [setattr(self._link(pair), "delay_seconds", seconds) for pair in chosen])
 
     def lose(self, pairs: Iterable[Pair], loss: float, reset: float) -> None:
-        """Lose each piece of data once with the probability `loss`, and reset its connection
-        with the probability `reset`.
+        """Drop each chunk once with probability `loss`; reset its connection with probability
+        `reset`.
         """
         chosen = list(pairs)
 
@@ -130,11 +126,11 @@ class Links:
         self._call(work)
 
     def reset(self) -> int:
-        """Close all connections. Returns their number."""
+        """Close all connections and return how many there were."""
         return int(self._call(lambda: self._abort(lambda _: True)))
 
     def heal(self, *, late: bool = True) -> None:
-        """Repair all links. Unless `late`, held data are lost with their connections."""
+        """Heal all links. Unless `late` is set, buffered data is dropped with its connection."""
 
         def work() -> None:
             held = {pair for pair, link in self._links.items() if not link.open.is_set()}
@@ -199,7 +195,7 @@ class Links:
                     each.transport.abort()
 
     async def _pump(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        """Copy data in one direction until an end closes, and then close both."""
+        """Copy data in one direction until either end closes, then close both."""
         link = self._link(self._writers[writer])
         while data := await reader.read(CHUNK_BYTES):
             if link.delay_seconds:
@@ -215,10 +211,10 @@ class Links:
         raise EOFError
 
     def _caller(self, port: int) -> str:
-        """The member whose process has the loopback socket with this port open."""
+        """The member whose process owns the loopback socket with this port."""
         wanted = f"socket:[{_inode(port)}]"
         for name, pid in self._processes().items():
-            # A process or one of its files may disappear while they are listed.
+            # A process or one of its files may disappear during the listing.
             with suppress(OSError):
                 for number in os.listdir(f"/proc/{pid}/fd"):
                     with suppress(OSError):

@@ -48,9 +48,7 @@ EPOCH_KEYS = 4
 LONG_KEYS = 6
 PROGRESS_SECONDS = 0.5
 SILENCE_SECONDS = 5.0
-"""A watch asks for its progress about once a second. A client leaves a stream that is silent for
-this long.
-"""
+"""Watches request progress about once a second. A stream that is silent this long is abandoned."""
 LEASE_TTL_SECONDS = 3
 NOTHING_HAPPENED = (
     "etcdserver: no leader",
@@ -58,8 +56,7 @@ NOTHING_HAPPENED = (
     "etcdserver: mvcc: database space exceeded",
     "etcdserver: requested lease not found",
 )
-"""Errors that promise that the request had no effect. Any other error leaves the outcome unknown.
-"""
+"""Errors that guarantee the request had no effect. With any other, the outcome is unknown."""
 
 OPEN = {"key": b64(b"\0"), "range_end": b64(b"\0")}
 
@@ -98,8 +95,7 @@ class Worker(threading.Thread):
             while not self.over.is_set():
                 self.turn()
         except Exception as error:
-            # `Load.stop` raises this error: a client that fails must not look like one without
-            # work.
+            # `Load.stop` re-raises this, so that a crashed client is not mistaken for an idle one.
             self.failure = error
         finally:
             self.move()
@@ -117,13 +113,13 @@ class Worker(threading.Thread):
         return self._client
 
     def move(self) -> None:
-        """Use another member from the next call on."""
+        """Switch to another member for the next call."""
         if self._client is not None:
             self._client.close()
             self._client = None
 
     def ask(self, request: Request, *, serializable: bool = False) -> Operation:
-        """Send a request, and record it from the call to the answer."""
+        """Send a request, and record its invocation and response."""
         client = self.client()
         operation = self.history.add(self.name, self.member, request, serializable=serializable)
         try:
@@ -145,9 +141,7 @@ class Worker(threading.Thread):
 
 
 def perform(client: Client, request: Request, *, serializable: bool) -> tuple[Answer, int]:
-    """Send a request through the simplest API call for it, and translate the answer into that of
-    the model.
-    """
+    """Send a request with the simplest matching RPC, and convert the response to the model's form."""
     match request:
         case Request((), (Action("get", key),), ()):
             body = {"key": b64(key), "serializable": serializable}
@@ -228,7 +222,7 @@ class Writer(Worker):
         return f"{self.name} {self._count}".encode()
 
     def epoch(self) -> bytes:
-        """The prefix of the keys that are written at present."""
+        """The prefix of the keys currently being written."""
         number = int(time.monotonic() / EPOCH_SECONDS)
         return b"again/%d" % (number % self._epochs) if self._epochs else b"e/%d" % number
 
@@ -393,7 +387,7 @@ class Watcher(Worker):
         return self.over.is_set()
 
     def _hear(self, name: str, message: Mapping[str, Any]) -> bool:
-        """Record a message. Returns whether the stream goes on."""
+        """Record a message. Return whether the stream continues."""
         if "error" in message:
             return False
         result = message["result"]

@@ -63,9 +63,7 @@ class Answer(NamedTuple):
 
 Changes = dict[bytes, Row | None]
 State = tuple[tuple[bytes, Row], ...]
-"""The rows, ascending by key. It is hashable, so that a search can remember the states that it
-has tried.
-"""
+"""The rows, sorted by key. Hashable, so that a search can cache the states it has visited."""
 
 
 def get(key: bytes) -> Request:
@@ -102,8 +100,9 @@ def holds(compare: Compare, row: Row | None) -> bool:
 def run(
     request: Request, read: Callable[[bytes], Row | None], revision: int = 0
 ) -> tuple[Answer, Changes]:
-    """Execute a request at `revision`. Returns its answer and the changed rows. An action sees
-    the effects of earlier ones.
+    """Execute a request at `revision`, and return its response and the changed rows.
+
+    Each action sees the effects of the earlier ones.
     """
     succeeded = all(holds(compare, read(compare.key)) for compare in request.compare)
     changes: Changes = {}
@@ -139,9 +138,10 @@ def step(state: State, request: Request) -> tuple[State, Answer]:
 
 
 def without_revisions(request: Request, answer: Answer | None) -> tuple[Request, Answer | None]:
-    """Convert an operation for `step`, which cannot evaluate comparisons of revisions. They
-    count as true or false as the answer says: with an answer, only the executed branch remains;
-    without one, the branch may have been executed or not.
+    """Convert an operation for `step`, which cannot evaluate revision comparisons.
+
+    The response decides them, so only the executed branch is kept. With no response, the branch may
+    or may not have run.
     """
     plain = None
     if answer is not None:
@@ -157,8 +157,9 @@ def without_revisions(request: Request, answer: Answer | None) -> tuple[Request,
 
 
 def groups(requests: Iterable[Request]) -> dict[bytes, bytes]:
-    """Map each key to the least key that transactions connect it with. Such keys must be judged
-    together; histories of different groups are linearizable independently of each other.
+    """Map each key to the smallest key that transactions connect it to.
+
+    Connected keys must be checked together; separate groups can be checked independently.
     """
     parent: dict[bytes, bytes] = {}
 

@@ -45,7 +45,7 @@ class Namespaces:
         command("ip", "link", "add", self._bridge, "type", "bridge")
         command("ip", "address", "add", f"{self._net}.254/24", "dev", self._bridge)
         command("ip", "link", "set", self._bridge, "up")
-        # A host that filters its bridges, as Docker's does, would drop the packets between members.
+        # A host that filters bridge traffic, as Docker hosts do, would drop the members' packets.
         self._filter = ("FORWARD", "-i", self._bridge, "-o", self._bridge, "-j", "ACCEPT")
         command("iptables", "-I", *self._filter)
 
@@ -82,9 +82,7 @@ class Namespaces:
             self._rule(receiver, "-A", CHAIN, "-s", self._members[sender], "-j", "DROP")
 
     def lose(self, pairs: Iterable[Pair], loss: float, reset: float) -> None:
-        """Lose packets. `reset` has no effect, because only the ends of a connection can
-        reset it.
-        """
+        """Drop packets. `reset` is ignored, because only an endpoint can reset a connection."""
         chance = ("-m", "statistic", "--mode", "random", "--probability", f"{loss + reset:.3f}")
         for sender, receiver in pairs:
             self._rule(receiver, "-A", CHAIN, "-s", self._members[sender], *chance, "-j", "DROP")
@@ -101,9 +99,7 @@ class Namespaces:
             )
 
     def reset(self) -> int:
-        """Close the connections between members from inside their namespaces. Returns the number
-        of members that did it.
-        """
+        """Close the peer connections from inside each namespace. Return how many members did so."""
         for name, address in self._members.items():
             others = [other for other in self._members.values() if other != address]
             for other in others:
@@ -111,7 +107,7 @@ class Namespaces:
         return len(self._members)
 
     def heal(self, *, late: bool = True) -> None:
-        """Repair all links. Dropped packets are lost, so `late` has no effect."""
+        """Heal all links. Dropped packets are gone, so `late` is ignored."""
         del late
         for name in self._members:
             self._rule(name, "-F", CHAIN)
@@ -121,7 +117,7 @@ class Namespaces:
             )  # fmt: skip
 
     def close(self) -> None:
-        """Remove all parts that were created."""
+        """Remove everything that was created."""
         spaces = [("ip", "netns", "delete", f"{self._tag}{name}") for name in self._members]
         rule, bridge = ("iptables", "-D", *self._filter), ("ip", "link", "delete", self._bridge)
         for words in (*spaces, rule, bridge):

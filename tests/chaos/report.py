@@ -90,9 +90,10 @@ class Report:
 def recoveries(
     faults: Iterable[Injected], history: History, *, grpc: bool | None = None
 ) -> dict[str, dict[str, Any]]:
-    """For each kind of fault: how often it happened, and the seconds from its start and from its
-    end to the first answer to a write that began afterwards. The answer of any member counts. With
-    `grpc`, only the clients count that speak gRPC (True) or JSON (False).
+    """For each kind of fault: its count, and the seconds from its start and from its end until any
+    member acknowledged a write issued after that point.
+
+    `grpc` restricts this to gRPC clients (True) or JSON clients (False).
     """
     writes = sorted(
         (each.called, each.returned or 0)

@@ -52,9 +52,7 @@ class Settings:
 
 
 def run(settings: Settings, root: Path) -> tuple[Report, History]:
-    """Run the members in folders below `root`. Errors are returned in the report instead
-    of raised.
-    """
+    """Run the members in directories under `root`. Errors are returned in the report, not raised."""
     report = Report(settings.seed, settings.seconds)
     history = History()
     arena = Arena(root, seed=settings.seed, namespaces=settings.namespaces)
@@ -90,15 +88,11 @@ def run(settings: Settings, root: Path) -> tuple[Report, History]:
 
 
 FULL = ("No space left", "mdb_txn_commit: Input/output error")
-"""The last log lines of a member on a full disk. The second is LMDB's error for a write that was
-cut short.
-"""
+"""What a member logs last on a full disk. The second is LMDB's error for a short write."""
 
 
 def complaints(log: str, due: Collection[str] = ()) -> list[str]:
-    """The fatal lines of members that ended without a fault as the reason. A full disk and the
-    lines in `due` are such reasons.
-    """
+    """The fatal lines of members that exited for any reason but a full disk or a line in `due`."""
     return [
         line
         for line in log.splitlines()
@@ -108,8 +102,9 @@ def complaints(log: str, due: Collection[str] = ()) -> list[str]:
 
 
 def schedule(settings: Settings, arena: Arena) -> Iterator[tuple[str, Fault]]:
-    """Yield all faults in a random order, then again in another order, and so on. After each
-    third fault follow a death at the next failpoint and a pair of faults.
+    """Yield all faults in random order, reshuffling after each round.
+
+    Every third fault is followed by a crash at the next failpoint and a pair of faults.
     """
     chance = random.Random(f"{settings.seed} schedule")
     points = [f"die-at {name}" for name in FAILPOINTS]
@@ -133,7 +128,7 @@ def schedule(settings: Settings, arena: Arena) -> Iterator[tuple[str, Fault]]:
 
 
 def _chosen(names: Iterable[str], only: Collection[str]) -> list[str]:
-    """The names that `only` contains, in full or by their first word; all names if it is empty."""
+    """The names that `only` matches, in full or by first word; all names if it is empty."""
     return [name for name in names if not only or name in only or name.split()[0] in only]
 
 
@@ -168,8 +163,9 @@ def _inject(
     hold: float,
     word: str,
 ) -> None:
-    """Inject a fault, keep it for a while, and repair it. The request named `word`, if any, is
-    sent during the fault.
+    """Inject a fault, hold it for a while, and repair it.
+
+    The request named `word`, if any, is sent during the fault.
     """
     entry.detail = next(steps)
     entry.injected = now()
@@ -184,9 +180,7 @@ def _inject(
 
 
 def _outcome(asked: Future[str]) -> str:
-    """The outcome of a request sent during a fault. It may be refused or stay without an answer;
-    neither is an anomaly.
-    """
+    """The outcome of a request sent during a fault. A rejection or a timeout is not an anomaly."""
     try:
         return asked.result(QUIET_SECONDS)
     except (ApiError, *NO_ANSWER) as error:
@@ -194,7 +188,7 @@ def _outcome(asked: Future[str]) -> str:
 
 
 def _wait_write(load: Load, since: int) -> None:
-    """Wait until a write that began after `since` is answered."""
+    """Wait until a write issued after `since` is acknowledged."""
 
     def written() -> bool:
         operations = load.history.operations
@@ -210,8 +204,8 @@ def _wait_write(load: Load, since: int) -> None:
 
 
 def settle(load: Load, history: History) -> None:
-    """Wait until the leases have ended, the members agree, and the watchers have received all
-    events. Then record the rows of each member.
+    """Wait for leases to expire, members to converge and watchers to catch up, then record each
+    member's rows.
     """
     urls = load.addresses.urls
     clients = {name: Client(url, SETTLED_CALL_SECONDS) for name, url in urls.items()}

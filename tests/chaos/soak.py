@@ -33,11 +33,9 @@ from tests.cluster.harness import Member
 SAMPLE_SECONDS = 5.0
 CHURN_SECONDS = 7.0
 KEPT_REVISIONS = 2_000
-"""The number of revisions that each compaction leaves, so that there is always the same amount
-of history to read.
-"""
+"""How many revisions each compaction retains, which keeps the history a constant size."""
 EPOCHS = 20
-"""The keys repeat after this number of epochs, so that the amount of data stays the same."""
+"""Keys repeat after this many epochs, which keeps the data a constant size."""
 
 
 @dataclass
@@ -66,7 +64,7 @@ class Limit:
 
 
 LIMITS = (
-    # A thread that copies the database keeps some MiB for the next copy, and some threads start
+    # A thread that copies the database retains a few MiB for the next copy, and some threads start
     # late.
     Limit("memory", "KiB", 1.0, 12 << 10),
     Limit("mapped", "KiB", 1.25, 16 << 10),
@@ -143,7 +141,7 @@ def _watch(arena: Arena, load: Load, seconds: float, chance: random.Random) -> l
 
 
 def _churn(arena: Arena, load: Load, chance: random.Random) -> None:
-    """Compact, start another costly job, and let a client and a watcher connect anew."""
+    """Compact, start another expensive job, and reconnect a client and a watcher."""
     for name in ("compact", chance.choice(sorted(MEANWHILE))):
         if name == "compact" and arena.told() <= 1:
             continue
@@ -156,9 +154,7 @@ def _churn(arena: Arena, load: Load, chance: random.Random) -> None:
 
 
 def grown(samples: Sequence[Sample]) -> list[str]:
-    """The measurements that grew from the second quarter to the last. The first quarter is for
-    warming up.
-    """
+    """The measurements that grew between the second and last quarters. The first is warm-up."""
     quarter = len(samples) // 4
     assert quarter, "too few samples to compare"
     before, after = samples[quarter : 2 * quarter], samples[-quarter:]
@@ -191,7 +187,7 @@ def _compare(
 
 
 def plot(samples: Sequence[Sample], path: Path) -> bool:
-    """Draw the measurements. Returns False without matplotlib (`pip install -e '.[plots]'`)."""
+    """Plot the measurements. Return False without matplotlib (`pip install -e '.[plots]'`)."""
     try:
         from matplotlib.backends.backend_agg import FigureCanvasAgg
         from matplotlib.figure import Figure

@@ -48,8 +48,8 @@ def rebuild(cluster: Cluster, damaged: Member) -> None:
 
 @pytest.mark.parametrize("share", [0.0, 0.3, 0.9])
 def test_a_flipped_bit_inside_the_log(cluster: Cluster, share: float) -> None:
-    """The member refuses to start, names the file and an offset that is not behind the bit, and
-    cuts nothing off.
+    """The member fails to start, reports the file and an offset at or before the flipped bit, and
+    truncates nothing.
     """
     damaged = cluster.followers()[0]
     assert damaged.stop() == 0
@@ -76,9 +76,7 @@ def marks(path: Path) -> list[int]:
 
 
 def test_a_flipped_bit_in_the_database_of_a_running_member(cluster: Cluster) -> None:
-    """The periodic comparison names the damaged member while all members run. It also covers old
-    revisions.
-    """
+    """The periodic hash check identifies the corrupt member online, even for old revisions."""
     damaged = cluster.followers()[0]
     number = damaged.id
     path = disks.database(damaged.data_dir)
@@ -100,7 +98,7 @@ def test_a_flipped_bit_in_the_database_of_a_stopped_member(cluster: Cluster) -> 
     damaged = cluster.followers()[0]
     assert damaged.stop() == 0
     path = disks.database(damaged.data_dir)
-    # All of them, because some are in pages that are free by now.
+    # Corrupt every copy, because some are in pages that have since been freed.
     for place in marks(path):
         disks.flip(path, place + 3)
     damaged.flags["initial-corrupt-check"] = "true"
@@ -115,8 +113,10 @@ def test_a_flipped_bit_in_the_database_of_a_stopped_member(cluster: Cluster) -> 
 
 
 def test_flipped_bits_anywhere_in_the_database(cluster: Cluster) -> None:
-    """The damage hits any page, not only values. The member refuses to start, ends, or is named
-    by the comparison; it never gives a wrong answer, and its end does not disturb the others.
+    """Corrupt any page, not just values.
+
+    The member fails to start, exits, or is caught by the hash check. It never returns wrong data,
+    and its exit does not affect the others.
     """
     damaged = cluster.followers()[0]
     number = damaged.id

@@ -34,7 +34,7 @@ def test_a_short_run_is_legal(tmp_path: Path) -> None:
     assert report.findings.checked["searched groups"] > 5
     assert all(row["ended"] for row in recoveries(report.faults, history).values())
 
-    # With one forged answer, the same history is illegal.
+    # One forged response makes the same history illegal.
     forged = next(each for each in history.acknowledged() if each.request.writes)
     forged.revision += 1
     assert judge(history).verdict == "illegal"
@@ -56,9 +56,7 @@ def arena(tmp_path: Path):
 
 
 def test_relays_identify_the_caller(arena: Arena) -> None:
-    """A leader that is cut off cannot write, while the others go on. After the repair it can
-    write again.
-    """
+    """A partitioned leader cannot write until the partition heals, but the other members can."""
     arena.start()
     leader = arena.cluster.wait_leader()
     other = arena.others(leader)[0]

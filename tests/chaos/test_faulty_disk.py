@@ -71,9 +71,7 @@ def write_until_it_ends(member: Member, acknowledged: dict[bytes, bytes]) -> Non
 
 
 def check_kept(cluster: Cluster, acknowledged: dict[bytes, bytes]) -> None:
-    """Check that all members have the same history and that it contains every
-    acknowledged write.
-    """
+    """Check that all members have the same history, including every acknowledged write."""
     cluster.wait_same_history()
     for member in cluster:
         held = {kv.key: kv.value for kv in member.client.everything(serializable=True)}
@@ -101,8 +99,8 @@ def lead(cluster: Cluster, wanted: Member) -> None:
 )
 @pytest.mark.parametrize("place", PLACES)
 def test_failing_disk(cluster: Cluster, tmp_path: Path, place: str, failing: Failing) -> None:
-    """One failed call ends the member, even if the next call would succeed: the kernel may have
-    marked data as written that never reached the disk.
+    """One failed call is fatal even if a retry would succeed, because the kernel may have marked
+    unwritten pages as clean.
     """
     member = cluster[0]
     disk = faulty(member, tmp_path)
@@ -133,9 +131,10 @@ def test_failing_disk(cluster: Cluster, tmp_path: Path, place: str, failing: Fai
     ids=["first-sync", "first-write", "sync"],
 )
 def test_start_on_a_failing_disk(cluster: Cluster, tmp_path: Path, calls: int, first: bool) -> None:
-    """Let each call of the start fail in turn. The member does not start and names the file, and
-    it starts when the disk works again. It does not trust files that it created but could not
-    sync.
+    """Fail each call during startup in turn.
+
+    The member exits and names the file, then starts once the disk recovers. It does not trust files
+    that it created but could not sync.
     """
     member = cluster[0]
     disk = faulty(member, tmp_path)
@@ -164,9 +163,7 @@ def test_start_on_a_failing_disk(cluster: Cluster, tmp_path: Path, calls: int, f
 
 
 def test_failing_sync_while_it_stops(cluster: Cluster, tmp_path: Path) -> None:
-    """The last batch of the store is synced while the member stops. If that fails, the exit code
-    says so.
-    """
+    """The store's last batch is synced during shutdown. A failure shows in the exit code."""
     member = cluster[0]
     disk = faulty(member, tmp_path)
     cluster.start()
@@ -184,7 +181,7 @@ def test_failing_sync_while_it_stops(cluster: Cluster, tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("leads", [True, False], ids=["leader", "follower"])
 def test_delayed_disk(cluster: Cluster, tmp_path: Path, leads: bool) -> None:
-    """Slow syncs cost the member neither its membership, nor a write, nor its leadership."""
+    """Slow fsyncs do not cost the member its membership, its leadership or any write."""
     member = cluster[0]
     disk = faulty(member, tmp_path)
     cluster.start()

@@ -222,11 +222,11 @@ def test_comparisons_of_revisions_follow_the_response() -> None:
     assert without_revisions(request, None) == (Request(success=request.success), None)
 
 
-# -- against a checker that tries every order
+# -- against a brute-force checker
 
 
 def dumb(calls: Sequence[Call]) -> bool:
-    """Try all orders of the operations with a known outcome, with every selection of the others."""
+    """Try every order of the completed operations, with every subset of the others."""
     known = [call for call in calls if call.returned is not None]
     maybe = [call for call in calls if call.returned is None]
     return any(
@@ -257,7 +257,7 @@ REQUESTS = st.sampled_from(
 
 @st.composite
 def histories(draw: st.DrawFn) -> list[Call]:
-    """The answers of some real order, a few of them changed, with times that may or may not fit."""
+    """Responses from a real execution, a few of them altered, with times that may not fit."""
     state: tuple[tuple[bytes, Row], ...] = ()
     calls = []
     for _ in range(draw(st.integers(1, 5))):

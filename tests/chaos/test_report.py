@@ -16,9 +16,7 @@ SECOND = 1_000_000_000
 
 
 def history() -> History:
-    """Writes answered after 1, 5 and 9 seconds, a read after 3, and an operation without an
-    answer after 6.
-    """
+    """Writes that return at 1, 5 and 9 seconds, a read at 3, and an unknown outcome at 6."""
     done = Answer(True, (None,))
     operations = [
         Operation(n, "w", "n1", request, at * SECOND, False, at * SECOND + SECOND // 2, "ok", done)

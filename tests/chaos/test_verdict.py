@@ -15,16 +15,12 @@ from tests.chaos.verdict import as_call, judge
 A, B, L = b"e/1/a", b"e/1/b", b"lease/x"
 SECOND = 1_000_000_000
 STEPS = 25
-"""Enough steps for the ten operations of the healthy history, but not for the attempts that
-eight more cause.
-"""
+"""Enough steps for the ten operations of the healthy history, but not for eight more."""
 DONE = Answer(True, (None,))
 
 
 def operation(number: int, request: Request, answer: Answer, revision: int) -> Operation:
-    """The operation `number` of one client. Each takes a second and begins after the
-    previous one.
-    """
+    """A client's operation `number`. Operations run back to back and take a second each."""
     called = number * SECOND
     return Operation(number, "w", "n1", request, called, False, called + SECOND - 1, "ok", answer,
                      revision)  # fmt: skip
@@ -46,8 +42,8 @@ MOVED = Request((Compare("mod", A, 3),), (Action("put", A, b"x"),), (Action("get
 
 
 def healthy() -> History:
-    """A put, a put whose answer was lost, a swap that succeeds and one that fails, a delete, and
-    the key of a lease.
+    """A put, a put whose response was lost, a successful and a failed swap, a delete, and a leased
+    key.
     """
     operations = [
         operation(0, put(A, b"1"), DONE, 2),
@@ -215,8 +211,8 @@ def test_each_violation_is_reported(name: str) -> None:
 
 
 def test_a_second_search_leaves_out_writes_that_never_happened() -> None:
-    """Deletes without an answer multiply the possible orders. The watchers show that none of
-    them was executed.
+    """Deletes with unknown outcomes multiply the possible orders, but the watchers show that none
+    of them ran.
     """
     history = healthy()
     for called in range(8):

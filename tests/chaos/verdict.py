@@ -21,12 +21,11 @@ from tests.chaos.linearizability import STEPS_MAX, Call, Judgement, Verdict
 from tests.chaos.model import Changes, Row, groups, run, step, without_revisions
 
 SEARCHED = b"e/"
-"""Keys that the clients use for one epoch only, so their histories are short enough for a search.
-"""
+"""Keys that clients use for only one epoch, which keeps their histories short enough to search."""
 LEASED = b"lease/"
 FIRST_REVISION = 1
 EXIT_CODES = {"legal": 0, "illegal": 1, "unknown": 3}
-"""The exit codes of every program that judges a history. An unknown verdict is no success."""
+"""The exit codes of every program that checks a history. An unknown verdict is not a pass."""
 
 
 class Anomaly(NamedTuple):
@@ -72,8 +71,9 @@ def judge(history: History, steps_max: int = STEPS_MAX) -> Findings:
 
 
 def check_watch(log: WatchLog, findings: Findings) -> None:
-    """Each revision arrives once, in order and complete, and a progress notice comes only after
-    all earlier events and never goes backwards.
+    """Each revision arrives once, complete and in order.
+
+    A progress notification follows all earlier events and never goes backwards.
     """
     due = log.start
     for heard in log.heard:
@@ -119,7 +119,7 @@ class Timeline:
 
     @property
     def effective(self) -> set[int]:
-        """The operations that changed something, with an answer or without one."""
+        """The operations that changed something, whether or not they were acknowledged."""
         return {operation.number for operation in self._claims.values()}
 
     def _merge(self, log: WatchLog) -> None:
@@ -154,9 +154,7 @@ class Timeline:
                 rows[key] = row
 
     def check_operations(self) -> None:
-        """Every answer is that of the timeline and fits the clock, and every event has an
-        operation that caused it.
-        """
+        """Every response matches the timeline and real-time order, and every event has a cause."""
         answered: dict[int, list[Operation]] = defaultdict(list)
         for operation in self.history.operations:
             self.findings.checked[f"operations {operation.outcome}"] += 1
@@ -210,9 +208,7 @@ class Timeline:
             self.findings.add("stale", f"{told(operation)}: {floor} had been seen before it began")
 
     def _explain(self, revision: int, events: tuple[Event, ...], causes: _Causes) -> None:
-        """Find the cause of events that no answered write explains: a write without an answer,
-        or the end of a lease.
-        """
+        """Attribute each remaining event to an unacknowledged write or to the end of a lease."""
         if all(row is None and key in causes.leased for key, row, _ in events):
             return
         for operation in causes.unknown(events):
@@ -292,11 +288,11 @@ def told(operation: Operation) -> str:
     )
 
 
-# -- leases, and the state at the end
+# -- leases and final state
 
 
 def check_leases(history: History, findings: Findings) -> None:
-    """No key of a lease disappears before the lease may end, unless a client revoked the lease."""
+    """A leased key never disappears before its lease could expire, unless the lease was revoked."""
     gone: dict[bytes, Heard] = {}
     for log in history.watches:
         for heard in log.heard:
@@ -321,7 +317,7 @@ def _check_end(lease: LeaseLog, end: Heard, findings: Findings) -> None:
 
 
 def check_endings(history: History, rows: dict[bytes, Row], findings: Findings) -> None:
-    """All members hold the rows that the timeline leaves, and have the same hash and no alarm."""
+    """All members hold the timeline's final rows, with the same hash and no alarms."""
     if len({ending.hash for ending in history.endings}) > 1:
         hashes = {ending.member: ending.hash for ending in history.endings}
         findings.add("hash", f"members differ: {hashes}")
@@ -346,7 +342,7 @@ def check_endings(history: History, rows: dict[bytes, Row], findings: Findings) 
 def search(
     history: History, effective: Collection[int], findings: Findings, steps_max: int
 ) -> None:
-    """Judge each group of connected keys of an epoch separately, without using revisions."""
+    """Check each epoch's groups of connected keys separately, without using revisions."""
     chosen = [each for each in history.operations if _searched(each)]
     root = groups(operation.request for operation in chosen)
     parts: dict[bytes, list[Operation]] = defaultdict(list)
@@ -377,9 +373,10 @@ def _order(operations: Iterable[Operation], steps_max: int) -> Judgement:
 def _order_without(
     operations: Iterable[Operation], effective: Collection[int], steps_max: int
 ) -> Judgement:
-    """Search again without the unanswered operations that, according to the watchers, had no
-    effect. An order of the remaining operations is also one of all, since an unanswered
-    operation need not be in it. If there is none, nothing is proved.
+    """Search again without the unacknowledged operations that the watchers show had no effect.
+
+    A valid order of the rest is valid for the whole history, since unacknowledged operations are
+    optional. Finding none proves nothing.
     """
     rest = [each for each in operations if each.outcome == "ok" or each.number in effective]
     judgement = _order(rest, steps_max)
@@ -389,8 +386,9 @@ def _order_without(
 
 
 def _searched(operation: Operation) -> bool:
-    """Whether the search includes this operation. A refused one is left out, so a client that
-    saw its effect makes the search fail.
+    """Whether the search includes this operation.
+
+    Rejected operations are excluded, so the search fails if a client observed one taking effect.
     """
     if operation.serializable or operation.outcome == "refused":
         return False

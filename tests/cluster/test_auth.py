@@ -27,7 +27,7 @@ PASSWORDS = {"root": "Rt9-Geheimnis", "alice": "Al7-Geheimnis", "bob": "Bo5-Gehe
 CHEAP = {"bcrypt_cost": 4}
 
 ROLES = {"alice": ("READWRITE", b"a", b"b"), "bob": ("READ", b"a", b"c")}
-"""Each user has one role, which has the user's name."""
+"""Each user has one role of the same name."""
 
 EMPTY, BAD_TOKEN, DENIED, OLD = (400, 3), (401, 16), (403, 7), (400, 3)
 
@@ -48,9 +48,7 @@ def grant(client: Client, role: str, kind: str, key: bytes, end: bytes = b"") ->
 
 
 def switch_on(cluster: Cluster) -> None:
-    """Create the users root, alice and bob with their roles, and enable authentication. All
-    clients then log in as root.
-    """
+    """Create root, alice and bob with their roles, enable auth, and log all clients in as root."""
     cluster.wait_leader()
     client = cluster[0].client
     for name, password in PASSWORDS.items():
@@ -73,7 +71,7 @@ def become(cluster: Cluster, token: str) -> None:
 
 
 def refused(call: Callable[..., object], *what: Any, **more: Any) -> tuple[int, int] | None:
-    """The (HTTP status, code) of a refused call; None if it succeeded."""
+    """The (HTTP status, code) of a rejected call, or None if it succeeded."""
     try:
         call(*what, **more)
     except ApiError as error:
@@ -95,7 +93,7 @@ def as_user(member: Member, token: str) -> Client:
 
 
 def decisions(member: Member, tokens: dict[str, str]) -> dict[tuple[str, str, bytes], bool]:
-    """Ask this member which user may do what."""
+    """Probe each user's permissions on this member."""
     table = {}
     for (user, token), key in product(tokens.items(), (b"a", b"ab", b"b", b"c", b"z")):
         client = as_user(member, token)
@@ -141,7 +139,7 @@ def test_a_token_is_valid_on_all_members_until_its_user_changes(new_cluster) -> 
 
 
 def test_permissions_agree_after_a_crash_and_after_a_snapshot(new_cluster) -> None:
-    """The users are read from the rows of the snapshot; no earlier state remains."""
+    """Users are loaded from the snapshot, and no earlier state survives."""
     cluster = new_cluster(3, snapshot_count=40, snapshot_catchup_entries=5, **CHEAP).start()
     switch_on(cluster)
     tokens = {name: log_in(cluster[0].client, name) for name in ("alice", "bob")}
@@ -160,7 +158,7 @@ def test_permissions_agree_after_a_crash_and_after_a_snapshot(new_cluster) -> No
     away.start()
     away.wait_healthy()
     wait_until("a snapshot", lambda: "installed a snapshot" in away.log())
-    # The member has installed a snapshot, so it does not know the tokens that were issued before.
+    # The member installed a snapshot, so it does not know tokens issued before that.
     become(cluster, log_in(leader.client, "root"))
     tokens = {name: log_in(leader.client, name) for name in ("alice", "bob")}
     for token in (*tokens.values(), away.token):
@@ -199,8 +197,10 @@ def test_leases_expire_while_auth_is_enabled(new_cluster) -> None:
 
 
 def test_roles_change_while_permissions_are_checked(new_cluster) -> None:
-    """A user with a permanent permission to read `a` is never refused. A user whose permission
-    to read `c` comes and goes gets both answers, and at the end the right one.
+    """A user who can always read `a` is never denied.
+
+    A user whose access to `c` is repeatedly granted and revoked sees both outcomes, and the correct
+    one at the end.
     """
     cluster = new_cluster(3, **CHEAP).start()
     switch_on(cluster)
@@ -267,7 +267,7 @@ def test_no_secret_is_stored_or_logged(new_cluster) -> None:
         assert b"Geheimnis" not in answer
     metrics = client.send("GET", "/metrics")[1]
     assert b"etcd_debugging_auth_revision" in metrics
-    time.sleep(0.3)  # After this time the backend has written its batch to the file.
+    time.sleep(0.3)  # Give the backend time to commit its batch to the file.
     written = [*files_of(member), (Path("/metrics"), metrics)]
     member.stop()
     written += files_of(member)
@@ -292,8 +292,8 @@ def write_keys(folder: Path) -> None:
 
 
 def test_signed_tokens(new_cluster, tmp_path: Path) -> None:
-    """A signed token is valid on every member with the key, also after a restart, until users or
-    roles change.
+    """A signed token is valid on every member that has the key, even after a restart, until users
+    or roles change.
     """
     write_keys(tmp_path)
     verify = f"jwt,sign-method=RS256,pub-key={tmp_path / 'public.pem'},ttl=10m"

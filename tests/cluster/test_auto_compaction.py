@@ -66,7 +66,7 @@ def test_revisions_younger_than_the_retention_are_kept(new_cluster) -> None:
 
 
 def test_compaction_by_revision_waits_for_its_tick(new_cluster) -> None:
-    """It checks every five minutes, however many revisions there are by then."""
+    """The check runs every five minutes, however many revisions have accumulated."""
     cluster = new_cluster(1, auto_compaction_mode="revision", auto_compaction_retention="5").start()
     old = overwrite(cluster, 50)
     kept = cluster[0].client.get(b"key", revision=old)

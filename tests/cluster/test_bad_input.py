@@ -91,7 +91,7 @@ PARTS: dict[tuple[str, str], dict[str, str]] = {
     ("auth/user/add", "options"): {"no_password": BOOL},
     ("auth/role/grant", "perm"): {"permType": ENUM, "key": BYTES, "range_end": BYTES},
 }
-"""The fields of each field that is an object."""
+"""The subfields of each object-valued field."""
 NO_NUMBER: list[Any] = [True, [], {}, "", "x", " 1", "1.5", 1.5, "0x10", 1 << 64, "9" * 400, -1e400]
 WRONG: dict[str, list[Any]] = {
     BYTES: [1, True, [], {}, "*", "YQ=", "YWE===", "\u00e9", "a"],
@@ -120,7 +120,7 @@ DEPTHS = (200, 10_000, 300_000)
 
 
 def bad_bodies(path: str) -> Iterator[bytes]:
-    """Bodies that a call must refuse with code 3 in any state of the cluster."""
+    """Bodies that must be rejected with code 3 regardless of the cluster's state."""
     yield from NO_OBJECTS
     yield from NO_JSON
     for name, kind in CALLS[path].items():
@@ -138,7 +138,7 @@ def bad_bodies(path: str) -> Iterator[bytes]:
 
 
 def bad_txns() -> Iterator[bytes]:
-    """Each invalid field one level down, and the errors that only a txn can have."""
+    """Each invalid field nested one level down, plus the errors specific to a txn."""
     for branch, member, fields in (
         ("success", "request_put", PUT),
         ("failure", "request_range", RANGE),
@@ -169,7 +169,7 @@ def bad_txns() -> Iterator[bytes]:
 
 
 def error_of(status: int, answer: bytes) -> int:
-    """The code of an error answer, which must have etcd's form."""
+    """The code of an error response, which must be in etcd's format."""
     body = json.loads(answer)
     assert body["error"] == body["message"] and body["message"], body
     assert isinstance(body["code"], int)
@@ -178,7 +178,7 @@ def error_of(status: int, answer: bytes) -> int:
 
 
 def state_of(cluster: Cluster) -> tuple[Any, ...]:
-    """The state that a refused request must not change. It is the same on all members."""
+    """The state that a rejected request must not change. It is the same on all members."""
     history = cluster.wait_same_history()
     client = cluster[0].client
     members = sorted(member["ID"] for member in client.members())
@@ -197,7 +197,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 @pytest.fixture(autouse=True)
 def unchanged(cluster: Cluster) -> Iterator[None]:
-    """Check that the block changes no state, ends no process, and logs no internal error."""
+    """Check that the block changes no state, kills no member, and logs no internal error."""
     before = state_of(cluster)
     printed = [len(member.log()) for member in cluster]
     yield
@@ -220,7 +220,7 @@ def test_malformed(path: str, cluster: Cluster) -> None:
 
 
 def test_well_formed_requests_are_rejected(cluster: Cluster) -> None:
-    """Valid JSON of the right types with impossible contents."""
+    """Well-typed JSON with impossible values."""
     leader = cluster.wait_leader()
     follower = next(member for member in cluster if member is not leader)
     some = {"key": b64(b"key/1")}
@@ -270,8 +270,8 @@ def test_well_formed_requests_are_rejected(cluster: Cluster) -> None:
 
 
 def test_errors_of_locks_and_elections(patient_cluster: Cluster) -> None:
-    """As in etcd, a client inside the member serves these calls. So each refusal has status 500
-    and the text of the refused inner request, and it comes at once, also from a follower.
+    """As in etcd, these calls go through an internal client, so every error has status 500 and the
+    inner request's message. It is returned immediately, even by a follower.
     """
     first, leader, follower = patient_cluster
     first.client.move_leader(leader.id)
@@ -296,8 +296,8 @@ def test_errors_of_locks_and_elections(patient_cluster: Cluster) -> None:
 
 @pytest.mark.parametrize("size", [1_600_000, 3_000_000, 9_000_000, 40_000_000])
 def test_huge_bodies(size: int, cluster: Cluster) -> None:
-    """A body above --max-request-bytes is refused as too large, and one above the message limit
-    is not even decoded.
+    """A body over --max-request-bytes is rejected as too large, and one over the message limit is
+    not even decoded.
     """
     for member in cluster:
         value = b64(bytes(size))
@@ -327,7 +327,7 @@ def test_unknown_paths_and_methods(cluster: Cluster) -> None:
 
 
 def raw(member: Member, data: bytes) -> bytes:
-    """The first line of the answer to these bytes."""
+    """Send these bytes and return the first line of the response."""
     parts = urlsplit(member.client_url)
     with socket.create_connection((parts.hostname, parts.port), 15) as connection:
         connection.sendall(data)

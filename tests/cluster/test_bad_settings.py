@@ -38,7 +38,7 @@ WRONG_FLAGS = [
 
 
 def last_words(member: Member, *, codes: tuple[int, ...] = (1,)) -> str:
-    """Start `member`, which must end by itself at once. Returns the reason that it gives."""
+    """Start `member`, expect it to exit immediately, and return the reason it gives."""
     before = len(member.log())
     member.start()
     code = member.wait_exit()
@@ -56,7 +56,7 @@ def fill(member: Member) -> None:
 
 
 def check_filled(member: Member) -> None:
-    """Check that every acknowledged write is there, and that the member accepts new ones."""
+    """Check that the member has every acknowledged write and accepts new ones."""
     rows = member.client.prefix(b"key/").kvs
     assert [row.key for row in rows] == [b"key/%03d" % number for number in range(KEYS)]
     assert {row.value for row in rows} == {VALUE}
@@ -65,7 +65,7 @@ def check_filled(member: Member) -> None:
 
 @pytest.fixture
 def filled(new_cluster: NewCluster) -> Iterator[Member]:
-    """The stopped member of a cluster of one, with a copy of its data in `saved`."""
+    """A stopped single-member cluster, with a backup of its data in `saved`."""
     member = new_cluster(1).start()[0]
     fill(member)
     assert member.stop() == 0
@@ -74,7 +74,7 @@ def filled(new_cluster: NewCluster) -> Iterator[Member]:
 
 
 def restore(member: Member) -> None:
-    """Replace the damaged data by the backup, as an operator would."""
+    """Restore the damaged data from the backup, as an operator would."""
     shutil.rmtree(member.data_dir)
     shutil.copytree(member.directory / "saved", member.data_dir)
 
@@ -149,7 +149,7 @@ def test_address_in_use(which: str, filled: Member) -> None:
     check_starts(filled)
 
 
-# Two at once
+# Two processes at the same time
 
 
 def test_two_processes_on_one_data_directory(filled: Member, tmp_path: Path) -> None:
@@ -165,9 +165,7 @@ def test_two_processes_on_one_data_directory(filled: Member, tmp_path: Path) -> 
 
 
 def test_two_processes_bootstrap_one_data_directory(tmp_path: Path) -> None:
-    """Both processes find no log. The first creates the cluster, and the second reports the
-    conflict.
-    """
+    """Neither process finds a WAL. The first bootstraps, and the second reports the conflict."""
     first, second = Member("n1", tmp_path / "one"), Member("n1", tmp_path / "two")
     second.data_dir, second.peer_url = first.data_dir, first.peer_url
     first.flags = second.flags = {"initial-cluster": f"n1={first.peer_url}"}
@@ -289,7 +287,7 @@ DAMAGES = [
 def test_damage_is_reported(
     damages: list[Callable[[Member], list[object]]], filled: Member
 ) -> None:
-    """The member refuses to start and names the damaged file. With the backup it starts again."""
+    """The member fails to start and names the damaged file. It starts again from the backup."""
     for damage in damages:
         names = damage(filled)
         said = last_words(filled)
@@ -299,9 +297,7 @@ def test_damage_is_reported(
 
 
 def test_torn_tail_is_cut(filled: Member) -> None:
-    """A write that a power cut interrupted was never acknowledged, so the member starts without
-    it.
-    """
+    """A write torn by a power loss was never acknowledged, so the member starts without it."""
     segment = segment_of(filled)
     data = segment.read_bytes()
     end = len(data.rstrip(b"\0"))

@@ -16,8 +16,9 @@ pytestmark = pytest.mark.slow
 
 
 def corrupt(member: Member) -> None:
-    """Change the value of the newest put in the stopped member's database. The page stays valid,
-    but no other member has this row.
+    """Alter the latest put in a stopped member's database.
+
+    The page stays valid, but the row differs from the other members'.
     """
     backend = Path(member.data_dir) / "member" / "backend"
     generation = backend / (backend / "CURRENT").read_text().strip()

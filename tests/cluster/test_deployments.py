@@ -26,7 +26,7 @@ pytestmark = pytest.mark.slow
 DEPLOYMENTS = sorted((Path(__file__).parent / "deployments").iterdir())
 
 Start = tuple[list[str], dict[str, str]]
-"""The arguments of etcd, and its environment."""
+"""etcd's arguments and environment."""
 
 
 def read_unit(text: str) -> Start:
@@ -63,7 +63,7 @@ def start_of(deployment: Path, text: str, directory: Path) -> Start:
 
 @pytest.fixture
 def replaced(tmp_path: Path) -> Mapping[str, str]:
-    """The addresses, ports and directories of this test, by those in the files."""
+    """Maps the addresses, ports and directories in the files to this test's."""
     authority = Authority(tmp_path / "tls", "ca")
     for name in ("kubernetes", "server", "peer", "member-node1"):
         authority.issue(name)
@@ -79,7 +79,7 @@ def replaced(tmp_path: Path) -> Mapping[str, str]:
 
 @pytest.fixture
 def manager(tmp_path: Path) -> Iterator[socket.socket]:
-    """The socket on which systemd waits for a message."""
+    """The systemd notification socket."""
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as messages:
         messages.bind(str(tmp_path / "notify"))
         messages.settimeout(60)
@@ -95,7 +95,7 @@ def test_etcd_deployment(
         text = text.replace(old, new)
     arguments, environment = start_of(deployment, text, tmp_path)
     inherited = {name: text for name, text in os.environ.items() if name[:5] != "ETCD_"}
-    # The compose file names no URLs for members. Another test may use the default port.
+    # The compose file sets no peer URLs, and another test may be using the default port.
     environment = {"ETCD_LISTEN_PEER_URLS": f"http://localhost:{free_port()}", **environment}
     environment |= {"PYTHONPATH": str(ROOT), "NOTIFY_SOCKET": str(tmp_path / "notify")}
     for _ in range(2):

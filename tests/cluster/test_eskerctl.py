@@ -171,7 +171,7 @@ def test_cluster_commands(cluster: Cluster) -> None:
 
 
 def test_leader_can_be_replaced(cluster: Cluster) -> None:
-    """The others have no leader for a moment. The command must not end between its two changes."""
+    """The cluster briefly has no leader. The command must not give up between its two changes."""
     leader = cluster.wait_leader()
     others = ",".join(member.client_url for member in cluster if member is not leader)
     assert f'ETCD_NAME="{leader.name}"' in ok("member", "replace", leader.name, at=others)
@@ -179,7 +179,7 @@ def test_leader_can_be_replaced(cluster: Cluster) -> None:
     assert sorted(row.split(", ")[1] for row in rows) == ["started", "started", "unstarted"]
 
 
-# Recoveries
+# Recovery
 
 EXCEEDED = "Error: etcdserver: mvcc: database space exceeded"
 

@@ -16,9 +16,7 @@ ROOT = ("--user", "root:rpw")
 
 
 def protected(at: str) -> None:
-    """Enable authentication with root and a user alice, who may read and write keys that begin
-    with a/.
-    """
+    """Enable auth with root and alice, who can read and write the prefix a/."""
     ok("role", "add", "app", at=at)
     ok("role", "grant-permission", "app", "readwrite", "a/", "--prefix", at=at)
     ok("user", "add", "alice:secret", at=at)

@@ -144,9 +144,7 @@ def test_every_operation_on_every_member(clients: Clients, number: int) -> None:
 def test_everything_keeps_working_while_the_leader_is_killed(
     cluster: Cluster, clients: Clients
 ) -> None:
-    """All written keys are there, leases live on, and a watch that resumes after a lost
-    connection misses no event.
-    """
+    """No key is lost, leases survive, and a watch that reconnects misses no events."""
     lease = clients.call(lambda client: client.lease(ttl=120))
     clients.call(lambda client: client.put("kept", "x", lease=lease))
     leader = cluster.wait_leader()
@@ -173,7 +171,7 @@ def test_everything_keeps_working_while_the_leader_is_killed(
     try:
         first = min(int(about["create_revision"]) for _, about in rows)
         events, cancel = client.watch_prefix("row/", start_revision=first)
-        # A put that was repeated after the death of the leader may have two events.
+        # A put that was retried after the leader died may produce two events.
         created: set[bytes] = set()
         while len(created) < 60:
             created.add(next(events)["kv"]["key"])

@@ -41,7 +41,7 @@ class EtcdMember(Member):
 
 
 def new_etcd(directory: Path, snapshot: Path | None = None) -> Cluster:
-    """A cluster with one member, which is a real etcd. It may be restored from a snapshot."""
+    """A single-member cluster of real etcd, optionally restored from a snapshot."""
     cluster = Cluster(directory, 1)
     member = EtcdMember("n1", directory / "etcd")
     member.flags = {"initial-cluster": f"n1={member.peer_url}"}
@@ -139,9 +139,7 @@ def write_history(client: Client) -> None:
 
 
 def test_from_esker_with_an_unfinished_compaction(new_cluster: NewCluster, tmp_path: Path) -> None:
-    """etcd continues the compaction. Then it has the same history as an etcd that has executed the
-    same requests.
-    """
+    """etcd resumes the compaction, and ends up like an etcd that ran the same requests."""
     with new_etcd(tmp_path / "reference").start() as reference:
         write_history(reference[0].client)
         revision = reference[0].client.revision()
@@ -200,10 +198,10 @@ def test_an_etcd_snapshot_with_a_higher_revision(new_cluster: NewCluster, tmp_pa
 
 
 def test_damaged_files_are_rejected(tmp_path: Path) -> None:
-    """With a checksum and without one, the error names the page."""
+    """The error names the page, with or without a checksum."""
     source, damaged = unpack("lock-3.6", tmp_path), tmp_path / "damaged.db"
     data = source.read_bytes()
-    # The page with the newest row. Its second byte is a part of its number.
+    # The page with the newest row. Its second byte is part of the page number.
     page = data.rindex(b"/TEST/LOCKER/") // 4096
     broken = data[: page * 4096 + 1] + b"\x7f" + data[page * 4096 + 2 :]
     new = tmp_path / "new"

@@ -29,7 +29,7 @@ ESKER = (sys.executable, "-m", "esker")
 
 DIFFERENCES = {
     r"^snapshot (status|restore) .*snapshot\b": "esker's snapshots are LMDB files: see eskerctl",
-    # etcd 3.6 gives the same answer. etcdctl repeats that of 3.4 and 3.5 a hundred times.
+    # etcd 3.6 returns the same error. etcdctl retries the one from 3.4 and 3.5 a hundred times.
     r"--endpoints=\S+ (get a|put a 2|endpoint health)$": "a learner refuses requests once",
     r"^alarm list -w (json|fields)$": "etcd 3.4 forgets the header, and etcdctl 3.4 crashes",
 }
@@ -51,7 +51,7 @@ NOT_COMPARED = {
     "--skip-hash-check": "snapshot restore uses no server",
     "--help": "asks no server",
 }
-"""The beginnings of commands and flags that no scenario uses, with the reasons."""
+"""Prefixes of the commands and flags that no scenario uses, with the reasons."""
 
 
 def keys(etcdctl: Etcdctl) -> None:
@@ -341,9 +341,7 @@ auth
 
 
 def endpoints(etcdctl: Etcdctl) -> None:
-    """Three members, of which the first leads. The lists are in the order of the ids, so the order
-    may differ.
-    """
+    """Three members, led by the first. Lists are sorted by ID, so their order may differ."""
     first, second, third = etcdctl.members
     others = f"--endpoints={second.client_url},{third.client_url}"
     etcdctl.run("put a 1")
@@ -478,7 +476,7 @@ def mirrors(etcdctl: Etcdctl) -> None:
 
 
 def certificates(etcdctl: Etcdctl) -> None:
-    """The member has a second client URL, which is https and asks for a certificate."""
+    """The member has a second, https client URL that requires a client certificate."""
     member = etcdctl.members[0]
     url = etcdctl.spare.client_url.replace("http:", "https:")
     authority = Authority(member.directory / "tls")
@@ -505,7 +503,7 @@ def certificates(etcdctl: Etcdctl) -> None:
 {refused} {trust} get a
 {refused} get a
 """)
-    # The common name of the certificate is the user, who may write only one key.
+    # The certificate's CN is the user, who can write only one key.
     etcdctl.each(f"""
 user add root:secret
 user grant-role root root
@@ -547,13 +545,13 @@ SCENARIOS: tuple[Callable[[Etcdctl], None], ...] = (
 )
 SIZES = {endpoints: 3}
 FLAGS = {"bcrypt_cost": 4, "election_timeout": 4000}
-"""Logins are cheap, and a busy machine does not cause an election."""
+"""Make logins cheap, and keep a busy machine from triggering elections."""
 
 
 def transcript(
     etcdctl: str, cluster: Cluster, spare: Member, scenario: Callable[[Etcdctl], None]
 ) -> list[tuple[str, str]]:
-    """Start new members, of which the first leads, and give them the commands of a scenario."""
+    """Start a new cluster, led by its first member, and run a scenario against it."""
     cluster.start()
     leader = cluster.wait_leader()
     if leader is not cluster[0]:
@@ -582,7 +580,7 @@ def both_transcripts(
 
 
 def documented(etcdctl: str, *command: str) -> Iterator[str]:
-    """The commands that `help` names, or the flags of a command."""
+    """The commands that `help` lists, or the flags of a command."""
     words = [etcdctl, *command, "--help"] if command else [etcdctl, "help"]
     heading = "OPTIONS:" if command else "COMMANDS:"
     page = subprocess.run(words, env=ENVIRONMENT, capture_output=True, text=True, check=True).stdout
@@ -625,7 +623,7 @@ def test_same_output_as_with_etcd(
 
 @pytest.fixture(params=RELEASE_PARAMS)
 def on_three_members(request: pytest.FixtureRequest, cluster: Cluster) -> Etcdctl:
-    """etcdctl with three members, of which the first leads."""
+    """etcdctl with three members, led by the first."""
     program = request.param.etcdctl
     if not program:
         pytest.skip(f"etcdctl of {request.param.name} is not installed")

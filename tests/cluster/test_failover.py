@@ -53,19 +53,19 @@ class Writer(threading.Thread):
 
 
 def settle() -> None:
-    """Wait, because a connection that broke early is not dialled again at once."""
+    """Wait out the backoff that applies to connections that break soon after they open."""
     time.sleep(2.5)
 
 
 def wait_writable(member: Member) -> None:
-    """Wait until the member takes writes over JSON and over gRPC."""
+    """Wait until the member accepts writes over both JSON and gRPC."""
     with closing(GrpcClient(member.client_url)) as over_grpc:
         for client in (member.client, over_grpc):
             wait_until(f"{member.name} takes writes", lambda c=client: c.put(b"first", b"x") > 0)
 
 
 def wait_written(writers: list[Writer], more: int) -> None:
-    """Wait until each writer has so many more acknowledgements."""
+    """Wait until each writer has this many more acknowledgements."""
     wanted = [len(writer.acknowledged) + more for writer in writers]
     wait_until(
         "all writers go on",
@@ -75,7 +75,7 @@ def wait_written(writers: list[Writer], more: int) -> None:
 
 def test_another_member_leads_before_an_election_timeout(patient_cluster: Cluster) -> None:
     cluster = patient_cluster
-    cluster[0].flags |= PATIENT  # from its next start on
+    cluster[0].flags |= PATIENT  # takes effect on restart
     for _ in range(ROUNDS):
         leader = cluster.wait_leader()
         settle()

@@ -27,9 +27,7 @@ def places(*prefixes: str) -> list[str]:
 
 
 def write_history(cluster: Cluster) -> int:
-    """Write some keys, change them, and delete some. Returns the revision of the last write,
-    which is a delete.
-    """
+    """Create, update and delete some keys. Return the revision of the last write, a delete."""
     client = cluster[0].client
     for round_ in range(ROUNDS):
         for number in range(KEYS):
@@ -46,9 +44,7 @@ def start_armed(cluster: Cluster, member: Member, failpoint: str) -> None:
 
 
 def check_rejoined(cluster: Cluster, victim: Member, revision: int) -> None:
-    """Check that the victim died at its failpoint, and has all its data after a restart, equal
-    to those of the others.
-    """
+    """Check that the victim died at its failpoint and matches the other members after a restart."""
     assert victim.wait_exit() == EXIT_CODE, victim.log()[-2000:]
     victim.start()
     wait_until(
@@ -96,8 +92,8 @@ def test_killed_during_defragmentation(new_cluster, failpoint: str) -> None:
 
 @pytest.mark.parametrize("failpoint", places("alarm"))
 def test_killed_while_the_alarm_is_cleared(new_cluster, failpoint: str) -> None:
-    """The victim is the member that has raised the alarm. It clears the alarm after a compaction,
-    dies, and must still know after its restart whether the alarm is cleared.
+    """The victim raised the alarm. It disarms it after a compaction and dies, and must still know
+    the alarm's state after a restart.
     """
     cluster = new_cluster(3, quota_backend_bytes=QUOTA_BYTES, auto_compaction_retention=0).start()
     victim, other = cluster[2], cluster[0].client
@@ -169,7 +165,7 @@ def test_killed_while_a_snapshot_is_taken(new_cluster, failpoint: str) -> None:
 
 @pytest.mark.parametrize("failpoint", places("backend", "wal", "apply"))
 def test_killed_while_writing(new_cluster, failpoint: str) -> None:
-    """Every acknowledged write is there afterwards, once, on every member."""
+    """Every acknowledged write ends up on every member, exactly once."""
     cluster = new_cluster(3).start()
     victim = cluster.followers()[0]
     victim.kill()

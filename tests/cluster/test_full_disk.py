@@ -17,15 +17,13 @@ pytestmark = pytest.mark.slow
 NewCluster = Callable[..., Cluster]
 
 DISK_BYTES = 200 << 20
-"""The log takes 64 MiB for its first segment and 64 MiB for its reserve before the first entry
-arrives.
-"""
+"""The WAL preallocates 64 MiB for its first segment and another 64 MiB for its reserve."""
 VALUE = b"x" * 50_000
 
 
 @pytest.fixture
 def small_disk(tmp_path: Path) -> Iterator[Path]:
-    """A file system of DISK_BYTES in memory."""
+    """A tmpfs of DISK_BYTES."""
     place = tmp_path / "disk"
     place.mkdir()
     if os.geteuid() != 0:
@@ -40,7 +38,7 @@ def small_disk(tmp_path: Path) -> Iterator[Path]:
 
 @pytest.fixture
 def cramped(new_cluster: NewCluster, small_disk: Path) -> Iterator[Cluster]:
-    """Three members, the first on the small disk. They end before the disk is removed."""
+    """Three members, the first on the small disk. They are stopped before it is unmounted."""
     cluster = new_cluster()
     cluster[0].data_dir = small_disk / "data"
     yield cluster.start()
@@ -61,7 +59,7 @@ def fill(place: Path) -> Path:
 
 
 def write_until_it_ends(member: Member, acknowledged: dict[bytes, bytes]) -> None:
-    """Put keys through `member` until it stops, and note the acknowledged ones."""
+    """Put keys through `member` until it exits, and record the acknowledged ones."""
     for number in range(3000):
         if not member.running:
             return
@@ -98,13 +96,13 @@ def test_full_disk(leads: bool, cramped: Cluster, small_disk: Path) -> None:
     assert "No space left" in said[-1]
     assert "Traceback" not in first.log()
 
-    # The others go on, with all acknowledged writes.
+    # The other members keep serving, and have all acknowledged writes.
     wait_until("the others lead", lambda: cramped.wait_leader() in (second, third))
     third.client.put(b"meanwhile", b"y")
     acknowledged[b"meanwhile"] = b"y"
     check_kept(second, acknowledged, serializable=False)
 
-    # The disk is still full: the member cannot start, or stops again, and gives the reason again.
+    # The disk is still full, so the member fails to start or exits again, and says why.
     ballast.unlink()
     first.start()
     first.wait_healthy()

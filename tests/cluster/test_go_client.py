@@ -37,7 +37,7 @@ pytestmark = [
 def program(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """The compiled program."""
     folder = tmp_path_factory.mktemp("go")
-    # Go refuses to build without a cache, and finds no place for one if HOME is not set.
+    # Go needs a build cache, and has no default location for it if HOME is unset.
     environment = {"GOCACHE": str(folder / "cache"), **os.environ}
     environment |= {"GO111MODULE": "off", "GOPATH": str(LIBRARIES), "CGO_ENABLED": "0"}
     built = folder / "go_client"

@@ -22,7 +22,7 @@ SERVICES = "/api/v1/namespaces/default/services"
 CONFIG_MAPS = "/api/v1/namespaces/default/configmaps"
 COUNT = 10_000
 CLIENTS = 32
-"""Requests that are under way at once."""
+"""The number of concurrent requests."""
 
 pytestmark = [
     pytest.mark.extended,
@@ -57,7 +57,7 @@ async def for_each(names: Iterable[str], act: Callable[[str], Awaitable[None]]) 
 
 
 def replace_leader(cluster: Cluster) -> None:
-    """Kill the leader, and start it again when the others have a new one."""
+    """Kill the leader, and restart it once the others have elected a new one."""
     leader = cluster.wait_leader()
     leader.kill()
     cluster.wait_leader()
@@ -87,7 +87,7 @@ class Follower:
             await asyncio.sleep(1)  # Leave most of the machine to the other clients.
 
     async def wait(self, count: int) -> None:
-        """Wait for so many events, and raise the error that ended a task."""
+        """Wait for this many events. If a task has failed, raise its error."""
         while len(self.events) < count:
             for task in self._tasks:
                 if task.done():
@@ -109,7 +109,7 @@ def check_events(events: Sequence[Event], created: list[str], deleted: list[str]
 
 
 def check_lists(lists: list[tuple[int, list[str]]], events: Sequence[Event]) -> None:
-    """Each list is exactly what the events up to its revision left."""
+    """Each list matches the events up to its revision exactly."""
     present = {"kubernetes"}
     following = iter(events)
     event = next(following, None)
@@ -130,7 +130,7 @@ async def test_ten_thousand_services_while_leaders_die(
         await asyncio.sleep(0.1)
         revision, before = await servers[0].pages(SERVICES, 500)
     followers = [Follower(server, revision) for server in servers]
-    # A server creates Services one after the other, so two need half of the time.
+    # Each server creates Services serially, so using both halves the time.
     turns = itertools.cycle(servers)
 
     async def create(name: str) -> None:
@@ -155,10 +155,10 @@ async def test_ten_thousand_services_while_leaders_die(
 
 
 async def test_conflicts_while_the_leader_dies(cluster: Cluster, servers: list[ApiServer]) -> None:
-    """Clients of both servers count in one object. An update of an older version is refused.
+    """Clients of both servers increment a counter in one object. Stale updates are rejected.
 
-    Each update also adds its own name. So after an update with an unknown outcome, the client can
-    see whether the update has happened.
+    Each update also adds its own name, so a client can tell whether an update with an unknown
+    outcome was applied.
     """
     path = f"{CONFIG_MAPS}/counter"
     body = {"metadata": {"name": "counter"}, "data": {"count": "0"}}

@@ -13,9 +13,7 @@ KEYS = 300
 
 
 def short_log(new_cluster) -> Cluster:
-    """Three members that keep a very short log, so that a member needs a snapshot after a short
-    absence.
-    """
+    """Three members with a very short log, so that even a brief outage requires a snapshot."""
     return new_cluster(3, snapshot_count=40, snapshot_catchup_entries=5).start()
 
 
@@ -98,7 +96,7 @@ def test_a_wiped_member_logs_the_fix_and_rejoins_from_a_snapshot(new_cluster) ->
     names = sorted(str(member.get("name")) for member in leader.members())
     assert names == ["n1", "n2", "n3"]
 
-    # The replaced member counts again, so the cluster survives the loss of another one.
+    # The replacement counts toward quorum, so the cluster survives losing another member.
     other = next(member for member in cluster.followers() if member is not wiped)
     other.kill()
     cluster.wait_leader().client.put(b"one", b"more")

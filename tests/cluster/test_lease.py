@@ -136,7 +136,7 @@ def test_a_lease_expires_with_its_keys_in_one_revision_everywhere(cluster: Clust
 
 
 def test_a_paused_leader_expires_no_lease(cluster: Cluster) -> None:
-    """When the old leader goes on, all leases have expired by its clock. It must not end them."""
+    """When the old leader resumes, its clock says all leases expired. It must not revoke them."""
     numbers = attach(cluster, 20)
     leader = cluster.wait_leader()
     others = cluster.followers()
@@ -182,7 +182,7 @@ def test_leases_survive_leader_failure(cluster: Cluster) -> None:
 
 
 def test_a_keep_alive_stream_that_requires_a_leader_survives_an_election(new_cluster: Any) -> None:
-    """The election cannot end while the third member is paused."""
+    """The election cannot complete while the third member is paused."""
     cluster = new_cluster(3, election_timeout=10_000, heartbeat_interval=300).start()
     stays, voter = cluster.followers()
     leader = cluster.wait_leader()

@@ -49,7 +49,7 @@ class Asked:
             self._connection.close()
 
     def leave(self) -> None:
-        """Break the connection, as the death of the client would."""
+        """Drop the connection, as if the client had died."""
         assert self._connection.sock is not None
         self._connection.sock.shutdown(socket.SHUT_RDWR)
         self._thread.join(30)
@@ -81,8 +81,8 @@ def wait_for_queue(member: Member, leases: list[int], name: bytes = MUTEX) -> No
 
 
 def test_a_queue_over_three_members(cluster: Cluster) -> None:
-    """The lock goes to the waiting clients in their order, whichever member they use, and each
-    answer names the client's own key.
+    """Waiters acquire the lock in FIFO order on any member, and each response has the waiter's own
+    key.
     """
     members = cluster.members
     leases = [grant(members[number % 3]) for number in range(6)]
@@ -99,9 +99,7 @@ def test_a_queue_over_three_members(cluster: Cluster) -> None:
 
 
 def test_a_client_that_leaves_frees_its_place(cluster: Cluster) -> None:
-    """Three cases: a waiting client disconnects, its lease ends, and the lease of the holder
-    ends.
-    """
+    """Three cases: a waiter disconnects, a waiter's lease ends, and the holder's lease ends."""
     one, two, three = cluster.members
     holder, gone, ended, last = (grant(one) for _ in range(4))
     lock(one, holder).wait()
@@ -147,7 +145,7 @@ def test_locking_again_with_the_same_lease_returns_the_same_key(cluster: Cluster
 
 
 def test_waiting_clients_survive_leader_failure(cluster: Cluster) -> None:
-    """The clients that wait on the remaining members get the lock in turn."""
+    """Waiters on the surviving members acquire the lock in turn."""
     leader = cluster.wait_leader()
     others = [member for member in cluster.members if member is not leader]
     holder, next_one = grant(others[0]), grant(others[1])

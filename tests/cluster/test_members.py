@@ -17,7 +17,7 @@ CONNECTED_SECONDS = 5.0
 
 
 def newcomer(cluster: Cluster, name: str, root: Path) -> Member:
-    """A process that will join, with the present members in its settings."""
+    """A joining member, configured with the current membership."""
     member = Member(name, root / name)
     known = [f"{each.name}={each.peer_url}" for each in cluster if each.name != name]
     initial = ",".join([*known, f"{name}={member.peer_url}"])
@@ -36,7 +36,7 @@ def add(asked: Member, added: Member, *, learner: bool = False) -> int:
 
 
 def eventually(asked: Member, path: str, number: int) -> dict[str, object]:
-    """Repeat a call until the cluster is healthy enough to answer it."""
+    """Retry a call until the cluster is healthy enough to serve it."""
     answers: list[dict[str, object]] = []
 
     def answered() -> bool:
@@ -107,9 +107,7 @@ def test_a_learner_is_promoted_through_a_follower(tmp_path: Path) -> None:
 
 
 def learner_answers_little(learner: Member) -> None:
-    """A learner answers only status, serializable ranges and snapshots, and refuses all other
-    calls.
-    """
+    """A learner serves status, serializable ranges and snapshots, and rejects everything else."""
     refused = (400, 9, "etcdserver: rpc not supported for learner")
     wait_until("it has caught up", lambda: learner.client.get(b"before", serializable=True))
     assert b"".join(learner.client.snapshot())
@@ -136,8 +134,9 @@ def learner_answers_little(learner: Member) -> None:
 
 @pytest.mark.extended
 def test_a_hundred_changes_back_to_back(tmp_path: Path) -> None:
-    """Each change is answered after raft has applied it, so the next one is not refused. The
-    calls go to each member in turn.
+    """A change only returns once Raft has applied it, so the next one is not rejected.
+
+    The calls rotate through the members.
     """
     with Cluster(tmp_path) as cluster:
         cluster.start()
@@ -166,7 +165,7 @@ def test_a_removed_member_exits_and_can_rejoin_with_a_new_id(tmp_path: Path) -> 
         assert "removed from the cluster" in gone.log()
         gone.start()
         assert gone.wait_exit() == 0
-        # The removed member is refused with its old data, and accepted with no data and a new id.
+        # The removed member is rejected with its old data, but can rejoin empty under a new ID.
         gone.wipe()
         gone.flags["initial-cluster-state"] = "existing"
         body = {"peerURLs": [gone.peer_url]}
@@ -197,7 +196,7 @@ def test_a_removal_that_would_lose_the_quorum_is_rejected(tmp_path: Path) -> Non
         leader = cluster.wait_leader()
         for asked, member in ((follower, leader), (leader, follower)):
             assert refusal(asked, "cluster/member/remove", {"ID": member.id})[:2] == (503, 14)
-        # Removing the member that is down loses no quorum.
+        # Removing the member that is down does not break quorum.
         eventually(follower, "cluster/member/remove", number)
         follower.client.put(b"still", b"here")
 
@@ -215,7 +214,7 @@ def test_new_peer_urls_keep_the_learner_flag(tmp_path: Path) -> None:
 
 
 def is_removed(asked: Member, number: int) -> bool:
-    """Remove a member. A leader that removes itself may end before it answers."""
+    """Remove a member. A leader that removes itself may exit before it responds."""
     try:
         asked.client.call("cluster/member/remove", {"ID": number})
     except ApiError as error:
@@ -224,12 +223,12 @@ def is_removed(asked: Member, number: int) -> bool:
 
 
 def test_a_returning_member_is_needed_by_members_that_it_does_not_know(tmp_path: Path) -> None:
-    """All members that it knew were replaced, and the new ones cannot elect a leader without it."""
+    """Every peer it knew was replaced, and the new ones cannot elect a leader without it."""
     with Cluster(tmp_path, flags={"strict-reconfig-check": "false"}) as cluster:
         cluster.start()
         away, *old = cluster.members
-        # The entry with the first name also gives the cluster its origin. A member without it
-        # believes no member that it does not know. A stop in order writes the origin to the disk.
+        # The entry that publishes the first name also sets the cluster's origin. A member with no
+        # origin trusts no unknown peer. A clean shutdown persists the origin.
         wait_until(
             "a name is published",
             lambda: any(member.get("name") for member in away.client.members()),
@@ -272,7 +271,7 @@ def test_a_member_with_a_new_url_is_found(tmp_path: Path) -> None:
 
 
 def test_a_returning_member_finds_members_that_have_moved(tmp_path: Path) -> None:
-    """Its log has their old URLs. Their messages reach it, so its answers must reach them."""
+    """Its log has their old URLs. It receives their messages, and its replies must reach them."""
     with Cluster(tmp_path) as cluster:
         cluster.start()
         away, *others = cluster.members
@@ -309,7 +308,7 @@ def test_a_cluster_is_created_beside_a_member_of_an_older_one(tmp_path: Path) ->
         start = len(old.log())
         old.start()
         wait_until("it connects to others", lambda: "esker.peer" in old.log()[start:])
-        # While it is paused, the new members ask whether there is a cluster, and get no answer.
+        # While it is paused, the new members probe for an existing cluster and get no response.
         old.pause()
         starts = {}
         for member in (one, two):
@@ -321,7 +320,7 @@ def test_a_cluster_is_created_beside_a_member_of_an_older_one(tmp_path: Path) ->
             wait_until("it connects", lambda m=member: "esker.peer" in m.log()[starts[m.name] :])
         old.resume()
         wait_until("it is accepted", lambda: old.log()[start:].count(": connected") >= 2)
-        # If the new members asked it for a vote, it would notice that its log is longer, and become
+        # If the new members requested its vote, it would see that its log is longer and become
         # their leader.
         old.pause()
         for member in (one, two):

@@ -22,7 +22,7 @@ from tests.cluster.client import Client
 from tests.cluster.harness import Cluster, free_port, wait_until
 
 PATRONI = shutil.which("patroni")
-# Debian keeps the programs of PostgreSQL outside of the path.
+# Debian installs the PostgreSQL binaries outside PATH.
 PATH = os.pathsep.join([*map(str, Path("/usr/lib/postgresql").glob("*/bin")), os.environ["PATH"]])
 INITDB = shutil.which("initdb", path=PATH)
 USER = "postgres" if os.getuid() == 0 else None
@@ -58,7 +58,7 @@ class Node:
             "etcd3": {"hosts": [url.removeprefix("http://") for url in stores]},
             "restapi": {"listen": api, "connect_address": api},
             "bootstrap": {
-                # Patroni accepts no shorter `ttl`.
+                # This is Patroni's minimum `ttl`.
                 "dcs": {"ttl": 20, "loop_wait": 1, "retry_timeout": 5},
                 "initdb": [{"auth": "trust"}, "no-sync"],
             },
@@ -87,13 +87,13 @@ class Node:
             )
 
     def stop(self) -> None:
-        """Stop both in order. Patroni gives the leadership up."""
+        """Shut both down gracefully. Patroni releases the leader lock."""
         assert self._process is not None
         self._process.send_signal(signal.SIGTERM)
         self._process.wait(START_SECONDS)
 
     def crash(self) -> None:
-        """End both at once. Patroni keeps the leadership until its lease ends."""
+        """Kill both. Patroni holds the leader lock until its lease expires."""
         if self._process is None:
             return
         self._process.kill()
@@ -104,7 +104,7 @@ class Node:
             wait_until("PostgreSQL has ended", lambda: not running.exists())
 
     def wait(self, role: str) -> None:
-        """Wait until Patroni says that its server runs as `primary` or as `replica`."""
+        """Wait until Patroni reports its server as `primary` or `replica`."""
 
         def reached() -> bool:
             assert self._process is not None
@@ -113,7 +113,7 @@ class Node:
 
         wait_until(f"{self.name} is the {role}", reached, START_SECONDS)
         if role == "primary":
-            # Patroni says so a moment before PostgreSQL accepts writes.
+            # Patroni reports this slightly before PostgreSQL accepts writes.
             recovering = "select pg_is_in_recovery()"
             wait_until(f"{self.name} accepts writes", lambda: self.sql(recovering) == "f")
 

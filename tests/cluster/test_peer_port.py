@@ -46,7 +46,7 @@ def cluster_id(member: Member) -> int:
 
 
 def check_unharmed(cluster: Cluster, members: list[Member]) -> None:
-    """Check that these members run, agree with each other, and accept writes."""
+    """Check that these members are running, agree with each other, and accept writes."""
     assert [member.name for member in members if not member.running] == []
     for number, member in enumerate(members):
         member.wait_healthy()
@@ -80,7 +80,7 @@ def test_unknown_callers_are_rejected(cluster: Cluster) -> None:
     }
     for verdict, data in refused.items():
         with connect(first.peer_url) as connection:
-            # The data after a refused hello are not read.
+            # Nothing is read after a rejected hello.
             connection.sendall(data + pack_frame(FrameType.MESSAGE, b"\xff" * 64))
             answer = silent(connection)
             assert answer[6] == verdict, (verdict.name, answer)
@@ -101,7 +101,7 @@ def test_half_handshakes_are_ended(cluster: Cluster) -> None:
 
 
 def test_a_member_of_another_cluster(new_cluster: NewCluster) -> None:
-    """Two clusters in which each has a member of the other in its list."""
+    """Two clusters that each list a member of the other."""
     one, two = new_cluster(3), new_cluster(3)
     for ours, theirs in ((one, two), (two, one)):
         urls = [(m.name, m.peer_url) for m in ours.members[:2]] + [("n3", theirs[0].peer_url)]
@@ -128,9 +128,7 @@ def _logs(cluster: Cluster) -> str:
 
 
 def test_a_member_of_an_older_cluster(cluster: Cluster) -> None:
-    """It has the ids of a present member but another origin. The connections of the present member
-    stay open.
-    """
+    """It has a current member's IDs but a different origin. The real member stays connected."""
     first, second, _ = cluster
     ids = {"cluster": cluster_id(first), "sender": second.id, "receiver": first.id}
     older = msgspec.msgpack.encode({"index": 1, "members": [], "origin": 1})
@@ -149,9 +147,7 @@ def test_a_member_of_an_older_cluster(cluster: Cluster) -> None:
 
 @pytest.fixture
 def stage(new_cluster: NewCluster) -> Iterator[tuple[Cluster, Play]]:
-    """Two of three members run. `play(member)` opens a connection to one of them in the name of the
-    third.
-    """
+    """Two of three members are up. `play(member)` connects to one of them, posing as the third."""
     cluster = new_cluster().start()
     actor = cluster.followers()[0]
     ids = {"cluster": cluster_id(actor), "sender": actor.id}
@@ -179,7 +175,7 @@ def restart_all(cluster: Cluster) -> None:
 
 
 def undecodable_entries() -> dict[str, list[Entry]]:
-    """Entries that no member can decode: damaged, or of another version of the program."""
+    """Entries that no member can decode: corrupt, or from another version."""
     deep = b"\x91" * 50_000 + b"\x90"
     data = {
         "garbage": os.urandom(64),
@@ -230,7 +226,7 @@ def test_undecodable_proposals_never_enter_the_log(
 def test_good_proposals_beside_bad_ones(
     stage: tuple[Cluster, Play],
 ) -> None:
-    """The stream stays open after a refused proposal."""
+    """The stream stays open after a rejected proposal."""
     cluster, play = stage
     leader = cluster.wait_leader()
     impostor = play(leader)
@@ -266,7 +262,7 @@ def test_frames_that_break_the_rules(
 
 
 def test_invalid_rpcs(stage: tuple[Cluster, Play]) -> None:
-    """Each invalid question gets its own refusal, and the member goes on."""
+    """Each invalid request gets its own error, and the member keeps running."""
     cluster, play = stage
     bodies = [
         b"",
@@ -300,7 +296,7 @@ def test_invalid_rpcs(stage: tuple[Cluster, Play]) -> None:
 
 
 def test_terms_near_the_largest_number(stage: tuple[Cluster, Play]) -> None:
-    """Terms only grow, so a term near the largest number would be the last of the cluster."""
+    """Terms only increase, so a term near the maximum would be the cluster's last."""
     cluster, play = stage
     kinds = (MessageType.VOTE, MessageType.PRE_VOTE_RESPONSE, MessageType.HEARTBEAT_RESPONSE)
     for member in cluster.running():
@@ -315,7 +311,7 @@ def test_terms_near_the_largest_number(stage: tuple[Cluster, Play]) -> None:
 
 
 def test_entries_of_a_forged_leader(stage: tuple[Cluster, Play]) -> None:
-    """A follower refuses entries that it could not apply. They would end it at each start."""
+    """A follower rejects entries that it could not apply, which would put it in a crash loop."""
     cluster, play = stage
     leader = cluster.wait_leader()
     follower = next(member for member in cluster.running() if member is not leader)
@@ -338,7 +334,7 @@ def test_entries_of_a_forged_leader(stage: tuple[Cluster, Play]) -> None:
 
 
 def recorded(cluster: Cluster) -> Recorder:
-    """Keeps the bytes that the others send to the first member; `cluster` is not started yet."""
+    """Records what the peers send to the first member. `cluster` is not started yet."""
     first = cluster[0]
     recorder = Recorder(first.peer_url)
     first.flags["initial-advertise-peer-urls"] = recorder.url
@@ -349,7 +345,7 @@ def recorded(cluster: Cluster) -> Recorder:
 
 
 def replay(member: Member, streams: Sequence[bytes]) -> None:
-    """Send the bytes of recorded connections again, each on a new one."""
+    """Replay recorded connections, each over a new one."""
     for stream in streams:
         with connect(member.peer_url) as connection:
             connection.sendall(stream)
@@ -358,8 +354,8 @@ def replay(member: Member, streams: Sequence[bytes]) -> None:
 
 
 def test_a_recorded_write_is_not_committed_again(new_cluster: NewCluster) -> None:
-    """A follower forwards a put to the leader. An attacker records the connection and sends its
-    bytes again after the key has got a newer value.
+    """A follower forwards a put to the leader. An attacker records the connection and replays it
+    after the key has been overwritten.
     """
     cluster = new_cluster()
     recorder = recorded(cluster)
@@ -382,7 +378,7 @@ def test_a_recorded_write_is_not_committed_again(new_cluster: NewCluster) -> Non
 
 
 def test_recorded_connections_of_several_terms(new_cluster: NewCluster) -> None:
-    """They hold votes, appends and forwarded writes. Sent again, they do no harm."""
+    """Replaying votes, appends and forwarded writes is harmless."""
     cluster = new_cluster()
     recorder = recorded(cluster)
     cluster.start()
@@ -420,7 +416,7 @@ def _removed(member: Member, number: int) -> bool:
 
 
 def snapshot_stream(message: bytes, state: bytes) -> bytes:
-    """A whole snapshot stream with the right checksum."""
+    """A complete snapshot stream with a valid checksum."""
     return (
         pack_frame(FrameType.SNAPSHOT_HEADER, struct.pack(">Q", len(state)) + message)
         + pack_frame(FrameType.SNAPSHOT_CHUNK, state)

@@ -74,7 +74,7 @@ class Requests:
         return {"request_txn": self.txn(depth + 1)} if depth < 3 else {}
 
     def _fields(self, *names: str) -> dict[str, Any]:
-        """Return a key, and each of the fields with a probability of a quarter."""
+        """Return a key, and each other field with probability 1/4."""
         some = [name for name in names if self._random.random() < 0.25]
         return {name: self._one(name) for name in ("key", *some)}
 
@@ -106,7 +106,7 @@ def answer(cluster: Cluster, path: str, body: dict[str, Any]) -> tuple[int, Any]
     status, text = cluster[0].client.send("POST", f"/v3/{path}", json.dumps(body).encode())
     found = json.loads(text)
     if "message" in found:
-        # The old release has another status for some errors.
+        # The older release uses a different status for some errors.
         return found["code"], found["message"]
     for name in ("cluster_id", "member_id", "raft_term"):
         del found["header"][name]

@@ -19,7 +19,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(120)]
 
 
 def rude_put(member: Member, key: bytes) -> socket.socket:
-    """A connection with a put under way. Closing it resets it, as the death of a process would."""
+    """A connection with a put in flight. Closing it sends a reset, as if the process had died."""
     url = urlsplit(member.client_url)
     connection = socket.create_connection((url.hostname, url.port), timeout=5)
     connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))

@@ -13,7 +13,7 @@ from tests.cluster.harness import ROOT, Cluster, wait_until
 
 QUOTA_BYTES = 4 << 20
 ALL_HISTORY = {"auto_compaction_retention": 0}
-"""Without automatic compaction, a database becomes full."""
+"""Without automatic compaction, the database fills up."""
 VALUE = b"x" * 20_000
 EXCEEDED = "etcdserver: mvcc: database space exceeded"
 
@@ -21,7 +21,7 @@ pytestmark = pytest.mark.slow
 
 
 def fill(client: Client) -> int:
-    """Rewrite a few keys until the cluster refuses. Returns the number of writes."""
+    """Overwrite a few keys until a write is rejected. Return the number of writes."""
     for number in range(5000):
         try:
             client.put(b"churn/%d" % (number % 10), VALUE)
@@ -32,9 +32,7 @@ def fill(client: Client) -> int:
 
 
 def check_read_only(cluster: Cluster) -> None:
-    """Under the alarm, every member refuses puts, while reads and requests that free space
-    succeed.
-    """
+    """During the alarm every member rejects puts, but allows reads and requests that free space."""
     for number, member in enumerate(cluster):
         client = member.client
         wait_until("the alarm is known", lambda client=client: bool(client.alarms()))
@@ -59,7 +57,7 @@ def test_recovery_with_etcds_procedure(new_cluster) -> None:
     revision = client.revision()
     client.compact(revision, physical=True)
     for member in cluster:
-        member.client.get(b"churn/5")  # After this read, the member knows of the compaction.
+        member.client.get(b"churn/5")  # This read ensures the member has applied the compaction.
         member.client.defragment()
         size = int(member.client.status()["dbSize"])
         assert size < before[member.name] / 2, f"{member.name}: {before[member.name]} to {size}"
@@ -71,9 +69,7 @@ def test_recovery_with_etcds_procedure(new_cluster) -> None:
 
 
 def test_a_compaction_alone_makes_a_cluster_writable_again(new_cluster) -> None:
-    """The members clear the alarm without an operator, because the quota counts only data in
-    use.
-    """
+    """Members disarm the alarm automatically, because the quota only counts space in use."""
     cluster = new_cluster(3, quota_backend_bytes=QUOTA_BYTES, **ALL_HISTORY).start()
     client = cluster[0].client
     fill(client)
@@ -121,8 +117,8 @@ def test_recovery_with_every_step_by_eskerctl(new_cluster) -> None:
 
 
 def test_the_quota_is_changed_for_all_members_while_they_run(new_cluster) -> None:
-    """A larger quota makes a full cluster writable. All members keep it after a restart, and a
-    member that gets it in a snapshot has it, too.
+    """Raising the quota makes a full cluster writable. The new quota survives restarts and is
+    carried in snapshots.
     """
     larger = 4 * QUOTA_BYTES
     cluster = new_cluster(
@@ -175,8 +171,8 @@ def test_a_rejected_write_says_what_fills_the_database(new_cluster) -> None:
 
 @pytest.mark.timeout(240)
 def test_deleted_keys_make_a_full_cluster_writable_again(new_cluster) -> None:
-    """Live data fill the quota, so the operator deletes keys. Then the cluster compacts the deletes
-    by itself, and accepts writes.
+    """Live data fills the quota, so the operator deletes keys. The cluster then compacts
+    automatically and accepts writes again.
     """
     client = new_cluster(1, quota_backend_bytes=4 << 20).start()[0].client
     with pytest.raises(ApiError, match="space exceeded"):

@@ -21,7 +21,7 @@ pytestmark = pytest.mark.slow
 
 QUOTA_BYTES = 4 << 20
 ALL_HISTORY = {"auto_compaction_retention": 0}
-"""Without automatic compaction, a database becomes full."""
+"""Without automatic compaction, the database fills up."""
 
 INTERRUPTED = """
 import http.client, runpy, signal, sys
@@ -36,13 +36,15 @@ def request(connection, method, path, *rest):
 http.client.HTTPConnection.request = request
 runpy.run_module("esker.ctl", run_name="__main__")
 """
-"""An eskerctl that gets SIGINT between a request and its answer. The first argument is the path of
-the request. A signal from the test's process would arrive at another step in each run.
+"""An eskerctl that gets SIGINT between a request and its response.
+
+The first argument is the request's path. A signal sent by the test would hit a different step on
+each run.
 """
 
 
 def fill(client: Client) -> None:
-    """Write the same value to a few keys until the cluster refuses."""
+    """Write the same value to a few keys until a write is rejected."""
     with pytest.raises(ApiError, match="space exceeded"):
         for number in range(5000):
             client.put(b"/agents/%d/state" % (number % 10), b"ready" * 4000)
@@ -133,8 +135,8 @@ def test_doctor_finds_no_different_data_while_clients_write(
 
 
 def test_a_member_that_compacts_slowly_is_waited_for(new_cluster: NewCluster) -> None:
-    """Each member deletes the compacted rows by itself. A defragmentation before the end of this
-    work would copy these rows, and the file would stay large.
+    """Each member deletes compacted rows on its own. Defragmenting before it finishes would copy
+    those rows, and the file would stay large.
     """
     slow = {"compaction_batch_limit": 1, "compaction_sleep_interval": "10ms"}
     cluster = new_cluster(2, quota_backend_bytes=QUOTA_BYTES, **ALL_HISTORY)
@@ -146,7 +148,7 @@ def test_a_member_that_compacts_slowly_is_waited_for(new_cluster: NewCluster) ->
 
 
 def test_recovery_says_that_the_keys_themselves_are_too_large(new_cluster: NewCluster) -> None:
-    """Otherwise, the next write is refused although the cluster "accepts writes again"."""
+    """Otherwise the next write is rejected even though the cluster "accepts writes again"."""
     client = new_cluster(1, quota_backend_bytes=QUOTA_BYTES).start()[0].client
     with pytest.raises(ApiError, match="space exceeded"):
         for number in range(100):
@@ -157,7 +159,7 @@ def test_recovery_says_that_the_keys_themselves_are_too_large(new_cluster: NewCl
 
 
 def test_a_learner_is_left_out(new_cluster: NewCluster, tmp_path: Path) -> None:
-    """A learner refuses to defragment. The other members are recovered nevertheless."""
+    """A learner rejects defragmentation, but the other members are still recovered."""
     cluster = new_cluster(1, quota_backend_bytes=QUOTA_BYTES, **ALL_HISTORY).start()
     learner = newcomer(cluster, "n2", tmp_path)
     add(cluster[0], learner, learner=True)

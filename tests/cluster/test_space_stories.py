@@ -26,7 +26,7 @@ pytestmark = pytest.mark.extended
 
 
 def full_server(server: str, name: str, new_cluster: NewCluster, directory: Path) -> Cluster:
-    """A server with the database `name`, whose quota is half of the size of the file."""
+    """A server with the database `name`, and a quota of half its file size."""
     if server == "etcd" and not ETCD.complete:
         pytest.skip("etcd is not installed")
     file = unpack(name, directory)
@@ -55,7 +55,7 @@ def check_full(client: Client) -> None:
 
 
 def recover(cluster: Cluster) -> None:
-    """Free the space with one command. Then the database is small, and accepts writes."""
+    """Reclaim the space with one command, and check that the database is small and writable."""
     before = [int(member.client.status()["dbSize"]) for member in cluster]
     ok("space", "recover", "--yes", at=all_of(cluster))
     for member, size in zip(cluster, before, strict=True):
@@ -67,7 +67,7 @@ def recover(cluster: Cluster) -> None:
 def test_deleted_services_still_use_the_space(
     server: str, new_cluster: NewCluster, tmp_path: Path
 ) -> None:
-    """An operator deleted thousands of services, and the database was as large as before."""
+    """An operator deleted thousands of services, but the database did not shrink."""
     cluster = full_server(server, "services-3.5", new_cluster, tmp_path)
     client = cluster[0].client
     client.delete(b"/registry/services/", b"/registry/services0")
@@ -81,8 +81,8 @@ def test_deleted_services_still_use_the_space(
 
 
 def test_the_cluster_is_full_at_night(new_cluster: NewCluster) -> None:
-    """An operator had to learn compaction, defragmentation and alarms from the manual at night. Now
-    `doctor` names the command that solves the problem.
+    """An operator had to read up on compaction, defragmentation and alarms in the middle of the
+    night. Now `doctor` prints the command that fixes the problem.
     """
     cluster = new_cluster(3, quota_backend_bytes=QUOTA_BYTES, auto_compaction_retention=0).start()
     client, everywhere = cluster[0].client, all_of(cluster)
@@ -106,8 +106,8 @@ def test_the_cluster_is_full_at_night(new_cluster: NewCluster) -> None:
 def test_a_registry_writes_the_same_services_in_another_order(
     server: str, new_cluster: NewCluster, tmp_path: Path
 ) -> None:
-    """A service registry had only a few services. But each registration was a new revision, since
-    the parts of its JSON were in another order.
+    """A registry had only a few services, but every registration created a revision because the
+    order of the JSON fields changed.
     """
     cluster = full_server(server, "registry-3.4", new_cluster, tmp_path)
     url = cluster[0].client_url
@@ -124,9 +124,7 @@ def test_a_registry_writes_the_same_services_in_another_order(
 def test_a_standby_tries_a_lock_for_weeks(
     server: str, new_cluster: NewCluster, tmp_path: Path
 ) -> None:
-    """The standby of a program tried to get a lock every five seconds. Each attempt created a key
-    and deleted it again.
-    """
+    """A standby polled for a lock every five seconds. Each attempt created and deleted a key."""
     cluster = full_server(server, "lock-3.6", new_cluster, tmp_path)
     text = ok("space", at=cluster[0].client_url)
     assert "/TEST/LOCKER/519a2859a612a05: created 1,500 times and deleted 1,500 times" in text
@@ -135,8 +133,8 @@ def test_a_standby_tries_a_lock_for_weeks(
 
 
 def test_when_is_a_compaction_safe(new_cluster: NewCluster) -> None:
-    """An operator wanted to know how compaction works, and when it is safe. It is safe if no client
-    needs a revision before it. `--keep` keeps the revisions that some clients still need.
+    """An operator wanted to know when compaction is safe: when no client needs an older revision.
+    `--keep` retains the revisions that clients still need.
     """
     cluster = new_cluster(1, quota_backend_bytes=QUOTA_BYTES, auto_compaction_retention=0).start()
     client, url = cluster[0].client, cluster[0].client_url

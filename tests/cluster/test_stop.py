@@ -16,9 +16,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(180)]
 
 WRITERS = 4
 ELECTION_TIMEOUT_MS = 8000
-"""Longer than anything else in the test: a leader that appears sooner was not elected by this
-timeout.
-"""
+"""Longer than anything else in the test, so an earlier election cannot be due to this timeout."""
 
 
 class Writer(threading.Thread):
@@ -58,7 +56,7 @@ class Writer(threading.Thread):
 
 @contextmanager
 def load(cluster: Cluster) -> Iterator[list[Writer]]:
-    """Writers that have their first acknowledgement. They end with the block."""
+    """Writers that have had their first acknowledgement. They stop when the block exits."""
     writers = [Writer(cluster, number) for number in range(WRITERS)]
     for writer in writers:
         writer.start()
@@ -98,11 +96,11 @@ def test_a_leader_transfers_leadership_on_shutdown(new_cluster) -> None:
         leader = cluster.wait_leader()
         term = int(leader.client.status()["raftTerm"])
         assert leader.stop() == 0
-        # The change takes less than an election timeout.
+        # The handover takes less than an election timeout.
         successor = cluster.wait_leader(ELECTION_TIMEOUT_MS / 2e3)
         assert int(successor.client.status()["raftTerm"]) == term + 1
-        # A request that a follower had sent to the old leader may be lost, and its writer then
-        # waits for the request timeout. A new request is served at once.
+        # A request that was forwarded to the old leader may be lost, leaving its writer to time
+        # out. New requests are served immediately.
         assert successor.client.put(b"asked", b"now") > 0
         leader.start()
         leader.wait_healthy()
@@ -147,11 +145,11 @@ def test_all_members_killed_under_load(cluster) -> None:
 
 
 def test_a_member_that_waits_for_its_cluster_stops_immediately(new_cluster) -> None:
-    """It would wait for 10 s, because no other member answers."""
-    # The flag without effect makes the member write to its log before it waits.
+    """It would otherwise wait 10 s, because no other member responds."""
+    # The no-op flag makes the member log a line before it waits.
     member = new_cluster(2, initial_cluster_state="existing", enable_pprof=True)[0]
     member.start()
     wait_until("the member has begun", lambda: "has no effect" in member.log())
     member.process.send_signal(signal.SIGTERM)
-    # The signal ends the process by itself if it comes before the member has a handler for it.
+    # The signal kills the process if it arrives before the handler is installed.
     assert member.wait_exit(5.0) in (0, -signal.SIGTERM)

@@ -19,7 +19,7 @@ from tests.cluster.peer import Impostor, MessageType, Verdict, connect, hello, s
 pytestmark = pytest.mark.slow
 
 QUICK_SECONDS = 7.0
-"""Less than the 10 s after which a member gives up an incomplete request."""
+"""Shorter than a member's 10 s timeout for an incomplete request."""
 
 
 class SecureClient(Client):
@@ -46,9 +46,7 @@ class SecureMember(Member):
 
 
 def context_of(authority: Authority, name: str = "", **kind: Any) -> ssl.SSLContext:
-    """The TLS context of a client that trusts `authority`. With a `name` the client has a
-    certificate.
-    """
+    """A client TLS context that trusts `authority`, with a client certificate if `name` is set."""
     context = ssl.create_default_context(cafile=str(authority.certificate))
     if name:
         context.load_cert_chain(*map(str, authority.issue(name, **kind)))
@@ -56,9 +54,7 @@ def context_of(authority: Authority, name: str = "", **kind: Any) -> ssl.SSLCont
 
 
 def assert_refused(url: str, context: ssl.SSLContext | None) -> None:
-    """Check that a client is refused before its own timeout. Without a `context` it uses plain
-    HTTP.
-    """
+    """Check that a client is rejected before it times out. With no `context`, use plain HTTP."""
     client = SecureClient(url, context, QUICK_SECONDS) if context else Client(url, QUICK_SECONDS)
     with pytest.raises((OSError, http.client.HTTPException, ApiError)) as refused:
         client.put(b"never", b"x")
@@ -67,7 +63,7 @@ def assert_refused(url: str, context: ssl.SSLContext | None) -> None:
 
 
 def secure_cluster(root: Path, authority: Authority, *, clients: bool) -> Cluster:
-    """Three members with certificates for peers, and with `clients` also for clients."""
+    """Three members with peer TLS, and with client TLS too if `clients` is set."""
     cluster = Cluster(root)
     members = []
     for plain in cluster:
@@ -116,7 +112,7 @@ def test_three_members_over_tls(tmp_path: Path) -> None:
 
 
 def check_clients(cluster: Cluster, authority: Authority, strangers: Authority) -> None:
-    """Plain HTTP, a missing certificate and one of another authority each get an error quickly."""
+    """Plain HTTP, a missing certificate and a certificate from another CA all fail fast."""
     url = cluster[0].client_url
     unknown = context_of(authority)
     unknown.load_cert_chain(*map(str, strangers.issue("stranger")))
@@ -126,7 +122,7 @@ def check_clients(cluster: Cluster, authority: Authority, strangers: Authority) 
 
 
 def check_peers(cluster: Cluster, authority: Authority, strangers: Authority) -> None:
-    """A member reads the hello only of a caller with a valid certificate."""
+    """A member only reads the hello of a caller with a valid certificate."""
     first, second = cluster[0], cluster[1]
     number = int(first.client.status()["header"]["cluster_id"])
     ids = {"cluster": number, "sender": second.id, "receiver": first.id}
@@ -150,9 +146,7 @@ def check_peers(cluster: Cluster, authority: Authority, strangers: Authority) ->
 
 
 def test_a_member_with_http_among_members_with_tls(tmp_path: Path) -> None:
-    """One of three members has http URLs for the others, which use https. The members report it
-    and go on.
-    """
+    """One of three members has http URLs for its https peers. They report it and keep running."""
     authority = Authority(tmp_path / "ours")
     with secure_cluster(tmp_path / "cluster", authority, clients=False) as cluster:
         odd = cluster[2]

@@ -36,7 +36,7 @@ pytestmark = pytest.mark.slow
 HANDSHAKE_SECONDS = 5.0
 SLOW_CLIENTS = 60
 FILES_MAX, CONNECTIONS_MAX = 300, 150
-"""The limits of a small `ulimit -n`, and the number of these descriptors that clients may use."""
+"""A small `ulimit -n`, and how many of those descriptors clients may use."""
 
 
 @pytest.fixture
@@ -79,7 +79,7 @@ def files_of(member: SecureMember, prefix: str) -> tuple[Path, Path, Path]:
 
 
 def install(authority: Authority, name: str, files: tuple[Path, Path, Path]) -> None:
-    """Write the certificate that `authority` issues to where the member reads it."""
+    """Issue a certificate from `authority`, and write it where the member reads it."""
     for source, target in zip((*authority.issue(name), authority.certificate), files, strict=True):
         shutil.copy(source, target)
 
@@ -107,15 +107,14 @@ def test_certificates_are_renewed_without_a_restart(tmp_path: Path, authority: A
             each[2].write_bytes(both)
         for _, _, trusted in files:
             shutil.copy(later.certificate, trusted)
-        # The old certificate is refused, for clients and for peers, in both directions.
+        # The old certificate is rejected for both clients and peers, in both directions.
         for member in cluster:
             assert_refused(member.client_url, context_of(authority, "client"))
             member.context = context_of(later, "client")
             client = member.connect()
             client.put(b"key/" + member.name.encode(), b"value")
             client.close()
-        # The restarted member connects to the others, and they connect to it; they were not
-        # restarted.
+        # The restarted member connects in both directions with peers that were not restarted.
         cluster[0].kill()
         cluster[0].start()
         cluster[0].wait_healthy()
@@ -236,9 +235,7 @@ def test_the_common_name_is_the_user(authority: Authority, single: SecureMember)
 
 
 def over_grpc(member: SecureMember, authority: Authority, name: str) -> closing[GrpcClient]:
-    """A client with a certificate for `name`. grpcio connects only if the member selects the
-    protocol h2 in the TLS handshake.
-    """
+    """A client with a certificate for `name`. grpcio only connects if ALPN selects h2."""
     certificate, key = (path.read_bytes() for path in authority.issue(name))
     tls = grpc.ssl_channel_credentials(authority.certificate.read_bytes(), key, certificate)
     return closing(GrpcClient(member.client_url, tls=tls))
@@ -355,7 +352,7 @@ def test_versions_and_suites(tmp_path: Path, authority: Authority) -> None:
 
 
 def test_slow_handshakes_are_limited_and_delay_no_other_client(single: SecureMember) -> None:
-    """In sequence the slow handshakes would take minutes. The clients of this test wait seconds."""
+    """Handled serially, the slow handshakes would take minutes. These clients wait only seconds."""
     address = urlsplit(single.client_url)
     slow = [socket.create_connection((address.hostname, address.port)) for _ in range(SLOW_CLIENTS)]
     for number, connection in enumerate(slow):
@@ -371,9 +368,7 @@ def test_slow_handshakes_are_limited_and_delay_no_other_client(single: SecureMem
 
 
 def test_pending_handshakes_count_as_clients(tmp_path: Path, authority: Authority) -> None:
-    """Although more silent or slow clients connect than the process may have open files, other
-    clients are served.
-    """
+    """Clients are still served when idle or slow connections outnumber the open file limit."""
     with members_of(tmp_path / "cluster", authority) as cluster:
         member = cluster[0]
         limited = f'ulimit -n {FILES_MAX} && exec "$@"'

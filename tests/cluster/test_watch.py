@@ -13,7 +13,7 @@ from tests.cluster.watching import Watching, create, create_prefix
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(180)]
 
 PAST_THE_LOG = 700
-"""The number of writes of 20 kB that exceeds what a leader sends to a member without an answer."""
+"""Enough 20 kB writes to exceed what a leader sends a member without an acknowledgement."""
 
 GAUGES = (
     "etcd_debugging_mvcc_watcher_total",
@@ -115,7 +115,7 @@ def test_a_watch_that_requires_a_leader_ends_without_one(cluster: Cluster) -> No
 
 
 def test_a_watch_that_requires_a_leader_can_begin_during_an_election(new_cluster) -> None:
-    """The watches of Kubernetes move to another member as soon as their member has died."""
+    """Kubernetes' watches move to another member as soon as theirs dies."""
     cluster = new_cluster(3, election_timeout=10_000, heartbeat_interval=300).start()
     stays, voter = cluster.followers()
     leader = cluster.wait_leader()
@@ -179,7 +179,7 @@ def test_a_stopping_member_ends_streams_without_the_last_chunk(cluster: Cluster)
 
 
 def test_a_watch_continues_over_a_snapshot(new_cluster) -> None:
-    """A member is paused so long that it needs a snapshot. Its watchers miss no event."""
+    """A member is paused until it needs a snapshot. Its watchers miss no events."""
     cluster = new_cluster(3, snapshot_count=40, snapshot_catchup_entries=5).start()
     away = cluster.followers()[0]
     others = [member for member in cluster if member is not away]
@@ -202,8 +202,9 @@ def test_a_watch_continues_over_a_snapshot(new_cluster) -> None:
 
 
 def test_a_watch_over_a_snapshot_and_a_compaction(new_cluster) -> None:
-    """A watcher gets all events, or one cancellation with the compacted revision. It never
-    misses an event silently and gets none twice.
+    """A watcher gets either every event or one cancellation with the compacted revision.
+
+    Events are never silently dropped or duplicated.
     """
     cluster = new_cluster(3, snapshot_count=40, snapshot_catchup_entries=5).start()
     away = cluster.followers()[0]
@@ -232,7 +233,7 @@ def test_a_watch_over_a_snapshot_and_a_compaction(new_cluster) -> None:
 
 
 def test_a_slow_reader_delays_no_other_watcher(cluster: Cluster) -> None:
-    """It starts to read after all others have received all events."""
+    """It only starts reading after all other watchers have received every event."""
     member = cluster.wait_leader()
     with (
         Watching(member.client_url, [create_prefix(b"big/")], read=False) as slow,
@@ -249,9 +250,7 @@ def test_a_slow_reader_delays_no_other_watcher(cluster: Cluster) -> None:
 
 
 def test_watchers_behind_a_compaction_are_canceled_once(cluster: Cluster) -> None:
-    """There are more of them than one step handles, and they read slowly. Each is canceled
-    exactly once.
-    """
+    """There are too many slow readers for one step to handle. Each is canceled exactly once."""
     member = cluster.wait_leader()
     for number in range(60):
         member.client.put(b"key/%02d" % (number % 20), b"x")
