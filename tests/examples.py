@@ -5,10 +5,10 @@ from __future__ import annotations
 from hypothesis import settings
 
 _USUAL = 100
-"""The value of `max_examples` in a profile that leaves the numbers as they are."""
+"""The `max_examples` of a profile that does not scale the example counts."""
 
 
 def examples(number: int) -> int:
-    """Return how many examples the present profile takes of a test that usually tries `number`."""
+    """Scale a test's usual `number` of examples to the current profile."""
     profile: int = settings.default.max_examples  # type: ignore[union-attr]
     return max(1, number * profile // _USUAL)

@@ -21,8 +21,8 @@ class PowerCut(BaseException):
 
 
 class _File:
-    """`data` is the visible contents, `durable` the safe contents, and `unsynced` lists the
-    writes between them.
+    """`data` is what reads see, `durable` what survives a crash, and `unsynced` the writes that
+    separate the two.
     """
 
     def __init__(self) -> None:
@@ -36,8 +36,8 @@ class _File:
         self.unsynced = []
 
     def forget(self, random: Random | None) -> None:
-        """Lose unsynced writes: each sector becomes one of its versions since the sync, or
-        without `random` that of the sync.
+        """Drop unsynced writes. Each sector reverts to a random version since the last sync, or to
+        the synced version if `random` is not given.
         """
         if random is not None and self.unsynced:
             self._keep_some(random)
@@ -80,8 +80,8 @@ def _resize(data: bytearray, size: int) -> None:
 
 
 class _Directory:
-    """`names` is the visible contents, `durable` the safe contents, and `unsynced` lists the
-    changes between them.
+    """`names` is what reads see, `durable` what survives a crash, and `unsynced` the changes that
+    separate the two.
     """
 
     def __init__(self) -> None:
@@ -120,11 +120,10 @@ def _unlock(directory: _Directory) -> None:
 
 
 class FaultyDisk:
-    """Implements `raft.wal.disk.Disk`. A test sets faults as attributes; at first there are none.
+    """Implements `raft.wal.disk.Disk`. Tests inject faults by setting attributes.
 
-    `operations` counts the changes of the disk. The power fails in the middle of the one numbered
-    `cut_at`. `free` is the free space in bytes. `sync_error` lets the next sync fail and lose its
-    data.
+    `operations` counts modifications, and the power fails partway through number `cut_at`. `free`
+    is the free space in bytes. `sync_error` makes the next sync fail and lose its data.
     """
 
     def __init__(self) -> None:
@@ -140,16 +139,16 @@ class FaultyDisk:
     # -- faults ----------------------------------------------------------------------------------
 
     def crash(self, random: Random | None = None) -> None:
-        """Switch the power off and on. Without `random`, all unsynced data are lost."""
+        """Power-cycle the disk. Without `random`, all unsynced data is lost."""
         self.root.forget(random)
         self.cut_at = None
 
     def unlock(self) -> None:
-        """Release the locks of an ended process. Its written data stay."""
+        """Release the locks of an exited process. The data it wrote is kept."""
         _unlock(self.root)
 
     def flip(self, path: str, offset: int, bit: int) -> None:
-        """Flip one bit, also in the durable contents."""
+        """Flip one bit, in the durable contents too."""
         file = self._file(path)
         file.data[offset] ^= 1 << bit
         file.durable, file.unsynced = bytearray(file.data), []
@@ -160,7 +159,7 @@ class FaultyDisk:
         file.data, file.durable, file.unsynced = bytearray(data), bytearray(data), []
 
     def count(self) -> bool:
-        """Count a change of the disk. Returns True if the power fails in the middle of it."""
+        """Count a modification. Return True if the power fails partway through it."""
         if self.cut_at is not None and self.operations >= self.cut_at:
             if self.operations > self.cut_at:
                 raise PowerCut
@@ -170,7 +169,7 @@ class FaultyDisk:
         return False
 
     def take(self, size: int) -> int:
-        """Take space for up to `size` bytes, and return the number of bytes that fit."""
+        """Allocate up to `size` bytes, and return how many fit."""
         size = min(size, self.free)
         self.free -= size
         return size
@@ -297,7 +296,7 @@ def _remove(name: str) -> Callable[[dict[str, _Node]], None]:
 
 
 class FaultyLock:
-    """The lock of a directory; `crash` releases it, too."""
+    """A directory lock, which `crash` also releases."""
 
     def __init__(self, directory: _Directory) -> None:
         self._directory = directory

@@ -17,9 +17,9 @@ from esker.mvcc.overlay import Batch, Overlay, Row
 
 
 class MemoryRows:
-    """The committed rows of all tables. The overlay reads them through the interface StoredRows,
-    and other code through the interface ReadSnapshot (`mvcc/backend.py`). `bytes` is the size of
-    all keys and values.
+    """The committed rows of all tables. `bytes` is the total size of the keys and values.
+
+    Implements StoredRows for the overlay and ReadSnapshot (`mvcc/backend.py`) for everything else.
     """
 
     def __init__(self) -> None:
@@ -67,11 +67,11 @@ class MemoryRows:
 class MemoryBackend(Overlay):
     """The open batch, and the rows of the last commit.
 
-    `force_commit(done)` asks for a commit without the usual delay, and `done` is called when the
-    commit is on disk. This backend has no disk, so it commits at once. But an entry is never
-    committed in part: if an entry is being written, the commit waits for its end (`end_entries`).
+    `force_commit(done)` skips the usual delay and calls `done` once the commit is durable. With no
+    disk, that is immediate, unless an entry is being written: entries are atomic, so the commit
+    then waits for `end_entries`.
 
-    With `hold` the backend behaves like a slow disk: only `commit()` makes a commit.
+    With `hold`, the backend acts like a slow disk and only commits when `commit()` is called.
     """
 
     _rows: MemoryRows
@@ -83,7 +83,7 @@ class MemoryBackend(Overlay):
         *,
         hold: bool = False,
     ) -> None:
-        """Start from committed rows, which have the effects of all entries up to `applied`."""
+        """Start from committed rows that reflect all entries up to `applied`."""
         super().__init__(rows or MemoryRows(), applied)
         self.hold = hold
         self.durable_index = applied[0]
@@ -102,9 +102,7 @@ class MemoryBackend(Overlay):
             self.commit()
 
     def commit(self) -> None:
-        """Make all writes so far durable. Do not call this while an entry is being written,
-        because a crash would then leave half of the entry.
-        """
+        """Make all writes durable. Never call this mid-entry: a crash would leave half of it."""
         batch = self._store_batch()
         self.durable_index = batch.index
         for done in batch.done:
@@ -119,17 +117,16 @@ class MemoryBackend(Overlay):
         return batch
 
     def crash(self) -> MemoryBackend:
-        """Return the backend as it is after a crash: without the open batch. Do not use the old
-        object any more.
-        """
+        """Return the backend after a crash, without its open batch. Discard the old object."""
         return MemoryBackend(self._rows, self._closed_applied, hold=self.hold)
 
     def blocked(self, resume: Callable[[], None]) -> bool:
         return False
 
     def size(self) -> BackendSize:
-        """Return the number of bytes in use and the size of the file. There is no file. Its size is
-        the greatest number of bytes so far, because a real file does not shrink either.
+        """Return the bytes in use and the file size.
+
+        The simulated file size is the high-water mark, because a real file never shrinks.
         """
         return BackendSize(self._bytes_max, self._rows.bytes)
 
@@ -137,6 +134,6 @@ class MemoryBackend(Overlay):
         return self._rows.copy()
 
     def close(self) -> None:
-        """Commit all writes, as a normal stop does."""
+        """Commit all writes, as a clean shutdown does."""
         if not self._in_entry:
             self.commit()

@@ -66,7 +66,7 @@ class Model:
         return response
 
     def _dispatch(self, request: Any) -> Any:
-        """Return None for a type of request that is not modelled."""
+        """Return None for request types that are not modelled."""
         handlers: dict[type, Any] = {
             PutRequest: self._put,
             DeleteRangeRequest: self._delete,
@@ -175,12 +175,12 @@ class Model:
         taken = list(_taken(request, iter(path)))
         for op in taken:
             if op.request_put is not None:
-                # As in etcd, a txn checks these in the opposite order to a plain put.
+                # As in etcd, a txn checks these in the opposite order from a plain put.
                 self._check_key(op.request_put)
                 self._check_lease(op.request_put)
         for op in taken:
             if op.request_range is not None:
-                # Only in a txn is a negative revision compared with the compacted one.
+                # Only a txn compares a negative revision with the compacted one.
                 if op.request_range.revision < min(0, self.compacted):
                     raise Rejected("Compacted")
                 self.range(op.request_range, self.revision, self.compacted)
@@ -278,7 +278,7 @@ def _passes(kv: KeyValue, request: RangeRequest) -> bool:
 
 
 def _sorted(kvs: list[KeyValue], request: RangeRequest) -> list[KeyValue]:
-    """Sort by the requested field, and by key where that field is equal."""
+    """Sort by the requested field, breaking ties by key."""
     if not request.sort_order:
         return kvs
     of = ("key", "version", "create_revision", "mod_revision", "value")[request.sort_target]

@@ -102,7 +102,7 @@ def _value(field: Field, theirs: Any) -> Any:
 
 
 def _member(choice: Any, theirs: Any) -> Any:
-    """The member of a oneof that is present."""
+    """The oneof field that is set."""
     name = theirs.WhichOneof("member")
     (of,) = [field.of for field in fields_of(choice) if field.name == name]
     return _ours(of, getattr(theirs, name))

@@ -14,8 +14,9 @@ PREFIX = "/services/"
 
 
 def announce(client: etcd3gw.Etcd3Client, name: str, address: str) -> etcd3gw.Lease:
-    """Announce a service until its lease ends. The service calls `refresh()` of the lease every few
-    seconds.
+    """Register a service until its lease expires.
+
+    The service must call the lease's `refresh()` every few seconds.
     """
     lease = client.lease(ttl=10)
     client.put(PREFIX + name, address, lease=lease)
@@ -23,7 +24,7 @@ def announce(client: etcd3gw.Etcd3Client, name: str, address: str) -> etcd3gw.Le
 
 
 def addresses(client: etcd3gw.Etcd3Client) -> dict[str, str]:
-    """Return the address of each service that is alive."""
+    """Return the address of each live service."""
     return {
         found["key"].decode().removeprefix(PREFIX): value.decode()
         for value, found in client.get_prefix(PREFIX)
@@ -31,8 +32,6 @@ def addresses(client: etcd3gw.Etcd3Client) -> dict[str, str]:
 
 
 async def changes(client: aetcd.Client, revision: int) -> AsyncIterator[tuple[str, str]]:
-    """Yield each change since a revision: the name, and the address, which is empty if the service
-    has died.
-    """
+    """Yield (name, address) for each change since a revision. A dead service has no address."""
     async for event in await client.watch_prefix(PREFIX.encode(), start_revision=revision):
         yield event.kv.key.decode().removeprefix(PREFIX), event.kv.value.decode()

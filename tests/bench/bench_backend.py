@@ -206,7 +206,7 @@ class Run:
             backend.end_entries(self.rows, 1)
 
     def _work(self) -> None:
-        """Run half a step of Python code similar to a request: small objects, dicts, bytes."""
+        """Run half a step of request-like Python code: small objects, dicts and bytes."""
         turn_ends = time.perf_counter() + ITERATION_SECONDS
         while time.perf_counter() < turn_ends:
             fields = {name: name.encode() for name in ("key", "value", "lease", "range_end")}

@@ -30,7 +30,7 @@ QUOTA_BYTES = 8 << 30
 
 
 class Result(NamedTuple):
-    """`longest_wait` is the longest time that a put took during the defragmentation."""
+    """`longest_wait` is the maximum put latency during defragmentation."""
 
     load_seconds: float
     compaction_seconds: float
@@ -39,7 +39,7 @@ class Result(NamedTuple):
 
 
 def write_all(member: Member, keys: int) -> None:
-    """Write each key once, with several connections at the same time."""
+    """Write each key once, over several concurrent connections."""
 
     def write(first: int) -> None:
         client = member.connect(60)
@@ -54,9 +54,7 @@ def write_all(member: Member, keys: int) -> None:
 
 
 def longest_wait_during_defragmentation(member: Member) -> float:
-    """Write a key again and again until the defragmentation has ended. Return the longest time
-    that one write took.
-    """
+    """Keep writing a key until defragmentation finishes. Return the maximum write latency."""
     ended = threading.Event()
 
     def defragment() -> None:
@@ -78,7 +76,7 @@ def longest_wait_during_defragmentation(member: Member) -> float:
 
 
 def memory(member: Member) -> int:
-    """Return the physical memory of the process, in bytes."""
+    """Return the resident memory of the process, in bytes."""
     assert member.process is not None
     status = Path(f"/proc/{member.process.pid}/status").read_text()
     line = next(each for each in status.splitlines() if each.startswith("VmRSS:"))
@@ -86,7 +84,7 @@ def memory(member: Member) -> int:
 
 
 def measure(command: tuple[str, ...], keys: int) -> Result:
-    """Run all steps with one new member that `command` starts."""
+    """Run all steps against a fresh member started with `command`."""
     flags = {"quota-backend-bytes": str(QUOTA_BYTES), "auto-compaction-retention": "0"}
     with tempfile.TemporaryDirectory() as folder, Cluster(Path(folder), 1, flags) as cluster:
         member = cluster[0]

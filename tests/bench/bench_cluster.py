@@ -31,7 +31,7 @@ CONNECTIONS = (1, 64, 256)
 KEYS = 10_000
 VALUE = bytes(range(256))
 WARM_UP = 0.2
-"""The part of a row's time that is not measured."""
+"""The warm-up period of each row, which is not measured."""
 
 
 class Row(NamedTuple):
@@ -45,7 +45,7 @@ class Row(NamedTuple):
 
 
 class Connection(asyncio.Protocol):
-    """Sends `call` requests one after the other; `key(number)` selects the key of the next one."""
+    """Sends `call` requests sequentially; `key(number)` picks the key for each."""
 
     def __init__(self, call: str, first: int) -> None:
         self._head = f"POST /v3/kv/{call} HTTP/1.1\r\nHost: localhost\r\n".encode()

@@ -26,7 +26,7 @@ from tests.cluster.test_tls import context_of
 from tests.unit.node.server.grpc_wire import END_HEADERS, WATCH_PATH, block, data, head, settings
 
 WARM_UP = 50
-"""The connections that are not measured. The first ones load code and fill caches."""
+"""Warm-up connections, which load code and fill caches, and are not measured."""
 WATCH = WatchRequest(create_request=WatchCreateRequest(b"/registry/", b"/registry0"))
 CREATED = b"\x18\x01"
 """The end of the response that confirms a watch: the field `created` is true."""
@@ -48,7 +48,7 @@ def watching(port: int, context: ssl.SSLContext | None) -> socket.socket:
 
 
 def kibibytes(command: tuple[str, ...], count: int, *, tls: bool) -> float:
-    """Return the memory for each of `count` connections to a new member that `command` starts."""
+    """Return the memory per connection, for `count` connections to a member run by `command`."""
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         cluster = stack.enter_context(Cluster(folder, 1))

@@ -40,7 +40,7 @@ SECONDS = 20.0
 
 
 def read(member: Member, number: int, ended: threading.Event) -> None:
-    """Ask for what an open page asks for, until `ended` is set."""
+    """Send the requests that an open console page would, until `ended` is set."""
     client, turn = member.connect(30), 0
     while not ended.wait(ASK_SECONDS):
         for each in client.call("cluster/member/list", {})["members"]:
@@ -57,7 +57,7 @@ def read(member: Member, number: int, ended: threading.Event) -> None:
 
 
 def write(member: Member, first: int, begun: float) -> list[float]:
-    """Write keys at fixed times, and return how long after its time each write was answered."""
+    """Write keys on a fixed schedule, and return each latency from its scheduled time."""
     client, waits = member.connect(30), []
     for number in range(first, int(PUTS_PER_SECOND * SECONDS), WRITERS):
         due = begun + number / PUTS_PER_SECOND
@@ -86,7 +86,7 @@ def row(cluster: Cluster, readers: int) -> str:
 
 
 def seconds_to_show(member: Member, driver: str, profile: Path) -> float:
-    """Return how long a browser needs to show a folder with all keys."""
+    """Return how long a browser takes to show a folder containing all keys."""
     page = Page(profile, driver)
     try:
         page.open(member)

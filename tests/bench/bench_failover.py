@@ -25,13 +25,13 @@ from tests.cluster.grpc_client import GrpcClient
 from tests.cluster.harness import START_SECONDS, Cluster, Member, Overdue
 
 WARM_UP_SECONDS = 2.5
-"""A member does not dial again at once if a connection breaks soon after it was made."""
+"""A member backs off before redialing if a connection breaks soon after it was opened."""
 
 RETRY_SECONDS = 0.002
 
 
 def write_until_replaced(client: Client, leader: Member) -> float:
-    """Return the time of the first acknowledgement of a put that began after the leader's end."""
+    """Return when a put issued after the leader's death was first acknowledged."""
     deadline = time.perf_counter() + START_SECONDS
     with closing(client):
         while time.perf_counter() < deadline:

@@ -47,7 +47,7 @@ def bodies() -> dict[str, tuple[str, dict[str, Any]]]:
 
 
 def serve(pipe: Connection) -> None:
-    """The server process: says its port, and on every message the CPU seconds it has used."""
+    """The server process. It reports its port, then its CPU seconds on every message."""
 
     async def run() -> None:
         loop = asyncio.get_running_loop()
@@ -77,7 +77,7 @@ def serve(pipe: Connection) -> None:
 
 
 class Client(asyncio.Protocol):
-    """Closed loop: the next request when the answer is there."""
+    """Closed loop: send the next request as soon as the response arrives."""
 
     def __init__(self, raw: bytes) -> None:
         self.raw = raw

@@ -48,7 +48,7 @@ KEYS = 200_000
 RUNS = 3
 VALUE = b"v" * 256
 BATCH = 100
-"""Puts applied in one turn of the loop. As many come from 32 clients, or in one append."""
+"""Puts applied per loop iteration: about what 32 clients or one append would deliver."""
 BEAT_SECONDS = 0.001
 TENTH = b"/registry/pods/19"
 """Above a tenth of the keys, which are spread evenly."""
@@ -70,7 +70,7 @@ class Pauses(NamedTuple):
 
 
 class Queue:
-    """How long this thread has waited for a processor, in seconds; always 0 where nobody counts."""
+    """Seconds this thread has spent waiting for a CPU; 0 if the OS does not report it."""
 
     def __init__(self) -> None:
         exists = os.path.exists(QUEUE)
@@ -88,7 +88,7 @@ class Queue:
 
 
 class Heart:
-    """Beats on the loop until stopped."""
+    """Ticks on the event loop until stopped."""
 
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
@@ -137,7 +137,7 @@ class Heart:
 
 
 class Bench:
-    """A run: pieces of work one after the other, each under a heartbeat."""
+    """Runs pieces of work in sequence, each under a heartbeat."""
 
     def __init__(self, count: int, directory: str) -> None:
         self.count = count
@@ -248,7 +248,7 @@ class Bench:
             await asyncio.sleep(0)
 
     async def _sliced(self, steps: Steps[T]) -> T:
-        """A slice in each turn of the loop."""
+        """Run one slice per loop iteration."""
         work = LongWork(steps)
         while not work.do_slice():  # noqa: ASYNC110 (the loop only has to go round)
             await asyncio.sleep(0)

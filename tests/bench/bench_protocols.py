@@ -52,14 +52,14 @@ def request(method: str, client: str) -> tuple[str, bytes]:
 
 
 def microseconds(cluster: Cluster, file: Path, method: str, client: str) -> float:
-    """Send CALLS calls to the leader, and return the CPU time for each."""
+    """Send CALLS calls to the leader, and return the CPU time per call."""
     path, body = request(method, client)
     file.write_bytes(body)
     url = cluster.wait_leader().client_url + path
     before = cpu_seconds(cluster)
     command = ["h2load", f"-n{CALLS}", f"--data={file}", *CLIENTS[client], url]
     printed = subprocess.run(command, capture_output=True, text=True, check=True).stdout
-    # A refused gRPC call also has the status 200, but no data.
+    # A failed gRPC call also has HTTP status 200, but no data.
     assert f"{CALLS} 2xx" in printed, printed
     assert "(0) data" not in printed, printed
     return (cpu_seconds(cluster) - before) * 1e6 / CALLS

@@ -45,7 +45,7 @@ LEASE = 7
 WATCHERS = 60_000
 WATCHED = f"put: {WATCHERS:,} watchers"
 OPS = 128
-"""Operations in a transaction, as many as the default allows."""
+"""Operations per transaction: the default maximum."""
 
 
 def free_port() -> int:
@@ -78,7 +78,7 @@ def a_put(*numbers: int) -> dict[str, Any]:
 
 
 def nested(op: dict[str, Any], width: int, depth: int) -> dict[str, Any]:
-    """A transaction of transactions, which end in `op`."""
+    """Nested transactions with `op` at the leaves."""
     inner = op if depth == 1 else {"request_txn": nested(op, width, depth - 1)}
     return {"success": [inner] * width}
 
@@ -102,7 +102,7 @@ def reads(keys: int) -> Iterator[Case]:
 
 
 def texts() -> Iterator[Case]:
-    """JSON that costs more than its length shows."""
+    """JSON that is more expensive to decode than its length suggests."""
     fields = b",".join(b'"%d":1' % number for number in range(100_000))
     yield case("JSON: 100,000 unknown fields", "kv/put", b"{%b}" % fields)
     same = b",".join([b'"key":"YQ=="'] * 100_000)
@@ -130,7 +130,7 @@ def read_all(connection: socket.socket) -> None:
 
 
 class Bench:
-    """A member and its client. The client sends `token` with each request, if it is not empty."""
+    """A member and its client, which sends `token` with each request if it is set."""
 
     token = ""
 
@@ -166,7 +166,7 @@ class Bench:
             await self._measure_watched()
 
     async def _measure_watched(self) -> None:
-        """Measure a put of a key that has very many watchers, and a put while they end."""
+        """Measure a put to a heavily watched key, and a put while the watchers are closing."""
         put = case(WATCHED, "kv/put", {"key": "YQ=="})
         create = json.dumps({"create_request": {"key": "YQ=="}}).encode()
         with await asyncio.to_thread(self._open_watch, create * WATCHERS) as connection:
@@ -198,7 +198,7 @@ class Bench:
             read_all(connection)
 
     def _ask(self, case: Case) -> tuple[int, int]:
-        """The status of the answer and its length."""
+        """Return the response's status and length."""
         connection = HTTPConnection("127.0.0.1", self.port, timeout=60)
         try:
             headers = {"Authorization": self.token} if self.token else {}

@@ -58,8 +58,9 @@ def varint(number: int) -> bytes:
 
 
 def rows(revisions: int, value_bytes: int) -> Iterator[Row]:
-    """Yield the rows of etcd's bucket `key`. Half of the writes go to few keys, a lock is tried in
-    a loop, and all values are different.
+    """Yield the rows of etcd's `key` bucket.
+
+    Half of the writes go to a few hot keys, a lock is polled in a loop, and all values differ.
     """
     choose = random.Random(1)
     pool = choose.randbytes(1 << 20)
@@ -99,8 +100,8 @@ def write_databases(directory: Path, revisions: int, value_bytes: int) -> tuple[
 
 
 class Cost(NamedTuple):
-    """The costs of one command: `cpu` is the time of all its processes, and `memory` the largest
-    resident size of one of them in bytes.
+    """The cost of one command: total `cpu` time of its processes, and the peak RSS of the largest
+    (`memory`, in bytes).
     """
 
     seconds: float
@@ -109,7 +110,7 @@ class Cost(NamedTuple):
 
 
 def loop_seconds() -> float:
-    """The CPU time of ten million steps of a loop."""
+    """The CPU time of ten million loop iterations."""
     started = time.process_time()
     for _ in range(10_000_000):
         pass
@@ -117,7 +118,7 @@ def loop_seconds() -> float:
 
 
 def run(*arguments: str) -> Cost:
-    """Run a program of esker until it ends."""
+    """Run an esker command to completion."""
     started = time.monotonic()
     command = [sys.executable, "-m", *arguments]
     process = subprocess.Popen(command, cwd=ROOT, stdout=subprocess.DEVNULL)
@@ -129,7 +130,7 @@ def run(*arguments: str) -> Cost:
 
 
 def effect_on_puts(esker: Path, directory: Path) -> None:
-    """Print the latency of puts, without an analysis and with one."""
+    """Print the put latency with and without a concurrent analysis."""
     flags = {"quota-backend-bytes": str(64 << 30), "auto-compaction-retention": "0"}
     with Cluster(directory / "cluster", 1, flags) as cluster:
         member = cluster[0]

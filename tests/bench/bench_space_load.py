@@ -49,7 +49,7 @@ CLIENTS = 8
 DEFRAGMENTATIONS = 20
 SIZE_EVERY_SECONDS = 1.0
 LOG_SECONDS_BEFORE = 0.01
-"""The logs have milliseconds, so a window begins a little earlier."""
+"""Log timestamps have millisecond resolution, so a window starts slightly early."""
 
 _ESKER_LINE = re.compile(r'time=(\S+) .*msg="finished compaction" .*took_ms=(\d+)')
 _ETCD_LINE = re.compile(
@@ -59,7 +59,7 @@ _UNITS = {"µs": 1e-6, "ms": 1e-3, "s": 1.0}
 
 
 class Put(NamedTuple):
-    """Times in seconds since the epoch. `started` is the time at which the put had to be sent."""
+    """Times in seconds since the epoch. `started` is when the put was scheduled to be sent."""
 
     started: float
     ended: float
@@ -74,8 +74,9 @@ class Window(NamedTuple):
 
 
 class Contender(NamedTuple):
-    """A program with its flags. With `until_full`, its run ends with the first refused put.
-    `phase` moves its defragmentations by this share of the time between two of them.
+    """A program with its flags. With `until_full`, the run ends at the first rejected put.
+
+    `phase` shifts its defragmentations by this fraction of their interval.
     """
 
     name: str
@@ -86,7 +87,7 @@ class Contender(NamedTuple):
 
 
 class Load:
-    """The puts of all clients, and the largest size of the file."""
+    """The puts of all clients, and the peak file size."""
 
     def __init__(self, member: Member, seconds: float, rate: float, contender: Contender) -> None:
         self._member = member
@@ -107,7 +108,7 @@ class Load:
                 each.result()
 
     def _wait_until(self, when: float) -> bool:
-        """Wait, and return whether the run goes on."""
+        """Wait, and return whether the run should continue."""
         return not self._stopped.wait(max(0.0, when - time.time())) and time.time() < self._ends
 
     def _write(self, first: int) -> None:
@@ -140,7 +141,7 @@ class Load:
 
 
 def compactions(log: str) -> list[Window]:
-    """Return when the member compacted, from the lines of its log."""
+    """Return the member's compaction times, from its log."""
     found = [(when, int(took) / 1e3) for when, took in _ESKER_LINE.findall(log)]
     found += [(when, float(took) * _UNITS[unit]) for when, took, unit in _ETCD_LINE.findall(log)]
     windows = []
@@ -163,7 +164,7 @@ def p99(puts: Sequence[Put]) -> str:
 
 def measure(contender: Contender, seconds: float, rate: float, quota_bytes: int) -> str:
     """Run one program, and return its row of the table."""
-    gc.disable()  # A collection among all recorded puts would look like a pause of the member.
+    gc.disable()  # A GC pass over all recorded puts would look like a pause in the member.
     flags = {"quota-backend-bytes": str(quota_bytes), **contender.flags}
     with tempfile.TemporaryDirectory() as folder, Cluster(Path(folder), 1, flags) as cluster:
         member = cluster[0]

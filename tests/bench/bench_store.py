@@ -54,7 +54,7 @@ def environment() -> str:
 
 
 def names(count: int) -> Iterator[bytes]:
-    """Keys that are spread over the key space like hashes, the same in each run."""
+    """Deterministic keys, spread uniformly over the key space."""
     return (b"/registry/pods/%016x" % (i * 0x9E3779B97F4A7C15 % 2**64) for i in range(count))
 
 
@@ -71,9 +71,7 @@ def put_all(store: Store, count: int) -> float:
 
 
 def index_alone(count: int) -> tuple[float, float]:
-    """Returns (bytes per key besides the key's own bytes object, seconds of a full garbage
-    collection).
-    """
+    """Return (bytes per key excluding the key itself, seconds for a full garbage collection)."""
     keys = list(names(count))
     gc.collect()
     tracemalloc.start()

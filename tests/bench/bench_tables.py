@@ -49,8 +49,9 @@ def permission(number: int) -> Permission:
 
 
 def digit_range(digit: int) -> Permission:
-    """Return the permission for the keys whose number begins with `digit`. These ranges do not
-    touch, so a member must search for each key of the lease.
+    """Return the permission for the keys whose number starts with `digit`.
+
+    The ranges are not adjacent, so a member must look up every key of the lease.
     """
     return Permission(PermissionType.READWRITE, b"k/%d" % digit, b"k/%d:" % digit)
 
@@ -101,7 +102,7 @@ def with_login() -> Iterator[Case]:
 
 class TablesBench(Bench):
     async def measure_all(self, keys: int, wanted: str) -> None:
-        """Measure the cases. With a login, the user `wide` asks."""
+        """Measure all cases, as the user `wide` when logged in."""
         self._fill_tables(keys)
         for each in without_login():
             if wanted in each.name:
@@ -125,7 +126,7 @@ class TablesBench(Bench):
             lessor.grant(1000 + number, 100_000 + number * 7919 % count)
             auth._put_role(role, AuthRole())
             auth._put_user(f"u{number:06}", User(HASH, ("common",)))
-        # With a permission only to read, the member joins the others twice: to read and to write.
+        # A read-only permission makes the member merge the others twice: for reads and for writes.
         permissions = [
             Permission(PermissionType.READ, b"a"),
             *map(digit_range, range(10)),
@@ -145,7 +146,7 @@ class TablesBench(Bench):
         self.token = f"{letters}.{response.index}"
 
     async def _measure_election(self) -> None:
-        """Measure how this member enters the leases after it was elected."""
+        """Measure how a newly elected leader takes over the leases."""
         clock, term = self.member.parts.leases.clock, self.member.parts.consensus.term
         heart = Heart()
         await asyncio.sleep(0.01)
@@ -159,7 +160,7 @@ class TablesBench(Bench):
         print(f"{'a new leader':<42}{took:>8.0f}{pauses.cpu_ms:>8.1f}{pauses.gap_ms:>8.1f}")
 
     async def _measure_watchers(self) -> None:
-        """Measure a change of the role, while its user has very many watchers."""
+        """Measure a change to a role whose user has a very large number of watchers."""
         create = json.dumps({"create_request": KEY}).encode()
         status = self.member.parts.watches.store.status
         with await asyncio.to_thread(self._open_watch, create * WATCHERS) as connection:

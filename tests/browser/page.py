@@ -33,7 +33,7 @@ class Page:
         self._url = ""
 
     def open(self, member: Member, place: str = "") -> None:
-        """Open the console of `member`, at a place such as "data/app/"."""
+        """Open `member`'s console at a route such as "data/app/"."""
         self._url = f"{member.client_url}/ui/"
         self.driver.get("about:blank")
         self.driver.get(f"{self._url}#{place}")
@@ -45,18 +45,18 @@ class Page:
         return self.driver.execute_script(script, *arguments)
 
     def emulate(self, command: str, **fields: object) -> None:
-        """Imitate another device, with a command of the group `Emulation` of Chromium."""
+        """Emulate another device, using a command from Chromium's `Emulation` domain."""
         self.driver.execute_cdp_cmd(f"Emulation.{command}", fields)  # type: ignore[no-untyped-call]
 
     # -- reading
 
     def requests(self, path: str) -> int:
-        """The number of answers that the page has got from a path of the API."""
+        """The number of responses that the page has received from an API path."""
         urls = self.run("return performance.getEntriesByType('resource').map(e => e.name)")
         return sum(url.endswith(path) for url in urls)
 
     def text(self, selector: str = "body") -> str:
-        """The visible text of all elements that `selector` finds, with single blanks."""
+        """The visible text of all elements matching `selector`, with whitespace collapsed."""
         found = (
             "return [...document.querySelectorAll(arguments[0])].map(e => e.innerText).join('\\n')"
         )
@@ -84,7 +84,7 @@ class Page:
     # -- acting
 
     def click(self, text: str, selector: str = "button, a") -> None:
-        """Click the first visible element with this text, as soon as it is there."""
+        """Click the first visible element with this text, as soon as it appears."""
 
         def clicked() -> bool:
             for element in self.driver.find_elements(By.CSS_SELECTOR, selector):
@@ -109,13 +109,13 @@ class Page:
         element.send_keys(text)
 
     def press(self, *keys: str) -> None:
-        """Press keys, wherever the focus is."""
+        """Send key presses to the focused element."""
         self.driver.switch_to.active_element.send_keys(*keys)
 
-    # -- ending
+    # -- teardown
 
     def errors(self) -> list[str]:
-        """The errors in the log of the browser, without answers such as 403 or 503."""
+        """The errors in the browser's log, excluding HTTP responses such as 403 or 503."""
         entries = self.driver.get_log("browser")  # type: ignore[no-untyped-call]
         texts = [f"{entry['level']}: {entry['message']}" for entry in entries]
         return [text for text in texts if _NETWORK not in text and "WebSocket" not in text]

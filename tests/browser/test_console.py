@@ -141,7 +141,7 @@ def test_a_full_database_is_mended(new_cluster: NewCluster, page: Page) -> None:
 
 
 def filled(page: Page) -> float:
-    """Return how many percent of the bar of the view Space are filled."""
+    """Return how full the bar in the Space view is, as a percentage."""
     widths = page.run("return [...document.querySelectorAll('.part')].map(e => e.style.width)")
     return sum(float(width.removesuffix("%")) for width in widths)
 
@@ -149,7 +149,7 @@ def filled(page: Page) -> float:
 def test_the_space_follows_other_clients(new_cluster: NewCluster, page: Page) -> None:
     member = new_cluster(1, quota_backend_bytes=32 << 20, auto_compaction_retention="0").start()[0]
     client = member.client
-    # With 16 MB of free pages, the member could defragment before the reader does.
+    # With 16 MB of free pages, the member might defragment before the user does.
     for _ in range(130):
         client.put(b"report", bytes(100 << 10))
     # An analysis commits the writes, so the page starts with the final sizes.
@@ -181,7 +181,7 @@ def test_an_alarm_is_disarmed_and_the_history_stays(new_cluster: NewCluster, pag
     client = member.client
     old = client.put(b"color", b"red")
     client.put(b"color", b"green")
-    # No member has this id, so no member clears the alarm by itself.
+    # No member has this ID, so none disarms the alarm automatically.
     client.call("maintenance/alarm", {"action": "ACTIVATE", "memberID": "7", "alarm": "NOSPACE"})
     page.open(member, "space")
     page.shows("color", ".largest")
@@ -282,7 +282,7 @@ def luminance(color: str) -> float:
 
 
 def test_the_dark_scheme(new_cluster: NewCluster, page: Page) -> None:
-    """The page follows the system. Each text has a contrast of 4.5 to the page, as WCAG asks."""
+    """The page follows the system theme, and all text meets WCAG's 4.5:1 contrast ratio."""
     member = new_cluster(1).start()[0]
     member.client.put(b"limits", b'{"rate": 1, "path": "/api"}')
     page.emulate("setEmulatedMedia", features=[{"name": "prefers-color-scheme", "value": "dark"}])

@@ -141,7 +141,7 @@ class Worker(threading.Thread):
 
 
 def perform(client: Client, request: Request, *, serializable: bool) -> tuple[Answer, int]:
-    """Send a request with the simplest matching RPC, and convert the response to the model's form."""
+    """Send a request with the simplest matching RPC, and convert the response for the model."""
     match request:
         case Request((), (Action("get", key),), ()):
             body = {"key": b64(key), "serializable": serializable}

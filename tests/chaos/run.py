@@ -52,7 +52,7 @@ class Settings:
 
 
 def run(settings: Settings, root: Path) -> tuple[Report, History]:
-    """Run the members in directories under `root`. Errors are returned in the report, not raised."""
+    """Run the members in directories under `root`. Errors are reported, not raised."""
     report = Report(settings.seed, settings.seconds)
     history = History()
     arena = Arena(root, seed=settings.seed, namespaces=settings.namespaces)

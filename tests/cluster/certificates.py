@@ -43,7 +43,7 @@ class Authority:
     def issue(
         self, name: str, *, host: str = "localhost", expired: bool = False
     ) -> tuple[Path, Path]:
-        """Issue a certificate for a server or a client on loopback. Returns (certificate, key)."""
+        """Issue a server or client certificate for loopback. Return (certificate, key)."""
         key = ec.generate_private_key(ec.SECP256R1())
         names = x509.SubjectAlternativeName([x509.IPAddress(LOOPBACK), x509.DNSName(host)])
         builder = self._builder(_named(name), key, expired=expired)
@@ -60,7 +60,7 @@ class Authority:
         return certificate, private
 
     def revoke(self, *certificates: Path) -> Path:
-        """Write a revocation list that contains exactly these certificates."""
+        """Write a CRL that revokes exactly these certificates."""
         now = datetime.datetime.now(datetime.UTC)
         builder = x509.CertificateRevocationListBuilder().issuer_name(self._name)
         builder = builder.last_update(now - LIFETIME).next_update(now + LIFETIME)

@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 from urllib.parse import urlsplit
 
 NO_ANSWER = (OSError, http.client.HTTPException)
-"""The exceptions of a call to a member that is down, dies during the call, or takes too long."""
+"""What a call raises if the member is down, dies mid-call, or times out."""
 
 OPEN_END = b"\0"
 
@@ -44,7 +44,7 @@ class RangeAnswer(NamedTuple):
     count: int
     more: bool
     revision: int
-    """The present revision of the store, also for a read at an older one."""
+    """The store's current revision, even for a historical read."""
 
 
 def b64(data: bytes) -> str:
@@ -52,7 +52,7 @@ def b64(data: bytes) -> str:
 
 
 def prefix_end(prefix: bytes) -> bytes:
-    """The end of the range of all keys that begin with `prefix`."""
+    """The range end that covers all keys with `prefix`."""
     kept = prefix.rstrip(b"\xff")
     return kept[:-1] + bytes([kept[-1] + 1]) if kept else OPEN_END
 
@@ -82,9 +82,7 @@ class Client:
     # The wire
 
     def send(self, method: str, path: str, body: bytes | None = None) -> tuple[int, bytes]:
-        """Send any request. Returns (HTTP status, body). Without an answer the connection is
-        closed.
-        """
+        """Send a raw request and return (HTTP status, body). On failure, close the connection."""
         try:
             headers = {"Authorization": self.token} if self.token else {}
             self._connection.request(method, path, body, headers)
@@ -133,7 +131,7 @@ class Client:
         return self.range(prefix, prefix_end(prefix), **options)
 
     def everything(self, page: int = 1000, **options: Any) -> Iterator[KeyValue]:
-        """Yield all keys. They are read in pages, at the revision of the first page."""
+        """Yield all keys, paginating at the revision of the first page."""
         start = OPEN_END
         while True:
             answer = self.range(start, OPEN_END, limit=page, **options)
@@ -170,7 +168,7 @@ class Client:
         self.call("kv/compaction", {"revision": revision, "physical": physical})
 
     def keep_alive(self, lease: int) -> int:
-        """Renew a lease. Returns its TTL, or 0 if the lease has ended."""
+        """Renew a lease. Return its TTL, or 0 if it no longer exists."""
         body = json.dumps({"ID": lease}).encode()
         status, answer = self.send("POST", "/v3/lease/keepalive", body)
         first = answer.partition(b"\n")[0]
@@ -201,7 +199,7 @@ class Client:
         return self.call("maintenance/alarm", {"action": "GET"}).get("alarms", [])
 
     def disarm(self) -> None:
-        """Deactivate all alarms."""
+        """Disarm all alarms."""
         for alarm in self.alarms():
             self.call("maintenance/alarm", {"action": "DEACTIVATE", **alarm})
 
@@ -215,9 +213,7 @@ class Client:
         return self.call("cluster/member/list", {}).get("members", [])
 
     def snapshot(self) -> Iterator[bytes]:
-        """Yield the pieces of a snapshot. If they are not read to the end, the connection cannot
-        be used any more.
-        """
+        """Yield a snapshot's chunks. The connection is unusable unless all of them are read."""
         self._connection.request("POST", "/v3/maintenance/snapshot", b"{}")
         response = self._connection.getresponse()
         if response.status != http.client.OK:
@@ -230,14 +226,14 @@ class Client:
             yield base64.b64decode(message["result"].get("blob", ""))
 
     def healthy(self) -> bool:
-        """Whether /health reports a healthy member; False without an answer."""
+        """Whether /health reports the member as healthy; False if it does not respond."""
         try:
             return self.send("GET", "/health")[0] == http.client.OK
         except NO_ANSWER:
             return False
 
     def metrics(self) -> dict[str, float]:
-        """All samples of /metrics by their printed name with labels."""
+        """All samples in /metrics, keyed by name and labels as printed."""
         _, page = self.send("GET", "/metrics")
         rows = (row.rpartition(" ") for row in page.decode().splitlines() if row[:1] != "#")
         return {name: float(number) for name, _, number in rows if name}

@@ -49,7 +49,7 @@ def all_of(cluster: Cluster) -> str:
 
 
 class Background:
-    """A command that runs until the end of the block, which kills it. `lines` holds its output."""
+    """A background command that is killed when the block exits. `lines` holds its output."""
 
     def __init__(self, *arguments: str, at: str) -> None:
         self.lines: list[str] = []
@@ -92,12 +92,12 @@ class Background:
         return self.lines
 
     def interrupt(self) -> Done:
-        """Press Ctrl-C, and return the result of the command."""
+        """Send Ctrl-C and return the command's result."""
         self._process.send_signal(signal.SIGINT)
         return self.wait()
 
     def wait(self, seconds: float = 20.0) -> Done:
-        """Wait until the command ends by itself, and return its result."""
+        """Wait for the command to exit and return its result."""
         code = self._process.wait(seconds)
         self._reader.join()
         assert self._process.stderr is not None

@@ -19,32 +19,32 @@ from tests.cluster.harness import Member, Overdue
 LIMIT_SECONDS = 60.0
 ENVIRONMENT = {**os.environ, "ETCDCTL_API": "3"}
 PATIENT = ("--command-timeout=50s", "--dial-timeout=50s")
-"""On a busy machine, a command may take longer than the usual 5 s, and a login longer than 2 s.
-These are flags, because `move-leader` of etcdctl 3.5 refuses the variables for them.
+"""On a busy machine, commands can exceed the default 5 s and logins the default 2 s. These are
+flags because etcdctl 3.5's `move-leader` rejects the equivalent environment variables.
 """
 
 ID = re.compile(r"\b(?:\d{17,20}|[0-9a-f]{14,16})\b")
-"""The id of a member, a cluster or a lease, with decimal or hexadecimal digits."""
+"""A member, cluster or lease ID, in decimal or hex."""
 
 REPLACED = (
-    # A line of the client's own log has the time and the address of an object.
+    # The client's own log lines contain a timestamp and an object address.
     (r'\{"level":"(\w+)".*?"error":"(.*)"\}', r"log: \1: \2"),
     (r"log: .*context canceled\n", ""),
-    # The reason depends on how far the client was.
+    # The reason depends on how far the client got.
     (r"code = DeadlineExceeded desc = .*", "code = DeadlineExceeded"),
     (r'\{"level":"info".*\}\n', ""),
-    # A stack trace has addresses.
+    # Stack traces contain addresses.
     (r"(?s)(panic: .*?\n\n).*", r"\1"),
-    # An id may have a leading space instead of a zero.
+    # An ID may be padded with a space instead of a zero.
     (r" +<", " <"),
     (r"\b\d+(\.\d+)?(µs|ms|s)\b", "<time>"),
     (r'("(?i:ttl)" ?: ?)\d+', r"\1<time>"),
     (r"\b\d+(\.\d+)? [kM]?B\b", "<size>"),
     (r'((?i:dbsize(?:inuse)?)"? ?: ?)\d+', r"\1<size>"),
-    # Term, index and applied index, first as members of an object, then in their columns.
+    # Term, index and applied index: first as JSON fields, then as table columns.
     (r'((?i:raft_?term|raft(?:applied)?index)"? ?: ?)\d+', r"\1<number>"),
     (r"((?:true|false) ?[,|]) \d+(,| \|) \d+(,| \|) \d+", r"\1 <number>\2 <number>\3 <number>"),
-    # esker reports the release of etcd whose API it serves.
+    # esker reports the etcd version whose API it implements.
     (r"\b3\.[4-6]\.\d+\b", "<version>"),
 )
 
@@ -74,7 +74,7 @@ class Running:
         self._process.stdin.flush()
 
     def read(self, lines: int) -> str:
-        """Wait for so many further lines of output, and return them."""
+        """Wait for this many more lines of output, and return them."""
         assert self._process.stdout is not None
         descriptor = self._process.stdout.fileno()
         start, deadline = len(self._read), time.monotonic() + LIMIT_SECONDS
@@ -89,7 +89,7 @@ class Running:
         return self._read[start:].decode()
 
     def finish(self, stdin: str = "", seconds: float = LIMIT_SECONDS) -> tuple[bytes, str]:
-        """Wait for the end. Returns the whole output and the errors."""
+        """Wait for the command to exit. Return its complete stdout and stderr."""
         try:
             out, error = self._process.communicate(stdin.encode(), timeout=seconds)
         except subprocess.TimeoutExpired:
@@ -116,9 +116,7 @@ class Etcdctl:
         self._program = program
 
     def start(self, command: str) -> Running:
-        """Start a command, which is written as in a shell. It is not in the transcript before
-        `end`.
-        """
+        """Start a command given in shell syntax. `end` adds it to the transcript."""
         words = shlex.split(command)
         if not command.startswith("--endpoints="):
             words.insert(0, f"--endpoints={self.members[0].client_url}")
@@ -127,9 +125,7 @@ class Etcdctl:
         return Running([self._program, *words], command)
 
     def end(self, running: Running, stdin: str = "", *, any_order: bool = False) -> str:
-        """Wait for the end of a command, and return its output. `any_order` ignores the order of
-        its lines.
-        """
+        """Wait for a command to exit and return its output. `any_order` ignores line order."""
         out, error = running.finish(stdin)
         self.transcript.add(running, out, error, any_order=any_order)
         return out.decode(errors="replace")
@@ -138,7 +134,7 @@ class Etcdctl:
         return self.end(self.start(command), stdin, any_order=any_order)
 
     def each(self, commands: str) -> None:
-        """Run the commands, one in each line."""
+        """Run one command per line."""
         for command in commands.strip().splitlines():
             self.run(command)
 
@@ -154,7 +150,7 @@ class Transcript:
         command = running.command
         printed = repr(_without_header(out)) if "-w protobuf" in command else out.decode()
         if "-w table" in command:
-            # The columns are as wide as their longest text.
+            # Column widths depend on the longest cell.
             printed = re.sub(r"-+", "-", re.sub(r" +", " ", printed))
         command, *texts = map(self._comparable, (command, printed, error))
         if any_order:
@@ -170,19 +166,19 @@ class Transcript:
 
     def _name(self, found: re.Match[str]) -> str:
         digits = found.group()
-        # A small id has as few decimal digits as other ids have hexadecimal digits.
+        # A small decimal ID can be as short as a hex ID.
         decimal = len(digits) > 16 or (digits.isdigit() and int(digits) in self._names)
         number = int(digits, 10 if decimal else 16)
         return self._names.setdefault(number, f"<id {len(self._names)}>")
 
 
 def _without_header(message: bytes) -> bytes:
-    """A response in protobuf without its first field, the header, which has ids and the term."""
+    """A protobuf response without its first field, the header, which holds IDs and the term."""
     return message[2 + message[1] :] if message[:1] == b"\x0a" else message
 
 
 def _sorted(text: str) -> str:
-    """A text whose lines, objects of a JSON array, and members of an initial cluster are sorted."""
+    """Sort the lines, the objects of a JSON array, and the members of an initial cluster."""
     if text[:1] in ("{", "["):
         text = re.sub(r"(?<=\}),(?=\{)|\[(?=\{)|(?<=\})\]", "\n", text)
     text = re.sub(r'(?<=CLUSTER=")[^"]*', lambda found: ",".join(sorted(found[0].split(","))), text)

@@ -18,7 +18,7 @@ from tests.cluster.harness import free_port
 START_SECONDS = 240.0
 TOKEN = "secret-of-the-administrator"
 UNDECIDED = frozenset({429, 500, 502, 503, 504})
-"""The answers of an API server that cannot reach its store: the request may have had an effect."""
+"""What an API server returns if its store is unreachable. The request may have taken effect."""
 
 
 class Answer(NamedTuple):
@@ -27,8 +27,9 @@ class Answer(NamedTuple):
 
     @property
     def undecided(self) -> bool:
-        """Whether the API server could not reach its store. A Service needs an address from the
-        store, and the API server calls it invalid (422) if it cannot get one.
+        """Whether the API server could not reach its store.
+
+        A Service's address is allocated in the store, and a failure there is reported as 422.
         """
         no_address = "failed to allocate IP" in self.body.get("message", "")
         return self.status in UNDECIDED or no_address
@@ -114,7 +115,7 @@ class ApiServer:
         return "\n".join(self._log.read_text(errors="replace").splitlines()[-lines:])
 
     async def call(self, method: str, path: str, body: object = None, **query: str) -> Answer:
-        """One request without repetition."""
+        """Send one request, without retries."""
         kind = "application/merge-patch+json" if method == "PATCH" else "application/json"
         async with self._session.request(
             method, path, json=body, params=query, headers={"Content-Type": kind}
@@ -122,10 +123,9 @@ class ApiServer:
             return Answer(response.status, await response.json())
 
     async def decide(self, method: str, path: str, body: object = None, **query: str) -> Answer:
-        """Repeat a request until its outcome is known.
+        """Retry a request until its outcome is known.
 
-        The answer to a repeated creation can be 409, and that to a repeated deletion 404, because
-        an earlier attempt was successful.
+        A retried create can return 409, and a retried delete 404, if an earlier attempt succeeded.
         """
         repeated = False
         while True:
@@ -138,7 +138,7 @@ class ApiServer:
             await asyncio.sleep(0.05)
 
     async def pages(self, path: str, limit: int) -> tuple[int, list[str]]:
-        """List everything page by page. Returns the revision and the names as they came."""
+        """List all pages. Return the revision and the names in the order received."""
         names: list[str] = []
         query = {"limit": str(limit)}
         revisions = set()
@@ -153,10 +153,9 @@ class ApiServer:
             query["continue"] = following
 
     async def watch(self, path: str, revision: int) -> AsyncIterator[Event]:
-        """The events after `revision`, without an end.
+        """Yield the events after `revision`, indefinitely.
 
-        If the server ends the stream, the next one continues after the last event, as in
-        Kubernetes' own clients.
+        Like Kubernetes' own clients, this resumes after the last event if the stream is closed.
         """
         while True:
             query = {"watch": "true", "resourceVersion": str(revision)}

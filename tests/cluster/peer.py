@@ -67,7 +67,7 @@ __all__ = [
 ]
 
 TIMEOUT_SECONDS = 8.0
-"""Longer than the time that a member gives a new connection for its hello."""
+"""Longer than a member waits for a new connection's hello."""
 PUT, TXN, GRANT, UPDATE = 1, 3, 5, 9
 
 
@@ -86,7 +86,7 @@ def hello(*, cluster: int, sender: int, receiver: int, kind: int = StreamKind.ME
 
 
 def silent(connection: socket.socket) -> bytes:
-    """Read until the other side closes the connection, which it must do."""
+    """Read until the other side closes the connection, and fail if it does not."""
     said = b""
     with contextlib.suppress(ConnectionResetError, BrokenPipeError, ssl.SSLError):
         while data := connection.recv(65536):
@@ -186,7 +186,7 @@ class Recorder:
         threading.Thread(target=self._accept, daemon=True).start()
 
     def close(self) -> None:
-        """Accept no further connections."""
+        """Stop accepting connections."""
         self._listener.close()
 
     def _accept(self) -> None:

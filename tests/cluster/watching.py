@@ -82,9 +82,7 @@ class Watching:
         self.kill()
 
     def kill(self) -> None:
-        """Close the connection without a goodbye: the next packet of the server is answered by a
-        reset.
-        """
+        """Drop the connection abruptly, so that the server's next packet triggers a reset."""
         self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
         with suppress(OSError):
             self._socket.shutdown(socket.SHUT_RDWR)
@@ -93,7 +91,7 @@ class Watching:
             self._thread.join(10)
 
     def events(self) -> list[WatchEvent]:
-        """All events so far, in the order of their arrival."""
+        """All events so far, in arrival order."""
         found = []
         for result in list(self.results):
             watch_id = int(result.get("watch_id", 0))

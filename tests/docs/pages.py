@@ -27,10 +27,10 @@ COMMENT = re.compile(r"<!-- (?P<kind>cluster|before|stays|run by)(?:: (?P<text>.
 
 
 class Step(NamedTuple):
-    """One thing to do: a comment, a command with the output that the page shows, or a file.
+    """One step: a comment, a command with the output shown on the page, or a file.
 
-    `kind` is that of the comment, `run` or `file`. `output` is None if the page shows none. For a
-    file, it is the name.
+    `kind` is the comment's kind, `run` or `file`. `output` is None if the page shows none; for a
+    file, it is the file name.
     """
 
     line: int
@@ -40,9 +40,7 @@ class Step(NamedTuple):
 
 
 def steps(page: Path, test: str = "") -> Iterator[Step]:
-    """Yield the steps of a page in their order. A `test` gets only the commands of the blocks that
-    name it.
-    """
+    """Yield a page's steps in order. A `test` only gets the commands of blocks that name it."""
     stays, runner = False, ""
     lines = enumerate(page.read_text().splitlines(), 1)
     for number, line in lines:
@@ -73,7 +71,7 @@ def rest_of_block(lines: Iterator[tuple[int, str]]) -> Iterator[str]:
 
 
 def commands(language: str, block: list[str], first: int) -> Iterator[Step]:
-    """Yield the commands of a block whose first line has the number `first`."""
+    """Yield the commands of a block that starts at line `first`."""
     if language == "sh":
         yield Step(first, "run", "\n".join(block))
         return
@@ -87,6 +85,6 @@ def commands(language: str, block: list[str], first: int) -> Iterator[Step]:
 
 
 def pattern(output: str) -> re.Pattern[str]:
-    """Return the pattern of an output in which `...` stands for any text."""
+    """Return a pattern for expected output, in which `...` matches anything."""
     parts = ("\n".join(line.rstrip() for line in output.splitlines())).strip().split("...")
     return re.compile(r"[\s\S]*?".join(map(re.escape, parts)))

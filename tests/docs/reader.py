@@ -29,7 +29,7 @@ SAME = {
     for port, addresses in ((2379, CLIENTS), (2380, PEERS))
     for number, address in enumerate(addresses, 1)
 }
-"""In other pages the same members run on three machines."""
+"""Other pages run the same members on three machines."""
 
 LOCAL_MEMBERS = """[members]
 n1 = { client = "http://127.0.0.1:2379", peer = "http://127.0.0.1:2380" }
@@ -38,7 +38,7 @@ n3 = { client = "http://127.0.0.1:32379", peer = "http://127.0.0.1:32380" }
 """
 
 PROGRAMS = {
-    # Without flags, a member listens at its usual addresses.
+    # Without flags, a member listens on its default addresses.
     "esker": """
 if [ "$1" = local ]; then shift; set -- local --config "$LOCAL_MEMBERS" "$@"; fi
 export ETCD_LISTEN_CLIENT_URLS="${ETCD_LISTEN_CLIENT_URLS:-http://$CLIENT}"
@@ -54,16 +54,16 @@ exec "$PYTHON" -P -m esker "$@"
 
 
 class Reader:
-    """Runs the steps of one page in an empty directory. The `with` block ends all processes."""
+    """Runs one page's steps in an empty directory. Leaving the `with` block stops all processes."""
 
     def __init__(self, page: Path, files: Path) -> None:
         self.page = page
         self._files = files
         self._home = files / "home"
         self._addresses: dict[str, str] = {}
-        """The address in this test, by that in the page. Those of SAME are not in here."""
+        """Maps the page's addresses to this test's, except for those in SAME."""
         self._names: dict[str, str] = {}
-        """The address that the page used last, by that in this test."""
+        """Maps this test's addresses to the ones that the page last used."""
         self._terminals: list[Terminal] = []
         self._exports: list[str] = []
         """The variables that the page exports. Readers export them in each terminal."""
@@ -127,12 +127,12 @@ class Reader:
         else:
             found = output.replace(FAILED, "").strip()
             assert pattern(step.output).fullmatch(found), f"{where}\ninstead of\n{step.output}"
-            # `doctor` also fails if the disk of this machine is slow.
+            # `doctor` also fails if this machine's disk is slow.
             may_fail = "rror" in step.output or step.text.endswith(" doctor")
             assert may_fail or FAILED not in output, where
 
     def _terminal(self) -> Terminal:
-        """Return a terminal in which no command runs. Readers open a new one beside a server."""
+        """Return an idle terminal. A reader would open a new one next to a running server."""
         for terminal in self._terminals:
             if not terminal.busy:
                 return terminal
@@ -162,14 +162,14 @@ class Reader:
             "CLIENT": client,
             "PEER": peer,
             "ESKERCTL_ENDPOINTS": client,
-            # Other tests can slow a member down for longer than the usual 5 s.
+            # Other tests can stall a member for longer than the default 5 s.
             "ESKERCTL_COMMAND_TIMEOUT": "60s",
             "ETCDCTL_API": "3",
             "PYTEST_PLUGINS": "esker.pytest_plugin",
         }
 
     def _real(self, text: str) -> str:
-        """Replace the addresses of the page by those of this test."""
+        """Replace the page's addresses with this test's."""
 
         def address(found: re.Match[str]) -> str:
             name = SAME.get(found[0], found[0])
@@ -181,5 +181,5 @@ class Reader:
         return ADDRESS.sub(address, text).replace("/var/lib/", f"{self._home}/")
 
     def _shown(self, text: str) -> str:
-        """Replace the addresses of this test by those of the page."""
+        """Replace this test's addresses with the page's."""
         return ADDRESS.sub(lambda found: self._names.get(found[0], found[0]), text)

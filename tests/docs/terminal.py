@@ -15,12 +15,13 @@ SECONDS = 120.0
 END_SECONDS = 20.0
 ENDED, FAILED = "[ended]", "[failed]"
 SERVES = re.compile(r"msg=serving|Ctrl-C stops the cluster|ready to serve client requests")
-"""A server prints one of these when it has started. Its command does not end."""
+"""A server prints one of these once it has started, and then keeps running."""
 
 
 class Terminal:
-    """A shell whose commands start in `directory`. `busy` is whether the last one still runs. If a
-    command asks whether to continue, the answer is yes.
+    """A shell whose commands start in `directory`. Confirmation prompts get a yes.
+
+    `busy` is whether the last command is still running.
     """
 
     def __init__(self, directory: Path, environment: Mapping[str, str], files: Path) -> None:
@@ -40,7 +41,7 @@ class Terminal:
                 stderr=subprocess.STDOUT,
                 start_new_session=True,
             )
-        # With a handler, Ctrl-C ends only the command, and the shell goes on.
+        # With a handler, Ctrl-C only interrupts the command, and the shell survives.
         self._type(f"set -E; trap : INT; trap 'echo \"{FAILED}\"' ERR")
 
     def _type(self, text: str) -> None:
@@ -49,7 +50,7 @@ class Terminal:
         self._shell.stdin.flush()
 
     def start(self, command: str) -> None:
-        """Start a command without waiting for its end."""
+        """Start a command without waiting for it."""
         assert not self.busy
         self._begin = self._output.stat().st_size
         self._script.write_text(command + "\n")
@@ -57,19 +58,19 @@ class Terminal:
         self.busy = True
 
     def run(self, command: str) -> str:
-        """Run a command until it ends, or until its server has started, and return the output."""
+        """Run a command until it exits or its server has started, and return the output."""
         self.start(command)
         self.wait(lambda output: ENDED in output or SERVES.search(output) is not None)
         self.busy = ENDED not in self.printed()
         return self.printed().replace(ENDED, "").strip()
 
     def printed(self) -> str:
-        """Return the output of the last command until now."""
+        """Return the last command's output so far."""
         found = self._output.read_bytes()[self._begin :].decode("utf-8", "replace")
         return "\n".join(line.rstrip() for line in found.splitlines())
 
     def wait(self, enough: Callable[[str], bool]) -> None:
-        """Wait until the output of the last command is enough."""
+        """Wait until the last command's output satisfies the condition."""
         deadline = time.monotonic() + SECONDS
         while not enough(self.printed()):
             if time.monotonic() > deadline:
@@ -87,6 +88,6 @@ class Terminal:
         except subprocess.TimeoutExpired:
             self._shell.kill()
             self._shell.wait()
-        # Ctrl-C does not reach the commands that the shell has started in the background.
+        # Ctrl-C does not reach the shell's background jobs.
         with suppress(ProcessLookupError):
             os.killpg(self._shell.pid, signal.SIGKILL)

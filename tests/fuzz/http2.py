@@ -53,7 +53,7 @@ def _without_timeout(fields: Fields) -> Fields:
 
 
 class Session:
-    """A connection, and what its events and its output have said so far."""
+    """A connection, and the state implied by its events and output so far."""
 
     def __init__(self, data: bytes) -> None:
         self.choose = atheris.FuzzedDataProvider(data)

@@ -40,7 +40,7 @@ def copy_source(target: Path) -> None:
 
 @pytest.fixture(scope="module")
 def archives(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The directory with the source archive, and with the wheel that was built from it."""
+    """The directory with the sdist and the wheel built from it."""
     folder = tmp_path_factory.mktemp("package")
     source = folder / "source"
     copy_source(source)

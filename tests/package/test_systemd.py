@@ -23,7 +23,7 @@ INSTALL, START, *USE, REMOVE = steps(
 """The commands of the page that need a machine with systemd."""
 
 Run = Callable[[str], subprocess.CompletedProcess[str]]
-"""Runs a command with a shell on the machine with systemd."""
+"""Runs a shell command on the systemd machine."""
 
 
 def test_settings_are_valid() -> None:
@@ -46,7 +46,7 @@ def test_systemd_accepts_the_unit(tmp_path: Path) -> None:
 
 
 def docker(*arguments: str, seconds: float = 60) -> subprocess.CompletedProcess[str]:
-    """Run a command of Docker. The output has the errors, too."""
+    """Run a Docker command. The output includes stderr."""
     return subprocess.run(
         ["docker", *arguments],
         cwd=ROOT,
@@ -60,7 +60,7 @@ def docker(*arguments: str, seconds: float = 60) -> subprocess.CompletedProcess[
 
 @pytest.fixture
 def machine() -> Iterator[Run]:
-    """A container in which systemd runs, and in which esker was installed as the page says."""
+    """A container running systemd, with esker installed as the page describes."""
     made = subprocess.run(
         [ROOT / "tests/docker/base.sh"], capture_output=True, text=True, check=False
     )
@@ -101,8 +101,8 @@ def check(run: Run, step: Step) -> None:
 @pytest.mark.extended
 @pytest.mark.timeout(900)
 def test_commands_of_the_page(machine: Run) -> None:
-    # This machine has none of the addresses in the file. The command could not know this if the
-    # member did not tell systemd when it serves clients.
+    # This machine has none of the addresses in the file. The command only notices because the
+    # member notifies systemd when it is ready to serve.
     failed = machine(START.text)
     assert failed.returncode != 0 and "Job for esker.service failed" in failed.stdout
     machine("systemctl stop esker")

@@ -29,7 +29,7 @@ def keys(member: Member) -> int:
 
 
 def test_plugin_imports_neither_the_server_nor_the_members() -> None:
-    """Each run of pytest in the user's environment loads the plugin."""
+    """Every pytest run in the user's environment loads the plugin."""
     show = "import sys, esker.pytest_plugin; print(*(m for m in sys.modules if m[:5] == 'esker'))"
     done = subprocess.run([sys.executable, "-c", show], capture_output=True, text=True, check=True)
     assert done.stdout.split() == ["esker", "esker.pytest_plugin"]
@@ -143,7 +143,7 @@ os.kill(os.getpid(), signal.SIGKILL)
 
 @pytest.mark.slow
 def test_members_end_when_the_tests_are_killed() -> None:
-    """A paused member ends, too: its process group becomes an orphan, and gets SIGHUP."""
+    """A paused member exits too: its process group is orphaned and receives SIGHUP."""
     command = [sys.executable, "-c", KILLED]
     done = subprocess.run(command, stdout=subprocess.PIPE, text=True, check=False, timeout=60)
     ports = [int(port) for port in done.stdout.split()]

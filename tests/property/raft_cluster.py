@@ -39,9 +39,7 @@ class Judge:
         self.reads_confirmed = 0
 
     def leads(self, member: int, term: int, storage: MemoryStorage) -> None:
-        """Check election safety, and leader completeness when a member appears as leader for the
-        first time.
-        """
+        """Check election safety, and leader completeness the first time a leader is seen."""
         known = self.leaders.setdefault(term, member)
         assert known == member, f"{known} and {member} both lead term {term}"
         first, last = storage.first_index(), storage.last_index()
@@ -78,7 +76,7 @@ def check_log_matching(one: MemoryStorage, other: MemoryStorage) -> None:
 
 
 class Member:
-    """One core with its disk (`durable_*`), its queue of writes, and its state machine."""
+    """One core with its disk (`durable_*`), its write queue and its state machine."""
 
     def __init__(self, number: int, world: World, start: Snapshot) -> None:
         self.number = number
@@ -92,7 +90,7 @@ class Member:
         self.start()
 
     def start(self) -> None:
-        """Start from the contents of the disk alone."""
+        """Start from nothing but what is on the disk."""
         disk = self.durable_log
         first, last = disk.first_index(), disk.last_index()
         self.storage = MemoryStorage()
@@ -190,7 +188,7 @@ class Member:
         self.core.applied(self.applied)
 
     def checkpoint(self, keep: int) -> None:
-        """Sync the state machine, and cut the log except for `keep` entries."""
+        """Sync the state machine, and compact the log down to `keep` entries."""
         if self.durable_applied >= self.applied or self.writes:
             return
         self.durable_applied, self.durable_conf = self.applied, self.conf
@@ -258,7 +256,7 @@ class World:
     # --- one step
 
     def step(self) -> None:
-        """Make one random step: usually progress, sometimes a fault."""
+        """Take one random step: usually progress, sometimes a fault."""
         random = self.random
         kind = random.choices(
             ["tick", "deliver", "take", "write", "apply", "ask", "fault"],
@@ -271,7 +269,7 @@ class World:
         if kind == "tick":
             member.core.tick()
         elif kind == "deliver":
-            # Usually keep the order of messages; otherwise the run would consist of elections only.
+            # Usually preserve message order, or the run would be nothing but elections.
             late = random.random() < 0.2
             self.deliver(random.randrange(len(self.network)) if late else 0)
         elif kind == "take":
@@ -300,7 +298,7 @@ class World:
         return members
 
     def ask(self, member: Member) -> None:
-        """Send a random request of a client or an operator."""
+        """Send a random client or admin request."""
         kind = self.random.choices(
             ["propose", "read", "change", "transfer", "forget", "gone", "checkpoint"],
             [10, 6, 3, 1, 1, 3, 3],
@@ -323,7 +321,7 @@ class World:
         elif kind == "forget":
             member.core.raft.forget_leader()
         elif kind == "gone":
-            # Usually the report is wrong. If it is right, the election comes sooner.
+            # The report is usually false. A true one speeds up the election.
             member.core.leader_gone(status_of(member.core).leader)
         elif kind == "checkpoint":
             member.checkpoint(self.random.choice([0, 5]))
@@ -349,11 +347,11 @@ class World:
     # --- the end of the run
 
     def heal(self) -> None:
-        """Stop all faults: every message arrives, every write ends, and time passes evenly."""
+        """Stop all faults: every message arrives, every write completes, and clocks agree."""
         self.cut, self.loss = {}, 0.0
 
     def round(self) -> None:
-        """Let each member tick once, and finish all work that follows."""
+        """Tick each member once, and finish all resulting work."""
         for member in self.members.values():
             member.core.tick()
         self.settle()

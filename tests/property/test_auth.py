@@ -40,8 +40,7 @@ from tests.memory_backend import MemoryBackend
 from tests.unit.node.apply_fixture import Machine
 from tests.unit.node.auth_fixture import HASH, READ, READWRITE, WRITE
 
-# -- keys of up to three letters; one letter is the zero byte, with which the range of a single key
-# ends
+# -- keys of up to three letters, including the zero byte that ends a single-key range
 
 LETTERS = (b"\0", b"a", b"b")
 UNIVERSE = sorted(b"".join(key) for length in (1, 2, 3) for key in product(LETTERS, repeat=length))
@@ -178,7 +177,7 @@ class Model:
     # -- decisions
 
     def refusal(self, caller: Caller, request: object, machine: Machine) -> type[Exception] | None:
-        """The reason why authentication refuses `request`, or None."""
+        """Why auth rejects `request`, or None."""
         if not self.enabled or (caller is not None and not caller.user):
             return None
         if caller is None:
@@ -205,7 +204,7 @@ class Model:
         return all(self.may(user, type_, key) for type_, key in needs)
 
     def may(self, user: str, type_: int, key: bytes) -> bool:
-        """Whether some permission of the user names this key."""
+        """Whether any of the user's permissions covers this key."""
         return any(
             granted in (type_, READWRITE) and key in spanned(start, end)
             for role in self.users[user]
@@ -243,7 +242,7 @@ class Model:
     # -- changes
 
     def change(self, request: object) -> type[Exception] | None:
-        """Execute a permitted request about users or roles. Returns the reason if it is refused."""
+        """Execute an authorized user or role request. Return the reason if it is rejected."""
         before = (self.enabled, repr(self.users), repr(self.hashes), repr(self.roles))
         refusal = self.attempt(request)
         after = (self.enabled, repr(self.users), repr(self.hashes), repr(self.roles))
@@ -427,7 +426,7 @@ def test_a_merged_permission_covers_the_same_keys_as_its_parts(
     assert union.contains_all(some & covered)
 
 
-# -- equal logs on different members
+# -- identical logs on different members
 
 
 def tables_of(machine: Machine) -> list[object]:
@@ -451,9 +450,7 @@ def tables_of(machine: Machine) -> list[object]:
 def test_members_that_crash_and_replay_agree(
     log: list[Step], crashes: set[int], commit_every: int
 ) -> None:
-    """One member never stops. The other loses all that was not on its disk, and replays it from
-    the log.
-    """
+    """One member never stops. The other loses its unsynced state and replays it from the log."""
     steady, model, entries, results = Machine(), Model(), [], []
     for index, step in enumerate(log, 1):
         caller = model.caller(step)

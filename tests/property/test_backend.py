@@ -156,7 +156,7 @@ class BackendMachine(RuleBasedStateMachine):
 
 
 class LmdbMachine(BackendMachine):
-    """Uses very small limits, so that batches are closed, delayed and merged all the time."""
+    """Uses tiny limits, so that batches are constantly closed, delayed and merged."""
 
     def make(self) -> LmdbRig:
         self.folder = ExitStack()

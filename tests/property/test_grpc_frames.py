@@ -31,10 +31,10 @@ from tests.unit.node.lone_member import LoneMember
 from tests.unit.node.server.connection_fixture import FakeTransport
 
 BUFFER_BYTES = 64 << 10
-"""asyncio's limit for unsent data. Above this limit, a protocol must stop writing."""
+"""asyncio's high-water mark for unsent data, above which a protocol must stop writing."""
 UNREAD_BYTES_MAX = 256 << 10
-"""The limit for all answers to a client that reads nothing. They are the answers to the calls that
-the member had read before it stopped reading.
+"""The limit on data buffered for a client that never reads: the responses to the calls that the
+member read before it paused.
 """
 STEPS_MAX = 4000
 TURNS_MAX = 100
@@ -52,8 +52,8 @@ REQUESTS = {
 
 
 class Call(NamedTuple):
-    """A call on a new stream. Its headers may lie in two frames, its message may be cut, and its
-    stream may stay open.
+    """A call on a new stream. Its headers may span two frames, its message may be truncated, and
+    its stream may stay open.
     """
 
     path: str
@@ -73,7 +73,7 @@ class Call(NamedTuple):
 
 
 class Frame(NamedTuple):
-    """A frame about the stream that began `back` calls earlier."""
+    """A frame for the stream that was opened `back` calls earlier."""
 
     kind: int
     flags: int
@@ -108,14 +108,14 @@ STEPS = st.one_of(
     frames([Kind.PING], st.just(b"12345678")),
     frames([Kind.PRIORITY, Kind.GOAWAY, 10], st.binary(max_size=40)),
 )
-"""The steps of a client that keeps the rules of HTTP/2, for the most part."""
+"""The steps of a client that mostly follows HTTP/2."""
 WRONG_STEPS = st.builds(
     Frame, st.integers(0, 12), st.integers(0, 255), st.integers(-2, 4), st.binary(max_size=40)
 )
 
 
 def text_of(steps: list[Step]) -> bytes:
-    """The bytes of a client that begins a call and then takes these steps."""
+    """The bytes of a client that starts a call and then takes these steps."""
     stream = 1
     parts = [PREFACE, frame(Kind.SETTINGS, 0, 0)]
     for step in (Call("etcdserverpb.KV/Put", False, 0, True), *steps):
@@ -135,13 +135,13 @@ class Unread(FakeTransport):
 
 
 async def exchange(member: LoneMember, text: bytes, piece_bytes: int) -> None:
-    """Send the text in pieces as long as the member reads, and then end the connection."""
+    """Send the data in chunks for as long as the member reads, then close the connection."""
     site, transport = member.client_port.http.clients, Unread()
     transport.protocol = Sniffer(site)
     transport.protocol.connection_made(transport)
     for at in range(0, len(text), piece_bytes):
         for _ in range(TURNS_MAX):
-            # The member also stops reading while it handles many frames over several turns.
+            # The member also pauses reading while it spreads many frames over loop iterations.
             if transport.reading:
                 break
             await asyncio.sleep(0)
@@ -158,7 +158,7 @@ async def exchange(member: LoneMember, text: bytes, piece_bytes: int) -> None:
 
 
 async def put(member: LoneMember) -> int:
-    """Put a key over a new connection. Return the code of the answer."""
+    """Put a key over a new connection, and return the status code."""
     transport, client = FakeTransport(), GrpcClient()
     transport.protocol = Sniffer(member.client_port.http.clients)
     transport.protocol.connection_made(transport)

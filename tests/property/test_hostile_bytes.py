@@ -70,7 +70,7 @@ def named(message: type) -> st.SearchStrategy[bytes]:
 
 
 def spoiled(good: st.SearchStrategy[bytes]) -> st.SearchStrategy[bytes]:
-    """Valid data that are cut somewhere, overwritten somewhere, or followed by other bytes."""
+    """Valid data that has been truncated, partly overwritten, or extended with other bytes."""
     lies = st.one_of(st.sampled_from([*LIES, BAD_TEXT, DEEP]), st.binary(max_size=4))
 
     def overwrite(data: bytes, at: int, lie: bytes) -> bytes:
@@ -100,9 +100,7 @@ ENTRIES = st.sampled_from(sorted(KINDS)).flatmap(
 @FEW
 @given(ENTRIES | st.binary(max_size=30))
 def test_entries(data: bytes) -> None:
-    """A request that can be decoded, and that its member would propose, is applied without a
-    fault.
-    """
+    """Any request that decodes, and that a member would propose, is applied without crashing."""
     try:
         number, request = decode(data)
         if isinstance(request, TxnRequest):
@@ -151,8 +149,8 @@ def test_messages(data: bytes) -> None:
 )
 @given(data=spoiled(MESSAGES))
 def test_durable_state(read: Callable[[bytes], Any], data: bytes) -> None:
-    """The WAL verifies its checksum first. If that fails to detect the damage, the decoders
-    raise the error that the reader expects.
+    """If corruption gets past the WAL's checksum, the decoders raise the error that the reader
+    expects.
     """
     try:
         value = read(data)
@@ -222,7 +220,7 @@ class Shelf:
 
 
 class Line:
-    """A writer whose other side does not read."""
+    """A writer whose peer never reads."""
 
     transport: Any
 
@@ -237,7 +235,7 @@ class Line:
         self.said += data
 
     async def drain(self) -> None:
-        """Return at once."""
+        """Return immediately."""
 
 
 NAMED = Message(type=MessageType.SNAPSHOT, to=2, sender=1, term=3, snapshot=Snapshot(5, 3))
@@ -257,9 +255,7 @@ HUGE = pack_frame(FrameType.SNAPSHOT_HEADER, b"\xff" * 8 + codec.encode_message(
 @example(b"\xff\xff\xff\xff\x07")
 @example(HEADER + pack_frame(FrameType.SNAPSHOT_CHUNK, b"more than six"))
 def test_snapshot_streams(data: bytes) -> None:
-    """The receiver finishes a snapshot if each byte is right; otherwise it aborts and logs the
-    reason.
-    """
+    """The receiver completes an intact snapshot, and otherwise aborts and logs the reason."""
     shelf, line = Shelf(), Line()
 
     async def receive() -> None:
@@ -326,7 +322,7 @@ TOKENS = st.lists(PARTS, max_size=5).map(".".join) | st.text(max_size=40)
 @example(GOOD)
 @example("." * 9000)
 def test_tokens(token: str) -> None:
-    """No random text is a valid token."""
+    """A random string is never a valid token."""
     with pytest.raises((InvalidAuthToken, AuthOldRevision)):
         SIGNED.identify(token)
 
@@ -339,7 +335,7 @@ def test_tokens(token: str) -> None:
 @example({"username": "alice", "revision": 2**64 - 1, "exp": 2**64 - 1, "nbf": -(2**63)})
 @example({"username": "\0", "revision": 0.5, "exp": 2000})
 def test_signed_claims(claims: Any) -> None:
-    """Even with a valid signature, claims of the wrong type are refused."""
+    """Claims of the wrong type are rejected even if the signature is valid."""
     try:
         payload = msgspec.json.encode(claims)
     except (TypeError, UnicodeEncodeError):
@@ -362,7 +358,7 @@ def test_json_of_any_request(body: bytes, kind: int) -> None:
 
 
 def database() -> bytes:
-    """A small database of etcd with a row in each bucket."""
+    """A small etcd database with a row in each bucket."""
     file = BytesIO()
     writer = BboltWriter(file)
     for bucket in sorted(BUCKETS.values()):

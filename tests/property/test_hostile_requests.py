@@ -45,8 +45,8 @@ REQUESTS = asyncio.run(_request_types())
 """The request type of every API path."""
 SERVICES = sorted({path.split("/")[2] for path in REQUESTS})
 WAIT = ("/v3/lock/lock", "/v3/election/campaign", "/v3/election/observe", "/v3/kv/compaction")
-"""Some calls may wait for other clients without an answer. The rows of a compaction disappear
-from the memory backend at the end of the next entry.
+"""Some calls may block waiting for other clients. The memory backend drops compacted rows at the
+end of the next entry.
 """
 STREAMS = ("/v3/watch", "/v3/lease/keepalive", "/v3/election/observe", "/v3/maintenance/snapshot")
 
@@ -107,7 +107,7 @@ def numbered(field: str, number: bytes) -> bytes:
 
 
 def twice(body: bytes) -> bytes:
-    """Repeat each member of the object. JSON readers use the later one."""
+    """Duplicate each field of the object. JSON parsers use the last one."""
     inner = body.strip()[1:-1]
     return b"{%b,%b}" % (inner, inner) if inner else body
 
@@ -135,7 +135,7 @@ class Stage:
         return member
 
     def state(self) -> tuple[Any, ...]:
-        """The state that a refused request must not change."""
+        """The state that a rejected request must not change."""
         parts = self.member.parts
         store = parts.replica.store
         rows = [(kv.key, kv.value, kv.mod_revision) for kv in store.range(b"\0", b"\0").kvs]
@@ -154,9 +154,7 @@ class Stage:
         )
 
     def ask(self, path: str, raw: bytes) -> Answer | None:
-        """Send a body. Returns None if the call waits for other clients, or is a stream without
-        a message.
-        """
+        """Send a body. Return None if the call blocks on other clients, or is an empty stream."""
         return self.runner.run(self._ask(path, raw))
 
     async def _ask(self, path: str, raw: bytes) -> Answer | None:
@@ -173,7 +171,7 @@ class Stage:
             writer.transport.abort()
 
     def send(self, raw: bytes) -> bytes:
-        """Return the answer to these bytes after a moment. They need not be a complete request."""
+        """Send these bytes, which may be a partial request, and return any prompt response."""
         return self.runner.run(self._send(raw))
 
     async def _send(self, raw: bytes) -> bytes:
@@ -191,7 +189,7 @@ class Stage:
         return said
 
     def status_of(self, raw: bytes) -> int:
-        """Return the status of the answer to a complete request."""
+        """Send a complete request and return the response's status."""
         return self.runner.run(self._status_of(raw))
 
     async def _status_of(self, raw: bytes) -> int:
@@ -205,7 +203,7 @@ class Stage:
         return int(line.split()[1])
 
     def converse(self, path: str, frames: list[bytes]) -> bytes:
-        """Return the answers over a WebSocket."""
+        """Return the responses received over a WebSocket."""
         return self.runner.run(self._converse(path, frames))
 
     async def _converse(self, path: str, frames: list[bytes]) -> bytes:
@@ -226,7 +224,7 @@ class Stage:
         return said
 
     def settle(self) -> None:
-        """Check that closed connections leave nothing behind, and that the member goes on."""
+        """Check that closed connections leak nothing, and that the member still serves."""
 
         async def settled() -> tuple[int, Any]:
             await self.member.change(m.AlarmRequest(m.AlarmAction.DEACTIVATE, 0, m.AlarmType.NONE))
@@ -300,7 +298,7 @@ def stage() -> Iterator[Stage]:
 
 
 def check_error(path: str, answer: Answer) -> None:
-    """An error must have etcd's text, and must not be an internal one."""
+    """An error must use etcd's message, and must not be an internal error."""
     body = answer.body
     if "error" in body and isinstance(body["error"], dict):  # the last message of a stream
         body = {**body["error"], "error": body["error"]["message"]}
@@ -508,5 +506,5 @@ def test_odd_values_in_each_header_that_a_member_reads(stage: Stage, name: bytes
         for value in ODD_VALUES:
             head = b"%b HTTP/1.1\r\n%b%b: %b\r\n\r\n" % (start, kept, name, value)
             status = stage.status_of(head)
-            assert status < 500 or status == 501, head  # 501 refuses a GET of a method.
+            assert status < 500 or status == 501, head  # 501 rejects a GET of an RPC.
     stage.settle()

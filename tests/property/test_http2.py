@@ -26,7 +26,7 @@ def new_server() -> Connection:
 
 
 class Pair:
-    """A client and the server, which answers each request with its body, `times` times."""
+    """A client, and a server that echoes each request's body `times` times."""
 
     def __init__(self, window: int, times: int, cut: int) -> None:
         config = h2.config.H2Configuration(client_side=True, header_encoding=None)

@@ -15,9 +15,7 @@ Change = tuple[Revision, bool]
 
 @st.composite
 def histories(draw) -> list[Change]:
-    """Changes of one key, ascending, as (revision, is tombstone). Two tombstones never follow
-    each other.
-    """
+    """One key's changes in order, as (revision, is tombstone), with no consecutive tombstones."""
     main, sub, changes = 2, 0, []
     for step, delete in draw(
         st.lists(st.tuples(st.integers(0, 3), st.booleans()), min_size=1, max_size=12)

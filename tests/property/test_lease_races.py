@@ -90,7 +90,7 @@ class Race:
         await turns(3)
 
     async def end(self) -> None:
-        """Without further requests, every renewal is answered and every lease ends."""
+        """Once requests stop, every renewal gets a response and every lease expires."""
         if not self.server.leases.clock.term:
             await self.step("lead", 0)
         rounds = 0

@@ -129,7 +129,7 @@ class Leases(RuleBasedStateMachine):
     @precondition(lambda self: not self.leads)
     @rule(steps=st.integers(1, 9))
     def promote(self, steps: int = 9) -> None:
-        """Enter some leases. Other requests may come before the next ones."""
+        """Take over some leases. Other requests may arrive before the next batch."""
         if self.promotion is None:
             self.begun = self.clock
             self.promotion = self.expiry.promote(self.machine.lessor.all(), self.begun, EXTEND)
@@ -143,7 +143,7 @@ class Leases(RuleBasedStateMachine):
 
     @rule(restart=st.booleans(), at_once=st.booleans())
     def change_leader(self, restart: bool, at_once: bool) -> None:
-        """Proposals of the old leader may still arrive, in the term of the next one."""
+        """The old leader's proposals may still arrive during its successor's term."""
         self.expiry.demote()
         self.expiry.check_invariants([])
         if restart:
@@ -211,8 +211,8 @@ class Leases(RuleBasedStateMachine):
                 assert self.now >= self.renewed[number] + ttl * SECOND
 
     def teardown(self) -> None:
-        """Without renewals every lease ends: after its TTL, an election, the spread, and one
-        lost revoke.
+        """Without renewals, every lease expires within its TTL plus an election, the spread, and
+        one lost revoke.
         """
         if not self.leads:
             self.promote()

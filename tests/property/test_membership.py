@@ -139,9 +139,7 @@ class Replica(Member):
             self.world.refused += 1
 
     def _compare(self) -> None:
-        """Compare the table with raft's configuration, and with the tables of other members at
-        the same index.
-        """
+        """Compare the table with Raft's configuration and with other members at the same index."""
         status = status_of(self.core).conf_state
         listed = self.table.list()
         assert status == self.table.conf_state, (status, self.table.conf_state)
@@ -246,7 +244,7 @@ class Town(World):
         number = change.member.ID
         if isinstance(result, Exception):
             if number in self.gone and change.kind == ChangeKind.ADD:
-                # Another member may have taken the address meanwhile.
+                # Another member may have taken the address in the meantime.
                 assert isinstance(result, MemberExists | PeerUrlExists), "an id was used again"
             return
         self.accepted[change.kind] += 1
@@ -282,7 +280,7 @@ def test_table_and_configuration_agree_in_long_runs(seed: int) -> None:
 
 
 def test_changes_of_every_kind_are_made_and_rejected() -> None:
-    """Without any accepted or refused change, the other tests would check nothing."""
+    """Unless changes are both accepted and rejected, the other tests are vacuous."""
     towns = [run(seed, 4000) for seed in (1, 7, 8)]
     for kind in ChangeKind:
         assert sum(town.accepted[kind] for town in towns) > 3, kind

@@ -40,7 +40,7 @@ GOOD_FRAME = pack_frame(FrameType.MESSAGE, encode_message(GOOD))
 
 
 class FakeTransport:
-    """A connection that keeps the bytes written to it."""
+    """A connection that records the bytes written to it."""
 
     def __init__(self) -> None:
         self.written = b""
@@ -108,8 +108,9 @@ def test_any_frames_of_a_member(sent: list[bytes], edges: list[int]) -> None:
 async def shake_hands(
     hello: bytes, confirmation: Callable[[bytes], bytes], edges: list[int]
 ) -> tuple[FakeTransport, list[bytes]]:
-    """Play the connecting side: send `hello`, and if there is a HelloReply, the confirmation made
-    of its challenge. Returns the connection and the bytes that came behind an accepted handshake.
+    """Act as the dialer: send `hello`, and confirm the challenge if a HelloReply arrives.
+
+    Return the connection and any bytes that followed an accepted handshake.
     """
     accepted: list[bytes] = []
     acceptor = Acceptor(
@@ -145,7 +146,7 @@ def test_any_bytes_in_place_of_a_response(noise: bytes, edges: list[int]) -> Non
 
 @given(st.integers(0, len(HELLO) - 1), st.integers(1, 255), cuts)
 def test_a_changed_hello(at: int, change: int, edges: list[int]) -> None:
-    """Only the kind of the connection and the challenge can change without a refusal."""
+    """Only the connection kind and the challenge can change without being rejected."""
     changed = bytearray(HELLO)
     changed[at] ^= change
 

@@ -49,8 +49,9 @@ def values(field: Field) -> st.SearchStrategy[Any]:
 
 @st.composite
 def any_message(draw: st.DrawFn, message: Any, values: Any = values, depth: int = 0) -> Any:
-    """A message with some of its fields, and at most one member of its oneof. `values(field)`
-    gives the values of fields that are no messages themselves.
+    """A message with some fields set, and at most one from its oneof.
+
+    `values(field)` supplies the values of scalar fields.
     """
     fields = fields_of(message)
     members = [field.name for field in fields if field.oneof]
@@ -112,7 +113,7 @@ def test_any_bytes_are_a_message_or_malformed(data: st.DataObject, tail: bytes) 
 
 @st.composite
 def varint(draw: st.DrawFn, number: int) -> bytes:
-    """The encoding of a number, sometimes with more bytes than it needs."""
+    """A varint, sometimes padded with redundant bytes."""
     text = protobuf.write_varint(number)
     for _ in range(draw(st.integers(0, 2 if len(text) < 4 else 0))):
         text = text[:-1] + bytes([text[-1] | 128, 0])

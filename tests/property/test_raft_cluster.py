@@ -66,7 +66,7 @@ def test_safety_and_liveness_in_long_runs(seed: int) -> None:
 
 
 def test_the_faults_leave_something_to_check() -> None:
-    """If nothing were committed, read or elected, the other tests would check nothing."""
+    """If nothing were committed, read or elected, the other tests would be vacuous."""
     world = run(7, 6000)
     assert len(world.judge.committed) > 20
     assert world.judge.reads_confirmed > 5

@@ -40,9 +40,7 @@ class LogMachine(RuleBasedStateMachine):
 
     @rule(back=st.integers(0, 5), overlap=st.integers(0, 3), count=st.integers(0, 3))
     def maybe_append(self, back: int, overlap: int, count: int) -> None:
-        """The append of a new leader: some entries that this log has, then others of a higher
-        term.
-        """
+        """A new leader's append: some entries that this log has, then some from a higher term."""
         keep = max(len(self.entries) - back, self.log.committed)
         previous = max(keep - overlap, self.log.committed)
         self.term += 1
@@ -125,7 +123,7 @@ class LogMachine(RuleBasedStateMachine):
 
     @rule(data=st.data(), term=st.integers(0, 9))
     def conflict_hint(self, data: st.DataObject, term: int) -> None:
-        """Count down one by one, as the paper describes."""
+        """Decrement one index at a time, as in the paper."""
         index = data.draw(st.integers(self.base, len(self.entries)))
         expected = index
         while expected > self.base and self.entries[expected - 1].term > term:
@@ -156,7 +154,7 @@ test_log = LogMachine.TestCase
 
 
 class StorageMachine(RuleBasedStateMachine):
-    """Tests MemoryStorage alone, with its snapshots and its count of bytes."""
+    """Tests MemoryStorage on its own, including snapshots and byte accounting."""
 
     @initialize()
     def begin(self) -> None:

@@ -20,16 +20,14 @@ VOTES = st.dictionaries(st.integers(1, 7), st.booleans())
 
 
 def naive_committed(matches: list[int]) -> int:
-    """The greatest index that more than half of the members have."""
+    """The highest index that a majority has."""
     return max(
         index for index in range(10) if sum(match >= index for match in matches) * 2 > len(matches)
     )
 
 
 def naive_vote(voters: list[int], votes: dict[int, bool]) -> VoteResult:
-    """Try all votes of the silent members: the election is won in every case, lost in every
-    case, or open.
-    """
+    """Try every way the remaining members could vote: always won, always lost, or undecided."""
     silent = [voter for voter in voters if voter not in votes]
     outcomes = []
     for answers in product((False, True), repeat=len(silent)):

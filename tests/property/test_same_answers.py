@@ -57,7 +57,7 @@ from tests.unit.node.server.connection_fixture import FakeTransport
 from tests.unit.node.server.test_streams import until
 
 WAITING_SECONDS = 0.3
-"""The simulated time after which a call for a lock or an election counts as waiting."""
+"""The simulated time after which a lock or election call counts as blocked."""
 
 VALUES: dict[FieldKind, st.SearchStrategy[Any]] = {
     FieldKind.BYTES: st.sampled_from([b"a", b"a", b"a/7", b"b", b"c", b"\0", b"", b"z" * 300]),
@@ -71,7 +71,7 @@ EXTREMES = st.sampled_from([-1, 2**31, 2**63 - 1, -(2**63)])
 
 
 def values(field: Field) -> st.SearchStrategy[Any]:
-    """Values with which requests often refer to the same keys, users and leases."""
+    """Small value pools, so that requests often refer to the same keys, users and leases."""
     if field.kind in (FieldKind.INT64, FieldKind.UINT64):
         extremes = EXTREMES if field.kind is FieldKind.INT64 else st.just(2**64 - 1)
         return st.integers(0, 9).flatmap(lambda die: NUMBERS if die else extremes)
@@ -154,7 +154,7 @@ NESTED = inside(inside(inside(PutRequest(b"a", b"1"))))
 
 
 class Answer(NamedTuple):
-    """`status` is the HTTP status, which follows from the code of gRPC."""
+    """`status` is the HTTP status, which is derived from the gRPC code."""
 
     status: int
     code: int = 0
@@ -183,7 +183,7 @@ class Connection:
 
 
 class JsonCall(Connection):
-    """A call over JSON. `answer` returns None while the call waits."""
+    """A call over JSON. `answer` returns None while the call is blocked."""
 
     def __init__(self, member: LoneMember, call: Call, token: str) -> None:
         super().__init__(member)
@@ -294,7 +294,7 @@ def from_protobuf(response: Any, data: bytes) -> Answer:
 
 
 def as_json(message: Any) -> dict[str, Any]:
-    """The JSON of a request. Fields with their default value are left out."""
+    """A request as JSON, omitting fields that have their default value."""
 
     def item(value: Any) -> Any:
         if isinstance(value, bytes):
@@ -310,7 +310,7 @@ def as_json(message: Any) -> dict[str, Any]:
 
 
 def plain(message: Any, answer: dict[str, Any]) -> dict[str, Any]:
-    """The fields of an answer in JSON, with numbers as numbers and with all default values."""
+    """The fields of a JSON response, with numbers parsed and defaults filled in."""
 
     def item(field: Field, value: Any) -> Any:
         if field.kind in (FieldKind.MESSAGE, FieldKind.CHOICE):
@@ -330,13 +330,13 @@ def plain(message: Any, answer: dict[str, Any]) -> dict[str, Any]:
         else:
             fields[field.name] = item(field, value)
     if "token" in fields:
-        # The token contains random letters, and then the index of its entry in the log.
+        # A token consists of random letters followed by its entry's log index.
         fields["token"] = fields["token"].partition(".")[2]
     return fields
 
 
 async def log_in(member: LoneMember) -> dict[str, str]:
-    """Turn authentication on, and return the token of each user."""
+    """Enable auth, and return each user's token."""
     await member.change(*USERS)
     return {user: await member.record_login(user) for user in ("root", "ann")} | {
         "bogus": "bogus.7"
@@ -344,7 +344,7 @@ async def log_in(member: LoneMember) -> dict[str, str]:
 
 
 async def answers(calls: list[Call], *, auth: bool) -> list[tuple[Any, Any]]:
-    """Send all calls to two equal members. Return the answers to each call."""
+    """Send all calls to two identical members, and return the responses to each."""
     members = LoneMember(), LoneMember()
     await members[0].client_port.http.clients.load_app()
     tokens = [await log_in(member) if auth else {} for member in members]
@@ -363,7 +363,7 @@ async def answers(calls: list[Call], *, auth: bool) -> list[tuple[Any, Any]]:
 
 
 async def _both(pair: list[Any]) -> tuple[Any, Any]:
-    """Wait for the answers. An answer that has not come after some time is None."""
+    """Wait for the responses. One that does not arrive in time is None."""
     got: list[Any] = [None, None]
     deadline = asyncio.get_running_loop().time() + WAITING_SECONDS
     while None in got and asyncio.get_running_loop().time() < deadline:
@@ -375,8 +375,9 @@ async def _both(pair: list[Any]) -> tuple[Any, Any]:
 async def stream_answers(
     kind: type[JsonStream | GrpcStream], path: str, steps: list[Any], user: str | None
 ) -> list[list[Answer]]:
-    """Return the answers of a stream after each step, until it ends. A step is a request of the
-    stream, or a call of another client. If `user` is None, authentication is off.
+    """Return a stream's responses after each step, until it ends.
+
+    A step is a request on the stream or another client's call. If `user` is None, auth is off.
     """
     member = LoneMember()
     await member.client_port.http.clients.load_app()

@@ -65,8 +65,8 @@ class Watched(Machine):
         return super().entry(index, data, request)
 
     def look(self) -> None:
-        # In its last slices an entry only moves keys between leases, so all its writes can be read
-        # by then.
+        # An entry's last slices only move keys between leases, so all its writes are readable by
+        # then.
         if self.store.current_rev == self.before[0].revision:
             assert answers(self) == self.before
         chance = self.random.random()
@@ -100,7 +100,7 @@ def test_a_member_that_uses_slices_reaches_the_same_state(
 
 @pytest.mark.parametrize("size", [1, 600, 1 << 18])
 def test_the_keys_of_a_lease_are_deleted_in_order(size: int) -> None:
-    """The keys of a lease are a set, and each member iterates over it in another order."""
+    """A lease's keys are a set, which each member iterates in a different order."""
     machine = Machine()
     machine.apply(LeaseGrantRequest(10, 7))
     keys = [b"%02d" % (number * 7 % 50) for number in range(50)]

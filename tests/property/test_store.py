@@ -103,7 +103,7 @@ class StoreMachine(RuleBasedStateMachine):
         esker.mvcc.steps.SLICE_BYTES = SLICE_BYTES
 
     def _apply(self, entry: list[tuple] | int) -> list[list[tuple[bytes, int]]]:
-        """Apply one entry in the order of the apply module: its effects, then its index."""
+        """Apply one entry as the apply module does: first its effects, then its index."""
         deleted = []
         if isinstance(entry, int):
             self.jobs.append(self.store.compact(entry))

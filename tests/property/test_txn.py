@@ -87,7 +87,7 @@ conditional_puts = st.builds(
     puts,
     st.lists(ops, max_size=1),
 )
-"""The usual form of a txn. The apply module executes it in a shorter way."""
+"""The most common form of txn, for which the apply module has a fast path."""
 txns = st.one_of(txns_of(ops), txns_of(ops), conditional_puts)
 logs = st.lists(
     st.one_of(
@@ -139,7 +139,7 @@ def test_requests_agree_with_the_model(requests: list[Request], decoded: bool) -
     ],
 )
 def test_a_conditional_put_matches_the_general_path(target: int, put: PutRequest) -> None:
-    """The key a has the numbers and the value of the compare, b has others, and c is missing."""
+    """Key a matches the compare's numbers and value, b does not, and c is missing."""
 
     def effects(compares: list[Compare]) -> tuple[object, ...]:
         machine = Machine()
@@ -226,7 +226,7 @@ def test_a_put_and_a_delete_conflict_if_their_ranges_overlap(
         assert not meets
 
 
-# -- equal logs on different members
+# -- identical logs on different members
 
 
 def entries_of(log: list[Request]) -> list[bytes]:
@@ -235,7 +235,7 @@ def entries_of(log: list[Request]) -> list[bytes]:
 
 
 def finish(machine: Machine) -> None:
-    """Run every compaction to its end."""
+    """Run every compaction to completion."""
     while machine.jobs:
         machine.step_compaction(2)
 
@@ -256,8 +256,8 @@ def state_of(machine: Machine) -> tuple[object, ...]:
 @settings(max_examples=examples(40), deadline=None)
 @given(logs, st.randoms(use_true_random=False))
 def test_members_that_commit_and_step_differently_stay_equal(log: list[Request], random) -> None:  # type: ignore[no-untyped-def]
-    """The first member proposes and executes all at once. The other one decodes the log, is late,
-    and restarts.
+    """The first member proposes and applies everything immediately. The second decodes the log,
+    lags, and restarts.
     """
     prompt, lazy = Machine(), Machine(MemoryBackend(hold=True))
     for index, data in enumerate(entries_of(log), 1):

@@ -55,11 +55,11 @@ class Twin:
         return self.entries[-1].term if self.entries else self.snapshot.term
 
     def after(self, jobs: Sequence[WalJob]) -> list[Twin]:
-        """The states in which a power cut may leave the log while `jobs` are written together. The
-        last one contains all jobs.
+        """The states that a power loss may leave while `jobs` are written as one batch.
 
-        Their last hard state is written at the end. A snapshot that needs it counts only from there
-        on, and so do the entries after the snapshot.
+        The last state contains all jobs. The batch's final hard state is written last, so a
+        snapshot that depends on it, and any entries after that snapshot, only count from that point
+        on.
         """
         twin = copy(self)
         states = []
@@ -105,9 +105,7 @@ def value(random: Random, size_max: int) -> bytes:
 
 
 def random_job(random: Random, twin: Twin, size_max: int = 1500) -> WalJob:
-    """A random job of a follower: more entries, replaced entries, a commit, a vote, or a
-    snapshot.
-    """
+    """A random follower job: new entries, overwritten entries, a commit, a vote, or a snapshot."""
     term, vote, commit = twin.hard_state
     term = max(term, twin.last_term)
     kind = random.choice(
@@ -186,8 +184,7 @@ class WalMachine(RuleBasedStateMachine):
         self.wal, state = reopen(self.disk)
         matching = [twin for twin in self.possible if twin.state() == state]
         assert matching, state
-        # Two logs may read the same with and without a raised term. The disk contains the raised
-        # one.
+        # Two logs may read the same with and without a raised term; the disk has the raised one.
         self.twin = matching[0]
         self.possible = [self.twin]
 
@@ -214,9 +211,7 @@ SMALL_LOG = (
 
 
 def small_log() -> tuple[FaultyDisk, str, list[tuple[int, Twin]]]:
-    """A log of one segment: its disk, its file, and for each synced append its end offset and
-    the state.
-    """
+    """A single-segment log: its disk, its file, and the end offset and state after each sync."""
     disk = new_disk()
     wal = create(disk)
     twin = Twin()
@@ -291,8 +286,8 @@ def test_length_fields_are_not_trusted(offset: int, word: bytes) -> None:
 
 
 def life(disk: FaultyDisk, acknowledged: list[Twin], possible: list[Twin]) -> None:
-    """Run a log through power cuts, a release, a reopening and an overwrite, and record each
-    state.
+    """Take a log through power losses, a release, a reopen and an overwrite, recording each state
+    along the way.
     """
     wal = create(disk)
     random = Random(7)

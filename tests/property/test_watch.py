@@ -126,9 +126,7 @@ class Client:
         self.asked = 0
         self.answered = False
         self.within: Reader | None = None
-        """The watcher whose events are incomplete. The stream must not send anything else before
-        the rest.
-        """
+        """The watcher in the middle of a fragmented response, which nothing may interrupt."""
 
     def on_ready(self) -> None:
         assert not self.ready
@@ -250,7 +248,7 @@ class WatchMachine(RuleBasedStateMachine):
         watches=st.lists(WATCHES, min_size=1, max_size=3),
     )
     def begin(self, limits: Limits, past: list, watches: list[list[tuple]]) -> None:
-        """Start with some history, and with clients that watch."""
+        """Start with some history and some watching clients."""
         self.watches = WatchableStore(self.store, limits, on_behind=self.on_behind)
         for ops in past:
             self.write(ops)
@@ -289,7 +287,7 @@ class WatchMachine(RuleBasedStateMachine):
                 self.catch_up()
 
     def write(self, ops: list[tuple]) -> None:
-        """Write a transaction. An older store first repeats those of the newer one."""
+        """Write a transaction. A lagging store first replays the ones it is missing."""
         if self.position == len(self.log.entries):
             self.log.append(ops)
         self.advance()
@@ -389,9 +387,7 @@ class WatchMachine(RuleBasedStateMachine):
 
     @rule(position=st.integers(-4, 0), ops=st.lists(OPS, max_size=3))
     def replace(self, position: int, ops: list[list[tuple]]) -> None:
-        """Replace the store by one at another point of the same history: behind, equal, or
-        ahead.
-        """
+        """Swap in a store from an earlier, equal or later point in the same history."""
         for more in ops:
             self.log.append(more)
         self.position = max(0, len(self.log.entries) + position)
@@ -416,9 +412,7 @@ class WatchMachine(RuleBasedStateMachine):
         assert status.watchers == sum(len(client.stream) for client in self.clients)
 
     def teardown(self) -> None:
-        """Read everything. No watcher may have missed an event, and no watcher may remain
-        afterwards.
-        """
+        """Drain all streams. No watcher may have missed an event, or remain afterwards."""
         while self.position < len(self.log.entries):
             self.advance()
         for client in self.clients:

@@ -247,6 +247,6 @@ class _Call:
             (life.handler or SimLoop.default_exception_handler)(loop, context)
 
     def _run_late(self) -> None:
-        """Check the original handle: deferring creates a new one, but callers cancel the old one."""
+        """Check the original handle: deferring creates a new one, but callers cancel the old."""
         if self.handle is None or not self.handle.cancelled():
             self.run()

@@ -37,7 +37,7 @@ async def until(holds: Callable[[], object], poll_seconds: float = 0.05) -> None
 
 
 async def founded(cluster: SimCluster, size: int, *more: str) -> SimMember:
-    """Start a cluster with the extra settings `more`, wait until it serves, and return the leader."""
+    """Start a cluster with extra settings `more`, wait until it serves, and return the leader."""
     cluster.found(size, [*SETTINGS, *more])
     for each in cluster.members.values():
         each.start()
@@ -95,7 +95,7 @@ async def led_by_a_new_member(cluster: SimCluster) -> None:
 
 
 async def all_known_members_replaced(cluster: SimCluster) -> None:
-    """Every peer that the returning member knows has been removed, and the new ones need its vote."""
+    """All peers that the returning member knows were removed, and the new ones need its vote."""
     await founded(cluster, 3)
     away, *old = cluster.members.values()
     await until(lambda: ORIGIN in away.platter.rows().tables[CLUSTER])

@@ -275,7 +275,7 @@ class Watcher(Client):
         return last.revision if last is not None and last.executed else 1
 
     async def _listen(self, log: WatchLog) -> None:
-        """Watch over one connection until it breaks, the client leaves, or the watch is canceled."""
+        """Watch over one connection until it breaks, the client leaves, or the watch ends."""
         member = self.pick()
         if not member.listening:
             await self.rest(0.1)
