@@ -32,6 +32,8 @@ def addresses(client: etcd3gw.Etcd3Client) -> dict[str, str]:
 
 
 async def changes(client: aetcd.Client, revision: int) -> AsyncIterator[tuple[str, str]]:
-    """Yield (name, address) for each change since a revision. A dead service has no address."""
+    """Yield (name, address) for each change since a revision. The address of a dead service is
+    empty.
+    """
     async for event in await client.watch_prefix(PREFIX.encode(), start_revision=revision):
         yield event.kv.key.decode().removeprefix(PREFIX), event.kv.value.decode()

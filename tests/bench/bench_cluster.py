@@ -2,11 +2,11 @@
 
     python -m tests.bench.bench_cluster [seconds per row]
 
-Each of c connections sends its next request when the previous one is answered. The load generator
-is this process, the members are three others, and all four share the cores of the machine. With few
-cores the results therefore show the work per request rather than the speed of three machines. The
-CPU time per request is the user and system time of all members from /proc. It has steps of one
-clock tick (10 ms), so short runs with one connection are inaccurate.
+Each of c connections sends its next request as soon as the previous one returns. This process is
+the load generator, and it shares the machine with the three members, so with few cores the results
+reflect the work per request rather than the speed of three machines. CPU time per request is the
+user and system time of all members, from /proc. Its resolution is one clock tick (10 ms), so short
+runs with one connection are inaccurate.
 """
 
 from __future__ import annotations
@@ -117,7 +117,7 @@ async def measure(cluster: Cluster, call: str, count: int, seconds: float) -> Ro
     for connection in connections:
         connection.abort()
     await asyncio.gather(*(connection.ended for connection in connections))
-    assert latencies, f"no {call} was answered"
+    assert latencies, f"no {call} got a response"
     middle, late = latencies[len(latencies) // 2], latencies[len(latencies) * 99 // 100]
     return Row(len(latencies), took, middle, late, cpu)
 

@@ -1,11 +1,10 @@
-"""Measures the time from the kill of the leader to the first acknowledged write, for a JSON client
-and a gRPC client.
+"""Measures the time from killing the leader to the first acknowledged write, over JSON and gRPC.
 
     python -m tests.bench.bench_failover [kills]
 
-The three members have default settings. Both clients use the same follower at the same time, and
-put one key after the other. Only a put that begins after the end of the leader's process counts. So
-the time includes the wait for the answer to a put that the leader did not finish.
+The three members use default settings. Both clients put keys sequentially through the same
+follower. Only puts issued after the leader has exited count, so the time includes waiting for the
+response to the put that the leader left unfinished.
 """
 
 from __future__ import annotations

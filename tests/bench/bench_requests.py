@@ -1,17 +1,17 @@
-"""The worst requests that a client can send, and how long each holds a member's event loop.
+"""The most expensive requests a client can send, and how long each blocks a member's event loop.
 
     python -m tests.bench.bench_requests [keys] [words in the name]
 
-While the loop is held, the member sends no heartbeat and answers no other client. The goal is 50 ms
-for every request. A real member with a real log and database runs in this process; its client is a
-thread. Each request comes first without other load, and its row shows
+While the loop is blocked, the member sends no heartbeats and serves no other client. A real member
+with a real WAL and database runs in this process, and its client runs in a thread. Each request is
+first sent with no other load, and its row shows
 
-    took    the time until the client has the whole answer
-    cpu     the longest time that the loop's thread worked between two heartbeats, of a millisecond
-    gap     the longest time between two heartbeats; on a busy machine that is mostly the machine's
+    took    the time until the client has the complete response
+    cpu     the loop thread's maximum CPU time between two heartbeats, which are 1 ms apart
+    gap     the maximum wall time between two heartbeats; mostly noise on a busy machine
 
-The list has requests that are executed in slices, and requests that are refused because they would
-take too long. Another client watches all keys, and gets the events of every write.
+The list includes requests that are executed in slices, and requests that are rejected because they
+would take too long. Another client watches all keys and receives the events of every write.
 """
 
 from __future__ import annotations

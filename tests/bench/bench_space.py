@@ -124,7 +124,7 @@ def run(*arguments: str) -> Cost:
     process = subprocess.Popen(command, cwd=ROOT, stdout=subprocess.DEVNULL)
     _, status, usage = os.wait4(process.pid, 0)
     process.returncode = os.waitstatus_to_exitcode(status)
-    assert process.returncode == 0, f"the analysis has failed: {process.returncode}"
+    assert process.returncode == 0, f"the analysis failed: {process.returncode}"
     seconds = time.monotonic() - started
     return Cost(seconds, usage.ru_utime + usage.ru_stime, usage.ru_maxrss << 10)
 

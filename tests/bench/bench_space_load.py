@@ -3,25 +3,24 @@ notice compactions and defragmentations.
 
     python -m tests.bench.bench_space_load [minutes] [puts per second] [quota in MiB]
 
-The programs run at the same time, each with one member and with a process for its clients:
+The programs run concurrently, each with one member and one process for its clients:
 
-    esker             with its defaults: it compacts when the history needs much of the quota
+    esker             with its defaults: it compacts when history takes up much of the quota
     etcd, revision    with --auto-compaction-mode=revision, which compacts every 5 minutes
-    etcd              without automatic compaction, until it refuses the first put
+    etcd              without automatic compaction, until the first put is rejected
 
-Each member is defragmented 20 times, never together with another one. Several clients send the
-puts at fixed times. A put that has to wait for an earlier one counts from the time at which it
-should have been sent, so a pause shows in all puts that it delays.
+Each member is defragmented 20 times, one member at a time. Several clients send puts on a fixed
+schedule. Latency is measured from the scheduled time, so a pause shows up in every put it delays.
 
-    refused           puts that were answered with an error
-    file              the largest size of the database file
-    quiet             99th percentile of the puts that met neither of the two
-    compaction        99th percentile of the puts that met a compaction; the logs say when
-    defragmentation   99th percentile of the puts that met a defragmentation
-    longest           the longest time that a put took
+    refused           puts that returned an error
+    file              the peak size of the database file
+    quiet             p99 latency of the puts that overlapped neither of the following
+    compaction        p99 latency of the puts that overlapped a compaction, according to the logs
+    defragmentation   p99 latency of the puts that overlapped a defragmentation
+    longest           the maximum put latency
 
-Without arguments, the run takes two minutes, and etcd becomes full before its first
-compaction. With `60 150 64`, both programs compact about ten times.
+Without arguments, the run takes two minutes, and etcd fills up before its first compaction. With
+`60 150 64`, both programs compact about ten times.
 """
 
 from __future__ import annotations

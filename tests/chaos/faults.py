@@ -104,7 +104,7 @@ def rolling_restart(arena: Arena) -> Iterator[str]:
     order = arena.chance.sample(arena.cluster.members, len(arena.cluster))
     for member in order:
         code = member.stop()
-        assert code == 0, f"{member.name} ended with {code} when it was asked to stop"
+        assert code == 0, f"{member.name} exited with {code} when it was asked to stop"
         member.start()
         member.wait_healthy(HEALTHY_SECONDS)
     yield ", ".join(member.name for member in order)
@@ -266,12 +266,12 @@ def _failing(arena: Arena, calls: int, errors: tuple[int, ...]) -> Iterator[str]
     try:
         code = member.wait_exit(DIE_SECONDS)
     except Overdue as overdue:
-        assert not disk.met, f"{member.name} goes on although its disk failed"
+        assert not disk.met, f"{member.name} is still running after its disk failed"
         _restart(member)
         raise NotHere(f"{member.name} did not write to {place}") from overdue
-    assert code == 1, f"{member.name} ended with {code}: {member.log()[-2000:]}"
+    assert code == 1, f"{member.name} exited with {code}: {member.log()[-2000:]}"
     arena.due |= set(last_words(member.log()[before:], where, error))
-    assert not disk.retried, f"{member.name} went on with a file whose sync had failed"
+    assert not disk.retried, f"{member.name} kept using a file after its fsync failed"
     disk.mend()
     yield f"{member.name}, {place}: {errno.errorcode[error]} after {passes} that went well"
     member.start()
@@ -297,7 +297,7 @@ def delayed_disk(arena: Arena) -> Iterator[str]:
     disk.delay(SYNCS, member.data_dir, 50, 500)
     yield f"{member.name}: 50 to 500 ms per sync"
     disk.mend()
-    assert member.running, f"{member.name} ended by itself: {member.log()[-2000:]}"
+    assert member.running, f"{member.name} exited unexpectedly: {member.log()[-2000:]}"
     assert disk.met, f"{member.name} synced nothing"
 
 
@@ -333,7 +333,7 @@ def _wait_death(member: Member) -> None:
     except Overdue as error:
         _restart(member)
         raise NotHere(f"{member.name} did not come to its failpoint") from error
-    assert code == DEAD_AT_FAILPOINT, f"{member.name} ended with {code}: {member.log()[-2000:]}"
+    assert code == DEAD_AT_FAILPOINT, f"{member.name} exited with {code}: {member.log()[-2000:]}"
 
 
 def die_at(name: str) -> Fault:

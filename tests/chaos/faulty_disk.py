@@ -117,7 +117,7 @@ def last_words(log: str, place: Path, error: int) -> list[str]:
     """
     assert "Traceback" not in log, log[-4000:]
     said = [line for line in log.splitlines() if "level=fatal" in line]
-    assert said, f"it ended without a word: {log[-2000:]}"
+    assert said, f"it exited without a fatal log line: {log[-2000:]}"
     for line in said:
         assert str(place) in line and os.strerror(error) in line, line
     return said

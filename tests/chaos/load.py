@@ -473,4 +473,4 @@ def _stop(workers: Sequence[Worker]) -> None:
             worker.join(SILENCE_SECONDS + 3 * TIMEOUT_SECONDS)
         if worker.failure is not None:
             raise AssertionError(f"client {worker.name} failed") from worker.failure
-        assert not worker.is_alive(), f"client {worker.name} does not end"
+        assert not worker.is_alive(), f"client {worker.name} did not stop"

@@ -113,7 +113,7 @@ def test_failing_disk(cluster: Cluster, tmp_path: Path, place: str, failing: Fai
     assert member.wait_exit() == 1
     last_words(member.log(), where, failing.error)
     assert disk.met >= 1
-    assert disk.retried == 0, "it went on with a file whose sync had failed"
+    assert disk.retried == 0, "it kept using a file after its fsync failed"
 
     other = cluster[1]
     wait_until("the others go on", lambda: bool(other.client.put(b"meanwhile", b"x")))

@@ -118,7 +118,7 @@ def test_wrong_flags(cases: list[tuple[dict[str, str], list[str]]], tmp_path: Pa
         lines = done.stderr.splitlines()
         assert lines and all(line.startswith("esker: ") for line in lines), done.stderr
         assert [name for name in names if name not in done.stderr] == [], done.stderr
-    assert not member.data_dir.exists(), "a refused start leaves nothing behind"
+    assert not member.data_dir.exists(), "a failed start leaves nothing behind"
 
 
 def test_files_that_are_not_certificates(tmp_path: Path) -> None:

@@ -66,7 +66,7 @@ def damage(cluster: Cluster, member: Member) -> int:
 def test_the_periodic_check_identifies_the_divergent_member(new_cluster: NewCluster) -> None:
     cluster = loaded(new_cluster(experimental_corrupt_check_time="500ms"))
     time.sleep(1.5)
-    assert alarms(cluster[0]) == [], "healthy members raise nothing"
+    assert alarms(cluster[0]) == [], "healthy members raise no alarm"
     bad = cluster.followers()[0]
     number = damage(cluster, bad)
     good = next(member for member in cluster.followers() if member is not bad)

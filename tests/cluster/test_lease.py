@@ -212,7 +212,7 @@ def test_leases_survive_a_restart_of_all_members(cluster: Cluster) -> None:
         member.kill()
     time.sleep(TTL + 1)
     cluster.start()
-    assert keys(cluster[0].client) == 3, "the time of a lease begins anew with a leader"
+    assert keys(cluster[0].client) == 3, "a new leader resets the TTL"
     wait_until("all ended", lambda: keys(cluster[0].client) == 0, 4 * TTL)
     assert leases(cluster[1].client) == [lasting]
 

@@ -56,7 +56,7 @@ class Asked:
 
     def wait(self) -> dict[str, Any]:
         self._thread.join(30)
-        assert not self._thread.is_alive(), "no answer"
+        assert not self._thread.is_alive(), "no response"
         return self.answer
 
 

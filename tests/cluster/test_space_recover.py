@@ -83,7 +83,7 @@ def test_a_full_cluster_is_examined_explained_and_recovered(
     assert (finding["cause"], finding["prefix"]) == ("rewritten-unchanged", "/agents/")
     assert "Defragment" in run("space", "recover", "--dry-run", at=at).err
     assert "pass --yes" in run("space", "recover", at=at).err
-    assert client.alarms(), "a dry run and an unanswered question change nothing"
+    assert client.alarms(), "a dry run and an unconfirmed prompt change nothing"
 
     result = json.loads(ok("space", "recover", "--yes", "-w", "json", at=at))
     assert result["freed"] > QUOTA_BYTES / 2 * len(result["members"])

@@ -163,7 +163,7 @@ def test_clients_that_are_rejected(
     assert client.get(b"never") is None
     client.close()
     wait_until("says why", lambda: "TLS handshake with 127.0.0.1 failed: " in single.log())
-    assert single.log().count("TLS handshake with") == 1, "not more than one line in 10 s"
+    assert single.log().count("TLS handshake with") == 1, "at most one line per 10 s"
 
 
 def test_revoked_certificates(tmp_path: Path, authority: Authority) -> None:

@@ -102,7 +102,7 @@ def test_a_watch_that_requires_a_leader_ends_without_one(cluster: Cluster) -> No
         stream.wait_created()
     for member in others:
         member.pause()
-    assert needy.closed.wait(30), "the stream goes on"
+    assert needy.closed.wait(30), "the stream is still open"
     assert (needy.error["grpc_code"], needy.error["message"]) == (14, "etcdserver: no leader")
     for member in others:
         member.resume()
@@ -243,7 +243,7 @@ def test_a_slow_reader_delays_no_other_watcher(cluster: Cluster) -> None:
         for number in range(100):
             member.client.put(b"big/%d" % number, b"x" * 500_000)
         quick.wait_events(100)
-        assert gauges(member)[2] == 1, "the slow one is known to be behind"
+        assert gauges(member)[2] == 1, "the slow one is reported as lagging"
         slow.read()
         slow.wait_events(100)
         assert slow.revisions() == quick.revisions() == list(range(2, 102))

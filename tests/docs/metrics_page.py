@@ -1,5 +1,6 @@
-"""The page about all metrics, docs/metrics.md, from the answer of a running member.
-`python -m tests.docs.metrics_page` prints it.
+"""Generates docs/metrics.md from a running member's metrics.
+
+`python -m tests.docs.metrics_page` prints the page.
 """
 
 from __future__ import annotations

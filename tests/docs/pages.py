@@ -1,11 +1,12 @@
-"""The commands in the pages of the documentation, and the output that the pages show.
+"""Parses the commands in the documentation, and the output shown for them.
 
-A block with `console` has commands after `$ `, each with its output. In the output, `...` stands
-for any text. A block with `sh` has only commands. Readers do not see these comments before a block:
+A `console` block has commands after `$ `, each followed by its output, in which `...` matches
+anything. An `sh` block has only commands. These comments, invisible to readers, can precede a
+block:
 
     <!-- cluster: 3 -->                 three members run; flags may follow, as in `1 max-txn-ops=9`
     <!-- before: touch backup.db -->    a command that the page needs but does not show
-    <!-- stays -->                      the command of the next block goes on until the page ends
+    <!-- stays -->                      the next block's command keeps running until the page ends
     <!-- run by: tests/x.py -->         another test runs the next block
 
 A block with a title, such as `title="try.py"`, is a file that the reader writes.

@@ -347,7 +347,7 @@ class World:
     # --- the end of the run
 
     def heal(self) -> None:
-        """Stop all faults: every message arrives, every write completes, and clocks agree."""
+        """Stop all faults: every message arrives, every write completes, and time runs evenly."""
         self.cut, self.loss = {}, 0.0
 
     def round(self) -> None:

@@ -1,7 +1,7 @@
-"""Any frames, cut anywhere, at the real connection of a member.
+"""Sends arbitrary frames, split at arbitrary points, to a member's real connection handler.
 
-The member raises no error, and goes on serving others. Its answers to a client that does not read
-are bounded. After the end of the connection nothing is left of it.
+The member raises no error and keeps serving other clients. It buffers a bounded amount for a client
+that does not read, and leaks nothing once the connection closes.
 """
 
 from __future__ import annotations

@@ -165,7 +165,7 @@ class Stage:
             async with asyncio.timeout(patience):
                 return await first_answer(reader)
         except TimeoutError:
-            assert patience < SECONDS, f"no answer to {path}"
+            assert patience < SECONDS, f"no response to {path}"
             return None
         finally:
             writer.transport.abort()
@@ -199,7 +199,7 @@ class Stage:
             line = await asyncio.wait_for(reader.readline(), SECONDS)
         finally:
             writer.transport.abort()
-        assert line, f"no answer to {raw!r}"
+        assert line, f"no response to {raw!r}"
         return int(line.split()[1])
 
     def converse(self, path: str, frames: list[bytes]) -> bytes:

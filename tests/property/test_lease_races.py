@@ -96,7 +96,7 @@ class Race:
         rounds = 0
         while self.server.lessor.all() or not all(task.done() for task in self.tasks):
             rounds += 1
-            assert rounds < 200, "a dead lease, or a renewal without an answer"
+            assert rounds < 200, "a dead lease, or a renewal with no response"
             self.server.pass_time(0.5)
             self.server.confirm()
             while self.server.proposed:

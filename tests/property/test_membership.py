@@ -245,7 +245,7 @@ class Town(World):
         if isinstance(result, Exception):
             if number in self.gone and change.kind == ChangeKind.ADD:
                 # Another member may have taken the address in the meantime.
-                assert isinstance(result, MemberExists | PeerUrlExists), "an id was used again"
+                assert isinstance(result, MemberExists | PeerUrlExists), "an ID was reused"
             return
         self.accepted[change.kind] += 1
         if change.kind == ChangeKind.REMOVE:

@@ -1,12 +1,11 @@
-"""The same request gets the same answer over JSON and over gRPC.
+"""The same request gets the same response over JSON and over gRPC.
 
-Two equal members get the same requests, one member as JSON and the other one as protobuf. The
-status, the text of an error and each field of the answer must be equal. The requests are made from
-the types of the messages, for every method with one request and one response. The clock is
-simulated, so both members see the same time.
+Two identical members get the same requests, one as JSON and the other as protobuf. The status, the
+error message and every response field must match. Requests are generated from the message types of
+every unary method. The clock is simulated, so both members see the same time.
 
-The streams of watches and of renewals are compared in the same way. Their JSON goes over a
-WebSocket, so that the client can send requests between the writes of other clients.
+Watch and keep-alive streams are compared in the same way. Their JSON goes over a WebSocket, so that
+the client can interleave its requests with other clients' writes.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Restarts dead members, tracks the membership, and remembers each member's current fault."""
+"""Restarts dead members, and tracks the membership and each member's current fault."""
 
 from __future__ import annotations
 

@@ -214,8 +214,8 @@ class SimTransport:
             sender.refused_by(self, verdict)
 
     def refused_by(self, peer: SimTransport, verdict: Verdict) -> None:
-        """`peer` rejects this member's connection. If it does not know this member, it learns from
-        the end of the handshake.
+        """`peer` rejects this member's connection. If the reason is that it does not know this
+        member, it learns the membership from the end of the handshake.
         """
         now, to = self._loop.time(), peer._member
         if now < self._connect_again_at.get(to, 0.0) or not self._connected(to):

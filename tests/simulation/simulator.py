@@ -287,7 +287,7 @@ class Simulation:
         return close and not any(m.parts.replica.installing for m in members)
 
     async def _prove_liveness(self) -> None:
-        """Check that each member answers a write and a linearizable read."""
+        """Check that each member serves a write and a linearizable read."""
         prover = KvClient(self.cluster, self.history, self.random, "prover", self.options)
         prover.timeout = 8.0
         members = self.cluster.members
