@@ -48,7 +48,9 @@ def field(number: int, value: bytes) -> bytes:
 def begin(stream: int, method: str, token: str = "") -> bytes:
     headers = {":method": "POST", ":scheme": "http", ":path": f"/etcdserverpb.{method}"}
     headers |= {"content-type": "application/grpc"} | ({"token": token} if token else {})
-    return frame(HEADERS, END_HEADERS, stream, Encoder().encode(headers))
+    encoder = Encoder()
+    encoder.header_table_size = 0  # As the member's settings request.
+    return frame(HEADERS, END_HEADERS, stream, encoder.encode(headers))
 
 
 def calls(method: str, message: bytes, count: int, token: str = "", *, cut: int = 0) -> bytes:
