@@ -90,7 +90,7 @@ _RIGHTS = (
             "if auth_state != self._auth_state:",
             "if False:",
         ),
-        seed=143,
+        seed=11,
         within=400,
     ),
     bug(
