@@ -59,7 +59,7 @@ class WatchStream:
         """
         reason = self._rejection_reason(options)
         if reason:
-            self.refuse(reason)
+            self.reject(reason)
             return -1
         watch_id = options.watch_id or self._free_id()
         revision = self._watches.store.current_rev
@@ -67,7 +67,7 @@ class WatchStream:
         self._watches.begin(self._queue, watch_id, options)
         return watch_id
 
-    def refuse(self, reason: str) -> None:
+    def reject(self, reason: str) -> None:
         """Reject a create request with a response that is both `created` and `canceled`."""
         revision = self._watches.store.current_rev
         self._queue.push(WatchMessage(-1, revision, None, True, True, 0, reason))
@@ -112,7 +112,7 @@ class WatchStream:
         watcher starts at a revision that the store has not reached.
         """
         self._queue.progress_due = True
-        self._watches.answer_progress(self._queue)
+        self._watches.respond_to_progress(self._queue)
 
     def notify_progress(self) -> None:
         """Queue a progress response for each synced `progress_notify` watcher that has had no

@@ -127,7 +127,7 @@ class WatchableStore:
         released = 0
         for queue in self._queues:
             released += self._release(queue, self.limits.slice_watchers - released)
-            self.answer_progress(queue)
+            self.respond_to_progress(queue)
         self._catch_up_requested = self.behind
         return self._catch_up_requested
 
@@ -189,7 +189,7 @@ class WatchableStore:
     def resume(self, queue: ResponseQueue) -> None:
         """Release a queue's victims if it has room again. Call this after dequeuing responses."""
         self._release(queue, self.limits.slice_watchers)
-        self.answer_progress(queue)
+        self.respond_to_progress(queue)
 
     def _release(self, queue: ResponseQueue, count: int) -> int:
         """Release up to `count` victims if their queue has room, and return how many."""
@@ -202,7 +202,7 @@ class WatchableStore:
             self._request_catch_up()
         return len(victims)
 
-    def answer_progress(self, queue: ResponseQueue) -> None:
+    def respond_to_progress(self, queue: ResponseQueue) -> None:
         """Queue a requested progress response once every watcher on the stream has caught up.
 
         If a watcher is ahead of the store, drop the request, as etcd does.

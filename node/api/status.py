@@ -142,7 +142,7 @@ class RequestFailed(Exception):
 
     def __init__(self, code: int, text: str) -> None:
         super().__init__(text)
-        self.refusal = ErrorStatus(code, text)
+        self.status = ErrorStatus(code, text)
 
 
 _OWN_TEXT = ""
@@ -250,14 +250,14 @@ STATUSES = {
 """The status of each error. An empty message is replaced by the exception's own."""
 
 
-def refusal(error: BaseException) -> ErrorStatus:
+def status_of(error: BaseException) -> ErrorStatus:
     """Return the status of a request that failed with `error`.
 
     An error that is not in the table, even through a base class, is a bug. It is logged, and the
     client gets Internal.
     """
     if isinstance(error, RequestFailed):
-        return error.refusal
+        return error.status
     for cls in type(error).__mro__:
         found = STATUSES.get(cls)
         if found is not None:
@@ -274,7 +274,7 @@ def opaque_status(error: BaseException) -> ErrorStatus:
     """
     if isinstance(error, apply.ClaimFailed):
         return ErrorStatus(UNKNOWN, str(error))
-    found = refusal(error)
+    found = status_of(error)
     # These keep their code, because etcd detects them before it calls the internal client.
     if isinstance(error, MalformedMessage | MessageTooLarge | LeaderNeeded | RequestFailed):
         return found

@@ -86,9 +86,9 @@ class Reader:
             serializable = request.serializable
         else:
             serializable = is_serializable(request)
-        refusal = self._admission.rejection(request)
-        if refusal is not None:
-            done(refusal)
+        rejection = self._admission.rejection(request)
+        if rejection is not None:
+            done(rejection)
         elif not serializable:
             self._consensus.linearizable(read.confirmed)
         elif self._has_corrupt_alarm():

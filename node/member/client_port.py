@@ -42,7 +42,7 @@ from esker.node.services.request_tasks import RequestTasks
 from esker.node.services.watch import WatchSession
 
 GRPC_OVERHEAD_BYTES = 512 << 10
-"""How much larger than `--max-request-bytes` a message may be before it is refused unread."""
+"""How much larger than `--max-request-bytes` a message may be before it is rejected unread."""
 
 
 def all_methods(parts: Parts, tasks: RequestTasks) -> list[Method]:

@@ -15,7 +15,7 @@ from prometheus_client import Metric, ProcessCollector, generate_latest
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 from prometheus_client.registry import Collector
 
-from esker.node.api.status import CODE_NAMES, refusal
+from esker.node.api.status import CODE_NAMES, status_of
 from esker.node.api.version import API_VERSION, CLUSTER_VERSION
 from esker.node.member.parts import Parts
 from esker.node.server.counters import ApiCounters
@@ -122,7 +122,7 @@ def _member(parts: Parts) -> Iterator[Metric]:
         name + "learner_promote_failures", "Rejected promotions, by reason.", labels=["Reason"]
     )
     for error, count in changes.promotions_rejected.items():
-        rejected.add_metric([refusal(error()).text], count)
+        rejected.add_metric([status_of(error()).text], count)
     yield rejected
     yield _gauge(name + "quota_backend_bytes", "Database quota in bytes.", parts.quota.bytes)
     budget = parts.budget

@@ -33,7 +33,7 @@ class MemberForwarder:
         except (PeerUnavailable, CallFailed) as error:
             raise errors.MemberUnreachable(f"member {member:x} is unreachable: {error}") from error
 
-    def answer(self, kind: PeerMethod, handler: Callable[[], Awaitable[Any]]) -> None:
+    def register(self, kind: PeerMethod, handler: Callable[[], Awaitable[Any]]) -> None:
         """Register `handler` for this RPC."""
 
         async def serve(_request: EmptyMessage) -> Any:

@@ -28,7 +28,7 @@ from esker.raft.net.transport import SnapshotSource
 
 log = logging.getLogger("esker.replica")
 
-TURN_SECONDS = 0.02
+ITERATION_SECONDS = 0.02
 """The time budget of one `Replica.apply` call. Without it, many clients each deleting a thousand
 keys would together block the event loop for a second.
 """
@@ -115,7 +115,7 @@ class Replica:
         started = self._loop.time()
         # If an entry raises, `end_entries` is never called, so none of its rows reach the disk.
         self.backend.begin_entries()
-        done = self._execute(entries, started + TURN_SECONDS)
+        done = self._execute(entries, started + ITERATION_SECONDS)
         if done == len(entries):
             self.backend.end_entries(entries[-1].index, entries[-1].term)
         if done:

@@ -14,7 +14,7 @@ from collections.abc import Collection
 from typing import Any, NamedTuple
 
 from esker.node.api.messages import AlarmType, RangeRequest
-from esker.node.api.status import refusal
+from esker.node.api.status import status_of
 from esker.node.apply.alarm import Alarms
 from esker.node.apply.requests import CLUSTER
 from esker.node.kv.reader import Reader
@@ -103,4 +103,4 @@ class Health:
         request = RangeRequest(key=b"\0", limit=1, serializable=serializable, keys_only=True)
         self._reader.read(request, done, CLUSTER)
         result: Any = await future
-        return refusal(result).text if isinstance(result, Exception) else ""
+        return status_of(result).text if isinstance(result, Exception) else ""

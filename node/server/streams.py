@@ -231,7 +231,7 @@ class Stream(Exchange, ABC):
             self._count(OK)
             self._write_end()
         else:
-            status = self._route.method.refusal(error)
+            status = self._route.method.status_of(error)
             self._count(status.code)
             self._write_error(status, status.body() if as_unary else status.chunk())
         # Close the session later, because it may be the caller.

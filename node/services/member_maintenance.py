@@ -31,8 +31,8 @@ class MemberMaintenance:
         self._consensus = consensus
         self._own = own
         self._others = others
-        others.answer(PeerMethod.STATUS, partial(own.status, EmptyMessage(), None))
-        others.answer(PeerMethod.DEFRAGMENT, partial(own.defragment, EmptyMessage(), None))
+        others.register(PeerMethod.STATUS, partial(own.status, EmptyMessage(), None))
+        others.register(PeerMethod.DEFRAGMENT, partial(own.defragment, EmptyMessage(), None))
 
     async def status(self, request: MemberRequest, caller: Caller) -> StatusResponse:
         """Return the named member's own view of itself and the cluster."""

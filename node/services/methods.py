@@ -20,7 +20,7 @@ from dataclasses import dataclass, field
 from enum import Enum, auto
 from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple, Protocol
 
-from esker.node.api.status import OK, ErrorStatus, refusal
+from esker.node.api.status import OK, ErrorStatus, status_of
 from esker.node.runtime.histograms import Histogram
 
 if TYPE_CHECKING:
@@ -63,7 +63,7 @@ class Method:
     - `on_learner`: a learner serves it too.
     - `check(request)`: raises if a field is invalid. As in etcd, that error takes precedence over
       an authentication error. Handlers validate the fields again.
-    - `refusal(error)`: maps a handler's error to the status that the client gets.
+    - `status_of(error)`: maps a handler's error to the status that the client gets.
     - `kind`: the `grpc_type` label.
     - `started`, `handled`: the number of calls started, and of those finished, by status code.
     - `seconds`: call latencies, if the member records them.
@@ -77,7 +77,7 @@ class Method:
     handler: Callable[..., Any]
     on_learner: bool = False
     check: Callable[[Any], None] = lambda request: None
-    refusal: Callable[[BaseException], ErrorStatus] = refusal
+    status_of: Callable[[BaseException], ErrorStatus] = status_of
     started: int = 0
     handled: dict[int, int] = field(default_factory=lambda: {OK: 0})
     seconds: Histogram | None = None

@@ -54,17 +54,17 @@ def completed(
     if timed and isinstance(method, Unary):
         seconds = call_seconds()
         handler = _timed(seconds, handler)
-    refusal = _explained(method.refusal, facts)
-    return replace(method, handler=handler, refusal=refusal, seconds=seconds)
+    status_of = _explained(method.status_of, facts)
+    return replace(method, handler=handler, status_of=status_of, seconds=seconds)
 
 
 def _explained(
-    refusal: Callable[[BaseException], ErrorStatus], facts: Callable[[], dict[str, str]]
+    status_of: Callable[[BaseException], ErrorStatus], facts: Callable[[], dict[str, str]]
 ) -> Callable[[BaseException], ErrorStatus]:
-    """Wrap `refusal` so that a NoSpace error says what fills the database."""
+    """Wrap `status_of` so that a NoSpace error says what fills the database."""
 
     def explained(error: BaseException) -> ErrorStatus:
-        found = refusal(error)
+        found = status_of(error)
         if isinstance(error, NoSpace) and (why := facts()):
             return found._replace(info=ErrorInfo("DATABASE_SPACE_EXCEEDED", why))
         return found
@@ -219,4 +219,4 @@ def _opaque(
     """Return a lock or election method. Its errors keep their message but lose their code, as in
     etcd, which serves these methods through an internal client.
     """
-    return kind(name, USER, request, response, handler, refusal=opaque_status)
+    return kind(name, USER, request, response, handler, status_of=opaque_status)

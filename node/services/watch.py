@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from esker.mvcc.kv import WatchOptions
 from esker.node.api.errors import ApplyError, InvalidAuthToken
 from esker.node.api.messages import FilterType, WatchCreateRequest, WatchRequest
-from esker.node.api.status import CODE_NAMES, refusal
+from esker.node.api.status import CODE_NAMES, status_of
 from esker.node.apply.requests import Caller, Identity
 from esker.node.auth.access import AccessControl
 from esker.node.kv.watches import Watches
@@ -62,7 +62,7 @@ class WatchSession:
         key = request.key or b"\x00"
         reason = self._denial(self._identify, key, request.range_end)
         if reason:
-            self._stream.refuse(reason)
+            self._stream.reject(reason)
             return
         self._stream.watch(
             WatchOptions(
@@ -140,6 +140,6 @@ class WatchSession:
             try:
                 self._access.check_range(identify(), key, range_end)
             except ApplyError as error:
-                status = refusal(error)
+                status = status_of(error)
                 return f"rpc error: code = {CODE_NAMES[status.code]} desc = {status.text}"
         return ""

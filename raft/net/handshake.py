@@ -41,7 +41,7 @@ DESCRIPTION_BYTES_MAX = 64 * 1024
 
 _PREFIX = struct.Struct(">4sHBx")
 _HELLO = struct.Struct(">4sHBxQQQ16s")
-_ANSWER = struct.Struct(">4sHBxQQ16s16s")
+_REPLY = struct.Struct(">4sHBxQQ16s16s")
 _LENGTH = struct.Struct(">I")
 HELLO_BYTES = _HELLO.size
 
@@ -143,7 +143,7 @@ class HelloReply(NamedTuple):
         return cls(VERSION, verdict, cluster, member, hello.challenge, challenge, description)
 
     def pack(self) -> bytes:
-        return _ANSWER.pack(MAGIC, *self[:-1]) + _pack_description(self.description)
+        return _REPLY.pack(MAGIC, *self[:-1]) + _pack_description(self.description)
 
 
 class Confirmation(NamedTuple):
@@ -169,10 +169,10 @@ def read_hello_reply(data: bytes) -> HelloReply | None:
     version = _read_version(data)
     if version not in (None, VERSION):
         return HelloReply(*_PREFIX.unpack_from(data)[1:])
-    description = _read_description(data, _ANSWER.size)
+    description = _read_description(data, _REPLY.size)
     if description is None:
         return None
-    return HelloReply._make((*_ANSWER.unpack_from(data)[1:], description))
+    return HelloReply._make((*_REPLY.unpack_from(data)[1:], description))
 
 
 def read_confirmation(data: bytes) -> tuple[Confirmation, bytes] | None:

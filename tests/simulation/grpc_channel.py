@@ -10,7 +10,7 @@ from typing import Any
 from esker.mvcc.errors import Compacted, FutureRevision
 from esker.node.api import messages as m
 from esker.node.api.errors import ApplyError, OutcomeUnknown, RequestError, Retryable
-from esker.node.api.status import INTERNAL, UNAVAILABLE, refusal
+from esker.node.api.status import INTERNAL, UNAVAILABLE, status_of
 from esker.node.codec.protobuf import writer
 from tests.grpc_client import End, GrpcClient, Message
 from tests.protobuf_messages import read
@@ -246,13 +246,13 @@ def _error(end: End) -> Exception:
 
 
 def _errors(of: type[ApplyError]) -> Iterator[tuple[str, Exception]]:
-    yield refusal(of()).text, of()
+    yield status_of(of()).text, of()
     for each in of.__subclasses__():
         yield from _errors(each)
 
 
 _ERRORS: dict[str, Exception] = {
-    refusal(error).text: error for error in (Compacted(0, 0), FutureRevision(0, 0))
+    status_of(error).text: error for error in (Compacted(0, 0), FutureRevision(0, 0))
 }
 for _kind in (RequestError, Retryable, OutcomeUnknown):
     # Two errors can share a message even though only one guarantees that nothing changed. The

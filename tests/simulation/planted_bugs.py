@@ -540,7 +540,7 @@ WATCHES = (
         "progress-too-early",
         "a watcher gets a progress notice before earlier events",
         (
-            "mvcc.watch.watchable_store:WatchableStore.answer_progress",
+            "mvcc.watch.watchable_store:WatchableStore.respond_to_progress",
             "if queue.progress_due and self.up_to_date and not queue.lagging and not queue.full:",
             "if queue.progress_due:",
         ),

@@ -162,7 +162,7 @@ class GrpcCall:
     def _reject(self, error: Exception) -> None:
         if isinstance(error, MalformedMessage):
             error = RequestFailed(INTERNAL, f"grpc: error unmarshalling request: {error}")
-        status = self._route.method.refusal(error)
+        status = self._route.method.status_of(error)
         block = self._head.response_headers + trailers(status)
         self._connection.respond(self._stream_id, b"", b"", block)
         self._route.method.count(status.code)

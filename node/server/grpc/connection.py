@@ -126,7 +126,7 @@ class GrpcConnection(ClientConnection):
             try:
                 deadline = self.calls.loop.time() + parse_timeout(request.timeout)
             except RequestFailed as error:
-                head = GrpcHead(None, rejection=error.refusal, status=400)
+                head = GrpcHead(None, rejection=error.status, status=400)
         if head.route is None:
             block = RESPONSE_HEADERS
             if head.status != 200:

@@ -18,7 +18,7 @@ from esker.node.api.status import (
     MessageTooLarge,
     MethodNotAllowed,
     NotFound,
-    refusal,
+    status_of,
 )
 from esker.node.kv.reader import response_bytes
 from esker.node.server.calls import UnaryCall
@@ -52,17 +52,17 @@ class JsonApi:
     async def handle(self, request: web.Request) -> web.StreamResponse:
         route = self._site.routes.get(request.path)
         if route is None:
-            return _error(refusal(NotFound()))
+            return _error(status_of(NotFound()))
         connection, unary = connection_of(request), isinstance(route.method, Unary)
         if request.method != "POST":
             upgrade = request.headers.get("Upgrade", "").lower() == "websocket"
             if upgrade and request.method == "GET" and not unary:
                 return await self._websocket(request, connection, route)
-            return _error(refusal(MethodNotAllowed()))
+            return _error(status_of(MethodNotAllowed()))
         try:
             body = await read_body(request, connection, self._site.body_bytes_max)
         except BodyTooLarge as error:
-            status = refusal(MessageTooLarge(error.size, self._calls.message_bytes_max))
+            status = status_of(MessageTooLarge(error.size, self._calls.message_bytes_max))
             route.method.started += 1
             route.method.count(status.code)
             return _closing(_error(status))
@@ -205,7 +205,7 @@ class _JsonCall(UnaryCall):
     def _encode(self, response: object) -> None:
         route = self._route
         if isinstance(response, Exception):
-            self.error = route.method.refusal(response)
+            self.error = route.method.status_of(response)
         else:
             try:
                 if route.slices is not None and (slices := route.slices(response)) is not None:
@@ -217,7 +217,7 @@ class _JsonCall(UnaryCall):
                     self.body = body
                 self._connection.charge_response(size)
             except Exception as error:  # It must not escape into the apply loop that called us.
-                self.error = route.method.refusal(error)
+                self.error = route.method.status_of(error)
         if not self.finished.cancelled():
             self.finished.set_result(None)
 

@@ -12,7 +12,7 @@ from esker.mvcc import errors as mvcc_errors
 from esker.mvcc.errors import Compacted, FutureRevision
 from esker.node.api import errors as apply_errors
 from esker.node.api import status as errors
-from esker.node.api.status import ErrorStatus, opaque_status, refusal
+from esker.node.api.status import ErrorStatus, opaque_status, status_of
 
 ETCD = [
     (apply_errors.KeyNotProvided(), 3, 400, "etcdserver: key is not provided"),
@@ -145,7 +145,7 @@ ETCD = [
     ("error", "code", "status", "text"), ETCD, ids=[type(row[0]).__name__ for row in ETCD]
 )
 def test_status_matches_etcd(error: Exception, code: int, status: int, text: str) -> None:
-    told = refusal(error)
+    told = status_of(error)
     assert (told.code, told.status, told.text) == (code, status, text)
     assert json.loads(told.body()) == {"error": text, "message": text, "code": code}
 
@@ -173,14 +173,14 @@ def test_every_request_error_has_a_status(caplog: pytest.LogCaptureFixture) -> N
     kinds = (apply_errors.RequestError, apply_errors.Retryable, apply_errors.OutcomeUnknown)
     for cls in vars(apply_errors).values():
         if inspect.isclass(cls) and issubclass(cls, kinds):
-            told = refusal(cls("why"))
+            told = status_of(cls("why"))
             assert told.code != errors.INTERNAL
             assert json.loads(told.chunk())["error"]["http_status"]
     assert not caplog.records
 
 
 def test_an_error_with_its_own_message() -> None:
-    assert refusal(apply_errors.InvalidArgument("unknown alarm action 9")) == ErrorStatus(
+    assert status_of(apply_errors.InvalidArgument("unknown alarm action 9")) == ErrorStatus(
         3,
         "etcdserver: unknown alarm action 9",
     )
@@ -190,19 +190,19 @@ def test_an_error_missing_from_the_table_has_the_code_of_its_base_class() -> Non
     class Sleepy(apply_errors.Retryable):
         pass
 
-    assert refusal(Sleepy("asleep")) == ErrorStatus(14, "etcdserver: asleep")
+    assert status_of(Sleepy("asleep")) == ErrorStatus(14, "etcdserver: asleep")
 
 
 def test_an_unexpected_error_is_internal_and_logged(caplog: pytest.LogCaptureFixture) -> None:
     with caplog.at_level(logging.ERROR, "esker.api"):
-        told = refusal(KeyError("secret"))
+        told = status_of(KeyError("secret"))
     assert (told.code, told.status) == (13, 500)
     assert "secret" not in told.text
     assert caplog.records[0].exc_info is not None
 
 
 def test_the_last_message_of_a_stream_has_the_fields_of_old_and_new_releases() -> None:
-    chunk = refusal(Compacted(1, 2)).chunk()
+    chunk = status_of(Compacted(1, 2)).chunk()
     assert chunk.endswith(b"}}\n")
     error = json.loads(chunk)["error"]
     assert (error["code"], error["grpc_code"], error["http_code"]) == (11, 11, 400)

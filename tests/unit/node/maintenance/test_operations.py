@@ -19,7 +19,7 @@ from esker.mvcc.lmdb.backend import LmdbBackend
 from esker.mvcc.lmdb.view import VIEWS_MAX
 from esker.mvcc.store import Store
 from esker.node.api.errors import CopyFailed
-from esker.node.api.status import UNKNOWN, ErrorStatus, refusal
+from esker.node.api.status import UNKNOWN, ErrorStatus, status_of
 from esker.node.apply.schema import TABLES
 from esker.node.maintenance.operations import MaintenanceOperations
 from esker.node.runtime.histograms import Histograms
@@ -136,7 +136,7 @@ async def test_disk_error_reaches_the_client(bench: Bench, monkeypatch: pytest.M
     monkeypatch.setattr(bench.backend, "open_copy", refuse)
     with pytest.raises(CopyFailed, match="No space left on device"):
         await bench.work.open_copy()
-    assert refusal(CopyFailed("why")) == ErrorStatus(UNKNOWN, "etcdserver: why")
+    assert status_of(CopyFailed("why")) == ErrorStatus(UNKNOWN, "etcdserver: why")
 
 
 class FakeStore:

@@ -38,7 +38,7 @@ async def test_successful_call() -> None:
     async def told() -> MemberRequest:
         return MemberRequest(7)
 
-    others.answer(PeerMethod.STATUS, told)
+    others.register(PeerMethod.STATUS, told)
     assert await others.ask(1, PeerMethod.STATUS, MemberRequest, 1.0) == MemberRequest(7)
     with pytest.raises(MemberNotFound):
         await others.ask(2, PeerMethod.STATUS, MemberRequest, 1.0)
@@ -50,7 +50,7 @@ async def test_client_learns_why_the_call_failed() -> None:
     async def refused() -> EmptyMessage:
         raise CopyFailed("the disk is full")
 
-    others.answer(PeerMethod.DEFRAGMENT, refused)
+    others.register(PeerMethod.DEFRAGMENT, refused)
     with pytest.raises(MemberUnreachable, match="the disk is full"):
         await others.ask(1, PeerMethod.DEFRAGMENT, EmptyMessage, 1.0)
     with pytest.raises(CallFailed):
