@@ -160,7 +160,7 @@ class FakeOtherMembers:
         self.handlers: dict[PeerMethod, Callable[[], Awaitable[Any]]] = {}
         self.asked: list[tuple[int, PeerMethod]] = []
 
-    def answer(self, kind: PeerMethod, handler: Callable[[], Awaitable[Any]]) -> None:
+    def register(self, kind: PeerMethod, handler: Callable[[], Awaitable[Any]]) -> None:
         self.handlers[kind] = handler
 
     async def ask(self, member: int, kind: PeerMethod, _answer: type, _seconds: float) -> Any:

@@ -144,11 +144,11 @@ def test_rotation_compresses_and_prunes_backups(tmp_path: Path, root: logging.Lo
     file = tmp_path / "esker.log"
     rotation = Rotation(maxsize=1, maxbackups=2, compress=True)
     configure(level="info", outputs=[str(file)], node="n1", rotation=rotation)
+    unrelated = set(threading.enumerate())
     for name in ("one", "two", "three"):
         logging.getLogger("esker.test").info(name + "." * (1 << 20))
-        for thread in threading.enumerate():
-            if thread is not threading.current_thread() and not thread.daemon:
-                thread.join()
+        for thread in set(threading.enumerate()) - unrelated:
+            thread.join()
     kept = sorted(tmp_path.glob("esker-*.log.gz"))
     texts = [gzip.decompress(path.read_bytes()) for path in kept]
     assert [text.count(b"two") for text in texts] == [1, 0]
