@@ -9,7 +9,8 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import TypeVar
+from functools import partial
+from typing import Any, TypeVar, cast
 
 from esker.node.runtime.callbacks import wait_for_callback
 from esker.node.runtime.memory import SMALL_BYTES, Hold
@@ -29,6 +30,23 @@ _HEAD_BYTES = 4096
 """The assumed size of a request line and its headers, because aiohttp does not report it."""
 _FRAME_HEAD_BYTES = 14
 """The maximum size of a WebSocket frame header."""
+_SLICE_BYTES = 16 << 10
+"""The input that aiohttp gets at a time. As one-byte chunks, it takes several milliseconds."""
+
+
+class _TransportProxy:
+    """The transport as aiohttp sees it. `HttpConnection` also pauses reading, so it has to keep
+    aiohttp's pauses apart from its own.
+    """
+
+    def __init__(self, transport: asyncio.Transport, set_paused: Callable[[bool], None]) -> None:
+        self._transport = transport
+        self.pause_reading = partial(set_paused, True)
+        self.resume_reading = partial(set_paused, False)
+
+    def __getattr__(self, name: str) -> Any:
+        method = self.__dict__[name] = getattr(self._transport, name)
+        return method
 
 
 class HttpConnection(ClientConnection):
@@ -40,10 +58,20 @@ class HttpConnection(ClientConnection):
     - `received_bytes`: received since the last complete request or WebSocket message.
     - `_unread_bytes`: received and not yet taken by a handler, including pipelined requests.
     - `_inbound`: covers these, or the reservation for the body that is being read.
+    - `_unparsed`: received and not yet passed to aiohttp. `_parsing`: `_parse` is due or running.
+    - `_paused`: aiohttp wants no more input for now.
     """
 
     __slots__ = (
-        *("_aiohttp", "_inbound", "_scheduler", "_unread_bytes"),
+        *(
+            "_aiohttp",
+            "_inbound",
+            "_parsing",
+            "_paused",
+            "_scheduler",
+            "_unparsed",
+            "_unread_bytes",
+        ),
         *("announced_bytes", "received_bytes", "tls", "user", "websocket"),
     )
 
@@ -54,7 +82,8 @@ class HttpConnection(ClientConnection):
         self._scheduler = scheduler
         self._aiohttp = aiohttp
         self.user = user
-        self.tls = self.websocket = False
+        self.tls = self.websocket = self._parsing = self._paused = False
+        self._unparsed = b""
         self.announced_bytes = self.received_bytes = self._unread_bytes = 0
         self._inbound = Hold(self.account)
 
@@ -62,7 +91,8 @@ class HttpConnection(ClientConnection):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.tls = transport.get_extra_info("sslcontext") is not None
-        self._aiohttp.connection_made(transport)
+        proxy = _TransportProxy(cast(asyncio.Transport, transport), self._set_paused)
+        self._aiohttp.connection_made(cast(asyncio.Transport, proxy))
         super().connection_made(transport)
 
     def data_received(self, data: bytes) -> None:
@@ -75,16 +105,39 @@ class HttpConnection(ClientConnection):
         self._unread_bytes += len(data)
         if self._unread_bytes > max(SMALL_BYTES, self._inbound.size):
             self._inbound.resize(self._unread_bytes)
-        pending = [data]
-        self._scheduler.run(self.account, self._parse, pending)
-        if pending and self.transport is not None and self.transport.is_reading():
-            self._set_reading(False)
+        self._unparsed += data
+        if not self._parsing:
+            self._parsing = True
+            self._scheduler.run(self.account, self._parse)
+        if self._unparsed:
+            self._update_reading()
 
-    def _parse(self, pending: list[bytes]) -> None:
-        data = pending.pop()
-        if self.transport is not None and not self.transport.is_closing():
-            self._set_reading(True)  # Before aiohttp gets the chance to pause.
+    def _parse(self) -> None:
+        """Pass input to aiohttp in slices, and none while it has paused. It would parse that input
+        later in the handler's task, where the scheduler cannot interrupt it.
+        """
+        if self.transport is None or self.transport.is_closing():
+            return
+        while self._unparsed and not self._paused:
+            data, self._unparsed = self._unparsed[:_SLICE_BYTES], self._unparsed[_SLICE_BYTES:]
             self._aiohttp.data_received(data)
+            if self._unparsed and self._scheduler.should_yield():
+                self._scheduler.later(self.account, self._parse)
+                return
+        self._parsing = False
+        self._update_reading()
+
+    def _set_paused(self, paused: bool) -> None:
+        if paused != self._paused:
+            self._paused = paused
+            if self._unparsed and not (paused or self._parsing):
+                self._parsing = True
+                self._scheduler.later(self.account, self._parse)
+            self._update_reading()
+
+    def _update_reading(self) -> None:
+        if self.transport is not None and not self.transport.is_closing():
+            self._set_reading(not (self._paused or self._unparsed))
 
     def pause_writing(self) -> None:
         self._aiohttp.pause_writing()
@@ -97,6 +150,7 @@ class HttpConnection(ClientConnection):
 
     def connection_lost(self, exc: Exception | None) -> None:
         super().connection_lost(exc)
+        self._unparsed = b""
         self._inbound.release()
         self._aiohttp.connection_lost(exc)  # Cancels the handler.
 
@@ -152,7 +206,7 @@ class HttpConnection(ClientConnection):
     def sweep(self, now: float) -> None:
         self.charge_buffers(0)
         endless = self.exchange is not None and self.exchange.endless and not self.websocket
-        if endless and self._reading and self.transport and not self.transport.is_reading():
+        if endless and self._paused:
             # Pipelined requests have piled up behind a watch. They would never be served, and with
             # reading paused we would not notice a disconnect.
             self.abort()

@@ -7,6 +7,7 @@ import gzip
 from collections.abc import Iterable
 
 import pytest
+from aiohttp import StreamReader
 
 from esker.node.api import messages as m
 from esker.node.server.grpc.http2.frames import Kind, frame
@@ -98,6 +99,31 @@ async def test_json_requests_are_spread_over_loop_iterations() -> None:
     assert set(served) == set(range(11))
     for transport in transports:
         transport.protocol.connection_lost(None)
+
+
+@pytest.mark.usefixtures("no_time")
+@pytest.mark.parametrize("path", [b"/v3/kv/put", b"/v3/unknown"], ids=["read", "discarded"])
+async def test_a_body_of_tiny_chunks_is_spread_over_loop_iterations(
+    path: bytes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """One read from the socket can hold 40,000 chunks, which take aiohttp 100 ms."""
+    chunks: list[None] = []
+    end_chunk = StreamReader.end_http_chunk_receiving
+    monkeypatch.setattr(
+        StreamReader, "end_http_chunk_receiving", lambda self: chunks.append(end_chunk(self))
+    )
+    site = LoneMember().client_port.http.clients
+    await site.load_app()
+    connection, transport = Sniffer(site), FakeTransport()
+    connection.connection_made(transport)
+    head = b"POST %b HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n" % path
+    connection.data_received(head + b"1\r\n \r\n" * 40_000)
+    for _ in range(100):
+        before = len(chunks)
+        await asyncio.sleep(0)
+        assert len(chunks) - before < 10_000
+    assert len(chunks) == 40_000 and transport.reading
+    transport.protocol.connection_lost(None)
 
 
 @pytest.mark.usefixtures("no_time")
