@@ -196,10 +196,12 @@ class MemoryBudget:
     def resized(self, hold: Hold, growth: int) -> None:
         """Move the overdraft if necessary. Only called while memory is scarce."""
         overdraft = self.overdraft
-        if hold.size <= SMALL_BYTES:
+        if self.data <= self.high_water:
+            self.overdraft = None
+        elif hold.size <= SMALL_BYTES:
             if hold is overdraft:
                 self.overdraft = None
-        elif growth > 0 and self.data > self.high_water and not hold.waiting:
+        elif growth > 0 and not hold.waiting:
             # A write can return a huge response, which cannot wait. It takes the overdraft from a
             # smaller hold, or else rule 3 would close its connection.
             free = overdraft is None or (self.used > self.limit and hold.size > overdraft.size)

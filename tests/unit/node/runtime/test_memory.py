@@ -72,6 +72,16 @@ def test_the_overdraft_goes_to_each_waiting_client_in_turn() -> None:
     assert (bench.granted, bench.evicted) == ([holds[at] for at in (0, 1, 3, 2)], [])
 
 
+def test_the_overdraft_is_returned_when_memory_is_no_longer_scarce() -> None:
+    """A request that waits for a lock could otherwise block its own client's large reads."""
+    bench = Bench()
+    client = bench.account("client")
+    burst = bench.ask(bench.account("other"), 50 * MIB)
+    assert bench.ask(client, 2 * SMALL_BYTES) is bench.budget.overdraft
+    burst.release()
+    assert not bench.ask(client, 60 * MIB).waiting
+
+
 def test_a_huge_response_to_a_write_does_not_close_its_connection() -> None:
     bench = Bench()
     bench.ask(bench.account("reader"), 60 * MIB)
