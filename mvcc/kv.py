@@ -32,7 +32,7 @@ class KeyValue(msgspec.Struct, frozen=True, gc=False):
 
 def bytes_of(kvs: list[KeyValue]) -> int:
     """Estimate the memory that these pairs use."""
-    return PAIR_BYTES * len(kvs) + sum([len(kv.value) for kv in kvs])
+    return PAIR_BYTES * len(kvs) + sum([len(kv.key) + len(kv.value) for kv in kvs])
 
 
 class EventType(IntEnum):

@@ -33,7 +33,7 @@ timeout, a leader can serve many such requests concurrently and still send its h
 """
 
 PAIR_BYTES = 256
-"""The cost of a pair excluding its value: the Python objects and a short key."""
+"""The cost of a pair excluding its key and value: the Python objects."""
 
 
 class Work(msgspec.Struct, frozen=True, gc=False):

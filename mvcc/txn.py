@@ -137,7 +137,7 @@ class ReadTxn:
                 continue
             size = bytes_of(part)
             filtered = _filter(part, options)
-            if keys_only and size > PAIR_BYTES * len(part):
+            if keys_only and any(kv.value for kv in part):
                 filtered = [replace(kv, value=b"") for kv in filtered]
             kvs += filtered
             yield Work(size, size if filtered is part else bytes_of(filtered))

@@ -50,7 +50,10 @@ def is_long(response: Any) -> bool:
     if isinstance(response, TxnResponse) and len(response.responses) == 1:
         return is_long(response.responses[0])
     lists = [getattr(message, name) for message, name in kv_lists(response)]
-    return sum(map(len, lists)) > 1 and sum(map(kv.bytes_of, lists)) > SLICE_BYTES
+    count = sum(map(len, lists))
+    return count > 1 and (
+        count * PAIR_BYTES > SLICE_BYTES or sum(map(kv.bytes_of, lists)) > SLICE_BYTES
+    )
 
 
 def kv_slices(kvs: list[kv.KeyValue]) -> Iterator[list[kv.KeyValue]]:
@@ -63,7 +66,7 @@ def kv_slices(kvs: list[kv.KeyValue]) -> Iterator[list[kv.KeyValue]]:
         size = 0
         while kvs and size < SLICE_BYTES:
             part.append(kvs.pop())
-            size += PAIR_BYTES + len(part[-1].value)
+            size += PAIR_BYTES + len(part[-1].key) + len(part[-1].value)
         yield part
 
 

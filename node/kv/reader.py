@@ -40,21 +40,16 @@ from esker.node.runtime.callbacks import Cancel, Done
 from esker.node.runtime.memory import SMALL_BYTES, Hold
 from esker.node.runtime.scheduler import Scheduler
 
-_SAMPLES = 16
-
 
 def response_bytes(response: object) -> int:
-    """Estimate the memory of the key-values in a response, from a sample of them."""
+    """Estimate the memory of the key-values in a response."""
     if isinstance(response, TxnResponse):
         return sum(map(response_bytes, response.responses))
     if isinstance(response, RangeResponse):
-        kvs = response.kvs
-    elif isinstance(response, DeleteRangeResponse):
-        kvs = response.prev_kvs
-    else:
-        return 0
-    sample = kvs[:: len(kvs) // _SAMPLES + 1]
-    return bytes_of(sample) * len(kvs) // (len(sample) or 1)
+        return bytes_of(response.kvs)
+    if isinstance(response, DeleteRangeResponse):
+        return bytes_of(response.prev_kvs)
+    return 0
 
 
 class Reader:
@@ -196,7 +191,7 @@ class _Read:
         except Exception as error:
             self._fail(error)
             return
-        size = response_bytes(scan.work.result) if finished else scan.work.kept
+        size = response_bytes(scan.work.result) if finished and first else scan.work.kept
         if self._reserve(size) or (finished and not first):
             if finished:
                 self._finish(scan.work.result)

@@ -238,9 +238,8 @@ def walk(steps: Steps) -> tuple[list[Work], object]:
 def test_a_long_range_pauses_after_each_slice(store, short_slices):
     names = fill(store, 7)
     steps, result = walk(store.view().range_steps(*ALL))
-    assert steps == [Work(2 * (PAIR_BYTES + 3), 2 * (PAIR_BYTES + 3))] * 3 + [
-        Work(PAIR_BYTES + 3, PAIR_BYTES + 3)
-    ]
+    pair = PAIR_BYTES + len(names[0]) + 3
+    assert steps == [Work(2 * pair, 2 * pair)] * 3 + [Work(pair, pair)]
     assert (keys(result), result.count, result.more) == (names, 7, False)
 
 
@@ -290,7 +289,7 @@ def test_a_delete_returns_the_previous_pairs(store, short_slices):
     txn = store.write()
     steps, deleted = walk(txn.delete_steps(names[0], names[4], prev_kv=True))
     assert deleted == Deleted(4, before[:4])
-    assert sum(step.kept for step in steps) == 4 * (PAIR_BYTES + 3)
+    assert sum(step.kept for step in steps) == 4 * (PAIR_BYTES + len(names[0]) + 3)
     assert walk(txn.delete_steps(*ALL))[1] == Deleted(1, [])
     txn.end()
 
@@ -322,7 +321,7 @@ def test_large_values_make_short_steps(store, options):
     assert end.value.value == whole
     assert max(reads) <= FIRST_ROWS and len(reads) > 20
     kept = sum(len(kv.value) for kv in whole.kvs)
-    assert kept <= told <= kept + SLICE_BYTES + 41 * PAIR_BYTES, "one pair more tells `more`"
+    assert kept <= told <= kept + SLICE_BYTES + 41 * (PAIR_BYTES + 2), "one extra pair sets `more`"
 
 
 def test_a_compaction_between_steps_fails_the_read(store, short_slices):

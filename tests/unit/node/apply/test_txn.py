@@ -75,7 +75,8 @@ def test_a_compare_of_many_keys_has_few_in_memory(
         return [work.done for work in read_txn_steps(machine.store, TxnRequest([everything]))]
 
     assert holds(machine, everything)
-    assert sum(sizes()) == 200 * PAIR_BYTES and max(sizes()) <= 100 * PAIR_BYTES
+    pair = PAIR_BYTES + len(b"0000")
+    assert sum(sizes()) == 200 * pair and max(sizes()) <= 100 * pair
     machine.put(b"0199", b"x")
     assert not holds(machine, everything)
     machine.put(b"0000", b"x")

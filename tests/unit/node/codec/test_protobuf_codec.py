@@ -68,3 +68,10 @@ def test_a_transaction_in_a_transaction() -> None:
     # The header of a nested transaction is present but empty.
     assert (nested.HasField("header"), nested.header.revision, nested.succeeded) == (True, 0, True)
     assert nested.responses[0].response_put.header.revision == 7
+
+
+def test_large_keys_are_encoded_in_slices_too() -> None:
+    slicer = CODEC.slicer(m.RangeResponse)
+    assert slicer is not None
+    steps = slicer(m.RangeResponse(7, [KeyValue(bytes(300_000)) for _ in range(5)]))
+    assert steps is not None and len(list(steps)) == 5

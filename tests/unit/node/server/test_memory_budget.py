@@ -283,3 +283,17 @@ async def test_large_request_bodies_wait_and_all_succeed(member: LoneMember) -> 
     results = await asyncio.gather(*(member.ask("/kv/put", put) for _ in range(20)))
     assert [status for status, _ in results] == [200] * 20
     await until(lambda: member.parts.budget.data == 0)
+
+
+@pytest.mark.parametrize("large", ["values", "keys"])
+async def test_an_unread_response_is_charged_in_full(member: LoneMember, large: str) -> None:
+    """Every third key-value is empty, which an estimate from a sample could miss."""
+    await member.change(m.DeleteRangeRequest(b"k", b"l"))
+    for number in range(40):
+        key, data = b"k%02d" % number, bytes(500_000 if number % 3 else 0)
+        await member.change(PutRequest(key, data) if large == "values" else PutRequest(key + data))
+    counters = member.client_port.counters
+    with ask_and_read_nothing(member):
+        await until(lambda: counters.sent_bytes)
+        assert counters.sent_bytes < 2 * MIB
+        assert member.parts.budget.data > 13_000_000
