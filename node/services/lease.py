@@ -31,7 +31,6 @@ from esker.node.auth.access import AccessControl
 from esker.node.lease.renewal import BATCH_MAX, Leases
 from esker.node.replication.consensus import Consensus
 from esker.node.runtime.callbacks import Cancel, Done, wait_for_result
-from esker.node.runtime.memory import Hold
 from esker.node.services.gate import Gate
 from esker.node.services.methods import Access, Credentials, Sink
 from esker.node.services.request_tasks import Checkpoint, RequestTasks
@@ -169,8 +168,8 @@ class KeepAliveStream:
         self._waiting: deque[int] = deque()
         self._cancel: Cancel | None = None
         self._input_ended = False
-        account = tasks.scheduler.client
-        self._hold = None if account is None else Hold(account)
+        self._account = tasks.scheduler.client
+        self._charged = 0
 
     def receive(self, message: LeaseKeepAliveRequest) -> None:
         self._waiting.append(message.ID)
@@ -196,15 +195,21 @@ class KeepAliveStream:
         except ApplyError as error:
             self._fail(error)
         else:
-            if self._hold is not None and (waiting or self._hold.size):
-                self._hold.resize(len(waiting) * _QUEUED_RENEWAL_BYTES)
+            if waiting or self._charged:
+                self._charge_queue()
             if self._input_ended and not waiting:
                 self._sink.finish()
 
+    def _charge_queue(self) -> None:
+        """The queue is overhead: it cannot wait, and as the overdraft it would have no limit."""
+        size = len(self._waiting) * _QUEUED_RENEWAL_BYTES
+        if self._account is not None:
+            self._account.charge(size - self._charged)
+        self._charged = size
+
     def close(self) -> None:
-        if self._hold is not None:
-            self._hold.release()
         self._waiting.clear()
+        self._charge_queue()
         if self._cancel is not None:
             self._cancel()
 

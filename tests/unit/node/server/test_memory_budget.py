@@ -13,6 +13,7 @@ from esker.node.api import messages as m
 from esker.node.api.messages import CompactionRequest, PutRequest
 from esker.node.runtime.memory import STALL_SECONDS
 from esker.node.server.grpc.http2.frames import FRAME_BYTES, PREFACE, Kind, frame
+from esker.node.services.lease import LeaseService
 from tests.unit.node.lone_member import LoneMember
 from tests.unit.node.raw_http import b64, post
 from tests.unit.node.server.grpc_wire import (
@@ -158,6 +159,20 @@ async def test_overhead_beyond_the_budget_closes_the_heaviest_connection(kind: s
         wire.protocol.connection_lost(None)
     await light.read()
     assert member.parts.budget.used == 0
+
+
+async def test_renewals_cannot_queue_beyond_the_budget(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A client can send renewals to a follower faster than the leader responds to them."""
+    monkeypatch.setattr(LeaseService, "renew_now", lambda *_: None)
+    monkeypatch.setattr(LeaseService, "renew", lambda *_: asyncio.Event().wait())
+    member = LoneMember()
+    member.parts.budget.limit = 200_000
+    wire = Wire(member)
+    renewals = prefixed(m.LeaseKeepAliveRequest(1)) * 6000
+    wire.send(begin(1, "etcdserverpb.Lease/LeaseKeepAlive"), *in_frames(1, renewals))
+    await until(lambda: wire.transport.closed)
+    wire.protocol.connection_lost(None)
+    await until(lambda: member.parts.budget.used == 0)
 
 
 async def test_a_canceled_proposal_stays_charged_until_it_is_applied() -> None:
