@@ -231,14 +231,31 @@ class MemoryBudget:
         if account.closed or not account.waiters:
             self.waiting.pop(account, None)
             return False
-        hold, (size, granted) = next(iter(account.waiters.items()))
+        hold, (size, _) = next(iter(account.waiters.items()))
         if self.overdraft is not None and not self.has_room(hold, size):
             return False
-        del account.waiters[hold]
+        self._grant(hold)
+        return True
+
+    def _grant(self, hold: Hold) -> None:
+        account = hold.account
+        size, granted = account.waiters.pop(hold)
         self.waiting[account] = self.waiting.pop(account)
         hold.resize(max(size, hold.size))
         granted()
-        return True
+
+    def _grant_to_light_clients(self) -> None:
+        """Let each connection that holds nothing else proceed with one modest request.
+
+        A heavy client that keeps its data moving is never stalled, and may keep the overdraft
+        indefinitely. With many connections, even a 1 MB put exceeds a fair share and would starve.
+        """
+        for account in list(self.waiting):
+            if account.waiters and account.undrained <= SMALL_BYTES:
+                hold, (size, _) = next(iter(account.waiters.items()))
+                data = self.data - (self.overdraft.size if self.overdraft else 0)
+                if size <= self.high_water // 8 and data + size <= 3 * self.high_water // 2:
+                    self._grant(hold)
 
     def _evict_heaviest(self) -> None:
         """Rule 3. Closed accounts are left out, because their memory is about to be released."""
@@ -270,6 +287,7 @@ class MemoryBudget:
                 self._evict(account, "it is stalled while other clients wait for memory")
             total -= stalled[account]  # Lighter clients never pay for a heavier one.
         self._wake()
+        self._grant_to_light_clients()
 
     def _evict(self, account: Account, reason: str) -> None:
         self.evictions_total += 1

@@ -124,6 +124,19 @@ def test_a_trickle_does_not_count_as_progress(rate: int, evicted: list[str]) -> 
     assert bench.evicted == evicted
 
 
+def test_a_busy_client_that_keeps_the_overdraft_does_not_starve_a_light_one() -> None:
+    bench = Bench()
+    busy = bench.account("busy")
+    holds = [bench.ask(busy, 10 * MIB) for _ in range(8)]
+    for number in range(50):
+        bench.account(f"idle {number}")
+    put = bench.ask(bench.account("light"), MIB)
+    assert put.waiting, "it exceeds the fair share of 52 connections"
+    busy.progress += 10 * MIB
+    bench.sweep(1)
+    assert (put.waiting, holds[6].waiting, bench.evicted) == (False, True, [])
+
+
 def test_a_read_that_waits_halfway_is_not_stalled() -> None:
     bench = Bench()
     partial_read, running = bench.ask(bench.account("a"), 45 * MIB), bench.account("b")
