@@ -14,7 +14,7 @@ import pytest
 
 from tests.cluster.harness import ROOT, Cluster, Member, wait_until
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
 NewCluster = Callable[..., Cluster]
 

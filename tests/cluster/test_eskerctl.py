@@ -184,6 +184,7 @@ def test_leader_can_be_replaced(cluster: Cluster) -> None:
 EXCEEDED = "Error: etcdserver: mvcc: database space exceeded"
 
 
+@pytest.mark.extended
 def test_recovery_from_a_full_database(new_cluster: NewCluster) -> None:
     cluster = new_cluster(3, quota_backend_bytes=4 << 20, auto_compaction_retention=0).start()
     at = all_of(cluster)

@@ -18,7 +18,7 @@ from urllib3.util import Retry
 
 from tests.cluster.harness import Cluster, Member, wait_until
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
 Result = TypeVar("Result")
 

@@ -33,7 +33,7 @@ from tests.cluster.peer import (
     snapshot_message,
 )
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
 NewCluster = Callable[..., Cluster]
 Play = Callable[..., Impostor]

@@ -22,7 +22,7 @@ from tests.cluster.etcd_programs import RELEASES
 from tests.cluster.harness import ROOT, Cluster
 from tests.unit.ctl.transcripts import Invocation, Program, Result, Session, Step, parse
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.extended, pytest.mark.timeout(300)]
 
 FILES = sorted(Path(__file__).with_name("transcripts").glob("*.txt"))
 ETCDCTL = os.environ.get("ETCDCTL", RELEASES[-1].etcdctl)
@@ -119,7 +119,6 @@ def test_eskerctl_matches_etcdctl(
 
 @pytest.mark.skipif(not ETCDCTL, reason="ETCDCTL does not name an etcdctl of version 3.5")
 @pytest.mark.parametrize("path", FILES, ids=lambda path: path.stem)
-@pytest.mark.extended
 def test_transcripts_match_real_etcdctl(path: Path, address: str, tmp_path: Path) -> None:
     session = Session(process([ETCDCTL], address), address, tmp_path)
     steps = parse(path.read_text(encoding="utf-8"))
