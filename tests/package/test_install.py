@@ -33,7 +33,7 @@ def copy_source(target: Path) -> None:
     target.mkdir()
     for name in ("pyproject.toml", "README.md", "LICENSE"):
         shutil.copy(ROOT / name, target)
-    for name in ("esker", *PACKAGES):
+    for name in PACKAGES:
         ignore = shutil.ignore_patterns("__pycache__")
         shutil.copytree(ROOT / name, target / name, symlinks=True, ignore=ignore)
 
@@ -61,7 +61,7 @@ def test_wheel_has_all_files_below_one_name(archives: Path) -> None:
     (wheel,) = archives.glob("*.whl")
     with zipfile.ZipFile(wheel) as packed:
         names = {name for name in packed.namelist() if ".dist-info/" not in name}
-    folders = {"esker": ROOT / "esker"} | {f"esker/{name}": ROOT / name for name in PACKAGES}
+    folders = {"esker" if name == "esker" else f"esker/{name}": ROOT / name for name in PACKAGES}
     expected = {
         f"{name}/{path.relative_to(folder)}"
         for name, folder in folders.items()
