@@ -4,7 +4,7 @@
         client = etcd3gw.client(host=cluster[0].host, port=cluster[0].port)
 
 Each member is a child process on free loopback ports, with its data in a temporary directory. It
-starts in under a second and exits with your program, even if your program is killed. Under pytest,
+starts in about a second and exits with your program, even if your program is killed. Under pytest,
 use the `esker_member` and `esker_cluster` fixtures (`esker.pytest_plugin`).
 """
 

@@ -485,7 +485,7 @@ HISTORY = (
             "if revision < self._store.compact_rev:",
             "if revision < self._store.compact_rev - 3:",
         ),
-        seed=89,
+        seed=26,
         within=500,
     ),
 )
