@@ -131,6 +131,8 @@ class Stage:
     async def _start(self) -> LoneMember:
         member = LoneMember()
         await member.start()
+        # Wait for aiohttp's import, or the first examples would time out and take effect later.
+        await member.client_port.http.clients.load_app()
         self._compactor = asyncio.create_task(member.parts.replica.compactor.run())
         return member
 
