@@ -68,4 +68,5 @@ class Sniffer(ClientConnection):
         successor.data_received(data)
 
     def _read_timeout(self) -> float:
-        return READ_TIMEOUT_SECONDS if self._data else IDLE_SECONDS
+        # Reading is paused while the request waits for aiohttp's import.
+        return READ_TIMEOUT_SECONDS if self._data and self._reading else IDLE_SECONDS

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import json
 from collections import deque
+from importlib import import_module
 from types import SimpleNamespace
 from typing import Any
 
@@ -31,6 +32,10 @@ from esker.node.storage.compactor import Compactor
 from esker.raft.core.types import Role, SoftState
 from esker.raft.driver.state_machine import CommittedEntry
 from tests.unit.node.apply_fixture import Machine
+
+# A member imports this in a thread. Under pytest that can be slow, and it would run pytest's import
+# hook concurrently with the test, so import it up front.
+import_module("esker.node.server.http.app")
 
 MEMBER = 5
 TERM = 2

@@ -16,7 +16,7 @@ import pytest
 from esker.mvcc.kv import KeyValue
 from esker.node.api.errors import NoLeader
 from esker.node.api.status import CANCELED, OK
-from esker.node.server.connections import WRITE_TIMEOUT_SECONDS
+from esker.node.server.connections import READ_TIMEOUT_SECONDS, WRITE_TIMEOUT_SECONDS
 from tests.unit.node.fake_server import FakeServer
 from tests.unit.node.lone_member import LoneMember
 from tests.unit.node.raw_http import HEADER, b64, get, post, put
@@ -102,6 +102,8 @@ async def test_grpc_is_served_while_http_waits_for_the_import(
     wire = Wire(member)
     wire.send(call(1, PUT_PATH, PUT))
     assert (await wire.headers())[-1]["grpc-status"] == "0"
+    connections = member.client_port.http.clients.connections
+    connections.sweep(connections.now + 2 * READ_TIMEOUT_SECONDS)  # The delay is not the client's.
     assert not over_http.done()
     gate.set()
     assert (await over_http)[0] == 200
