@@ -24,7 +24,7 @@ demo: $(READY) ## start three members, write through one, read from another, and
 run: $(READY) ## run three members until Ctrl-C, with their data in data/
 	$(BIN)/esker local
 
-check: $(READY) ## format, lint, imports, types and the fast tests (about a minute)
+check: $(READY) ## format, lint, imports, types and the fast tests (one to two minutes)
 	$(BIN)/ruff format --check .
 	$(BIN)/ruff check .
 	$(BIN)/lint-imports --no-cache
@@ -35,7 +35,7 @@ format: $(READY) ## format the code and apply the linter's automatic fixes
 	$(BIN)/ruff check --fix-only .
 	$(BIN)/ruff format .
 
-test: ## the gate: `check`, the docs, 50 simulation seeds and the cluster tests (15 minutes)
+test: ## the gate: `check`, the docs, 50 simulation seeds and the cluster tests (15 to 20 minutes)
 	.ci/run
 
 test-all: $(READY) ## everything that the gate leaves out; PARTS="simulation browser" selects parts
