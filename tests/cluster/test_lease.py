@@ -269,5 +269,6 @@ def test_without_a_quorum_nothing_is_renewed_or_revoked(new_cluster: Any) -> Non
     assert keys(left.client, serializable=True) == 3
     for member in others:
         member.start()
-    cluster.wait_healthy()
+    # Do not wait until the others serve HTTP: on a busy machine, that can take longer than the TTL.
+    wait_until("there is a leader", lambda: "leader" in left.client.status())
     assert keep_alive(left.client, *numbers) == [TTL] * 3
