@@ -1,4 +1,4 @@
-"""Runs kube-apiserver (1.30 or later, from `KUBE_APISERVER`) on top of esker, and talks to it."""
+"""Runs kube-apiserver (1.30 or later, from `KUBE_APISERVER`) on esker or etcd, and talks to it."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ import json
 import ssl
 import subprocess
 from collections.abc import AsyncIterator, Iterable
+from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any, NamedTuple, Self
 
@@ -55,6 +56,7 @@ class ApiServer:
         port = free_port()
         self._url = f"https://127.0.0.1:{port}"
         self._trust = ssl.create_default_context(cafile=str(authority.certificate))
+        self._authority = authority.certificate
         self._log = directory / "log"
         self._command = [
             program,
@@ -110,6 +112,37 @@ class ApiServer:
                 return response.status == 200
         except aiohttp.ClientError:
             return False
+
+    @asynccontextmanager
+    async def controller_manager(self, *flags: str) -> AsyncIterator[None]:
+        """Run the kube-controller-manager that is installed next to the API server."""
+        server = {"server": self._url, "certificate-authority": str(self._authority)}
+        settings = {
+            "clusters": [{"name": "test", "cluster": server}],
+            "users": [{"name": "test", "user": {"token": TOKEN}}],
+            "contexts": [{"name": "test", "context": {"cluster": "test", "user": "test"}}],
+            "current-context": "test",
+        }
+        kubeconfig = self._log.with_name("kubeconfig")
+        kubeconfig.write_text(json.dumps(settings))
+        command = [
+            Path(self._command[0]).with_name("kube-controller-manager"),
+            f"--kubeconfig={kubeconfig}",
+            "--secure-port=0",
+            "--kube-api-qps=500",
+            "--kube-api-burst=500",
+            *flags,
+        ]
+        with self._log.with_name("controller-manager.log").open("wb") as log:
+            process = await asyncio.create_subprocess_exec(
+                *command, stdin=subprocess.DEVNULL, stdout=log, stderr=subprocess.STDOUT
+            )
+        try:
+            yield
+        finally:
+            if process.returncode is None:
+                process.kill()
+            await process.wait()
 
     def log(self, lines: int = 40) -> str:
         return "\n".join(self._log.read_text(errors="replace").splitlines()[-lines:])

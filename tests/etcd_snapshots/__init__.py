@@ -6,6 +6,8 @@ lock-3.6        a key that is created and deleted 1,500 times
 mixed-3.6       binary keys and values, leases, and a user `ann` with the password `secret-of-ann`
                 and the role `reader`; compacted at revision 200
 kubernetes-3.6  a Kubernetes API server: 200 Services created, some patched, half of them deleted
+
+The other files have planted causes. `tests/cluster/space_stories` describes and records them.
 """
 
 from __future__ import annotations
@@ -32,3 +34,8 @@ def unpack(name: str, directory: Path) -> Path:
 
 def read(name: str) -> bytes:
     return lzma.decompress((Path(__file__).parent / f"{name}.db.xz").read_bytes())
+
+
+def write(name: str, database: bytes) -> int:
+    """Store a snapshot, and return its compressed size."""
+    return (Path(__file__).parent / f"{name}.db.xz").write_bytes(lzma.compress(database))

@@ -1,0 +1,31 @@
+"""Records the named stories, or all of them, into `tests/etcd_snapshots`.
+
+    KUBE_APISERVER=/path/to/kube-apiserver python -m tests.cluster.space_stories [NAME ...]
+
+kube-controller-manager must be in the same directory. Each story takes less than a minute.
+"""
+
+from __future__ import annotations
+
+import sys
+import tempfile
+from pathlib import Path
+
+from tests import etcd_snapshots
+from tests.cluster.space_stories import STORIES
+
+
+def main() -> None:
+    stories = {story.name: story for story in STORIES}
+    names = sys.argv[1:] or list(stories)
+    if unknown := set(names) - set(stories):
+        sys.exit(f"no story is named {min(unknown)}; choose from {', '.join(stories)}")
+    for name in names:
+        with tempfile.TemporaryDirectory() as directory:
+            database = stories[name].record(Path(directory))
+        size = etcd_snapshots.write(name, database)
+        print(f"{name}: {len(database):,} bytes, {size:,} compressed", flush=True)
+
+
+if __name__ == "__main__":
+    main()
