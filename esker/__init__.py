@@ -5,6 +5,7 @@
     esker.node      a cluster member, built on both
     esker.ctl       eskerctl
     esker.analyzer  explains what fills a database (`eskerctl space`)
+    esker.objects   decodes and compares values, such as Kubernetes objects
     esker.bbolt     reads and writes etcd's database files
     esker.testing   clusters for other projects' tests
 

@@ -8,6 +8,10 @@ mixed-3.6       binary keys and values, leases, and a user `ann` with the passwo
 kubernetes-3.6  a Kubernetes API server: 200 Services created, some patched, half of them deleted
 
 The other files have planted causes. `tests/cluster/space_stories` describes and records them.
+kubernetes-controllers-3.6
+                two field managers fight over the replicas of Deployment shop/web, a controller
+                rewrites Application gitops/shop, Helm keeps 40 releases, 7 Leases are renewed, and
+                the password in Secret shop/db changes once
 """
 
 from __future__ import annotations

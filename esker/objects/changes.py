@@ -1,0 +1,226 @@
+"""Finds the fields that differ between two revisions of a value, and who changed them."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import islice
+from typing import Any, Literal, NamedTuple
+
+from esker.objects.display import leaf_text, one_line
+from esker.objects.secrets import Hidden, hide
+from esker.objects.values import Decoded, at, decode, items_at, text_at
+
+CHANGES_MAX = 200
+"""Only this many changed fields are reported."""
+REORDERED_BYTES_MAX = 1 << 16
+"""Longer text is not checked for reordering."""
+ABSENT = "(none)"
+
+_BOOKKEEPING = frozenset(
+    ("metadata", name) for name in ("managedFields", "generation", "resourceVersion")
+)
+"""The API server changes these as a side effect of other changes."""
+_SEPARATORS = re.compile(r"[\s,;|&]+")
+_MISSING = object()
+
+
+class Item(str):
+    """A list item in a path: its name if the items have names, and otherwise its index."""
+
+
+Path = tuple[str, ...]
+
+
+class FieldChange(NamedTuple):
+    """One field's old and new value, for display. A missing field is ABSENT."""
+
+    path: str
+    old: str
+    new: str
+
+
+class Difference(NamedTuple):
+    """One field's old and new value, as decoded. The path of a value without fields is empty."""
+
+    path: Path
+    old: Any
+    new: Any
+
+
+class Comparison(NamedTuple):
+    """How a value changed.
+
+    - `summary`: one line, such as `autoscaler changed spec.replicas`.
+    - `writers`: the Kubernetes field managers that made the change, if known.
+    - `changes`: at most CHANGES_MAX fields, or lines of a text. Empty for opaque values.
+    """
+
+    kind: Literal["unchanged", "reordered", "updated"]
+    summary: str
+    writers: list[str]
+    changes: list[FieldChange]
+
+
+class Revision:
+    """A value that is decoded once, to be compared with its predecessor and its successor."""
+
+    def __init__(self, key: bytes, value: bytes, *, reveal: bool = False) -> None:
+        self.value = value
+        self.decoded = decode(value)
+        self.data = self.decoded.data if reveal else hide(key, self.decoded)
+
+    def differences(self, before: Revision) -> list[Difference]:
+        """Return what changed since `before`; nothing if at most the order of parts changed."""
+        if self.value == before.value or _reordered_text(before.decoded, self.decoded):
+            return []
+        ignored = _BOOKKEEPING if self.decoded.format == "kubernetes" else frozenset()
+        return list(islice(_differences(before.data, self.data, (), ignored), CHANGES_MAX))
+
+    def writers(self, before: Revision, paths: Iterable[Path]) -> list[str]:
+        """Return the field managers that changed these fields.
+
+        The API server makes a writer the owner of the fields that it changes, and records the time
+        to the second. So the writer is an owner; if there are several, or none because the field
+        was removed, it is the one whose entry changed.
+        """
+        entries = items_at(self.decoded.data, "metadata", "managedFields")[:CHANGES_MAX]
+        earlier = items_at(before.decoded.data, "metadata", "managedFields")[:CHANGES_MAX]
+        touched = [entry for entry in entries if entry not in earlier]
+        found: list[Any] = []
+        for path in paths:
+            owners = [entry for entry in entries if _owns(at(entry, "fieldsV1"), path)]
+            found += [entry for entry in owners if entry in touched] or owners or touched
+        names = {one_line(text_at(entry, "manager"), 128) for entry in found or touched}
+        return sorted(names - {""})
+
+
+def compare(key: bytes, before: bytes, after: bytes, *, reveal: bool = False) -> Comparison:
+    """Compare two values of a key. Secrets are hidden unless `reveal` is set. Never raises.
+
+    >>> compare(b"k", b'{"a": {"b": 1}, "c": 3}', b'{"a": {"b": 2}, "c": 3}').changes
+    [FieldChange(path='a.b', old='1', new='2')]
+    """
+    return compare_revisions(*(Revision(key, value, reveal=reveal) for value in (before, after)))
+
+
+def compare_revisions(old: Revision, new: Revision) -> Comparison:
+    if old.value == new.value:
+        return Comparison("unchanged", "the value did not change", [], [])
+    found = new.differences(old)
+    writers = new.writers(old, [each.path for each in found])
+    if not found:
+        return Comparison("reordered", f"only {reordered_part(old, new)} changed", writers, [])
+    if found[0].path:
+        changes = [FieldChange(path_text(path), _shown(a), _shown(b)) for path, a, b in found]
+        fields = listed([change.path for change in changes])
+        summary = f"{listed(writers)} changed {fields}" if writers else f"{fields} changed"
+        return Comparison("updated", summary, writers, changes)
+    if old.decoded.format == new.decoded.format == "text":
+        return Comparison("updated", "the text changed", [], _changed_lines(old.data, new.data))
+    sizes = f"{len(old.value):,} to {len(new.value):,} bytes"
+    return Comparison("updated", f"the {new.decoded.format} value changed ({sizes})", [], [])
+
+
+def reordered_part(old: Revision, new: Revision) -> str:
+    """Name what changed between two different values that have no differences."""
+    if any(at(old.decoded.data, *path) != at(new.decoded.data, *path) for path in _BOOKKEEPING):
+        return "managedFields or the order of items"
+    return "the order of the fields or items"
+
+
+def path_text(path: Path) -> str:
+    """
+    >>> path_text(("status", "conditions", Item("Ready"), "reason"))
+    'status.conditions[Ready].reason'
+    """
+    text = "".join(f"[{part}]" if isinstance(part, Item) else f".{part}" for part in path)
+    return one_line(text.removeprefix("."), 200)
+
+
+def listed(words: Sequence[str], shown: int = 3) -> str:
+    """
+    >>> listed("ab"), listed("abcde")
+    ('a and b', 'a, b, c and 2 more')
+    """
+    parts = [*words[:shown], f"{len(words) - shown:,} more"] if len(words) > shown else words
+    return " and ".join(filter(None, [", ".join(parts[:-1]), *parts[-1:]]))
+
+
+def _differences(old: Any, new: Any, path: Path, ignored: frozenset[Path]) -> Iterator[Difference]:
+    if (type(old) is type(new) and old == new) or path in ignored:
+        return
+    if isinstance(old, list) and isinstance(new, list):
+        if len(old) == len(new) and _normalized(old) == _normalized(new):
+            return
+        old, new = _items(old, new)
+    # Descend into a new or removed dict too: `labels.app` says more than `labels`.
+    elif isinstance(old, dict) and old and new is _MISSING:
+        new = {}
+    elif isinstance(new, dict) and new and old is _MISSING:
+        old = {}
+    if isinstance(old, dict) and isinstance(new, dict):
+        for name in old | new:
+            pair = old.get(name, _MISSING), new.get(name, _MISSING)
+            yield from _differences(*pair, (*path, name), ignored)
+    else:
+        yield Difference(path, old, new)
+
+
+def _items(old: list[Any], new: list[Any]) -> tuple[dict[Item, Any], dict[Item, Any]]:
+    """Match list items by name if possible, so that one insertion is one change."""
+    for field in ("name", "type", "id"):
+        first, second = ({Item(text_at(x, field)): x for x in items} for items in (old, new))
+        if (len(first), len(second)) == (len(old), len(new)) and "" not in first | second:
+            return first, second
+    first, second = ({Item(index): x for index, x in enumerate(items)} for items in (old, new))
+    return first, second
+
+
+def _normalized(data: Any) -> int:
+    """Return a hash that does not depend on the order of fields and items."""
+    if isinstance(data, dict):
+        return hash(frozenset((name, _normalized(value)) for name, value in data.items()))
+    if isinstance(data, list):
+        return hash(tuple(sorted(map(_normalized, data))))
+    return hash(repr(data.real if isinstance(data, Hidden) else data))
+
+
+def _reordered_text(old: Decoded, new: Decoded) -> bool:
+    return (
+        old.format == new.format == "text"
+        and len(old.data) == len(new.data) <= REORDERED_BYTES_MAX
+        and sorted(_SEPARATORS.split(old.data)) == sorted(_SEPARATORS.split(new.data))
+    )
+
+
+def _owns(fields: Any, path: Path) -> bool:
+    """Return whether a FieldsV1 tree covers a path. An empty node covers everything below it."""
+    if not isinstance(fields, dict) or not path:
+        return fields is not None
+    if isinstance(path[0], Item):
+        named = [value for name, value in fields.items() if f'"{path[0]}"' in name]
+        children = named or (list(fields.values()) if path[0].isdecimal() else [])
+    else:
+        children = [fields.get(f"f:{path[0]}")]
+    return any(child == {} or _owns(child, path[1:]) for child in children)
+
+
+def _shown(leaf: Any) -> str:
+    return ABSENT if leaf is _MISSING else leaf_text(leaf)
+
+
+def _changed_lines(old: str | Hidden, new: str | Hidden) -> list[FieldChange]:
+    """Pair the lines that only one of two texts has. Unlike a diff, this takes linear time."""
+    before, after = (str(text).splitlines() for text in (old, new))
+    kept = set(before) & set(after)
+    removed, added = (
+        [(number, line) for number, line in enumerate(lines, 1) if line not in kept][:CHANGES_MAX]
+        for lines in (before, after)
+    )
+    changes = []
+    for index in range(max(len(removed), len(added))):
+        sides = [side[index] if index < len(side) else (0, _MISSING) for side in (removed, added)]
+        number = sides[1][0] or sides[0][0]
+        changes.append(FieldChange(f"line {number}", _shown(sides[0][1]), _shown(sides[1][1])))
+    return changes

@@ -1,0 +1,215 @@
+"""Decoding, hiding and comparing, on objects that a real API server stored and on hostile bytes."""
+
+from __future__ import annotations
+
+import json
+import os
+from collections import defaultdict
+from pathlib import Path
+from typing import Any
+
+import pytest
+import yaml
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from esker.analyzer.source import open_source
+from esker.objects import compare, decode, is_secret, render, schema
+from tests.etcd_snapshots import unpack
+from tests.examples import examples
+from tests.unit.analyzer.story import varint
+
+WEB = b"/registry/deployments/shop/web"
+Stored = dict[bytes, list[bytes]]
+
+
+@pytest.fixture(scope="module")
+def stored(tmp_path_factory: pytest.TempPathFactory) -> Stored:
+    values: Stored = defaultdict(list)
+    path = unpack("kubernetes-controllers-3.6", tmp_path_factory.mktemp("objects"))
+    with open_source(str(path)) as source:
+        for changes in source.changes():
+            for change in changes:
+                values[change[1]] += filter(None, [change[2]])
+    return values
+
+
+def field(number: int, content: bytes | int) -> bytes:
+    if isinstance(content, int):
+        return varint(number << 3) + varint(content)
+    return varint(number << 3 | 2) + varint(len(content)) + content
+
+
+def protobuf(api_version: bytes, kind: bytes, body: bytes) -> bytes:
+    return b"k8s\0" + field(1, field(1, api_version) + field(2, kind)) + field(2, body)
+
+
+def as_json(data: Any) -> bytes:
+    return json.dumps(data).encode()
+
+
+def test_every_stored_object_is_rendered_as_yaml_with_field_names(stored: Stored) -> None:
+    for key, values in stored.items():
+        text = render(key, values[-1])
+        assert yaml.load(text, yaml.CSafeLoader)["kind"]
+        assert "'#" not in text
+
+
+def test_an_object_has_the_shape_of_its_json_form(stored: Stored) -> None:
+    web = decode(stored[WEB][-1]).data
+    assert web["metadata"]["creationTimestamp"] == "2026-12-26T06:15:14Z"
+    assert web["spec"]["selector"] == {"matchLabels": {"app": "web"}}
+    assert web["spec"]["strategy"]["rollingUpdate"]["maxSurge"] == "25%"
+    assert web["spec"]["template"]["spec"]["containers"][0]["env"][1]["name"] == "SETTING_1"
+
+
+def test_a_change_names_its_fields_and_its_writer(stored: Stored) -> None:
+    first, second, third = stored[WEB][-3:]
+    assert compare(WEB, first, second).summary == "autoscaler changed spec.replicas"
+    assert compare(WEB, second, third).summary == "gitops-sync changed spec.replicas"
+    assert compare(WEB, second, third).changes == [("spec.replicas", "10", "8")]
+
+
+def test_unknown_kinds_and_fields_are_shown_by_number() -> None:
+    body = field(1, field(1, b"shop") + field(99, 7)) + field(2, field(1, b"a.example"))
+    assert decode(protobuf(b"route.openshift.io/v1", b"Route", body)).data == {
+        "apiVersion": "route.openshift.io/v1",
+        "kind": "Route",
+        "metadata": {"name": "shop", "#99": 7},
+        "#2": {"#1": "a.example"},
+    }
+
+
+def test_a_secret_is_shown_only_on_request(stored: Stored) -> None:
+    key = b"/registry/secrets/shop/db"
+    old, new = stored[key]
+    password = decode(new).data["data"]["password"].decode()
+    assert password not in render(key, new) + repr(compare(key, old, new))
+    assert compare(key, old, new).changes == [("data.password", "<hidden>", "<hidden>")]
+    assert password in render(key, new, reveal=True)
+    assert compare(key, old, new, reveal=True).changes[0].new == password
+    assert not is_secret(WEB, stored[WEB][-1])
+
+
+SECRET = {"apiVersion": "v1", "kind": "Secret"}
+
+
+@pytest.mark.parametrize(
+    ("key", "value"),
+    [
+        (b"k", as_json(SECRET | {"metadata": {"annotations": {"last-applied": "hunter2"}}})),
+        (b"k", as_json(SECRET | {"stringData": {"a": "hunter2"}})),
+        (b"/registry/secrets/a/b", b'{"kind": "Secret", "data": {"a": "hunter2'),
+        (b"/app/db/password", b"hunter2"),
+        (b"/service/pg/config", as_json({"superuser": {"password": "hunter2"}})),
+        (b"k", as_json({"env": [{"name": "DB_PASSWORD", "value": "hunter2"}]})),
+        (b"k", as_json({"copy": '{"env":[{"name":"API_TOKEN","value":"hunter2"}]}'})),
+        (b"k", as_json({"plugins": {"key-auth": {"key": "hunter2"}}})),
+        (b"k", as_json({"tls": "-----BEGIN EC PRIVATE KEY-----\nhunter2"})),
+        (b"k", as_json({"tokens": ["hunter2"]})),
+        (b"k", as_json({"credentials": {"db": "hunter2"}})),
+        (b"k", b"postgres://ann:hunter2@db/shop"),
+        (b"k", b"user = ann\npassword = hunter2\n"),
+    ],
+)
+def test_secrets_are_hidden(key: bytes, value: bytes) -> None:
+    changed = compare(key, value.replace(b"hunter2", b"hunter3"), value)
+    assert changed.kind == "updated"
+    assert "hunter" not in render(key, value) + repr(changed)
+    assert "hunter2" in render(key, value, reveal=True)
+    assert is_secret(key, value)
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "paths"),
+    [
+        ({"a": [1, 2], "b": 3}, {"b": 3, "a": [2, 1]}, []),
+        (
+            {"a": [{"name": "x"}]},
+            {"a": [{"name": "w", "n": 1}, {"name": "x"}]},
+            ["a[w].name", "a[w].n"],
+        ),
+        ({"a": [1, 2]}, {"a": [1, 3]}, ["a[1]"]),
+        ({}, {"labels": {"app": "web"}}, ["labels.app"]),
+        ({"a": {"b": 1}}, {"a": 1}, ["a"]),
+    ],
+)
+def test_changed_fields(old: Any, new: Any, paths: list[str]) -> None:
+    assert [each.path for each in compare(b"k", as_json(old), as_json(new)).changes] == paths
+
+
+def test_text_is_compared_by_line() -> None:
+    assert compare(b"k", b"a\nb\nc", b"a\nx\nc").changes == [("line 2", "b", "x")]
+    assert compare(b"k", b"10.0.0.1,10.0.0.2", b"10.0.0.2,10.0.0.1").kind == "reordered"
+    assert compare(b"k", b"12", b"21").kind == "updated"
+
+
+def nested(depth: int) -> bytes:
+    body = b""
+    for _ in range(depth):
+        body = field(1, body)
+    return body
+
+
+@pytest.mark.parametrize(
+    "value",
+    [
+        b"[" * 100_000,
+        b"[" * 500 + b"]" * 500,
+        b"[" + b"0," * 500_000 + b"0]",
+        protobuf(b"v1", b"Pod", field(9, 1) * 500_000),
+        protobuf(b"v1", b"Pod", field(1, 5)),
+        protobuf(b"v1", b"Pod", field(1, field(8, field(1, 1 << 62)))),
+        b"k8s:enc:aescbc:v1:key1:\x00\x01",
+    ],
+    ids=range(7),
+)
+def test_hostile_values_are_opaque(value: bytes) -> None:
+    assert not decode(value).has_fields
+
+
+def test_deep_unknown_fields_end_in_bytes() -> None:
+    assert "#2" in render(b"k", protobuf(b"a/v1", b"Deep", field(2, nested(2000))))
+
+
+JSON = st.recursive(
+    st.none() | st.booleans() | st.integers() | st.text(max_size=3),
+    lambda inner: (
+        st.lists(inner, max_size=3)
+        | st.dictionaries(
+            st.sampled_from(
+                ["metadata", "managedFields", "fieldsV1", "name", "value", "annotations"]
+            ),
+            inner,
+        )
+    ),
+    max_leaves=10,
+)
+
+
+@given(st.data())
+def test_damaged_objects_never_raise(stored: Stored, data: st.DataObject) -> None:
+    value = bytearray(stored[WEB][-1])
+    for _ in range(data.draw(st.integers(1, 3))):
+        value[data.draw(st.integers(0, len(value) - 1))] = data.draw(st.integers(0, 255))
+    assert render(WEB, bytes(value))
+    assert compare(WEB, stored[WEB][-2], bytes(value)).summary
+
+
+@settings(max_examples=examples(40))
+@given(JSON, JSON)
+def test_objects_of_any_shape_never_raise(old: Any, new: Any) -> None:
+    before, after = (as_json(SECRET | {"metadata": each}) for each in (old, new))
+    assert render(b"k", after)
+    assert (compare(b"k", before, after).kind == "unchanged") == (before == after)
+
+
+@pytest.mark.extended
+def test_the_table_agrees_with_the_installed_api_server() -> None:
+    program = os.environ.get("KUBE_APISERVER") or pytest.skip("KUBE_APISERVER is not set")
+    generated = {line.split()[0]: line for line in schema.generate(Path(program).read_bytes())}
+    if not generated:
+        pytest.skip("kube-apiserver 1.35 and later embed no descriptors")
+    for name in ("core.v1.Pod", "core.v1.Event", "apps.v1.DeploymentSpec", schema.OBJECT_META):
+        names = [word.split(":")[1] for word in generated[name].split()[1:]]
+        assert names == [each.name for each in schema.fields_of(name).values()]
