@@ -38,7 +38,7 @@ API_VERSION = "3.6"
 
 @click.group("eskerctl", cls=Group, context_settings={"help_option_names": ["-h", "--help"]})
 def cli() -> None:
-    """Control an esker cluster, or any other server with etcd's v3 HTTP/JSON API."""
+    """Control an esker cluster, or any other server with etcd's v3 API."""
 
 
 @cli.command("version", cls=Command)

@@ -1,62 +1,44 @@
-"""eskerctl's HTTP/JSON client: endpoint failover, deadlines, TLS, auth tokens and streams."""
+"""eskerctl's gRPC client: endpoint failover, deadlines, TLS, auth tokens and streams.
+
+An RPC is named by its path in the JSON API, such as `kv/put`, and its messages are dicts in the
+shape of that API. A client is thread-safe.
+"""
 
 from __future__ import annotations
 
 import base64
-import http.client
-import json
 import socket
 import ssl
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import closing, suppress
+from contextlib import ExitStack, closing
 from dataclasses import dataclass, field, replace
-from typing import Any
+from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
 
-from esker.ctl.tls import Files, describe_error, make_context
+from esker.ctl.errors import UNAVAILABLE
+from esker.ctl.errors import AuthenticationFailed as AuthenticationFailed  # noqa: PLC0414
+from esker.ctl.errors import CallError as CallError  # noqa: PLC0414
+from esker.ctl.errors import Unreachable as Unreachable  # noqa: PLC0414
+from esker.ctl.tls import Files, describe_failure, make_context
 from esker.raft.net.sockets import enable_keepalive
 
-UNKNOWN, UNAVAILABLE = 2, 14
+if TYPE_CHECKING:
+    # Imported lazily below: commands that work on files need no gRPC.
+    from esker.ctl.transport import Connection, OpenCall
+
 LEADERLESS_ERRORS = (
     "etcdserver: no leader",
     "etcdserver: leader changed",
     "etcdserver: request timed out",
     "etcdserver: server stopped",
 )
-DEADLINE = "context deadline exceeded"
 
 STALE_TOKEN_ERRORS = ("etcdserver: invalid auth token", "etcdserver: revision of auth store is old")
 """Errors that mean the token is no longer valid and the client must authenticate again."""
 
 RETRY_SECONDS = (0.05, 1.0)
 """Initial and maximum backoff before reopening a stream. An election takes about 1 s."""
-
-
-class CallError(Exception):
-    """An error response. `message` is the server's text; `facts` is the metadata that esker
-    attaches to some errors.
-    """
-
-    def __init__(
-        self,
-        message: str,
-        status: int,
-        code: int = UNKNOWN,
-        facts: Mapping[str, str] | None = None,
-    ) -> None:
-        super().__init__(message)
-        self.message = message
-        self.status = status
-        self.code = code
-        self.facts = facts or {}
-
-
-class Unreachable(CallError):
-    """No endpoint responded in time. A write may still have been applied."""
-
-    def __init__(self, reasons: Sequence[str]) -> None:
-        super().__init__(f"{DEADLINE} ({'; '.join(reasons)})", 0, 4)
 
 
 def is_retryable(error: CallError) -> bool:
@@ -69,10 +51,6 @@ def is_retryable(error: CallError) -> bool:
         or error.code == UNAVAILABLE
         or error.message.startswith(LEADERLESS_ERRORS)
     )
-
-
-class AuthenticationFailed(CallError):
-    """The user name or password is wrong."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -148,8 +126,8 @@ class Client:
     ) -> OpenCall:
         """Start an RPC, authenticating again if the token is stale.
 
-        `bodies` must hold every request, because a member stops reading once it starts to respond.
-        The first message must arrive within `first_timeout`; later ones have no deadline.
+        `bodies` holds all of the call's requests. The first response must arrive within
+        `first_timeout`; later ones have no deadline.
         """
         try:
             return self._request(path, bodies, endpoint, first_timeout)
@@ -159,19 +137,27 @@ class Client:
         return self._request(path, bodies, endpoint, first_timeout)
 
     def get_page(self, path: str, endpoint: str) -> bytes:
-        """GET a page such as /metrics and return its body."""
+        """GET a page such as /metrics over HTTP/1.1, and return its body.
+
+        etcd with `--listen-client-http-urls` has no pages on its gRPC port.
+        """
+        import http.client
+
+        host, port, secure = self._parse_endpoint(endpoint)
         timeout = self.settings.command_seconds
-        deadline = time.monotonic() + timeout if timeout is not None else None
+        connection = http.client.HTTPConnection(host, port, timeout=timeout)
+        if secure:
+            context = self._new_context("http/1.1")
+            connection = http.client.HTTPSConnection(host, port, timeout=timeout, context=context)
         try:
-            connection = self._connect(endpoint, deadline)
             with closing(connection):
                 connection.request("GET", path)
                 response = connection.getresponse()
                 if response.status != http.client.OK:
-                    raise CallError(f"HTTP status {response.status}", response.status)
+                    raise CallError(f"HTTP status {response.status}")
                 return response.read()
         except (OSError, http.client.HTTPException) as error:
-            raise Unreachable([_reason(endpoint, error)]) from error
+            raise Unreachable([f"{endpoint}: {describe_failure(error)}"]) from error
 
     def _parse_endpoint(self, endpoint: str) -> tuple[str, int, bool]:
         """Return the host, the port, and whether the endpoint uses TLS."""
@@ -191,46 +177,36 @@ class Client:
 
         Once an endpoint may have received the request, a retry could apply it twice.
         """
+        from esker.ctl.transport import OpenCall
+
         deadline = time.monotonic() + timeout if timeout is not None else None
-        reasons = []
+        reasons: list[str] = []
         for candidate in [endpoint] if endpoint else self.settings.endpoints:
             try:
                 connection = self._connect(candidate, deadline)
-            except OSError as error:
-                reasons.append(_reason(candidate, error))
+            except Unreachable as error:
+                reasons += error.reasons
                 continue
-            try:
-                text = "\n".join(map(json.dumps, bodies))
-                connection.request("POST", f"/v3/{path}", text, self._headers(path, candidate))
-                return OpenCall(connection)
-            except (OSError, http.client.HTTPException) as error:
-                connection.close()
-                secure = isinstance(connection, http.client.HTTPSConnection)
-                raise Unreachable([_reason(candidate, error, secure=secure)]) from error
-            except CallError:  # Authentication failed, or the response is an error.
-                connection.close()
-                raise
+            with ExitStack() as on_failure:
+                on_failure.callback(connection.close)
+                call = OpenCall(connection, path, bodies, self._metadata(path, candidate))
+                on_failure.callback(call.abort)
+                call.wait(None if deadline is None else max(0, deadline - time.monotonic()))
+                on_failure.pop_all()
+                return call
         raise Unreachable(reasons)
 
-    def _connect(self, endpoint: str, deadline: float | None) -> http.client.HTTPConnection:
+    def _connect(self, endpoint: str, deadline: float | None) -> Connection:
+        from esker.ctl.transport import Connection
+
         host, port, secure = self._parse_endpoint(endpoint)
-        remaining = deadline - time.monotonic() if deadline is not None else None
-        dial = (
-            self.settings.dial_seconds
-            if remaining is None
-            else min(self.settings.dial_seconds, remaining)
-        )
-        if dial <= 0:
-            raise TimeoutError("no time left")
-        connection = (
-            http.client.HTTPSConnection(host, port, timeout=dial, context=self._tls())
-            if secure
-            else http.client.HTTPConnection(host, port, timeout=dial)
-        )
-        connection.connect()
-        connection.sock.settimeout(remaining)
-        self._keep_alive(connection.sock)
-        return connection
+        context, dial = self._tls() if secure else None, self.settings.dial_seconds
+        if deadline is not None:
+            dial = min(dial, deadline - time.monotonic())
+        try:
+            return Connection(endpoint, (host, port), context, dial, self._keep_alive)
+        except (OSError, UnicodeError) as error:  # UnicodeError: not a valid host name.
+            raise Unreachable([f"{endpoint}: {describe_failure(error)}"]) from error
 
     def _keep_alive(self, sock: socket.socket) -> None:
         """Enable TCP keep-alive: streams have no deadline, so nothing else detects a dead peer."""
@@ -245,20 +221,23 @@ class Client:
             self._context = self._new_context()
         return self._context
 
-    def _new_context(self) -> ssl.SSLContext:
-        return make_context(self.settings.files, skip_verify=self.settings.skip_verify)
+    def _new_context(self, protocol: str = "h2") -> ssl.SSLContext:
+        context = make_context(self.settings.files, skip_verify=self.settings.skip_verify)
+        context.set_alpn_protocols([protocol])
+        return context
 
-    def _headers(self, path: str, endpoint: str) -> dict[str, str]:
-        headers = {"Content-Type": "application/json"}
+    def _metadata(self, path: str, endpoint: str) -> dict[str, str]:
+        metadata = {}
         if path == "watch":
-            # Without this header, a partitioned member would keep the watch open but silent.
-            headers["Grpc-Metadata-hasleader"] = "true"
+            # Without this, a partitioned member would keep the watch open but silent.
+            metadata["hasleader"] = "true"
         if self.settings.user and path != "auth/authenticate":
-            if endpoint not in self._tokens:
-                self._tokens[endpoint] = self._authenticate(endpoint)
-            if self._tokens[endpoint]:
-                headers["Authorization"] = self._tokens[endpoint]
-        return headers
+            token = self._tokens.get(endpoint)
+            if token is None:
+                token = self._tokens[endpoint] = self._authenticate(endpoint)
+            if token:
+                metadata["token"] = token
+        return metadata
 
     def _authenticate(self, endpoint: str) -> str:
         body = {"name": self.settings.user, "password": self.settings.password}
@@ -271,12 +250,12 @@ class Client:
         except CallError as error:
             if error.message == "etcdserver: authentication is not enabled":
                 return ""
-            raise AuthenticationFailed(error.message, error.status, error.code) from error
+            raise AuthenticationFailed(error.message, error.code) from error
         return token
 
 
 class Session:
-    """Sends unary requests to one endpoint over a keep-alive connection, without retries.
+    """Sends unary requests to one endpoint over one connection, without retries.
 
     The constructor authenticates. The connection is opened on first use, and reopened after it
     breaks. A session is not thread-safe.
@@ -285,81 +264,26 @@ class Session:
     def __init__(self, client: Client, endpoint: str) -> None:
         self._client = client
         self._endpoint = endpoint
-        self._headers = client._headers("", endpoint)
-        self._connection: http.client.HTTPConnection | None = None
+        self._metadata = client._metadata("", endpoint)
+        self._connection: Connection | None = None
 
     def call(self, path: str, body: Mapping[str, Any]) -> Any:
+        from esker.ctl.transport import OpenCall
+
+        if self._connection is None:
+            self._connection = self._client._connect(self._endpoint, None)
+        call = OpenCall(self._connection, path, [body], self._metadata)
         try:
-            if self._connection is None or self._connection.sock is None:
-                self._connection = self._client._connect(self._endpoint, None)
-                self._connection.sock.settimeout(self._client.settings.command_seconds)
-            self._connection.request("POST", f"/v3/{path}", json.dumps(body), self._headers)
-            return OpenCall(self._connection).read()
-        except (OSError, http.client.HTTPException) as error:
-            self.close()
-            raise Unreachable([_reason(self._endpoint, error)]) from error
+            call.wait(self._client.settings.command_seconds)
         except Unreachable:
             self.close()
             raise
+        return call.read()
 
     def close(self) -> None:
         if self._connection is not None:
             self._connection.close()
-
-
-class OpenCall:
-    """An RPC in progress. The constructor waits for the response headers, and raises CallError
-    if the server rejects the request.
-
-    Iterating yields the stream's messages until it ends or another thread calls `abort`. An error
-    message raises CallError and a broken connection raises Unreachable. A member that shuts down
-    ends the stream cleanly, so the caller must check that it received everything.
-    """
-
-    def __init__(self, connection: http.client.HTTPConnection) -> None:
-        self._connection = connection
-        # Streams set timeouts on the socket. Keep our own reference, because `connection` drops
-        # its socket when the response says that the server will close it.
-        self._sock = connection.sock
-        self._response = connection.getresponse()
-        if self._response.status != http.client.OK:
-            raise _error(self.read(), self._response.status)
-
-    def __enter__(self) -> OpenCall:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self._response.close()
-        self._connection.close()
-
-    def read(self) -> Any:
-        """Read a unary response."""
-        try:
-            body = self._response.read()
-        except (OSError, http.client.HTTPException) as error:
-            raise Unreachable([_reason(self._connection.host, error)]) from error
-        try:
-            return json.loads(body)
-        except ValueError as error:
-            status = self._response.status
-            text = body[:200].decode(errors="replace").strip() or f"HTTP status {status}"
-            raise CallError(text, status) from error
-
-    def __iter__(self) -> Iterator[Any]:
-        try:
-            for line in self._response:
-                message = json.loads(line)
-                if "error" in message:
-                    raise _error(message, self._response.status)
-                self._sock.settimeout(None)
-                yield message["result"]
-        except (OSError, ValueError, http.client.HTTPException) as error:
-            raise Unreachable([_reason(self._connection.host, error)]) from error
-
-    def abort(self) -> None:
-        """End the stream from another thread."""
-        with suppress(OSError):  # The stream has already ended.
-            self._sock.shutdown(socket.SHUT_RDWR)
+            self._connection = None
 
 
 def stream_with_retry(
@@ -398,22 +322,3 @@ def stream_with_retry(
         current = (current + 1) % len(endpoints)
         time.sleep(min(RETRY_SECONDS[0] * 2**failures, RETRY_SECONDS[1]))
         failures = min(failures + 1, 10)
-
-
-def _error(body: Mapping[str, Any], status: int) -> CallError:
-    """Build a CallError from the error body of a unary or streaming response."""
-    inner = body.get("error")
-    found: Mapping[str, Any] = inner if isinstance(inner, dict) else body
-    code = found.get("code", found.get("grpc_code", UNKNOWN))
-    facts = next((each.get("metadata") for each in found.get("details", [])), None)
-    return CallError(found.get("message", f"HTTP status {status}"), status, code, facts)
-
-
-def _reason(endpoint: str, error: Exception, *, secure: bool = False) -> str:
-    if isinstance(error, socket.timeout):
-        return f"{endpoint}: timed out waiting for a response"
-    if isinstance(error, ssl.SSLError) or (secure and isinstance(error, ConnectionError)):
-        return f"{endpoint}: {describe_error(error)}"
-    if isinstance(error, OSError) and error.strerror:
-        return f"{endpoint}: {error.strerror}"
-    return f"{endpoint}: {error or type(error).__name__}"

@@ -1,4 +1,4 @@
-"""The write load of `eskerctl check`: one thread and one keep-alive connection per client."""
+"""The write load of `eskerctl check`: one thread and one connection per client."""
 
 from __future__ import annotations
 

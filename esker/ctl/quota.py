@@ -10,13 +10,13 @@ from typing import Any
 import click
 
 from esker.ctl.client import CallError
+from esker.ctl.errors import UNIMPLEMENTED
 from esker.ctl.options import BAD_ARGUMENTS, Command, fail, new_client
 from esker.ctl.output import Field, emit, header_fields, with_numbers
 from esker.node.runtime.sizes import human_bytes
 
 _SIZE = re.compile(r"(?P<number>\d{1,18}(\.\d{1,9})?) ?(?P<unit>([kmgt]i?)?b?)", re.ASCII | re.I)
 _POWERS = {"": 0, "k": 1, "m": 2, "g": 3, "t": 4}
-_NOT_FOUND = 404
 NO_QUOTA = (1 << 63) - 1
 """The quota reported by a member started with `--quota-backend-bytes=-1`."""
 
@@ -40,7 +40,7 @@ def quota(size: str, reset: bool) -> None:
     try:
         response = client.call("maintenance/quota", body)
     except CallError as error:
-        if error.status != _NOT_FOUND:
+        if error.code != UNIMPLEMENTED:
             raise
         fail("only esker supports this. For etcd, restart each member with --quota-backend-bytes")
     emit(simple=[_line(response)], json=lambda: with_numbers(response), fields=_fields(response))

@@ -20,7 +20,7 @@ import google_crc32c
 import lmdb
 
 from esker.bbolt.reader import BboltFile, DamagedFile, FileBytes, is_bbolt
-from esker.ctl.client import Client, unb64
+from esker.ctl.client import Client
 from esker.ctl.options import ARGS, BAD_ARGUMENTS, IO_ERROR, Group, fail, new_client, single_arg
 from esker.ctl.output import emit
 from esker.ctl.progress import counting
@@ -63,17 +63,22 @@ def download(client: Client, endpoint: str | None, part: str) -> None:
     Without `endpoint`, the first reachable one is used.
     """
     digest, tail, size = hashlib.sha256(), b"", 0
-    with open(part, "wb") as file, counting("snapshot", in_bytes=True) as progress:
+    timeout = client.settings.command_seconds
+    with (
+        open(part, "wb") as file,
+        counting("snapshot", in_bytes=True) as progress,
+        client.open("maintenance/snapshot", [{}], endpoint, timeout) as call,
+    ):
         # The snapshot contains every password hash.
         os.fchmod(file.fileno(), 0o600)
-        for message in client.stream("maintenance/snapshot", {}, endpoint):
-            blob = unb64(message.get("blob", ""))
+        for message in call.protobuf_messages():
+            blob = message.blob
             file.write(blob)
             size += len(blob)
             tail += blob
             digest.update(tail[:-DIGEST_BYTES])
             tail = tail[-DIGEST_BYTES:]
-            progress.advance(len(blob), remaining=int(message.get("remaining_bytes", 0)))
+            progress.advance(len(blob), remaining=message.remaining_bytes)
         file.flush()
         os.fsync(file.fileno())
     if size % PAGE_BYTES != DIGEST_BYTES:

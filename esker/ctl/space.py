@@ -11,7 +11,6 @@ import tempfile
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from http import HTTPStatus
 from typing import Any
 
 import click
@@ -21,6 +20,7 @@ from esker.analyzer.explain import explain
 from esker.analyzer.report_json import json_of
 from esker.analyzer.source import SourceError
 from esker.ctl.client import CallError, b64
+from esker.ctl.errors import UNIMPLEMENTED
 from esker.ctl.options import Group, fail, new_client, write_format
 from esker.ctl.progress import counting, show_progress
 from esker.ctl.recover import recover
@@ -68,7 +68,7 @@ def _report_from_member(prefix: bytes) -> dict[str, Any] | None:
         try:
             return dict(client.call("maintenance/space", {**body, "fresh": True})["report"])
         except CallError as error:
-            if error.status != HTTPStatus.NOT_FOUND:
+            if error.code != UNIMPLEMENTED:
                 raise
             return None
         finally:

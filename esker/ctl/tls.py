@@ -1,7 +1,8 @@
-"""Client TLS setup, with readable errors for bad files and failed handshakes."""
+"""Client TLS setup, with readable errors for bad files and failed connections."""
 
 from __future__ import annotations
 
+import os
 import ssl
 from typing import NamedTuple
 
@@ -84,8 +85,19 @@ still writing its request at that point never sees the alert.
 """
 
 
-def describe_error(error: ssl.SSLError | ConnectionError) -> str:
-    """Explain why a TLS connection failed."""
+def describe_failure(error: BaseException, *, secure: bool = False) -> str:
+    """Explain why a connection failed. With `secure`, a disconnect may be a rejected handshake."""
+    if isinstance(error, TimeoutError):
+        return "timed out waiting for a response"
+    if isinstance(error, ssl.SSLError) or (secure and isinstance(error, ConnectionError)):
+        return _describe_tls_error(error)
+    if isinstance(error, OSError) and error.errno:
+        # asyncio replaces the system's text. Resolver errors have negative numbers.
+        return os.strerror(error.errno) if error.errno > 0 else str(error.strerror)
+    return str(error) or type(error).__name__
+
+
+def _describe_tls_error(error: ssl.SSLError | ConnectionError) -> str:
     if isinstance(error, ssl.SSLEOFError | ConnectionError):
         return CLOSED
     if isinstance(error, ssl.SSLCertVerificationError):

@@ -1,8 +1,7 @@
 """A watch that survives disconnects by resuming from the next revision on the next endpoint.
 
-Each stream carries one watch and sends all its requests up front, because the gateway stops reading
-once it starts to respond. That is the price of a plain POST, which needs only `http.client`. A
-WebSocket could carry several watches, but each would still have to resume separately.
+Each stream carries one watch, because each watch has to resume separately, and sends all its
+requests up front.
 
 A progress request therefore needs a new stream, where it follows the create request. Its response
 covers everything delivered so far. A member reports no progress below a watch's start revision, so
@@ -12,9 +11,12 @@ that stream starts one revision early and skips the events of that revision.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from esker.ctl.client import Client, OpenCall, stream_with_retry
+from esker.ctl.client import Client, stream_with_retry
+
+if TYPE_CHECKING:
+    from esker.ctl.transport import OpenCall
 
 COMPACTED = "etcdserver: mvcc: required revision has been compacted"
 NO_LEADER = "etcdserver: no leader"

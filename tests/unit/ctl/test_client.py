@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import json
 import socket
-import threading
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from itertools import repeat
 from typing import Any
 
@@ -15,117 +13,109 @@ import pytest
 
 from esker.ctl.client import AuthenticationFailed, CallError, Client, Session, Settings, Unreachable
 from esker.ctl.load import Measured, Plan, put_all
-
-TOKENS = ("first", "second")
-
-
-class Handler(BaseHTTPRequestHandler):
-    """Accepts only the newest token. Streams three messages, the last one truncated."""
-
-    protocol_version = "HTTP/1.1"
-    server: Served
-
-    def do_POST(self) -> None:
-        body = self.rfile.read(int(self.headers["Content-Length"]))
-        self.server.asked.append((self.path, self.headers.get("Authorization", "")))
-        if self.path == "/v3/auth/authenticate":
-            self._authenticate(json.loads(body))
-        elif self.headers.get("Authorization") != self.server.token:
-            message = {"message": "etcdserver: invalid auth token", "code": 16}
-            streams = self.path == "/v3/watch"
-            self._respond(401, {"error": {"grpc_code": 16, **message}} if streams else message)
-        elif self.path == "/v3/watch":
-            self._stream()
-        else:
-            self._respond(200, {"asked": json.loads(body)})
-
-    def _authenticate(self, body: dict[str, Any]) -> None:
-        if body["password"] != "secret":
-            self._respond(400, {"message": "etcdserver: authentication failed", "code": 3})
-            return
-        self.server.token = TOKENS[sum(path.endswith("authenticate") for path, _ in self.asked) - 1]
-        self._respond(200, {"token": self.server.token})
-
-    @property
-    def asked(self) -> list[tuple[str, str]]:
-        return self.server.asked
-
-    def _respond(self, status: int, body: dict[str, Any]) -> None:
-        text = json.dumps(body).encode()
-        self.send_response(status)
-        self.send_header("Content-Length", str(len(text)))
-        self.end_headers()
-        self.wfile.write(text)
-
-    def _stream(self) -> None:
-        self.send_response(200)
-        self.send_header("Transfer-Encoding", "chunked")
-        self.end_headers()
-        for text in (b'{"result":{"number":1}}\n', b'{"result":{"number":2}}\n', b'{"result":'):
-            self.wfile.write(b"%x\r\n%s\r\n" % (len(text), text))
-        self.close_connection = True
-
-    def log_message(self, *_: Any) -> None:
-        """Suppress logging."""
-
-
-class Served(ThreadingHTTPServer):
-    asked: list[tuple[str, str]]
-    token = ""
-    daemon_threads = True
-
-    @property
-    def endpoint(self) -> str:
-        return f"127.0.0.1:{self.server_port}"
+from esker.ctl.rpcs import RPCS
+from esker.node.server.grpc.request import grpc_path
+from esker.node.server.routes import PATHS
+from tests.cluster.harness import wait_until
+from tests.unit.ctl.stub_server import TOKENS, StubServer
+from tests.unit.node.server.test_routes import FakeServer, methods_of
 
 
 @pytest.fixture
-def server() -> Iterator[Served]:
-    with Served(("127.0.0.1", 0), Handler) as served:
-        served.asked = []
-        thread = threading.Thread(target=served.serve_forever, kwargs={"poll_interval": 0.01})
-        thread.start()
+def server() -> Iterator[StubServer]:
+    with closing(StubServer()) as served:
         yield served
-        served.shutdown()
-        thread.join()
 
 
-def client_of(server: Served, password: str = "secret") -> Client:
+def client_of(server: StubServer, password: str = "secret") -> Client:
     return Client(Settings(endpoints=(server.endpoint,), user="root", password=password))
 
 
-def test_a_rejected_token_is_replaced(server: Served) -> None:
+def test_a_rejected_token_is_replaced(server: StubServer) -> None:
     client = client_of(server)
-    assert client.call("kv/range", {"a": 1}) == {"asked": {"a": 1}}
-    assert client.call("kv/range", {"a": 2}) == {"asked": {"a": 2}}
+    assert client.call("kv/range", {"limit": 1}) == {"count": "1"}
+    assert client.call("kv/range", {"limit": 2}) == {"count": "2"}
     server.token = TOKENS[1]
-    assert client.call("kv/range", {"a": 3}) == {"asked": {"a": 3}}
-    assert [token for path, token in server.asked if path == "/v3/kv/range"] == [
+    assert client.call("kv/range", {"limit": 3}) == {"count": "3"}
+    assert [token for path, token in server.asked if path == "Range"] == [
         *("first", "first"),
         *("first", "second"),
     ]
 
 
-def test_a_stream_is_reopened_with_a_new_token(server: Served) -> None:
+def test_a_stream_is_reopened_with_a_new_token(server: StubServer) -> None:
     client = client_of(server)
     client.call("kv/range", {})
     server.token = TOKENS[1]
     messages = client.open("watch", [{}, {}], None, 5.0)
     with messages:
         responses = iter(messages)
-        assert [next(responses), next(responses)] == [{"number": 1}, {"number": 2}]
-        with pytest.raises(CallError, match="context deadline exceeded"):
+        assert [next(responses), next(responses)] == [{"watch_id": "1"}, {"watch_id": "2"}]
+        server.close()
+        with pytest.raises(CallError):
             next(responses)
 
 
-def test_a_wrong_password_has_its_own_error(server: Served) -> None:
+def test_another_thread_aborts_a_stream(server: StubServer) -> None:
+    with ThreadPoolExecutor() as pool, client_of(server).open("watch", [{}], None, 5.0) as call:
+        responses = iter(call)
+        next(responses), next(responses)
+        rest = pool.submit(list, responses)
+        call.abort()
+        assert rest.result() == []
+
+
+def test_a_call_in_progress_survives_a_graceful_shutdown(server: StubServer) -> None:
+    server.proceed.clear()
+    with ThreadPoolExecutor() as pool:
+        response = pool.submit(client_of(server).call, "kv/range", {"limit": 1})
+        wait_until("the request", lambda: ("Range", "first") in server.asked)
+        server.server.stop(grace=60).wait(0.1)
+        server.proceed.set()
+        assert response.result() == {"count": "1"}
+
+
+def test_a_silent_server_times_out(server: StubServer) -> None:
+    server.proceed.clear()
+    with pytest.raises(Unreachable, match="timed out waiting for a response"):
+        Client(Settings(endpoints=(server.endpoint,), command_seconds=0.05)).call("kv/range", {})
+
+
+@pytest.mark.parametrize(
+    ("path", "body", "error"),
+    [
+        ("kv/nothing", {}, "unknown method kv/nothing"),
+        ("kv/range", {"limit": 2**63}, "invalid RangeRequest"),
+        ("kv/range", {"sort_order": "SIDEWAYS"}, "invalid RangeRequest"),
+        ("kv/txn", {"success": [1]}, "invalid TxnRequest"),
+        ("kv/txn", {}, "invalid response"),
+    ],
+)
+def test_malformed_messages_are_errors(
+    server: StubServer, path: str, body: dict[str, Any], error: str
+) -> None:
+    with pytest.raises(CallError, match=error):
+        client_of(server).call(path, body)
+
+
+def test_the_client_knows_every_rpc_of_a_member() -> None:
+    methods = methods_of(FakeServer())
+    assert set(RPCS) == {paths[0][1:] for paths in PATHS.values()}
+    for path, rpc in RPCS.items():
+        method = methods[rpc.name]
+        assert f"/{path}" in PATHS[rpc.name]
+        assert (rpc.grpc_path.encode(), rpc.request) == (grpc_path(method), method.request)
+        assert rpc.response is method.response or path == "watch"
+
+
+def test_a_wrong_password_has_its_own_error(server: StubServer) -> None:
     with pytest.raises(AuthenticationFailed, match="authentication failed"):
         client_of(server, "guess").call("kv/range", {})
-    assert [path for path, _ in server.asked] == ["/v3/auth/authenticate"]
+    assert [path for path, _ in server.asked] == ["Authenticate"]
 
 
-def test_many_writers_share_a_plan(server: Served) -> None:
-    bodies = ({"key": str(number)} for number in range(100))
+def test_many_writers_share_a_plan(server: StubServer) -> None:
+    bodies = ({"lease": number} for number in range(100))
     send_times = iter([0.0] * 20)
     seen: list[int] = []
     measured = put_all(
@@ -133,10 +123,10 @@ def test_many_writers_share_a_plan(server: Served) -> None:
     )
     assert (len(measured.latencies), len(seen), measured.errors) == (20, 20, {})
     assert measured.rate == 20 / measured.duration
-    assert {token for path, token in server.asked if path == "/v3/kv/put"} == {"first"}
+    assert {token for path, token in server.asked if path == "Put"} == {"first"}
 
 
-def test_errors_are_counted_by_their_text(server: Served) -> None:
+def test_errors_are_counted_by_their_text(server: StubServer) -> None:
     client = client_of(server)
     client.call("kv/range", {})
     server.token = "another"
@@ -154,19 +144,19 @@ def test_the_summary_of_a_measurement() -> None:
     assert Measured(duration=4.0, cpu_seconds=3.9).client_bound
 
 
-def test_no_put_starts_after_the_time_limit(server: Served) -> None:
+def test_no_put_starts_after_the_time_limit(server: StubServer) -> None:
     measured = put_all(client_of(server), Plan(repeat({}), repeat(0.0), 2, 0.0), lambda: None)
     assert measured.errors == {"time limit reached before all puts were sent": 1}
 
 
-def test_a_session_keeps_its_connection_and_reopens_it(server: Served) -> None:
+def test_a_session_keeps_its_connection_and_reopens_it(server: StubServer) -> None:
     with closing(Session(client_of(server), client_of(server).settings.endpoints[0])) as session:
         session.call("kv/put", {})
-        assert session._connection is not None
-        sock = session._connection.sock
+        server.peers.clear()
         session.call("kv/put", {})
-        assert session._connection.sock is sock
-        sock.shutdown(socket.SHUT_RDWR)
+        session.call("kv/put", {})
+        assert len(server.peers) == 1
+        session._connection.channel.protocol.socket.shutdown(socket.SHUT_RDWR)
         with pytest.raises(Unreachable):
             session.call("kv/put", {})
-        assert session.call("kv/put", {})
+        assert session.call("kv/put", {}) == {}

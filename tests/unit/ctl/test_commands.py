@@ -357,7 +357,7 @@ def test_rejected_arguments(
 
 
 def test_auth_enable_gives_root_its_role(cluster: Recorder) -> None:
-    missing = CallError("etcdserver: root user does not have root role", 400, 9)
+    missing = CallError("etcdserver: root user does not have root role", 9)
     cluster.responses = {"auth/enable": [missing, {}]}
     assert run(["auth", "enable"]) == 0
     assert [path for path, _ in cluster.asked] == [

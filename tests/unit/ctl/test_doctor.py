@@ -35,7 +35,7 @@ class BusyMembers:
             return {**header, "leader": 1, "dbSize": 300, "dbSizeInUse": 100}
         asked = int(body.get("revision", 0))
         if 0 < asked <= self.compacted:
-            raise CallError("etcdserver: mvcc: required revision has been compacted", 400)
+            raise CallError("etcdserver: mvcc: required revision has been compacted")
         revision = asked or newest
         named = {"hash_revision": revision} if self.is_esker else {}
         value = 2 * revision + (url == self.damaged)

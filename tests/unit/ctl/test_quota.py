@@ -119,7 +119,7 @@ def test_a_member_without_a_quota(monkeypatch: pytest.MonkeyPatch, capsys: Captu
 
 def test_etcd_lacks_the_quota_rpc(monkeypatch: pytest.MonkeyPatch, capsys: Captured) -> None:
     def call(*_: object) -> Any:
-        raise CallError("Not Found", 404, 5)
+        raise CallError("unknown method Quota", 12)
 
     monkeypatch.setattr(Client, "call", call)
     assert run(["quota", "4GB"]) == 1
@@ -154,7 +154,7 @@ def test_a_rejected_put_is_explained(
     text = "etcdserver: mvcc: database space exceeded"
 
     def call(*_: object) -> Any:
-        raise CallError(text, 429, 8, facts)
+        raise CallError(text, 8, facts)
 
     monkeypatch.setattr(Client, "call", call)
     assert run(["put", "a", "b"]) == 1

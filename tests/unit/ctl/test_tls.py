@@ -5,9 +5,11 @@ from __future__ import annotations
 import ssl
 import threading
 from collections.abc import Callable, Iterator
+from contextlib import closing
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 
+import grpc
 import pytest
 
 from esker.ctl.__main__ import run
@@ -21,16 +23,13 @@ from esker.ctl.tls import (
     make_context,
 )
 from tests.cluster.certificates import Authority
+from tests.unit.ctl.stub_server import StubServer
 
 Serve = Callable[..., str]
 
 
 class Handler(BaseHTTPRequestHandler):
-    def do_POST(self) -> None:
-        self.rfile.read(int(self.headers["Content-Length"]))
-        self.send_response(200)
-        self.end_headers()
-        self.wfile.write(b"{}")
+    default_request_version = "HTTP/1.1"
 
     def log_message(self, *_: object) -> None:
         """Suppress logging."""
@@ -83,9 +82,23 @@ def failure(endpoint: str, files: Files) -> str:
     return str(raised.value)
 
 
-def test_a_client_with_a_certificate(serve: Serve, authority: Authority) -> None:
-    client = Client(Settings(endpoints=(serve(ask=True),), files=files(authority, "client")))
-    assert client.call("kv/range", {}) == {}
+def test_a_client_with_a_certificate(authority: Authority) -> None:
+    certificate, key = (path.read_bytes() for path in authority.issue("server"))
+    trusted = authority.certificate.read_bytes()
+    with closing(StubServer(grpc.ssl_server_credentials([(key, certificate)], trusted, True))) as s:
+        given = files(authority, "client")
+        client = Client(Settings(endpoints=(s.endpoint,), files=given))
+        assert client.call("kv/range", {}) == {}
+        unverified = client.with_settings(files=given._replace(ca=""), skip_verify=True)
+        assert unverified.call("kv/range", {}) == {}
+
+
+def test_a_server_without_grpc(serve: Serve, authority: Authority) -> None:
+    assert "speaks HTTP/1 here, not gRPC" in failure(serve(), files(authority))
+
+
+def test_plain_text_to_a_tls_port(serve: Serve) -> None:
+    assert "try https://" in failure(serve(), Files())
 
 
 @pytest.mark.parametrize("newest", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])

@@ -187,15 +187,13 @@ def test_a_watch_without_a_reachable_endpoint_fails_immediately() -> None:
 @pytest.mark.parametrize("text", ["etcdserver: no leader", "etcdserver: leader changed"])
 def test_a_retried_stream_waits_for_a_leader(text: str) -> None:
     """Election errors have no usable code, so they are matched by message."""
-    scripted = ScriptedClient(
-        [{"kv": 1}, CallError(text, 500)], [CallError(text, 500)], [{"kv": 2}]
-    )
+    scripted = ScriptedClient([{"kv": 1}, CallError(text)], [CallError(text)], [{"kv": 2}])
     responses = stream_with_retry(scripted, "election/observe", lambda: [{}])  # type: ignore[arg-type]
     assert [next(responses), next(responses)] == [{"kv": 1}, {"kv": 2}]
     assert [endpoint for endpoint, _ in scripted.asked] == ["one", "two", "one"]
 
 
-@pytest.mark.parametrize("first", [[CallError("etcdserver: no leader", 500)], []])
+@pytest.mark.parametrize("first", [[CallError("etcdserver: no leader")], []])
 def test_a_retried_stream_survives_the_death_of_its_member(
     first: Sequence[Message | Exception],
 ) -> None:
@@ -206,9 +204,7 @@ def test_a_retried_stream_survives_the_death_of_its_member(
 
 
 def test_a_permanent_error_ends_a_retried_stream() -> None:
-    scripted = ScriptedClient(
-        [CallError("no leader", 503, 14)], [CallError("permission denied", 403, 7)]
-    )
+    scripted = ScriptedClient([CallError("no leader", 14)], [CallError("permission denied", 7)])
     with pytest.raises(CallError, match="permission denied"):
         list(stream_with_retry(scripted, "election/observe", lambda: [{}]))  # type: ignore[arg-type]
     assert len(scripted.asked) == 2
