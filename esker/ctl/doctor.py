@@ -8,13 +8,13 @@ from __future__ import annotations
 
 import re
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import click
 
-from esker.ctl.client import CallError, Client
+from esker.ctl.client import CallError, Client, Unreachable, is_retryable
 from esker.ctl.findings import Headroom, MemberFacts, Problem, examine, headrooms
 from esker.ctl.options import ERROR, Command, new_client
 from esker.ctl.output import emit
@@ -39,23 +39,24 @@ def doctor(seconds: float) -> None:
     """
     client = new_client()
     listed = client.call("cluster/member/list", {}).get("members", [])
-    members = sorted(member["clientURLs"] for member in listed if member.get("clientURLs"))
+    members = sorted(filter(_client_urls, listed), key=_client_urls)
     with (
         waiting(f"checking {len(members)} members"),
         ThreadPoolExecutor(max_workers=max(1, len(members))) as pool,
     ):
         started = time.monotonic()
-        first = list(pool.map(lambda urls: _status(client, urls), members))
+        first = list(pool.map(lambda member: _status(client, member), members))
         time.sleep(seconds)
         elapsed = time.monotonic() - started
-        second = list(pool.map(lambda urls: _status(client, urls), members))
+        second = list(pool.map(lambda member: _status(client, member), members))
         # Under write load the members are at different revisions. Compare hashes at one that
         # all of them have.
         revision = min((member.revision for member in second if not member.error), default=0)
         second = list(pool.map(lambda member: _with_details(client, member, revision), second))
     member_headrooms, problems = headrooms(first, second, elapsed), examine(first, second, elapsed)
+    skipped = [f"{member.endpoint}: {what}" for member in second for what in member.skipped]
     emit(
-        simple=_lines(member_headrooms, problems, len(members)),
+        simple=_lines(member_headrooms, problems, skipped, len(members)),
         json=lambda: {
             "healthy": not problems,
             "headroom": [headroom._asdict() for headroom in member_headrooms],
@@ -67,10 +68,12 @@ def doctor(seconds: float) -> None:
                 }
                 for each in problems
             ],
+            "skipped": skipped,
         },
         fields=[
             *(("Headroom", _headroom_line(headroom)) for headroom in member_headrooms),
             *((each.severity.name, each.what) for each in problems),
+            *(("Skipped", what) for what in skipped),
         ],
     )
     if any(each.severity.needs_operator for each in problems):
@@ -78,9 +81,13 @@ def doctor(seconds: float) -> None:
 
 
 def _lines(
-    member_headrooms: Sequence[Headroom], problems: Sequence[Problem], members: int
+    member_headrooms: Sequence[Headroom],
+    problems: Sequence[Problem],
+    skipped: Sequence[str],
+    members: int,
 ) -> Iterator[str]:
     yield from map(_headroom_line, member_headrooms)
+    yield from (f"skipped  {what}" for what in skipped)
     if not problems:
         yield f"Checked {members} members: no problems found."
     for each in problems:
@@ -95,14 +102,26 @@ def _headroom_line(headroom: Headroom) -> str:
     return f"{headroom.endpoint}: {left}. The database {headroom.forecast}."
 
 
-def _status(client: Client, urls: Sequence[str]) -> MemberFacts:
-    """Return a member's status from the first of its URLs that responds."""
-    errors = []
-    for url in urls:
+def _client_urls(member: Mapping[str, Any]) -> list[str]:
+    return list(member.get("clientURLs", []))
+
+
+def _status(client: Client, member: Mapping[str, Any]) -> MemberFacts:
+    """Return a listed member's status from the first URL that leads to it.
+
+    Its advertised URLs may not work from here, as behind a tunnel, so the endpoints are tried too.
+    """
+    urls, errors = _client_urls(member), {}
+    for url in dict.fromkeys([*urls, *client.settings.endpoints]):
         try:
             status = client.call("maintenance/status", {}, url)
         except CallError as error:
-            errors.append(str(error))
+            if not is_retryable(error):  # The member is up, and has rejected us.
+                raise
+            errors[url] = str(error)
+            continue
+        if status["header"].get("member_id") != member.get("ID"):
+            errors[url] = f"another member responds at {url}"
             continue
         size = int(status.get("dbSize", 0))
         return MemberFacts(
@@ -115,25 +134,45 @@ def _status(client: Client, urls: Sequence[str]) -> MemberFacts:
             in_use=int(status.get("dbSizeInUse", size)),
             quota=int(status.get("dbSizeQuota", 0)),
         )
-    return MemberFacts(urls[0], error="; ".join(errors))
+    return MemberFacts(urls[0], error="; ".join(errors[url] for url in urls))
 
 
 def _with_details(client: Client, member: MemberFacts, revision: int) -> MemberFacts:
     """Add the facts that the status lacks, where available.
 
-    An etcd learner serves only its status, a member without a leader cannot list alarms, and
-    hashing a large history can time out.
+    An etcd learner serves only its status, a member without a leader cannot list alarms, hashing a
+    large history can time out, and etcd may serve its pages on another port.
     """
     if member.error:
         return member
-    url = member.endpoint
-    hashed: MemberFacts = _optional(lambda: _with_hash(client, member, revision), member)
-    alarms = _optional(lambda: client.call("maintenance/alarm", {"action": "GET"}, url), {})
-    metrics = _optional(lambda: client.get_page("/metrics", url), b"")
+    url, skipped = member.endpoint, []
+
+    def optional(what: str, fetch: Callable[[], Any], default: Any) -> Any:
+        try:
+            return fetch()
+        except CallError as error:
+            _raise_if_denied(error)
+            skipped.append(what.format("no response" if isinstance(error, Unreachable) else error))
+            return default
+
+    hashed: MemberFacts = optional(
+        "the comparison of its data ({})", lambda: _with_hash(client, member, revision), member
+    )
+    alarms = optional(
+        "alarms ({})", lambda: client.call("maintenance/alarm", {"action": "GET"}, url), {}
+    )
+    unknown = "fsync latency" if member.quota else "the quota and fsync latency"
+    metrics = optional(
+        f"{unknown}, because /metrics is not available on this port ({{}})",
+        lambda: client.get_page("/metrics", url),
+        b"",
+    )
+    version = metrics and optional("/version ({})", lambda: client.get_page("/version", url), b"")
     found = _QUOTA.search(metrics)
     quota = member.quota or (int(float(found[1])) if found else 0)
     return hashed._replace(
-        is_esker=b'"esker"' in _optional(lambda: client.get_page("/version", url), b""),
+        is_esker=b'"esker"' in version,
+        skipped=tuple(skipped),
         quota=quota if 0 < quota < NO_QUOTA else 0,
         keeps_all_history=b"\nesker_auto_compaction_enabled 0" in metrics,
         fsync_p99_seconds=_p99(_FSYNC_BUCKETS.findall(metrics)),
@@ -158,16 +197,12 @@ def _with_hash(client: Client, member: MemberFacts, revision: int) -> MemberFact
     )
 
 
-def _optional(fetch: Callable[[], Any], default: Any) -> Any:
-    """Return `fetch()`, or `default` if it fails. Permission errors propagate, because the
+def _raise_if_denied(error: CallError) -> None:
+    """Let a permission error end the command: it says nothing about the member's health, and the
     report would be misleadingly incomplete.
     """
-    try:
-        return fetch()
-    except CallError as error:
-        if "permission denied" in error.message:
-            raise
-        return default
+    if error.message.endswith(("permission denied", "user name is empty", "user name not found")):
+        raise error
 
 
 def _p99(buckets: Sequence[tuple[bytes, bytes]]) -> float:

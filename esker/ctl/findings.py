@@ -52,6 +52,7 @@ class MemberFacts(NamedTuple):
     - `quota`: 0 if disabled or unknown.
     - `fsync_p99_seconds`: p99 WAL fsync latency; 0 if unknown.
     - `keeps_all_history`: auto-compaction is disabled. etcd does not report this.
+    - `skipped`: the checks that could not be made, each with its reason.
     """
 
     endpoint: str
@@ -70,6 +71,7 @@ class MemberFacts(NamedTuple):
     fsync_p99_seconds: float = 0.0
     alarms: tuple[str, ...] = ()
     keeps_all_history: bool = False
+    skipped: tuple[str, ...] = ()
 
     @property
     def quota_usage(self) -> int:
@@ -165,7 +167,8 @@ def _unreachable(members: Sequence[MemberFacts]) -> Iterator[Problem]:
         yield Problem(
             Severity.CRITICAL if quorum_lost else Severity.WARNING,
             f"{member.endpoint} is unreachable: {member.error}",
-            "Restart this member, or replace it: eskerctl member replace.",
+            "Check that this URL is reachable from here, and start the member if it is down."
+            " Only a member that has lost its data needs `eskerctl member replace`.",
         )
     if len(members) == 2:
         yield Problem(

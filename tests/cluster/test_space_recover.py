@@ -24,16 +24,17 @@ ALL_HISTORY = {"auto_compaction_retention": 0}
 """Without automatic compaction, the database fills up."""
 
 INTERRUPTED = """
-import http.client, runpy, signal, sys
+import runpy, signal, sys
+from esker.ctl.transport import OpenCall
 
-last_path, send = sys.argv.pop(1), http.client.HTTPConnection.request
+last_path, start = sys.argv.pop(1), OpenCall.__init__
 
-def request(connection, method, path, *rest):
-    send(connection, method, path, *rest)
+def request(call, connection, path, *rest):
+    start(call, connection, path, *rest)
     if path == last_path:
         signal.raise_signal(signal.SIGINT)
 
-http.client.HTTPConnection.request = request
+OpenCall.__init__ = request
 runpy.run_module("esker.ctl", run_name="__main__")
 """
 """An eskerctl that gets SIGINT between a request and its response.
@@ -100,7 +101,7 @@ def test_an_interrupted_recovery_is_finished_by_the_next_run(
     client, at = cluster[0].client, all_of(cluster)
     fill(client)
     before = list(client.everything())
-    for path in ("/v3/kv/compaction", "/v3/maintenance/defragment"):
+    for path in ("kv/compaction", "maintenance/defragment"):
         program = (sys.executable, "-c", INTERRUPTED, path)
         done = run("space", "recover", "--yes", at=at, program=program)
         assert (done.code, done.err.splitlines()[-1]) == (1, "Error: interrupted")

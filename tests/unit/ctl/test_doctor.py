@@ -92,3 +92,19 @@ def test_a_member_without_a_quota_is_not_full(
     members.quota = quota
     assert run(DOCTOR) == 0
     assert "a: no known quota." in capsys.readouterr().out
+
+
+def test_a_member_behind_a_tunnel_is_checked_through_the_endpoint(
+    members: BusyMembers, capsys: Captured
+) -> None:
+    members.urls = [["closed"]]
+    assert run([*DOCTOR, "--endpoints=tunnel:2379"]) == 0
+    assert capsys.readouterr().out.startswith("tunnel:2379: 700 B left")
+
+
+def test_checks_that_need_the_metrics_are_reported_as_skipped(
+    members: BusyMembers, monkeypatch: pytest.MonkeyPatch, capsys: Captured
+) -> None:
+    monkeypatch.setattr(Client, "get_page", lambda *_: members.call("", {}, "closed"))
+    assert run(DOCTOR) == 0
+    assert "skipped  a: the quota and fsync latency, because /metrics" in capsys.readouterr().out
