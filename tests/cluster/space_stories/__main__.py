@@ -13,10 +13,11 @@ from pathlib import Path
 
 from tests import etcd_snapshots
 from tests.cluster.space_stories import STORIES
+from tests.cluster.space_stories.held_out import HELD_OUT
 
 
 def main() -> None:
-    stories = {story.name: story for story in STORIES}
+    stories = {story.name: story for story in STORIES + HELD_OUT}
     names = sys.argv[1:] or list(stories)
     if unknown := set(names) - set(stories):
         sys.exit(f"no story is named {min(unknown)}; choose from {', '.join(stories)}")

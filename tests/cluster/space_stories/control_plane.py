@@ -83,18 +83,18 @@ class ControlPlane:
         definition = objects.custom_resource_definition(group, version, kind, plural)
         definitions = path("apiextensions.k8s.io/v1/customresourcedefinitions")
         await self.create("helm", definitions, definition)
-        await self.wait_for(path(resource), bool)
+        await self.wait_for(f"{definitions}/{plural}.{group}", _established)
         return {"apiVersion": f"{group}/{version}", "kind": kind}
 
     async def deploy(self, namespace: str, app: str, replicas: int = 2) -> None:
         url = path("apps/v1/deployments", namespace)
         await self.create("helm", url, objects.deployment(app, replicas))
-        await self.wait_for(f"{url}/{app}", _rolled_out)
+        await self.wait_for(f"{url}/{app}", rolled_out)
 
     async def roll_out(self, namespace: str, app: str, version: int) -> None:
         url = path("apps/v1/deployments", namespace, app)
         await self.patch("helm", url, {"spec": {"template": objects.pod_template(app, version)}})
-        await self.wait_for(url, _rolled_out)
+        await self.wait_for(url, rolled_out)
 
     async def renew_leases(self) -> None:
         for namespace, name, writer in LEASES:
@@ -153,7 +153,12 @@ class ControlPlane:
 Plant = Callable[[ControlPlane], Awaitable[None]]
 
 
-def _rolled_out(deployment: Object) -> bool:
+def _established(definition: Object) -> bool:
+    conditions = definition["status"].get("conditions") or ()
+    return ("Established", "True") in {(each["type"], each["status"]) for each in conditions}
+
+
+def rolled_out(deployment: Object) -> bool:
     status, wanted = deployment["status"], deployment["spec"]["replicas"]
     counts = {status.get(name, 0) for name in ("replicas", "updatedReplicas", "readyReplicas")}
     observed = status.get("observedGeneration") == deployment["metadata"]["generation"]

@@ -38,7 +38,7 @@ class Story(NamedTuple):
         return not self.culprits
 
 
-def noise(seed: int, size: int) -> bytes:
+def noise(seed: int | str, size: int) -> bytes:
     """Bytes that look like ciphertext. They come from one pool, so that recordings compress."""
     start = random.Random(seed).randrange(len(_RANDOM) - size)
     return _RANDOM[start : start + size]
