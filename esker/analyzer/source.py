@@ -26,6 +26,7 @@ from esker.analyzer.changes import (
 )
 from esker.bbolt.reader import BboltFile, DamagedFile, FileBytes, is_bbolt
 from esker.mvcc.schema import FINISHED_COMPACTED_REV, decode_int
+from esker.node.storage.truncation import TruncatedFile, check_complete
 
 ROWS_PER_READ = 100
 """Rows per batch. A small batch stays in the CPU cache until it is analyzed, and bounds memory when
@@ -194,14 +195,17 @@ def open_source(path: str, half: Half | None = None) -> Iterator[Source]:
             with _open_member(path) as environment:
                 yield EskerFile(environment, half, MEMBER_ROWS_PER_READ)
             return
+        check_complete(path)
         with open(path, "rb", buffering=0) as file:
             if is_bbolt(file.read(_HEAD_BYTES)):
                 yield EtcdFile(FileBytes(file), half)
                 return
-        with _open_lmdb(path, subdir=False, lock=False) as environment:
+        with lmdb.open(path, subdir=False, lock=False, **_READ) as environment:
             yield EskerFile(environment, half, ROWS_PER_READ)
     except OSError as error:
         raise SourceError(f"{path}: {error.strerror}") from error
+    except TruncatedFile as error:
+        raise SourceError(str(error)) from error
     except (BadRow, DamagedFile) as error:
         raise SourceError(f"{path} is damaged: {error}") from error
     except lmdb.CorruptedError as error:
@@ -223,28 +227,12 @@ def _open_member(data_dir: str) -> lmdb.Environment:
     while True:
         generation = _current(backend)
         try:
-            return _open_lmdb(os.path.join(backend, generation))
-        except lmdb.Error:
+            check_complete(os.path.join(backend, generation, "data.mdb"))
+            return lmdb.open(os.path.join(backend, generation), **_READ)
+        except (lmdb.Error, FileNotFoundError):
             # Defragmentation may have switched generations since CURRENT was read.
             if _current(backend) == generation:
                 raise
-
-
-def _open_lmdb(path: str, *, subdir: bool = True, lock: bool = True) -> lmdb.Environment:
-    """Open an LMDB file or directory. Raises SourceError if the file is truncated.
-
-    LMDB memory-maps the file, so reading past its end would kill the process with SIGBUS.
-    """
-    environment = lmdb.open(path, subdir=subdir, lock=lock, **_READ)
-    needed = (environment.info()["last_pgno"] + 1) * environment.stat()["psize"]
-    size = os.path.getsize(os.path.join(path, "data.mdb") if subdir else path)
-    if size < needed:
-        environment.close()
-        raise SourceError(
-            f"{path} is damaged: the file ends after {size} bytes; its last transaction needs"
-            f" {needed}"
-        )
-    return environment
 
 
 def _current(backend: str) -> str:

@@ -17,7 +17,8 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Iterable, Iterator
-from typing import BinaryIO, Protocol
+from itertools import product
+from typing import BinaryIO, NamedTuple, Protocol
 
 import msgspec
 
@@ -91,6 +92,31 @@ def is_bbolt(head: bytes) -> bool:
     return head[HEADER.size : HEADER.size + 4] == MAGIC.to_bytes(4, "little")
 
 
+class Meta(NamedTuple):
+    """A meta page. `root` is the page of the bucket directory."""
+
+    txid: int
+    page_size: int
+    page_count: int
+    root: int
+
+
+def newest_meta(data: Bytes) -> Meta | None:
+    """Return the newer of the two meta pages, or None if neither is valid."""
+    length, found = HEADER.size + META_FIELDS.size + CHECKSUM.size, []
+    for number, page_size in product((0, 1), PAGE_SIZES):
+        head = data[number * page_size : number * page_size + length]
+        if len(head) < length:
+            continue
+        fields = head[HEADER.size : -CHECKSUM.size]
+        magic, version, size, _, root, _, _, count, txid = META_FIELDS.unpack(fields)
+        if (magic, version, size) == (MAGIC, VERSION, page_size) and (
+            CHECKSUM.unpack(head[-CHECKSUM.size :])[0] == fnv_1a(fields)
+        ):
+            found.append(Meta(txid, size, count, root))
+    return max(found, default=None)
+
+
 class BboltFile:
     """An open file, which must not change. All methods raise DamagedFile on a corrupt page.
 
@@ -103,10 +129,10 @@ class BboltFile:
     def __init__(self, data: Bytes) -> None:
         self._data = data
         self.pages_read = 2
-        metas = [meta for number in (0, 1) for meta in self._metas(number)]
-        if not metas:
+        meta = newest_meta(data)
+        if meta is None:
             raise DamagedFile("page 0: neither of the two meta pages is valid")
-        self._txid, self.page_size, self.page_count, root = max(metas)
+        self._txid, self.page_size, self.page_count, root = meta
         needed = self.page_size * self.page_count
         if len(data) < needed:
             raise DamagedFile(
@@ -119,20 +145,6 @@ class BboltFile:
             for row in leaf.rows
         )
         self.buckets = list(self._headers)
-
-    def _metas(self, number: int) -> Iterator[tuple[int, int, int, int]]:
-        """Yield (txid, page size, page count, root) if meta page `number` is valid."""
-        for page_size in PAGE_SIZES:
-            start = number * page_size
-            head = self._data[start : start + HEADER.size + META_FIELDS.size + CHECKSUM.size]
-            if len(head) < HEADER.size + META_FIELDS.size + CHECKSUM.size:
-                return
-            fields = head[HEADER.size : -CHECKSUM.size]
-            magic, version, size, _, root, _, _, count, txid = META_FIELDS.unpack(fields)
-            if (magic, version, size) == (MAGIC, VERSION, page_size) and (
-                CHECKSUM.unpack(head[-CHECKSUM.size :])[0] == fnv_1a(fields)
-            ):
-                yield txid, size, count, root
 
     def leaves(self, bucket: bytes) -> Iterator[Leaf]:
         """Yield a bucket's leaves in key order; none if the bucket does not exist."""

@@ -25,8 +25,8 @@ from esker.ctl.options import ARGS, BAD_ARGUMENTS, IO_ERROR, Group, fail, new_cl
 from esker.ctl.output import emit
 from esker.ctl.progress import counting
 from esker.node.runtime.sizes import human_bytes
+from esker.node.storage.truncation import DIGEST_BYTES, TruncatedFile, check_complete
 
-DIGEST_BYTES = 32
 PAGE_BYTES = 512
 """Data files are a multiple of this size, so a remainder of DIGEST_BYTES indicates a digest."""
 
@@ -130,6 +130,7 @@ class Contents(NamedTuple):
 def status(args: Sequence[str]) -> None:
     """Show a snapshot's hash, revision, row count and size: snapshot status <filename>."""
     path = single_arg(args, "snapshot status expects one argument")
+    _require_complete(path)
     check_digest(path, required=False)
     found = read_etcd_contents(path) if is_etcd_file(path) else read_contents(path)
     row = (f"{found.hash:x}", str(found.revision), str(found.keys), human_bytes(found.size))
@@ -149,6 +150,15 @@ def status(args: Sequence[str]) -> None:
         ],
         table=(("HASH", "REVISION", "TOTAL KEYS", "TOTAL SIZE"), [row]),
     )
+
+
+def _require_complete(path: str) -> None:
+    try:
+        check_complete(path)
+    except TruncatedFile as error:
+        fail(str(error))
+    except OSError as error:
+        fail(f"stat {path}: {(error.strerror or str(error)).lower()}")
 
 
 def check_digest(path: str, *, required: bool) -> None:
@@ -279,6 +289,7 @@ def restore(
     data_dir = data_dir or f"{flags['name']}.esker"
     if os.path.exists(data_dir) and not {BUILDING}.issuperset(os.listdir(data_dir)):
         fail(f'data-dir "{data_dir}" not empty or could not be read')
+    _require_complete(path)
     if not skip_hash_check:
         check_digest(path, required=True)
     try:
@@ -310,6 +321,7 @@ def convert(args: Sequence[str]) -> None:
     )
 
     path, target = args
+    _require_complete(path)
     check_digest(path, required=False)
     translate, product = (to_esker, "esker") if is_etcd_file(path) else (to_etcd, "etcd")
     try:

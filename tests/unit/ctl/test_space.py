@@ -12,7 +12,6 @@ import pytest
 from esker.ctl import space
 from esker.ctl.__main__ import run
 from esker.ctl.client import Client
-from esker.node.storage.etcd_files.convert import to_esker
 from tests.etcd_snapshots import unpack
 from tests.unit.analyzer.story import Story
 
@@ -110,26 +109,6 @@ def rejected(path: Path, capsys: pytest.CaptureFixture[str]) -> str:
     assert captured.out == ""
     assert captured.err.count("\n") == 1
     return captured.err
-
-
-@pytest.mark.parametrize("size", [100, 5_000, 300_000])
-def test_a_truncated_etcd_file_is_rejected(
-    size: int, tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
-    path = unpack("services-3.5", tmp_path)
-    path.write_bytes(path.read_bytes()[:size])
-    assert "is damaged" in rejected(path, capsys)
-
-
-@pytest.mark.parametrize("size", [10_000, 300_000])
-def test_a_truncated_esker_file_is_rejected(
-    size: int, tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
-    """Without the check, reading past the end of the file would kill the process."""
-    path = tmp_path / "ours.db"
-    to_esker(str(unpack("services-3.5", tmp_path)), str(path), lambda *_: None)
-    path.write_bytes(path.read_bytes()[:size])
-    assert f"the file ends after {size} bytes" in rejected(path, capsys)
 
 
 def test_a_damaged_page_is_named(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

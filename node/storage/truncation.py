@@ -1,0 +1,62 @@
+"""Detects a truncated database or snapshot, in esker's format or etcd's.
+
+Every command that reads a file checks it first. LMDB maps a file into memory, so a read past its
+end would kill the process with SIGBUS.
+"""
+
+from __future__ import annotations
+
+import os
+
+import lmdb
+
+from esker.bbolt.reader import FileBytes, is_bbolt, newest_meta
+
+DIGEST_BYTES = 32
+_HEAD_BYTES = 32
+"""Both formats have their magic number within this many bytes."""
+_LMDB_MAGIC = (0xBEEFC0DE).to_bytes(4, "little")
+_META_BYTES = 2 * 4096
+"""Both formats start with two meta pages, which say how long the file should be."""
+
+
+class TruncatedFile(Exception):
+    """A file ends too early. The message names it and says what to do."""
+
+
+def check_complete(path: str) -> None:
+    """Raise TruncatedFile if the file ends within its database or its digest, or OSError.
+
+    Other damage, and files of other formats, are left for the reader to report.
+    """
+    with open(path, "rb", buffering=0) as file:
+        head = file.read(_HEAD_BYTES)
+        if is_bbolt(head):
+            meta = newest_meta(FileBytes(file))
+            needed = meta.page_size * meta.page_count if meta else 0
+        elif _LMDB_MAGIC in head:
+            needed = _lmdb_bytes(path)
+        elif len(head) < _HEAD_BYTES and not any(head[:8]):  # Both start with page number 0.
+            needed = 0
+        else:
+            return
+        # Measure last: the file of a running member can grow.
+        size = os.fstat(file.fileno()).st_size
+    start = f"{path} is truncated: the file ends after {size} bytes"
+    if size < (needed or _META_BYTES):
+        where = f"but its database has {needed}" if needed else "within its header"
+        raise TruncatedFile(f"{start}, {where}. Copy it again, or use another backup")
+    if needed and 0 < size - needed < DIGEST_BYTES:
+        raise TruncatedFile(
+            f"{start}, within its checksum. Copy it again, or cut it to {needed} bytes to use it"
+            " unverified"
+        )
+
+
+def _lmdb_bytes(path: str) -> int:
+    """Return the size that the meta pages imply, or 0 if they cannot be read."""
+    try:
+        with lmdb.open(path, subdir=False, readonly=True, lock=False, map_size=0) as environment:
+            return int((environment.info()["last_pgno"] + 1) * environment.stat()["psize"])
+    except lmdb.Error:
+        return 0
