@@ -8,7 +8,7 @@ INSTALL := $(BIN)/python -m pip install --quiet --constraint constraints.txt --e
 SEEDS ?= 300
 
 .PHONY: help demo run check format test test-all coverage sim planted-seeds chaos soak bench site \
-	docker constraints clean
+	eskerctl docker constraints clean
 
 help:
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 15
@@ -64,6 +64,9 @@ bench: $(READY) ## run all benchmarks
 site: $(READY) ## build the documentation in build/site and check its links
 	$(INSTALL) '.[docs]'
 	NO_MKDOCS_2_WARNING=1 $(BIN)/mkdocs build --strict
+
+eskerctl: $(READY) ## build build/eskerctl, a single executable that needs no Python
+	$(BIN)/pyinstaller --log-level WARN --distpath build --workpath build/pyinstaller eskerctl.spec
 
 docker: ## build the image and test the compose file, including faults
 	tests/docker/run.sh

@@ -21,6 +21,7 @@ import click
 
 from esker.ctl import kv
 from esker.ctl.client import CallError, Client, b64, is_retryable, stream_with_retry, unb64
+from esker.ctl.executable import user_environment
 from esker.ctl.lease import renewals
 from esker.ctl.options import ARGS, BAD_ARGUMENTS, Command, fail, new_client
 from esker.ctl.output import emit_response
@@ -151,7 +152,8 @@ def _run(command: Sequence[str], response: Mapping[str, Any]) -> None:
         b"ETCD_LOCK_KEY": unb64(response["key"]),
         b"ETCD_LOCK_REV": str(response["header"]["revision"]).encode(),
     }
-    with subprocess.Popen(command, env={**os.environb, **extra}) as process:
+    inherited = {os.fsencode(name): os.fsencode(text) for name, text in user_environment().items()}
+    with subprocess.Popen(command, env={**inherited, **extra}) as process:
         try:
             code = process.wait()
         except Signaled:

@@ -17,6 +17,7 @@ from typing import Any
 import click
 
 from esker.ctl.client import CallError, Client, b64, unb64
+from esker.ctl.executable import user_environment
 from esker.ctl.kv import PREFIX, PREV_KV, pair_lines, prefix_end
 from esker.ctl.options import (
     ARGS,
@@ -202,7 +203,7 @@ def _execute(command: Sequence[str], response: Mapping[str, Any], event: Mapping
 def environment(response: Mapping[str, Any], event: Mapping[str, Any]) -> dict[str, str]:
     """Return the environment for an event's command. The type, key and value are quoted."""
     return {
-        **os.environ,
+        **user_environment(),
         "ETCD_WATCH_REVISION": str(response["header"]["revision"]),
         "ETCD_WATCH_EVENT_TYPE": quoted(event.get("type", "PUT")),
         "ETCD_WATCH_KEY": quoted(unb64(event["kv"]["key"])),
