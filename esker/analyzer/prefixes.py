@@ -24,8 +24,12 @@ SEPARATORS = (b"/", b":", b".", b"-", b"_", b"|")
 
 SHARE_MIN = 0.02
 """A prefix with a smaller fraction of all bytes is not split further."""
-CHILDREN_MAX = 10
+CHILDREN = 10
+"""A prefix lists this many of its largest children, and any others that reach `VISIBLE_SHARE`."""
+VISIBLE_SHARE = 0.002
+"""The fraction of all bytes that makes a tile of the treemap large enough to point at."""
 DEPTH_MAX = 12
+_LISTED_MAX = 100
 _SAMPLE = 1000
 
 Keys = list[tuple[bytes, KeyHistory]]
@@ -37,7 +41,8 @@ class Prefix(msgspec.Struct):
 
     - `size`, `old_size`: bytes in all their rows, and in the rows that compaction would delete.
     - `revisions`, `keys`: the number of rows and of keys.
-    - `parts`: at most ten children, largest first. They need not cover every key.
+    - `parts`: its children, largest first. They need not cover every key.
+    - `is_key`: the node is a single key, and `prefix` is all of it.
     """
 
     prefix: bytes
@@ -46,6 +51,7 @@ class Prefix(msgspec.Struct):
     revisions: int
     keys: int
     parts: list[Prefix] = []
+    is_key: bool = False
 
 
 def summed(prefix: bytes, keys: Keys) -> Prefix:
@@ -63,29 +69,39 @@ def tree(keys: Keys, prefix: bytes = b"") -> Prefix:
     """Build the tree of the keys under `prefix`. The keys must be sorted."""
     if prefix:
         keys = [item for item in keys if item[0].startswith(prefix)]
-    root = summed(prefix, keys)
-    _split(root, keys, root.size * SHARE_MIN, DEPTH_MAX)
+    root = _node(prefix, keys) if len(keys) > 1 else summed(prefix, keys)
+    if len(keys) == 1:
+        root.parts = [_node(prefix, keys)]
+    _split(root, keys, root.size, DEPTH_MAX)
     return root
 
 
-def _split(node: Prefix, keys: Keys, size_min: float, depth: int) -> None:
-    """Recursively add the children of `node`, whose keys are `keys`."""
-    if depth == 0 or len(keys) < 2:
+def _node(prefix: bytes, keys: Keys) -> Prefix:
+    """Return a childless node that is named after all the segments that its keys share, since a
+    level with a single child adds nothing.
+    """
+    first, history = keys[0]
+    if len(keys) == 1:
+        node = summed(first, keys)
+        node.is_key = history.keys == 1
+        return node
+    pairs = enumerate(zip(first, keys[-1][0], strict=False))
+    shared = first[: next((at for at, (one, other) in pairs if one != other), len(first))]
+    end = max(shared.rfind(separator) for separator in SEPARATORS) + 1
+    return summed(shared[: max(end, len(prefix))], keys)
+
+
+def _split(node: Prefix, keys: Keys, total: int, depth: int) -> None:
+    """Recursively add the children of `node`, whose keys are `keys`, in a tree of `total` bytes."""
+    if depth == 0 or len(keys) < 2 or node.size < total * SHARE_MIN:
         return
     groups = _groups(node.prefix, keys)
-    if [len(items) for items in groups.values()] == [len(keys)]:
-        # All keys share the next segment. Collapse the level, since a single child adds nothing.
-        (longer,) = groups
-        if longer != node.prefix:
-            node.prefix = longer
-            _split(node, keys, size_min, depth - 1)
-        return
-    parts = [(summed(prefix, items), items) for prefix, items in groups.items()]
-    parts.sort(key=lambda part: (-part[0].size, part[0].prefix))
-    node.parts = [part for part, _ in parts[:CHILDREN_MAX]]
-    for part, items in parts[:CHILDREN_MAX]:
-        if part.size >= size_min:
-            _split(part, items, size_min, depth - 1)
+    sizes = {prefix: sum([each.size for _, each in items]) for prefix, items in groups.items()}
+    for rank, prefix in enumerate(nlargest(_LISTED_MAX, sizes, sizes.__getitem__)):
+        if rank >= CHILDREN and sizes[prefix] < total * VISIBLE_SHARE:
+            break
+        node.parts.append(_node(prefix, groups[prefix]))
+        _split(node.parts[-1], groups[prefix], total, depth - 1)
 
 
 def _groups(prefix: bytes, keys: Keys) -> dict[bytes, Keys]:
@@ -96,7 +112,7 @@ def _groups(prefix: bytes, keys: Keys) -> dict[bytes, Keys]:
     separators = _separators([key[start:] for key, _ in keys[:: count // _SAMPLE + 1]])
     if not separators:
         single = (item for item in keys if item[1].keys == 1)
-        largest = nlargest(CHILDREN_MAX, single, lambda item: item[1].size)
+        largest = nlargest(_LISTED_MAX, single, lambda item: item[1].size)
         return {item[0]: [item] for item in largest}
     first, others = separators[0], separators[1:]
     groups: dict[bytes, Keys] = {}

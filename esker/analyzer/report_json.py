@@ -61,5 +61,6 @@ def _tree(node: Prefix) -> dict[str, Any]:
         "old_size": node.old_size,
         "revisions": node.revisions,
         "keys": node.keys,
+        "is_key": node.is_key,
         "parts": [_tree(part) for part in node.parts],
     }

@@ -32,6 +32,7 @@ from esker.ctl.client import AuthenticationFailed, CallError
 from esker.ctl.discovery import LookupFailed
 from esker.ctl.options import ARGS, BAD_ARGUMENTS, BAD_CONNECTION, ERROR, Command, Group
 from esker.ctl.tls import BadFile
+from esker.ctl.ui.command import ui
 
 API_VERSION = "3.6"
 
@@ -84,6 +85,7 @@ for command in (
     quota.quota,
     snapshot.snapshot,
     space.space,
+    ui,
 ):
     cli.add_command(command)
 cli.add_command(kv.compaction, "compact")

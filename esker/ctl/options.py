@@ -224,6 +224,16 @@ def write_format() -> str:
     return chosen
 
 
+def take_format(name: str) -> bool:
+    """Return whether a format that only the calling command prints was selected. If so, the code
+    that it shares with other commands sees the default format from now on.
+    """
+    if setting("write_out", "simple") != name:
+        return False
+    click.get_current_context().meta.setdefault(_KEY, {})["write_out"] = "simple"
+    return True
+
+
 def check_endpoint(arg: str) -> str:
     """Validate an endpoint and return it unchanged."""
     try:

@@ -8,6 +8,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from esker.node.api import messages as m
+from esker.node.api.console_messages import DescribeRequest, DescribeResponse
 
 _PACKAGES = {"Lock": "v3lockpb", "Election": "v3electionpb"}
 
@@ -65,6 +66,7 @@ RPCS = {
         "Maintenance/MemberDefragment", m.MemberRequest, m.EmptyMessage
     ),
     "maintenance/space": Rpc("Maintenance/Space", m.SpaceRequest, m.SpaceResponse),
+    "maintenance/describe": Rpc("Maintenance/Describe", DescribeRequest, DescribeResponse),
     "auth/enable": Rpc("Auth/AuthEnable", m.AuthEnableRequest, m.RevisionResponse),
     "auth/disable": Rpc("Auth/AuthDisable", m.AuthDisableRequest, m.RevisionResponse),
     "auth/status": Rpc("Auth/AuthStatus", m.EmptyMessage, m.AuthStatusResponse),

@@ -21,11 +21,12 @@ from esker.analyzer.report_json import json_of
 from esker.analyzer.source import SourceError
 from esker.ctl.client import CallError, b64
 from esker.ctl.errors import UNIMPLEMENTED
-from esker.ctl.options import Group, fail, new_client, write_format
+from esker.ctl.options import Group, fail, new_client, take_format, write_format
 from esker.ctl.progress import counting, show_progress
 from esker.ctl.recover import recover
 from esker.ctl.snapshot import download
 from esker.ctl.space_view import show_report, show_steps
+from esker.ctl.ui.page import page_of
 
 PROGRESS_SECONDS = 0.5
 _SOURCE = "eskerctl.space"
@@ -36,13 +37,21 @@ _SOURCE = "eskerctl.space"
 @click.option("--prefix", default="", help="show only keys with this prefix")
 @click.pass_context
 def space(ctx: click.Context, path: str, prefix: str) -> None:
-    """Show what fills the database of a cluster or a file (--from), and why."""
+    """Show what fills the database of a cluster or a file (--from), and why.
+
+    With -w html, print a self-contained page with a treemap.
+    """
     ctx.meta[_SOURCE] = path
     if ctx.invoked_subcommand is not None:
         return
+    html = take_format("html")
     wanted = os.fsencode(prefix)
-    report = None if path else _report_from_member(wanted)
-    show_report(report or _report_from_file(path, wanted))
+    report = (None if path else _report_from_member(wanted)) or _report_from_file(path, wanted)
+    if html:
+        name = os.path.basename(os.path.abspath(path)) if path else "the cluster"
+        click.echo(page_of(report, name).encode())
+    else:
+        show_report(report)
 
 
 def _report_from_file(path: str, prefix: bytes) -> dict[str, Any]:

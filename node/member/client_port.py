@@ -29,6 +29,7 @@ from esker.node.services import table
 from esker.node.services.auth import AuthService
 from esker.node.services.claims import Claims
 from esker.node.services.cluster import ClusterService
+from esker.node.services.describe import DescribeService
 from esker.node.services.election import ElectionService
 from esker.node.services.gate import Gate
 from esker.node.services.health import health_methods
@@ -74,6 +75,7 @@ def all_methods(parts: Parts, tasks: RequestTasks) -> list[Method]:
         *table.cluster_methods(ClusterService(consensus, applier.members, parts.member_changes)),
         *table.maintenance_methods(maintenance),
         *table.member_maintenance_methods(others),
+        *table.describe_methods(DescribeService()),
         *table.auth_methods(auth),
         *table.lock_methods(LockService(kv, claims)),
         *table.election_methods(ElectionService(access, claims, watches)),

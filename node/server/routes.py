@@ -41,6 +41,7 @@ PATHS: dict[str, tuple[str, ...]] = {
     "Maintenance/MemberStatus": ("/maintenance/member/status",),
     "Maintenance/MemberDefragment": ("/maintenance/member/defragment",),
     "Maintenance/Space": ("/maintenance/space",),
+    "Maintenance/Describe": ("/maintenance/describe",),
     "Auth/AuthEnable": ("/auth/enable",),
     "Auth/AuthDisable": ("/auth/disable",),
     "Auth/AuthStatus": ("/auth/status",),

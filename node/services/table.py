@@ -11,6 +11,7 @@ from typing import Any
 
 from esker.mvcc.kv import WatchMessage
 from esker.node.api import messages as m
+from esker.node.api.console_messages import DescribeRequest, DescribeResponse
 from esker.node.api.errors import NoSpace, UnsupportedForLearner
 from esker.node.api.status import ErrorInfo, ErrorStatus, opaque_status
 from esker.node.apply.requests import Caller
@@ -21,6 +22,7 @@ from esker.node.runtime.callbacks import Cancel, Done
 from esker.node.runtime.histograms import Histogram, call_seconds
 from esker.node.services.auth import AuthService
 from esker.node.services.cluster import ClusterService
+from esker.node.services.describe import DescribeService
 from esker.node.services.election import ElectionService
 from esker.node.services.kv import Kv
 from esker.node.services.lease import KeepAliveStream, LeaseService
@@ -161,6 +163,11 @@ def member_maintenance_methods(members: MemberMaintenance) -> list[Method]:
         Unary(name + "Status", USER, request, m.StatusResponse, members.status, on_learner=True),
         Unary(name + "Defragment", ROOT, request, m.EmptyMessage, members.defragment),
     ]
+
+
+def describe_methods(service: DescribeService) -> list[Method]:
+    messages = DescribeRequest, DescribeResponse
+    return [Unary("Maintenance/Describe", USER, *messages, service.describe)]
 
 
 def auth_methods(auth: AuthService) -> list[Method]:

@@ -96,7 +96,7 @@ def restore_snapshot(
         raise RestoreError(f"wal-dir {wal_dir} already contains a WAL")
     shutil.rmtree(building, ignore_errors=True)
     try:
-        _copy_database(path, directories.backend, bump_revision, advance)
+        copy_database(path, directories.backend, bump_revision, advance)
         asyncio.run(_bootstrap(config, _digest(path, bump_revision)))
         os.rename(os.path.join(building, "member"), os.path.join(data_dir, "member"))
     except (BootstrapError, ConversionError, MvccError, lmdb.Error) as error:
@@ -111,8 +111,11 @@ def restore_snapshot(
     sync_path(os.path.dirname(os.path.abspath(data_dir)))
 
 
-def _copy_database(path: str, backend: str, bump_revision: int, advance: Advance) -> None:
-    """Copy the database into `backend` as its first generation, without the old cluster's state."""
+def copy_database(path: str, backend: str, bump_revision: int, advance: Advance) -> None:
+    """Copy the database into `backend` as its first generation, without the old cluster's state.
+
+    Raises RestoreError, ConversionError, lmdb.Error or OSError.
+    """
     directory = os.path.join(backend, GENERATION)
     os.makedirs(directory, mode=0o700)
     data = os.path.join(directory, "data.mdb")
@@ -136,6 +139,17 @@ def _copy_database(path: str, backend: str, bump_revision: int, advance: Advance
     member = os.path.dirname(backend)
     for written in (current, directory, backend, member, os.path.dirname(member)):
         sync_path(written)
+
+
+def open_copy(backend: str) -> LmdbBackend:
+    """Open the database that `copy_database` has made, on the running event loop."""
+    return LmdbBackend(
+        backend,
+        tables=TABLES,
+        map_size=os.path.getsize(os.path.join(backend, GENERATION, "data.mdb")) + SPARE_BYTES,
+        post=asyncio.get_running_loop().call_soon_threadsafe,
+        clock=time.monotonic,
+    )
 
 
 def _drop_cluster_state(environment: lmdb.Environment, path: str) -> None:
@@ -181,18 +195,7 @@ def _digest(path: str, bump_revision: int) -> str:
 
 async def _bootstrap(config: NodeConfig, source: str) -> None:
     """Write the new cluster's initial state to the copied database, and create the WAL."""
-    loop = asyncio.get_running_loop()
-
-    def open_backend(path: str) -> LmdbBackend:
-        return LmdbBackend(
-            path,
-            tables=TABLES,
-            map_size=os.path.getsize(os.path.join(path, GENERATION, "data.mdb")) + SPARE_BYTES,
-            post=loop.call_soon_threadsafe,
-            clock=time.monotonic,
-        )
-
-    opener = Opener(OsDisk(), open_backend, Wal, check_snapshot_file)
+    opener = Opener(OsDisk(), open_copy, Wal, check_snapshot_file)
     opened = await open_data(config, opener, joining=None, source=source)
     opened.wal.close()
     opened.backend.close()

@@ -30,13 +30,14 @@ class Page:
         options.add_argument("--window-size=1280,900")
         options.add_argument(f"--user-data-dir={profile}")
         self.driver = webdriver.Chrome(options=options, service=Service(driver))
-        self._url = ""
 
     def open(self, member: Member, place: str = "") -> None:
         """Open `member`'s console at a route such as "data/app/"."""
-        self._url = f"{member.client_url}/ui/"
+        self.visit(f"{member.client_url}/ui/", place)
+
+    def visit(self, url: str, place: str = "") -> None:
         self.driver.get("about:blank")
-        self.driver.get(f"{self._url}#{place}")
+        self.driver.get(f"{url}#{place}")
 
     def go(self, place: str) -> None:
         self.run("location.hash = arguments[0]", place)

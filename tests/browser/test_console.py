@@ -125,7 +125,8 @@ def test_a_full_database_is_mended(new_cluster: NewCluster, page: Page) -> None:
             client.put(b"report", bytes(1 << 20))
     page.open(cluster[0], "space")
     page.shows("The database is full.", "h1")
-    page.shows("% of the data", ".cards")
+    page.shows("% of the file", ".cards")
+    page.shows("1 report", ".tile")
     page.shows("history", ".space-bar")
     page.click("Make it writable")
     page.shows("Clients can no longer read older revisions.", "dialog")
@@ -167,7 +168,7 @@ def test_the_space_follows_other_clients(new_cluster: NewCluster, page: Page) ->
     assert page.requests("maintenance/space") == analyses
 
     client.call("kv/compaction", {"revision": revision, "physical": True})
-    page.hides("% of the data", ".causes")
+    page.hides("Compact", ".actions")
     page.hides("history", ".space-bar")
     page.click("Defragment")
     page.click("Defragment", "dialog button")

@@ -105,7 +105,7 @@ def normal_updates_without_compaction(story: Story) -> None:
 @pytest.mark.parametrize(
     ("write", "pattern", "where"),
     [
-        (heartbeat_with_equal_values, Pattern.UNCHANGED, "/agents/"),
+        (heartbeat_with_equal_values, Pattern.UNCHANGED, "/agents/web-"),
         (two_programs_that_overwrite_each_other, Pattern.ALTERNATING, "/config/endpoint"),
         (registry_in_another_order, Pattern.REORDERED, "/registry/service-"),
         (addresses_in_another_order, Pattern.REORDERED, "dns.backends"),

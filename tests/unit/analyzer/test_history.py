@@ -117,3 +117,18 @@ def test_the_tree_is_split_at_the_separator_of_each_level() -> None:
     assert [part.prefix for part in root.parts] == [b"/registry/pods/shop/pod-", b"app:users:"]
     only = tree(list(story.histories().items()), b"app:")
     assert (only.prefix, only.keys) == (b"app:users:", 30)
+
+
+def test_the_tree_goes_down_to_single_keys() -> None:
+    story = Story()
+    story.put("color", "red")
+    (only,) = tree(story.histories().items()).parts
+    assert (only.prefix, only.is_key) == (b"color", True)
+
+    story.put("deployments/shop/web", "x" * 9000)
+    for number in range(40):
+        story.put(f"secrets/a.b.c.d.e.f.g.h.i.j.k.l.v{number}", "x" * 1000)
+    releases, web, _ = tree(story.histories().items()).parts
+    assert (web.prefix, web.is_key) == (b"deployments/shop/web", True)
+    assert (releases.prefix, releases.is_key) == (b"secrets/a.b.c.d.e.f.g.h.i.j.k.l.", False)
+    assert [part.is_key for part in releases.parts] == [True] * 40

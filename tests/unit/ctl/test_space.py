@@ -29,7 +29,7 @@ from tests.unit.analyzer.story import Story
             "created-and-deleted-in-a-loop",
             "/TEST/LOCKER/519a2859a612a05",
         ),
-        ("services-3.5", "deleted-but-not-compacted", "/registry/services/specs/"),
+        ("services-3.5", "deleted-but-not-compacted", "/registry/services/specs/team-"),
         ("kubernetes-3.6", "deleted-but-not-compacted", "/registry/"),
         ("mixed-3.6", "history-that-is-not-compacted", "/mixed/"),
     ],

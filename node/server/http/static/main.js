@@ -9,12 +9,15 @@ import { cluster, follow, nameOf, observe, refresh } from "./lib/cluster.js";
 import { askLogin } from "./lib/dialog.js";
 import { h, render } from "./lib/dom.js";
 import { clock, count } from "./lib/format.js";
+import { source } from "./lib/source.js";
 import { ClusterView } from "./views/cluster.js";
 import { DataView } from "./views/data.js";
 import { NowView } from "./views/now.js";
 import { SpaceView } from "./views/space.js";
 
-const VIEWS = { cluster: ClusterView, space: SpaceView, data: DataView, now: NowView };
+// A file has no members, and nothing happens in it.
+const VIEWS = source.kind === "file" ? { space: SpaceView, data: DataView } : { cluster: ClusterView, space: SpaceView, data: DataView, now: NowView };
+const [HOME] = Object.keys(VIEWS);
 const THEMES = ["system", "light", "dark"];
 
 const top = document.getElementById("top");
@@ -26,7 +29,7 @@ let crash = "";
 function parse() {
   const [place, query = ""] = location.hash.slice(1).split("?");
   const [name, ...path] = place.split("/");
-  return { name: name in VIEWS ? name : "cluster", path: path.join("/"), query: new URLSearchParams(query) };
+  return { name: name in VIEWS ? name : HOME, path: path.join("/"), query: new URLSearchParams(query) };
 }
 
 function show({ fresh = false } = {}) {
@@ -52,7 +55,7 @@ function nextTheme() {
 }
 
 function user() {
-  if (!login.token) return null;
+  if (!login.token) return source.user && h("span", { title: "The user that eskerctl has logged in as" }, source.user);
   const leave = () => {
     login.logOut();
     location.reload();
@@ -61,11 +64,12 @@ function user() {
 }
 
 function state() {
+  if (source.kind === "file") return ["", `${source.name}, read-only`];
   if (cluster.problem) return ["bad", "not updating"];
   if (!cluster.updated) return ["", "connecting"];
   if (cluster.leader === "0") return ["bad", "no leader"];
   const away = cluster.members.some(({ status }) => !status);
-  return [away || cluster.alarms.length ? "warn" : "good", nameOf(cluster.own)];
+  return [away || cluster.alarms.length ? "warn" : "good", `${source.kind === "etcd" ? "etcd " : ""}${nameOf(cluster.own)}`];
 }
 
 // Reasons why the page may be wrong or stale.
@@ -104,13 +108,13 @@ function showTop() {
   );
   render(
     top,
-    h("a", { class: "brand", href: "#cluster", "aria-label": "esker" }, ridge(), "esker"),
+    h("a", { class: "brand", href: `#${HOME}`, "aria-label": "esker" }, ridge(), "esker"),
     h("nav", { "aria-label": "Views" }, tabs),
     h(
       "div",
       { class: "where" },
       cluster.updated && h("span", { class: "revision", title: "Current revision" }, count(cluster.revision)),
-      h("span", { class: `state ${kind}`, title: "The member that serves this page" }, text),
+      h("span", { class: `state ${kind}`, title: "Where the data comes from" }, text),
       user(),
       h("button", { class: "quiet theme", title: "Change the theme", onclick: nextTheme }, theme()),
     ),
@@ -136,7 +140,9 @@ function pressed(event) {
 }
 
 document.documentElement.dataset.theme = theme();
+// Under eskerctl, the credentials are those of its command line.
 login.needed = () =>
+  source.kind === "member" &&
   askLogin(async () => {
     await refresh();
     show({ fresh: true });
@@ -146,5 +152,5 @@ addEventListener("unhandledrejection", ({ reason }) => crashed(reason));
 addEventListener("hashchange", () => show());
 addEventListener("keydown", pressed);
 observe(showTop);
-show();
 follow();
+show();

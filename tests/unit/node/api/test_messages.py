@@ -8,7 +8,7 @@ from enum import IntEnum
 import pytest
 
 from esker.mvcc.kv import Event, KeyValue, WatchMessage
-from esker.node.api import messages
+from esker.node.api import console_messages, messages
 from esker.node.api.fields import Field, FieldKind, camel_case, fields_of, wire_size
 from esker.node.api.messages import PutRequest, RequestOp, TxnRequest
 from tests.unit.node.fake_server import FakeServer
@@ -102,6 +102,8 @@ AuthEnableRequest:
 AuthDisableRequest:
 SpaceRequest: prefix 1 bytes, progress 2 bool, fresh 3 bool
 SpaceResponse: header 1 ResponseHeader, percent 2 uint32, report 3 json
+DescribeRequest: key 1 bytes, values 2 bytes[], reveal 3 bool
+DescribeResponse: description 1 json
 AuthStatusResponse: header 1 ResponseHeader, enabled 2 bool, authRevision 3 uint64
 AuthenticateRequest: name 1 string, password 2 string
 AuthenticateResponse: header 1 ResponseHeader, token 2 string
@@ -192,7 +194,7 @@ def described(field: Field) -> str:
 def test_names_numbers_and_types_match_etcd() -> None:
     defined = {
         name: cls
-        for name, cls in vars(messages).items()
+        for name, cls in (vars(messages) | vars(console_messages)).items()
         if inspect.isclass(cls) and issubclass(cls, messages.msgspec.Struct | Event)
         if not name.startswith("_") and name != "ApiMessage"
     }

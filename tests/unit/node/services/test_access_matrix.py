@@ -146,6 +146,7 @@ TABLE = [
     Row(N.ROOT, "/maintenance/alarm", {"action": "DEACTIVATE", "alarm": "NOSPACE"}),
     Row(N.TOKEN, "/maintenance/status"),
     Row(N.TOKEN, "/maintenance/member/status"),
+    Row(N.TOKEN, "/maintenance/describe"),
     Row(N.TOKEN, "/maintenance/quota"),
     Row(N.ROOT, "/maintenance/quota", {"action": "SET", "quota": "2097152"}),
     Row(N.ROOT, "/maintenance/quota", {"action": "RESET"}),

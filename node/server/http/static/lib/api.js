@@ -1,6 +1,7 @@
-// A client for the JSON API of the member that served this page.
+// A client for the JSON API of the member or the `eskerctl ui` that served this page.
 
 import { toBase64 } from "./bytes.js";
+import { source } from "./source.js";
 
 const BASE = new URL("../v3/", document.baseURI);
 const NOT_LOGGED_IN = ["etcdserver: invalid auth token", "etcdserver: user name is empty"];
@@ -19,7 +20,7 @@ export class ApiError extends Error {
 // The current user. The token is kept until the tab is closed.
 export const login = {
   get name() {
-    return sessionStorage.getItem("user") ?? "";
+    return sessionStorage.getItem("user") ?? source.user;
   },
   get token() {
     return sessionStorage.getItem("token") ?? "";
@@ -38,7 +39,7 @@ export const login = {
 // gRPC status codes. UNAVAILABLE is also used when the request gets no response at all.
 const DEADLINE_EXCEEDED = 4;
 const UNAVAILABLE = 14;
-export const NO_RESPONSE = "this member is not responding";
+export const NO_RESPONSE = source.kind === "member" ? "this member is not responding" : "eskerctl ui is not responding";
 
 export const isRetryable = (error) => [DEADLINE_EXCEEDED, UNAVAILABLE].includes(error.code);
 
@@ -63,7 +64,9 @@ export function call(path, body = {}, options = {}) {
   return fetchJson(new URL(path, BASE), { method: "POST", headers, body: JSON.stringify(body) }, options);
 }
 
-export const debugVars = () => fetchJson(new URL("../debug/vars", BASE));
+// A member's variables. eskerctl has none, but knows the last compaction of a file.
+export const debugVars = async () =>
+  source.kind === "member" ? fetchJson(new URL("../debug/vars", BASE)) : { "mvcc.compact_revision": source.compacted };
 
 // Read keys. `key` and `end` are bytes.
 export const range = (key, end, options = {}, more = {}) =>

@@ -2,6 +2,7 @@
 
 import { ApiError, call, login } from "./api.js";
 import { hex } from "./format.js";
+import { source } from "./source.js";
 
 const PAUSE = 1500;
 const SAMPLES = 120;
@@ -100,7 +101,7 @@ function sample(revision) {
 // The status lists each alarm as "memberID:83 alarm:NOSPACE".
 const alarmsOf = (status) =>
   (status.errors ?? []).flatMap((text) => {
-    const found = /memberID:(\d+) alarm:(\w+)/.exec(text);
+    const found = /memberID:(\d+)\s+alarm:(\w+)/.exec(text);
     return found ? [{ member: found[1], type: found[2] }] : [];
   });
 
@@ -152,6 +153,10 @@ let refreshing = Promise.resolve();
 export const refresh = () => (refreshing = refreshing.then(refreshOnce));
 
 export async function follow() {
+  if (source.kind === "file") {
+    Object.assign(cluster, { revision: source.revision, leader: "", updated: new Date() });
+    return;
+  }
   document.addEventListener("visibilitychange", () => document.hidden || login.open || refresh());
   for (;;) {
     if (!document.hidden && !login.open) await refresh();

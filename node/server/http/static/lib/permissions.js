@@ -3,6 +3,7 @@
 
 import { call, login } from "./api.js";
 import { fromBase64, prefixEnd } from "./bytes.js";
+import { source } from "./source.js";
 
 const OPEN = new Uint8Array([0]);
 const KINDS = { READ: ["read"], WRITE: ["write"], READWRITE: ["read", "write"] };
@@ -62,7 +63,8 @@ function rangeOf({ permType = "READ", key, range_end: end }) {
 }
 
 async function load() {
-  if (!login.token) return new Permissions(true, []);
+  if (source.kind === "file") return new Permissions(false, [{ actions: ["read"], start: new Uint8Array(), end: OPEN }]);
+  if (!login.name) return new Permissions(true, []);
   const { roles = [] } = await call("auth/user/get", { name: login.name });
   if (roles.includes("root")) return new Permissions(true, []);
   const responses = await Promise.all(roles.map((role) => call("auth/role/get", { role })));

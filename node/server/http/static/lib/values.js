@@ -1,4 +1,4 @@
-// Detects a value's type and renders it: JSON, text, a Kubernetes object, or binary.
+// Detects a value's type and renders it: JSON, text or binary. For Kubernetes, see objects.js.
 
 import { textOf, visible } from "./bytes.js";
 import { h } from "./dom.js";
@@ -38,16 +38,11 @@ function fieldsOf(bytes) {
   return found;
 }
 
-// The kind and name of a Kubernetes object, or null. The value is an `Unknown` message with the type
-// in field 1 and the object in field 2, whose own field 1 is the metadata.
-export function kubernetesOf(bytes) {
-  if (!KUBERNETES.every((byte, at) => bytes[at] === byte)) return null;
+// The kind of a Kubernetes object, or null. In protobuf, field 1 of the envelope has it in field 2.
+export function kindOf(bytes) {
   try {
-    const outer = fieldsOf(bytes.subarray(4));
-    const type = fieldsOf(outer[1]);
-    const about = fieldsOf(fieldsOf(outer[2])[1]);
-    const text = (part) => visible(textOf(part ?? new Uint8Array()) ?? "");
-    return { version: text(type[1]), kind: text(type[2]), name: text(about[1]), namespace: text(about[3]) };
+    const protobuf = KUBERNETES.every((byte, at) => bytes[at] === byte);
+    return visible(protobuf ? textOf(fieldsOf(fieldsOf(bytes.subarray(4))[1])[2]) : JSON.parse(textOf(bytes)).kind) || null;
   } catch {
     return null;
   }
@@ -77,7 +72,6 @@ function indented(text) {
 
 // Returns {kind, text}. Binary values have no text, and JSON is pretty-printed.
 export function read(bytes) {
-  if (kubernetesOf(bytes)) return { kind: "Kubernetes" };
   const text = textOf(bytes);
   if (text === null || text.includes("\0")) return { kind: "bytes" };
   if (/^\s*[[{]/.test(text) && bytes.length < 4 << 20) {
@@ -119,16 +113,6 @@ function dump(bytes) {
 // Render a value. A long one is truncated unless `all` is true.
 export function valueView(bytes, { all, showAll }) {
   const { kind, text } = read(bytes);
-  const object = kubernetesOf(bytes);
-  const head =
-    object &&
-    h(
-      "p",
-      { class: "kube" },
-      h("b", {}, object.kind),
-      ` ${object.namespace ? `${object.namespace}/` : ""}${object.name} `,
-      h("small", {}, object.version),
-    );
   const limit = text === undefined ? SHOWN / 8 : SHOWN;
   const length = text === undefined ? bytes.length : text.length;
   const cut = length > limit && !all;
@@ -139,7 +123,6 @@ export function valueView(bytes, { all, showAll }) {
     body = kind === "JSON" && part.length <= SHOWN ? highlighted(part) : part;
   }
   return [
-    head,
     h("pre", { class: text === undefined ? "value hex" : "value", tabindex: 0 }, body),
     cut && h("p", { class: "cut" }, h("button", { onclick: showAll }, `Show all ${size(bytes.length)}`)),
   ];

@@ -4,6 +4,7 @@ import { NO_RESPONSE } from "../lib/api.js";
 import { cluster, label, nameOf, observe, votes } from "../lib/cluster.js";
 import { h, render } from "../lib/dom.js";
 import { clock, count, hex, percent, plural, share, size } from "../lib/format.js";
+import { source } from "../lib/source.js";
 
 const NUMBERS = ["No", "One", "Two", "Three", "Four", "Five", "Six", "Seven"];
 
@@ -23,14 +24,15 @@ export class ClusterView {
 }
 
 function unknown() {
-  const others = cluster.members.filter(({ ID }) => ID !== cluster.own);
+  const direct = source.kind === "member";
+  const others = direct ? cluster.members.filter(({ ID }) => ID !== cluster.own) : [];
   const links = others.flatMap(({ name, clientURLs = [] }) =>
     clientURLs.slice(0, 1).filter(isWeb).map((url) => h("a", { href: `${url}/ui/` }, name)),
   );
   return h(
     "section",
     { class: "verdict bad" },
-    h("h1", {}, cluster.problem === NO_RESPONSE ? "This member is not responding." : "The state of the cluster is unknown."),
+    h("h1", {}, direct && cluster.problem === NO_RESPONSE ? "This member is not responding." : "The state of the cluster is unknown."),
     h("p", {}, links.length ? ["The console is also at ", between(links, ", "), "."] : "The page keeps retrying."),
   );
 }
@@ -117,6 +119,7 @@ function row(member, newest) {
 function meter(status) {
   const quota = Number(status.dbSizeQuota);
   const used = Number(status.dbSizeInUse);
+  if (!quota) return size(used);
   const width = `${(share(used, quota) * 100).toFixed(1)}%`;
   return h(
     "span",

@@ -9,6 +9,7 @@ import { h, render } from "../lib/dom.js";
 import { count, hex, plural } from "../lib/format.js";
 import { countFolders, folderOf, list, search } from "../lib/listing.js";
 import { permissions } from "../lib/permissions.js";
+import { source } from "../lib/source.js";
 import { edit } from "./editing.js";
 import { Entry } from "./entry.js";
 
@@ -137,7 +138,7 @@ export class DataView {
   tools() {
     const newer = (event) => this.travel(Number(event.target.value));
     const newest = cluster.revision || 1;
-    const mayWrite = !this.rev && (!this.permissions || this.permissions.all || this.permissions.ranges.some(({ actions }) => actions.includes("write")));
+    const mayWrite = !this.rev && source.kind !== "file" && (!this.permissions || this.permissions.all || this.permissions.ranges.some(({ actions }) => actions.includes("write")));
     return h(
       "div",
       { class: "tools" },
@@ -151,10 +152,10 @@ export class DataView {
       h(
         "div",
         { class: `past ${this.rev ? "back" : ""}` },
-        h("label", { for: "revision" }, this.rev ? "The store at revision" : "Now, revision"),
+        h("label", { for: "revision" }, this.rev ? "The store at revision" : source.kind === "file" ? "Last revision" : "Now, revision"),
         h("input", { id: "revision", type: "number", min: 1, max: newest, value: String(this.rev || newest), onchange: newer }),
         h("input", { type: "range", "aria-label": "Revision", min: Math.min(this.oldest, newest), max: newest, value: String(this.rev || newest), onpointerdown: () => this.findOldest(), onchange: newer }),
-        this.rev ? h("a", { href: this.link({ rev: 0 }) }, "Back to now") : null,
+        this.rev ? h("a", { href: this.link({ rev: 0 }) }, source.kind === "file" ? "Back to the last" : "Back to now") : null,
         !this.rev && this.listedAt > 0 && this.listedAt < cluster.revision && h("span", {}, `Listed at revision ${count(this.listedAt)}. `, this.reloadButton()),
       ),
     );
@@ -210,7 +211,7 @@ export class DataView {
     const rows = (this.rows ?? []).map((row) => h("li", {}, this.row(row)));
     if (this.problem) rows.unshift(h("li", { class: "said bad" }, `Cannot update this list: ${this.problem}. `, this.reloadButton()));
     else if (this.reading) rows.push(said(`${count(this.reading)} keys searched`));
-    else if (this.rows && !this.busy && !rows.length) rows.push(said(this.find ? `No key here contains “${visible(this.find)}”.` : login.token && !this.permissions.all ? "You do not have permission to read any keys here." : "There are no keys here."));
+    else if (this.rows && !this.busy && !rows.length) rows.push(said(this.find ? `No key here contains “${visible(this.find)}”.` : login.name && !this.permissions.all ? "You do not have permission to read any keys here." : "There are no keys here."));
     if (this.next && !this.busy) {
       const text = this.find ? `Continue searching (${plural(this.seen, "key")} so far)` : "More";
       rows.push(h("li", {}, h("button", { class: "more", onclick: () => this.load(true) }, text)));

@@ -1,15 +1,19 @@
 // One key: its value, or its history as diffs between revisions.
 
 import { isRetryable, range, watch } from "../lib/api.js";
-import { equal, fromBase64, keyText, textOf, toBase64 } from "../lib/bytes.js";
+import { equal, fromBase64, keyText, textOf, toBase64, visible } from "../lib/bytes.js";
 import { diff } from "../lib/diff.js";
 import { h, render } from "../lib/dom.js";
 import { count, hex, size } from "../lib/format.js";
-import { linesOf, read, valueView } from "../lib/values.js";
+import { changesView, describeChanges, describeValue, highlightedYaml, needsServer, overallView } from "../lib/objects.js";
+import { source } from "../lib/source.js";
+import { kindOf, linesOf, read, valueView } from "../lib/values.js";
 import { edit, remove } from "./editing.js";
 
 const STEPS = 10;
 const EDITED = 256 << 10;
+const HIGHLIGHTED = 256 << 10;
+const UNCHANGED = { summary: "the value did not change" };
 const PAUSE = 1000;
 // A textarea would alter these characters.
 const CHANGED = /[\0-\x08\x0b-\x1f]/;
@@ -35,11 +39,12 @@ export class Entry {
     const same = key && this.key && equal(key, this.key) && rev === this.rev;
     if (same && this.kv !== undefined && !this.outdated) {
       if (tab === "history" && !this.steps) this.older();
+      else this.describe();
       this.show();
       return;
     }
     this.end();
-    Object.assign(this, { key, rev, kv: undefined, problem: "", end: () => {} });
+    Object.assign(this, { key, rev, kv: undefined, problem: "", reveal: false, described: null, end: () => {} });
     render(this.root, h("p", { class: "empty" }, key ? "Loading the key" : "Select a key to see its value and history."));
     if (key) this.load();
   }
@@ -50,8 +55,9 @@ export class Entry {
       const response = await range(key, null, rev ? { revision: rev } : {});
       if (key !== this.key || rev !== this.rev) return;
       Object.assign(this, { kv: response.kvs?.[0] ?? null, steps: null, all: false, rest: false, problem: "", outdated: false });
-      if (!rev) this.follow(Number(response.header.revision) + 1);
+      if (!rev && source.kind !== "file") this.follow(Number(response.header.revision) + 1);
       if (this.tab === "history") this.older();
+      else await this.describe();
     } catch (error) {
       if (key !== this.key || rev !== this.rev) return;
       this.fail(error.message, isRetryable(error));
@@ -106,8 +112,44 @@ export class Entry {
       const compacted = error.message.includes("compacted");
       if (kv === this.kv) this.steps.at(-1).gone = compacted ? "Earlier revisions have been compacted." : error.message;
     }
+    await this.describe();
     this.reading = false;
     this.show();
+  }
+
+  // Have the server decode the values that this tab shows. The result is dropped if the key or the
+  // user's choice to see secrets has changed meanwhile.
+  async describe() {
+    const { kv, steps, reveal } = this;
+    const current = () => kv === this.kv && reveal === this.reveal;
+    const lacking = this.tab === "history" ? (steps ?? []).filter((step) => step.before && !step.changes && isComparedByServer(step)) : [];
+    try {
+      if (lacking.length) {
+        const first = steps.indexOf(lacking[0]);
+        const span = steps.slice(first, steps.indexOf(lacking.at(-1)) + 1);
+        const found = await describeChanges([span[0].kv, ...span.map(({ before }) => before)], reveal);
+        if (current()) span.forEach((step, at) => (step.changes = found[at]));
+      } else if (this.tab !== "history" && kv && needsServer(kv) && this.described?.kv !== kv) {
+        const found = await describeValue(kv, reveal);
+        if (current()) this.described = { kv, ...found };
+      }
+      this.undecoded = "";
+    } catch (error) {
+      if (current()) this.undecoded = `Cannot decode this value: ${error.message}.`;
+    }
+    this.show();
+  }
+
+  // Whether something on this tab is a secret. They are hidden again when another key is selected.
+  get secret() {
+    return this.reveal || (this.tab === "history" ? this.steps?.some(({ changes }) => changes?.secret) : this.described?.secret);
+  }
+
+  toggleSecrets() {
+    Object.assign(this, { reveal: !this.reveal, described: null });
+    for (const step of this.steps ?? []) step.changes = null;
+    this.show();
+    this.describe();
   }
 
   flip() {
@@ -115,7 +157,9 @@ export class Entry {
   }
 
   get editable() {
-    const allowed = this.kv && !this.rev && this.view.permissions?.mayKey("write", this.key);
+    // The editor shows the stored text, so a value must be known not to hold a secret.
+    const shown = this.kv && (!needsServer(this.kv) || this.reveal || (this.described?.kv === this.kv && !this.described.secret));
+    const allowed = shown && !this.rev && this.view.permissions?.mayKey("write", this.key);
     const bytes = allowed && fromBase64(this.kv.value);
     const text = allowed && bytes.length <= EDITED ? textOf(bytes) : null;
     return text !== null && !CHANGED.test(text);
@@ -149,7 +193,7 @@ export class Entry {
     return h(
       "p",
       { class: "facts" },
-      h("b", {}, `${read(bytes).kind}, ${size(bytes.length)}`),
+      h("b", {}, `${(needsServer(kv) && kindOf(bytes)) || read(bytes).kind}, ${size(bytes.length)}`),
       fact("changed at", count(kv.mod_revision)),
       fact("created at", count(kv.create_revision)),
       fact("version", count(kv.version)),
@@ -166,12 +210,23 @@ export class Entry {
       { class: "acts" },
       h("div", { class: "chosen", role: "group", title: "Shortcut: h" }, choice("Value", null), choice("History", "history")),
       h("span", { class: "spring" }),
+      this.secret && h("button", { onclick: () => this.toggleSecrets() }, this.reveal ? "Hide secrets" : "Show secrets"),
       this.editable && h("button", { onclick: () => this.edit(), title: "Shortcut: e" }, "Edit"),
       mayDelete && h("button", { onclick: () => this.delete() }, "Delete"),
     );
   }
 
+  decoding() {
+    return h("p", { class: this.undecoded ? "said bad" : "empty" }, this.undecoded || "Decoding");
+  }
+
   value() {
+    if (needsServer(this.kv) && !(this.described?.kv === this.kv && this.described.plain)) {
+      // While a new revision is being decoded, the previous one stays, so the page does not flicker.
+      if (!this.described || this.undecoded) return this.decoding();
+      const text = visible(this.described.text.trimEnd(), "\n\t");
+      return h("pre", { class: "value", tabindex: 0 }, text.startsWith("apiVersion:") && text.length < HIGHLIGHTED ? highlightedYaml(text) : text);
+    }
     const showAll = () => {
       this.all = true;
       this.show();
@@ -182,24 +237,29 @@ export class Entry {
   history() {
     if (!this.steps) return h("p", { class: "empty" }, "Loading the history");
     const more = this.rest && !this.reading;
+    const compared = this.steps.filter(({ before }) => before).map(({ kv, before, changes }) => (kv.value === before.value ? UNCHANGED : changes));
     return [
+      compared.every(Boolean) && overallView(compared),
       h("ol", { class: "steps" }, this.steps.map((step, at) => this.step(step, at))),
       more && h("button", { onclick: () => this.older() }, "Earlier revisions"),
     ];
   }
 
-  step({ kv, before, gone }, at) {
+  step({ kv, before, gone, changes }, at) {
     const title = h(
       "h3",
       {},
       h("a", { href: this.view.link({ rev: at ? kv.mod_revision : this.rev, tab: null }) }, `Revision ${count(kv.mod_revision)}`),
       h("small", {}, `version ${count(kv.version)}, ${size(fromBase64(kv.value).length)}`),
     );
+    if (before && isComparedByServer({ kv, before }) && !changes?.plain) return h("li", {}, title, changes ? changesView(changes) : this.decoding());
     if (before) return h("li", {}, title, difference(before, kv));
     if (gone) return h("li", {}, title, h("small", {}, gone));
     return h("li", {}, title, kv.version === "1" && h("small", {}, "The key was created."));
   }
 }
+
+const isComparedByServer = ({ kv, before }) => kv.value !== before.value && (needsServer(kv) || needsServer(before));
 
 function difference(before, after) {
   if (before.value === after.value) return h("small", {}, "The same value was written again.");

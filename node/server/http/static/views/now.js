@@ -5,11 +5,12 @@
 import { watch } from "../lib/api.js";
 import { fromAddress, fromBase64, keyText, prefixEnd, textOf, toAddress, toBase64, toBytes, visible } from "../lib/bytes.js";
 import { h, render } from "../lib/dom.js";
-import { clock, count, duration, hex, plural } from "../lib/format.js";
+import { clock, count, duration, hex, plural, size } from "../lib/format.js";
 import { folderOf } from "../lib/listing.js";
 import { allLeases, claimsOf, namesOf, readLeases } from "../lib/leases.js";
+import { needsServer } from "../lib/objects.js";
 import { permissions } from "../lib/permissions.js";
-import { kubernetesOf } from "../lib/values.js";
+import { kindOf } from "../lib/values.js";
 import { address } from "./data.js";
 
 const ROWS = 200;
@@ -195,9 +196,10 @@ export class NowView {
   }
 }
 
-function preview(bytes) {
-  const object = kubernetesOf(bytes);
-  if (object) return `${object.kind} ${object.namespace}/${object.name}`;
+// Events are too frequent to ask the server about each, so a possible secret is not previewed.
+function preview(kv) {
+  const bytes = fromBase64(kv.value);
+  if (needsServer(kv)) return `${kindOf(bytes) ?? "may hold a secret"}, ${size(bytes.length)}`;
   const text = textOf(bytes.subarray(0, 200)) ?? textOf(bytes.subarray(0, 197));
   return text === null ? plural(bytes.length, "byte") : visible(text.replace(/\s+/g, " ").slice(0, 160));
 }
@@ -213,7 +215,7 @@ function line({ time, type, kv }) {
     h("time", {}, clock(time)),
     h("small", {}, count(kv.mod_revision)),
     h("a", { class: "key", href: keyAddress(key, deleted ? { rev: kv.mod_revision - 1 } : {}) }, keyText(key)),
-    h("span", { class: "said-value" }, deleted ? "deleted" : preview(fromBase64(kv.value))),
+    h("span", { class: "said-value" }, deleted ? "deleted" : preview(kv)),
   );
 }
 
@@ -232,7 +234,7 @@ function lease({ id, ttl, granted, keys }) {
 function claim({ name, queue, total }) {
   const [holder, ...waiting] = queue;
   const value = (text) => h("span", { class: "said-value", title: text }, text);
-  const who = (kv) => [h("code", {}, hex(kv.lease)), kv.value && value(preview(fromBase64(kv.value)))];
+  const who = (kv) => [h("code", {}, hex(kv.lease)), kv.value && value(preview(kv))];
   return h(
     "li",
     { "data-id": name },

@@ -7,26 +7,23 @@ import { fromAddress, textOf, toAddress, toBase64, toBytes } from "../lib/bytes.
 import { cluster, observe, observeRecovery, refresh } from "../lib/cluster.js";
 import { confirm, field, run } from "../lib/dialog.js";
 import { h, render } from "../lib/dom.js";
-import { count, duration, percent, plural, size } from "../lib/format.js";
+import { count, duration, percent, size } from "../lib/format.js";
+import { find } from "../lib/map.js";
 import { compact, defragment, disarm, recover } from "../lib/recovery.js";
-import { tiles } from "../lib/treemap.js";
+import { bar, details, overview, widthOf } from "../lib/report.js";
+import { source } from "../lib/source.js";
 import { address } from "./data.js";
 
-const PARTS = [
-  ["live", "live data", "the latest value of each key"],
-  ["history", "history", "older values of these keys"],
-  ["deleted", "deleted keys", "all values of deleted keys"],
-  ["overhead", "overhead", "partly filled pages and metadata"],
-  ["unknown", "not analyzed yet", "written since the last analysis"],
-  ["free", "free pages", "reused before the file grows"],
-];
 const MB = 1e6;
 // A report is outdated once the in-use size has changed by this fraction and by more than 1 MB.
 const OUTDATED = 0.1;
 const SAMPLES_PAUSE = 60000;
-// The header height and margin of a tile that contains other tiles, in pixels.
-const HEAD = 28;
-const EDGE = 5;
+const BLOCKS = "etcd blocks all requests to a member while that member defragments.";
+const LINKS = {
+  map: (prefix) => `#space/${toAddress(toBytes(prefix))}`,
+  keys: ({ prefix, is_key: isKey }) =>
+    isKey ? address(toBytes(prefix.slice(0, prefix.lastIndexOf("/") + 1)), { key: toBytes(prefix), tab: "history" }) : address(toBytes(prefix)),
+};
 
 export class SpaceView {
   constructor(root, path) {
@@ -50,20 +47,22 @@ export class SpaceView {
   }
 
   get keys() {
-    return { r: () => this.load() };
+    return { r: () => this.load(true) };
   }
 
   go(path) {
     this.prefix = textOf(fromAddress(path)) ?? "";
-    const known = this.report && find(this.report.tree, this.prefix);
-    if (known?.prefix === this.prefix && known.parts.length) this.show();
+    // A report on one prefix lacks the others, and a report on all keys lacks the details.
+    const known = this.report && this.prefix.startsWith(this.analyzed) && find(this.report.tree, this.prefix);
+    if (known && (this.prefix === this.analyzed || (known.prefix === this.prefix && known.parts.length))) this.show();
     else this.load();
   }
 
   // Show the new sizes. An analysis occupies a core for seconds, so only a large change triggers one.
+  // For etcd it also takes a snapshot, which is left to the user.
   follow() {
     this.show();
-    if (!this.report || cluster.problem) return;
+    if (!this.report || cluster.problem || source.kind === "etcd") return;
     const used = Number(ownStatus().dbSizeInUse);
     const analyzed = this.report.file - this.report.free;
     const outdated = Math.abs(used - analyzed) > Math.max(MB, OUTDATED * analyzed);
@@ -72,20 +71,22 @@ export class SpaceView {
     if (outdated && !compacting && !this.loading) this.load();
   }
 
-  // Analyze this member's database, which takes seconds if it is large.
-  async load() {
+  // Analyze this member's database, which takes seconds if it is large. A member knows when its last
+  // report is outdated, but etcd's snapshot is reused until the page asks for a new one (`again`).
+  async load(again = false) {
     const { prefix } = this;
     this.done = 0;
     this.readSamples();
     this.loading++;
+    this.show();
     try {
-      for (;;) {
-        const body = { progress: true, ...(prefix && { prefix: toBase64(toBytes(prefix)) }) };
+      for (let fresh = again && source.kind === "etcd"; ; fresh = false) {
+        const body = { progress: true, fresh, ...(prefix && { prefix: toBase64(toBytes(prefix)) }) };
         const { report, percent: done } = await call("maintenance/space", body);
         if (this.closed || prefix !== this.prefix) return;
         this.done = done ?? 0;
         this.problem = "";
-        if (report) this.report = report;
+        if (report) Object.assign(this, { report, analyzed: prefix });
         this.show();
         if (report) return;
       }
@@ -94,6 +95,7 @@ export class SpaceView {
       this.show();
     } finally {
       this.loading--;
+      this.show();
     }
   }
 
@@ -108,41 +110,52 @@ export class SpaceView {
 
   show() {
     if (this.closed || !cluster.updated) return;
-    const own = ownStatus();
-    render(this.root, this.verdict(own), this.report && this.problem && this.outdated(), this.bar(own), this.causes(own), this.report ? [this.map(), this.largest()] : this.waiting());
+    const { report } = this;
+    const point = (number) => {
+      this.pointed = number;
+      this.show();
+    };
+    const page = { width: widthOf(this.root), prefix: this.prefix, links: LINKS, pointed: this.pointed, point };
+    const live = source.kind !== "file";
+    render(this.root, live ? this.status(ownStatus()) : report && overview(report), report && this.problem && this.outdated(), report ? details(report, page, live && this.actions()) : this.waiting());
   }
 
-  verdict(own) {
+  // What the member's status shows, without an analysis.
+  status(own) {
     const used = Number(own.dbSizeInUse);
     const quota = Number(own.dbSizeQuota);
     const full = cluster.alarms.some(({ type }) => type === "NOSPACE");
-    const head = full ? "The database is full." : `${size(used)} of ${size(quota)} is in use.`;
-    return h("section", { class: `verdict ${full ? "bad" : ""}` }, h("h1", {}, head), h("p", {}, full ? "Writes are rejected. Reads and deletes still work." : this.samplesProblem || growth(this.samples, quota)));
+    const head = full ? "The database is full." : `${size(used)}${quota ? ` of ${size(quota)}` : ""} is in use.`;
+    const limit = source.kind === "etcd" ? size(quota) : h("button", { class: "quiet", title: "Change the quota", onclick: () => askQuota(quota) }, size(quota));
+    return [
+      h("section", { class: `verdict ${full ? "bad" : ""}` }, h("h1", {}, head), h("p", {}, full ? "Writes are rejected. Reads and deletes still work." : this.trend(quota))),
+      bar(sumsOf(own, this.report), Number(own.dbSize), quota, limit),
+      h("div", { class: "causes urgent" }, full && this.alarm(), this.freePages(own)),
+    ];
   }
 
-  // The whole bar is the quota, or the file if that is larger.
-  bar(own) {
-    const sums = sumsOf(own, this.report);
-    const quota = Number(own.dbSizeQuota);
-    const whole = Math.max(quota, Number(own.dbSize));
-    const width = (bytes) => `${((bytes / whole) * 100).toFixed(2)}%`;
-    const shown = PARTS.filter(([name]) => sums[name]);
-    return h(
-      "section",
-      { class: "space-bar" },
-      h(
-        "div",
-        { class: "bar", role: "img", "aria-label": shown.map(([name, text]) => `${text}: ${size(sums[name])}`).join(", ") },
-        shown.map(([name]) => h("span", { class: `part ${name}`, style: { width: width(sums[name]) } })),
-        whole > quota && h("span", { class: "quota", style: { left: width(quota) } }),
-      ),
-      h(
-        "dl",
-        {},
-        shown.map(([name, text, meaning]) => h("div", { title: meaning }, h("dt", { class: name }, text), h("dd", {}, size(sums[name])))),
-        h("div", { class: "limit" }, h("dt", {}, "quota"), h("dd", {}, h("button", { class: "quiet", title: "Change the quota", onclick: () => askQuota(quota) }, size(quota)))),
-      ),
-    );
+  trend(quota) {
+    if (source.kind === "member") return this.samplesProblem || growth(this.samples, quota);
+    return source.kind === "etcd" && this.report ? `The details are from a snapshot at revision ${count(this.report.last_revision)}.` : "";
+  }
+
+  alarm() {
+    const frees = this.report ? ` and frees ${size(this.report.compaction_frees)}` : "";
+    return card("The cluster is rejecting writes because a member has reached its quota.", `Compacting the history takes a few seconds${frees}.`, "alarm NOSPACE", [button("Make it writable", askRecover, this), button("Disarm the alarm", askDisarm, this)]);
+  }
+
+  freePages({ dbSize, dbSizeInUse }) {
+    const free = dbSize - dbSizeInUse;
+    return free > MB && free > dbSize / 4 && card(`${size(free)} of the file is free pages.`, "New data will reuse them. Defragmenting returns them to the file system.", `${percent(free, dbSize)} of the file`, button("Defragment", askDefragment, this));
+  }
+
+  actions() {
+    const { compaction_frees: frees, findings } = this.report;
+    const worthwhile = frees > MB || findings.some(({ compaction_helps: helps, normal }) => helps && !normal);
+    return [
+      worthwhile && [h("small", {}, `${size(frees)} is history`), button("Compact", askCompact, this)],
+      source.kind === "etcd" && h("button", { title: "Take a new snapshot. Shortcut: r", disabled: this.loading > 0, onclick: () => this.load(true) }, "Analyze again"),
+    ];
   }
 
   outdated() {
@@ -150,53 +163,8 @@ export class SpaceView {
   }
 
   waiting() {
-    const text = this.problem || `Reading the history of all keys${this.done ? `: ${this.done} %` : ""}`;
-    return h("p", { class: "empty waiting", role: "status" }, text);
-  }
-
-  causes(own) {
-    const report = this.report ?? { findings: [] };
-    const cards = report.findings.map(({ text, remedy, share }) => card(text, remedy, `${Math.round(share * 100)} % of the data`, button("Compact", askCompact, this)));
-    if (cluster.alarms.some(({ type }) => type === "NOSPACE")) {
-      const frees = report.compaction_frees === undefined ? "a few seconds" : `a few seconds and frees ${size(report.compaction_frees)}`;
-      cards.unshift(card("The cluster is rejecting writes because a member has reached its quota.", `Compacting the history takes ${frees}.`, "alarm NOSPACE", [button("Make it writable", askRecover, this), button("Disarm the alarm", askDisarm, this)]));
-    }
-    if (!this.report && !cards.length) return null;
-    const free = own.dbSize - own.dbSizeInUse;
-    if (free > MB && free > own.dbSize / 4) {
-      cards.push(card(`${size(free)} of the file is free pages.`, "New data will reuse them. Defragmenting returns them to the file system.", `${percent(free, own.dbSize)} of the file`, button("Defragment", askDefragment, this)));
-    }
-    const calm = !cards.length && h("p", { class: "empty" }, "Nothing unusual found. ", report.compaction_frees > MB && [`A compaction would free ${size(report.compaction_frees)}. `, button("Compact", askCompact, this)]);
-    return h("section", { class: "causes" }, h("h2", {}, "Why"), calm || h("div", { class: "cards" }, cards));
-  }
-
-  map() {
-    const node = this.prefix ? find(this.report.tree, this.prefix) : begin(this.report.tree);
-    const width = this.root.clientWidth - 2 * parseFloat(getComputedStyle(this.root).paddingLeft);
-    const height = width < 600 ? 420 : 360;
-    return h(
-      "section",
-      { class: "map" },
-      h("h2", {}, "Where", h("span", { class: "crumbs" }, this.crumbs(node))),
-      h("div", { class: "tiles", style: { height: `${height}px` } }, tilesOf(node, width, height)),
-      h("p", { class: "scale" }, h("span", {}, `${size(node.size)}, ${plural(node.keys, "key")}, ${plural(node.revisions, "revision")}`), h("span", {}, "greener: more history")),
-    );
-  }
-
-  crumbs(node) {
-    const above = [];
-    for (let part = this.report.tree; part && part !== node; ) {
-      above.push(part);
-      part = part.parts.find(({ prefix }) => node.prefix.startsWith(prefix));
-    }
-    const links = above.map(({ prefix }, at) => h("a", { href: mapAddress(prefix) }, prefix.slice(above[at - 1]?.prefix.length ?? 0) || "all keys"));
-    const here = h("span", {}, node.prefix.slice(above.at(-1)?.prefix.length ?? 0) || "all keys");
-    return [links, here, node.prefix && h("a", { class: "keys", href: address(toBytes(node.prefix)) }, "show the keys")];
-  }
-
-  largest() {
-    const rows = this.report.top_keys.map(({ key, size: bytes, revisions }) => h("tr", {}, h("th", { scope: "row" }, h("a", { class: "key", href: address(toBytes(key.slice(0, key.lastIndexOf("/") + 1)), { key: toBytes(key), tab: "history" }) }, key)), h("td", {}, count(revisions)), h("td", {}, size(bytes))));
-    return rows.length > 0 && h("section", { class: "largest" }, h("h2", {}, "The largest histories"), h("table", {}, h("thead", {}, h("tr", {}, ["Key", "Revisions", "Size"].map((text) => h("th", { scope: "col" }, text)))), h("tbody", {}, rows)));
+    const step = source.kind === "etcd" && !this.done ? "Taking a snapshot" : "Reading the history of all keys";
+    return h("p", { class: "empty waiting", role: "status" }, this.problem || `${step}${this.done ? `: ${this.done} %` : ""}`);
   }
 }
 
@@ -213,8 +181,6 @@ function sumsOf(status, report) {
   return sums;
 }
 
-const mapAddress = (prefix) => `#space/${toAddress(toBytes(prefix))}`;
-
 const card = (text, remedy, evidence, act) =>
   h("article", { class: "card" }, h("small", {}, evidence), h("h3", {}, text), h("p", {}, remedy), h("footer", {}, act));
 
@@ -223,7 +189,7 @@ function button(text, ask, view) {
   const onclick = async () => {
     const done = await ask();
     await refresh();
-    if (done) view.load();
+    if (done) view.load(true);
   };
   return h("button", { onclick }, text);
 }
@@ -254,7 +220,7 @@ const askCompact = () =>
 const askDefragment = () =>
   run({
     title: "Defragment all members?",
-    text: "Each member copies its data to a new file while it continues to serve clients.",
+    text: source.kind === "etcd" ? BLOCKS : "Each member copies its data to a new file while it continues to serve clients.",
     action: "Defragment",
     steps: defragment(),
   });
@@ -270,52 +236,10 @@ const askDisarm = () =>
 const askRecover = () =>
   run({
     title: "Make the cluster writable?",
-    text: "Clients can no longer read older revisions. All keys keep their current values.",
+    text: `Clients can no longer read older revisions. All keys keep their current values. ${source.kind === "etcd" ? BLOCKS : ""}`,
     action: "Start",
     steps: recover(),
   });
-
-// The tree node for a prefix, or its closest ancestor.
-function find(node, prefix) {
-  const next = node.parts.find((part) => prefix.startsWith(part.prefix));
-  return next && node.prefix !== prefix ? find(next, prefix) : node;
-}
-
-// Without a prefix, start where the keys diverge, not at a "/" that nearly all of them share.
-function begin(node) {
-  const [first] = node.parts;
-  return first?.parts.length && first.size > 0.9 * node.size ? begin(first) : node;
-}
-
-// A node's children, plus one entry for the keys that belong to none of them.
-function partsOf(node) {
-  const sum = (name) => node.parts.reduce((total, part) => total + part[name], 0);
-  const parts = node.parts.map((part) => ({ ...part, name: part.prefix.slice(node.prefix.length) }));
-  const rest = { name: parts.length ? "other keys" : "these keys", size: node.size - sum("size"), keys: node.keys - sum("keys"), parts: [] };
-  if (rest.size > node.size / 200) parts.push(rest);
-  return parts.sort((one, other) => other.size - one.size);
-}
-
-function tilesOf(node, width, height, top = 0) {
-  const parts = partsOf(node);
-  const places = parts.length ? tiles(parts.map((part) => part.size), width, height) : [];
-  return parts.map((part, at) => tile(part, places[at], top));
-}
-
-// A tile, with nested tiles if there is room.
-function tile(part, { x, y, width, height }, top) {
-  const old = part.size && part.old_size ? part.old_size / part.size : 0;
-  const small = width < 64 || height < 50;
-  const label = `${part.name}: ${size(part.size)}, ${plural(part.keys, "key")}, ${Math.round(old * 100)} % history`;
-  const style = { left: `${x}px`, top: `${y + top}px`, width: `${width}px`, height: `${height}px`, "--old": `${Math.round(10 + 45 * old)}%` };
-  const text = !small && [h("b", {}, part.name), h("small", {}, size(part.size))];
-  const link = { title: label, "aria-label": label, ...(part.prefix && { href: mapAddress(part.prefix) }) };
-  if (part.parts.length > 1 && width > 200 && height > 120) {
-    const inner = tilesOf(part, width - 2 * EDGE, height - HEAD - EDGE, HEAD);
-    return h("div", { class: "tile group", style }, h("a", link, text), h("div", { class: "inner" }, inner));
-  }
-  return h(part.prefix ? "a" : "span", { class: small ? "tile small" : "tile", style, ...link }, text);
-}
 
 // Describe the growth rate. A sample is [seconds ago, bytes].
 function growth(samples, quota) {

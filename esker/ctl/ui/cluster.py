@@ -1,0 +1,149 @@
+"""A running etcd or esker as the console's source."""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Iterator
+from functools import partial
+
+from esker.analyzer.analysis import Progress, analyze
+from esker.analyzer.report_json import json_of
+from esker.ctl.client import Client, b64
+from esker.ctl.errors import UNIMPLEMENTED, CallError, Unreachable
+from esker.ctl.quota import NO_QUOTA
+from esker.ctl.snapshot import download
+from esker.ctl.transport import OpenCall
+from esker.ctl.ui.source import About, Handler, Message, Reports, in_thread
+
+_QUICK = (
+    *("kv/range", "kv/put", "kv/deleterange", "kv/txn", "lease/leases", "lease/timetolive"),
+    *("auth/user/get", "auth/role/get", "cluster/member/list"),
+    *("maintenance/alarm", "maintenance/quota", "maintenance/member/status"),
+)
+_SLOW = ("kv/compaction", "maintenance/member/defragment", "maintenance/space")
+"""With `_QUICK`, all that the console calls. Nothing else is passed on. These have no deadline."""
+
+_QUOTA = re.compile(rb"^etcd_server_quota_backend_bytes (\S+)", re.MULTILINE)
+
+
+class ClusterSource:
+    """Passes the console's requests on. For etcd, it also does what an esker member would do
+    itself: it asks the other members for their status, and analyzes a snapshot.
+
+    - `_endpoints`: where each member last answered, by ID.
+    - `_quotas`: the quotas from etcd's metrics, by endpoint.
+
+    The constructor raises CallError if the cluster is unreachable or rejects the credentials.
+    """
+
+    def __init__(self, client: Client, scratch: str) -> None:
+        self._client = client
+        self._patient = client.with_settings(command_seconds=None)
+        self._snapshot = os.path.join(scratch, "snapshot")
+        self._endpoints: dict[str, str] = {}
+        self._quotas: dict[str, int] = {}
+        _check_login(client)
+        name = ", ".join(client.settings.endpoints)
+        self.about = About("esker" if _is_esker(client) else "etcd", name, _user(client))
+        self.handlers: dict[str, Handler] = {
+            **{path: partial(in_thread, client.call, path) for path in _QUICK},
+            **{path: partial(in_thread, self._patient.call, path) for path in _SLOW},
+        }
+        if self.about.kind == "etcd":
+            self.handlers |= {
+                "maintenance/member/status": partial(in_thread, self._status),
+                "maintenance/member/defragment": partial(in_thread, self._defragment),
+                "maintenance/space": Reports(self._analyze).space,
+            }
+
+    def watch(self, request: Message) -> OpenCall:
+        return self._client.open("watch", [request], None, self._client.settings.command_seconds)
+
+    def close(self) -> None:
+        pass
+
+    def _status(self, request: Message) -> Message:
+        endpoint, status = self._locate(request.get("ID", ""))
+        if not int(status.get("dbSizeQuota", 0)):  # Before 3.6, only the metrics have the quota.
+            if endpoint not in self._quotas:
+                self._quotas[endpoint] = _quota(self._client, endpoint)
+            status["dbSizeQuota"] = self._quotas[endpoint]
+        return status
+
+    def _defragment(self, request: Message) -> Message:
+        endpoint, _ = self._locate(request.get("ID", ""))
+        return dict(self._patient.call("maintenance/defragment", {}, endpoint))
+
+    def _locate(self, member: str) -> tuple[str, Message]:
+        """Return the endpoint and the status of the member with this ID. Raises Unreachable.
+
+        Seen through a tunnel, the URL that a member advertises may lead nowhere, or to another one.
+        """
+        reasons = []
+        for endpoint in self._candidates(member):
+            try:
+                status = self._client.call("maintenance/status", {}, endpoint)
+            except CallError as error:
+                self._quotas.pop(endpoint, None)  # It may be restarting with another quota.
+                reasons.append(error.message)
+                continue
+            self._endpoints[status["header"]["member_id"]] = endpoint
+            if status["header"]["member_id"] == member:
+                return endpoint, status
+        raise Unreachable(reasons or ["no endpoint leads to this member"])
+
+    def _candidates(self, member: str) -> Iterator[str]:
+        if member in self._endpoints:
+            yield self._endpoints[member]
+        yield from self._client.settings.endpoints
+        for each in self._client.call("cluster/member/list", {}).get("members", []):
+            if each["ID"] == member:
+                yield from each.get("clientURLs", [])
+
+    def _analyze(self, prefix: bytes, fresh: bool, progress: Progress) -> Message:
+        """Analyze the last snapshot. Taking one loads etcd, so it is done only when asked for."""
+        if fresh or not os.path.exists(self._snapshot):
+            download(self._patient, None, f"{self._snapshot}.part")
+            os.replace(f"{self._snapshot}.part", self._snapshot)
+        return json_of(analyze(self._snapshot, prefix, progress))
+
+
+def _check_login(client: Client) -> None:
+    """Fail now, in the terminal, if every read would fail. The user need not be root."""
+    try:
+        client.call("kv/range", {"key": b64(b"\0"), "serializable": True, "count_only": True})
+    except CallError as error:
+        if not error.message.endswith("permission denied"):
+            raise
+
+
+def _is_esker(client: Client) -> bool:
+    try:
+        client.call("maintenance/quota", {})
+    except CallError as error:
+        if error.code != UNIMPLEMENTED:
+            raise
+        return False
+    return True
+
+
+def _user(client: Client) -> str:
+    """Return the name whose roles the console should look up, or "" if there is none."""
+    name = client.settings.user
+    try:
+        return name if name and "roles" in client.call("auth/user/get", {"name": name}) else ""
+    except CallError as error:
+        if not error.message.endswith("user name not found"):
+            raise
+        return ""  # The login has succeeded, so authentication is disabled.
+
+
+def _quota(client: Client, endpoint: str) -> int:
+    """Return the quota from a member's metrics, or 0 if it has none or serves them elsewhere."""
+    try:
+        found = _QUOTA.search(client.get_page("/metrics", endpoint))
+    except CallError:
+        return 0
+    quota = int(float(found[1])) if found else 0
+    return quota if 0 < quota < NO_QUOTA else 0

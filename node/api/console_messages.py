@@ -1,0 +1,26 @@
+"""The messages that only the web console uses. They are not part of etcd's API."""
+
+from __future__ import annotations
+
+import msgspec
+
+from esker.node.api.fields import Json
+from esker.node.api.messages import ApiMessage
+
+
+class DescribeRequest(ApiMessage):
+    """Asks for values in readable form.
+
+    - `values`: one value of `key` to show, or several revisions to compare, newest first.
+    - `reveal`: do not hide secrets.
+    """
+
+    key: bytes = b""
+    values: list[bytes] = msgspec.field(default_factory=list)
+    reveal: bool = False
+
+
+class DescribeResponse(ApiMessage):
+    """`description` is the result of `esker.objects.describe.describe`."""
+
+    description: Json = b""

@@ -1,0 +1,105 @@
+// Renders a space report, for the Space view and for the page of `eskerctl space -w html`. Nothing
+// here calls the API. The caller passes in a `page`:
+//
+// - `width`: the available width in pixels.
+// - `prefix`: what the map is zoomed to.
+// - `links.map(prefix)`, `links.keys(node)`: the URLs that zoom the map, and that show a tree node's
+//   keys. The second is missing if there are no keys to browse.
+// - `pointed`, `point(number)`: the number of the finding under the mouse (0: none), and its setter.
+
+import { h } from "./dom.js";
+import { count, percent, plural, size } from "./format.js";
+import { badge, mapView, nodeOf } from "./map.js";
+
+const PARTS = [
+  ["live", "live data", "the latest value of each key"],
+  ["history", "history", "older values of these keys"],
+  ["deleted", "deleted keys", "all values of deleted keys"],
+  ["overhead", "overhead", "partly filled pages and metadata"],
+  ["unknown", "not analyzed yet", "written since the last analysis"],
+  ["free", "free pages", "reused before the file grows"],
+];
+// From this width on, the findings are a column beside the map. In pixels.
+const WIDE = 1000;
+const COLUMN = 430;
+const GUTTER = 32;
+
+export const widthOf = (root) => root.clientWidth - 2 * parseFloat(getComputedStyle(root).paddingLeft);
+
+// The headline and the bar for a report that stands alone, without a running member's status.
+export function overview(report) {
+  const { file, keys, revisions, status = [], alarms = [], quota } = report;
+  const compacted = report.compact_revision ? `was last compacted at revision ${count(report.compact_revision)}` : "was never compacted";
+  const frees = `It ${compacted}. A compaction would free ${size(report.compaction_frees)}.`;
+  return [
+    h(
+      "section",
+      { class: `verdict ${alarms.length ? "bad" : ""}` },
+      h("h1", {}, `${size(file)} in ${plural(keys, "key")} and ${plural(revisions, "revision")}.`),
+      h("p", {}, [...status, frees].join(" ")),
+    ),
+    bar(report, file, quota, quota && size(quota)),
+  ];
+}
+
+// The whole bar is the quota, or the file if that is larger. `limit` is shown as the quota's value.
+export function bar(sums, file, quota, limit) {
+  const whole = Math.max(quota || 0, file);
+  const width = (bytes) => `${((bytes / whole) * 100).toFixed(2)}%`;
+  const shown = PARTS.filter(([name]) => sums[name]);
+  return h(
+    "section",
+    { class: "space-bar" },
+    h(
+      "div",
+      { class: "bar", role: "img", "aria-label": shown.map(([name, text]) => `${text}: ${size(sums[name])}`).join(", ") },
+      shown.map(([name]) => h("span", { class: `part ${name}`, style: { width: width(sums[name]) } })),
+      quota > 0 && whole > quota && h("span", { class: "quota", style: { left: width(quota) } }),
+    ),
+    h(
+      "dl",
+      {},
+      shown.map(([name, text, meaning]) => h("div", { title: meaning }, h("dt", { class: name }, text), h("dd", {}, size(sums[name])))),
+      quota > 0 && h("div", { class: "limit" }, h("dt", {}, "quota"), h("dd", {}, limit)),
+    ),
+  );
+}
+
+// The findings, the map and the largest keys. `actions` are buttons that go above the findings.
+export function details(report, page, actions) {
+  const wide = page.width >= WIDE;
+  const calm = report.findings.every(({ normal }) => normal) && h("p", { class: "empty" }, "Nothing unusual found.");
+  const cards = report.findings.map((finding, at) => findingView(finding, at + 1, report, page));
+  return [
+    h(
+      "div",
+      { class: wide ? "details wide" : "details", style: { "--column": `${COLUMN}px`, "--gutter": `${GUTTER}px` } },
+      h("section", { class: "causes" }, h("h2", {}, "Why", h("span", { class: "actions" }, actions)), calm, h("div", { class: "cards" }, cards)),
+      mapView(report, page, wide ? page.width - COLUMN - GUTTER : page.width, wide ? 560 : 420),
+    ),
+    largest(report, page),
+  ];
+}
+
+function findingView(finding, number, { tree }, { links, pointed, point }) {
+  const { text, remedy, share, normal, evidence = [] } = finding;
+  const node = nodeOf(finding, tree);
+  const href = node && (node.is_key ? links.keys?.(node) : links.map(node.prefix));
+  const helps = finding.compaction_helps && h("span", { class: "helps" }, "compaction helps");
+  return h(
+    "article",
+    { class: `card finding ${normal ? "normal" : ""} ${number === pointed ? "lit" : ""}`, onmouseenter: () => point(number), onmouseleave: () => point(0) },
+    h("header", {}, badge({ number, normal }), h("b", {}, percent(share, 1)), h("small", {}, `of the file, ${size(finding.size)}`), helps),
+    h("h3", {}, text),
+    evidence.length > 0 && h("ul", {}, evidence.map((line) => h("li", {}, line))),
+    remedy && h("p", {}, remedy),
+    node && h("a", { class: "key", href, title: finding.prefix }, finding.prefix),
+  );
+}
+
+function largest({ top_keys: keys }, { links }) {
+  const row = ({ key, size: bytes, revisions }) =>
+    h("tr", {}, h("th", { scope: "row" }, h("a", { class: "key", href: links.keys?.({ prefix: key, is_key: true }) }, key)), h("td", {}, count(revisions)), h("td", {}, size(bytes)));
+  const head = h("tr", {}, ["Key", "Revisions", "Size"].map((text) => h("th", { scope: "col" }, text)));
+  return keys.length > 0 && h("section", { class: "largest" }, h("h2", {}, "The largest histories"), h("table", {}, h("thead", {}, head), h("tbody", {}, keys.map(row))));
+}
