@@ -7,7 +7,7 @@ from PyInstaller.utils.hooks import copy_metadata
 root = Path(SPECPATH)
 package_data = [
     (str(file), str(file.parent.relative_to(root)))
-    for folder in ("esker/analyzer", "esker/ctl", "esker/node/server/http/static")
+    for folder in ("esker/analyzer", "esker/ctl", "esker/objects", "esker/node/server/http/static")
     for file in (root / folder).rglob("*")
     if file.is_file() and file.suffix not in (".py", ".pyc")
 ]
