@@ -8,6 +8,7 @@ while the caller is busy.
 from __future__ import annotations
 
 import asyncio
+import signal
 import ssl
 import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -44,7 +45,13 @@ _starting = threading.Lock()
 @cache
 def _start_loop() -> asyncio.AbstractEventLoop:
     loop = asyncio.new_event_loop()
-    threading.Thread(target=loop.run_forever, name="grpc", daemon=True).start()
+
+    def run() -> None:
+        # A signal that is delivered to this thread would not wake the waiting main thread.
+        signal.pthread_sigmask(signal.SIG_BLOCK, (signal.SIGINT, signal.SIGTERM))
+        loop.run_forever()
+
+    threading.Thread(target=run, name="grpc", daemon=True).start()
     return loop
 
 
