@@ -22,6 +22,7 @@ from esker.ctl.progress import waiting
 from esker.ctl.quota import NO_QUOTA
 from esker.node.runtime.sizes import human_bytes
 
+_DENIED = ("permission denied", "user name is empty", "user name not found", "user not found")
 _QUOTA = re.compile(rb"^etcd_server_quota_backend_bytes (\S+)", re.MULTILINE)
 _FSYNC_BUCKETS = re.compile(
     rb'^etcd_disk_wal_fsync_duration_seconds_bucket\{le="([^"]+)"\} (\S+)', re.MULTILINE
@@ -201,7 +202,7 @@ def _raise_if_denied(error: CallError) -> None:
     """Let a permission error end the command: it says nothing about the member's health, and the
     report would be misleadingly incomplete.
     """
-    if error.message.endswith(("permission denied", "user name is empty", "user name not found")):
+    if error.message.endswith(_DENIED):
         raise error
 
 

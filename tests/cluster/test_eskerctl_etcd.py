@@ -92,5 +92,6 @@ def test_with_users_identified_by_certificate(etcd: Member, tmp_path: Path) -> N
     ok("auth", "enable", *root, at=at)
     assert "skipped" not in use_the_tools(etcd, *root)
     denied = run("doctor", "--seconds=0.1", *as_user("stranger"), at=at)
-    assert (denied.out, denied.err) == ("", "Error: etcdserver: user name not found\n")
+    assert (denied.code, denied.out) == (1, "")
+    assert denied.err.endswith(("user name not found\n", "user not found\n"))
     assert "client certificate" in run("get", "a", root[0], at=at).err
