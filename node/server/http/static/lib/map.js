@@ -5,9 +5,10 @@ import { h } from "./dom.js";
 import { count, percent, plural, size } from "./format.js";
 import { tiles } from "./treemap.js";
 
-// The header height and margin of a tile that contains other tiles, in pixels.
+// In pixels: the header height and margin of a tile that contains other tiles, and a label's pitch.
 const HEAD = 25;
 const EDGE = 4;
+const CHARACTER = 7.8;
 // Tiles with fewer square pixels are merged into one.
 const AREA_MIN = 150;
 
@@ -100,11 +101,19 @@ function tile(part, { x, y, width, height }, context) {
     onmouseenter: marks.length ? () => context.point(marks[0].number) : null,
     onmouseleave: marks.length ? () => context.point(0) : null,
   };
-  const title = [marks.map(badge), h("b", {}, part.name)];
+  const title = [marks.map(badge), h("b", {}, shortened(part, width - 16 - 24 * marks.length))];
   if (nested) return h("div", box, h("a", { class: "head", ...link }, title, h("small", {}, size(part.size))), tilesOf(node, inner, context));
   const roomy = width > 130 && height > 70;
   const text = width > 38 && height > 22 && [h("span", { class: "head" }, title), height >= 42 && width > 46 && h("small", { class: "size" }, size(part.size)), roomy && h("small", {}, `${amount}, ${history} history`)];
   return h("a", { ...box, ...link }, text);
+}
+
+// Drop the middle of a name that does not fit: its end is what tells it from its neighbors.
+function shortened({ node, name, keys }, width) {
+  const room = Math.floor(width / CHARACTER);
+  if (name.length <= room) return name;
+  if (!node) return `+${count(keys)}`;
+  return room < 16 ? name : `${name.slice(0, Math.floor(room / 3))}…${name.slice(Math.floor(room / 3) + 1 - room)}`;
 }
 
 export const badge = ({ number, normal }) => h("span", { class: normal ? "badge normal" : "badge" }, String(number));

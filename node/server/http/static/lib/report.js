@@ -85,13 +85,13 @@ function findingView(finding, number, { tree }, { links, pointed, point }) {
   const { text, remedy, share, normal, evidence = [] } = finding;
   const node = nodeOf(finding, tree);
   const href = node && (node.is_key ? links.keys?.(node) : links.map(node.prefix));
-  const helps = finding.compaction_helps && h("span", { class: "helps" }, "compaction helps");
+  const helps = finding.compaction_helps ? h("span", { class: "helps" }, "compaction helps") : !normal && h("span", { class: "helps not" }, "compaction will not help");
   return h(
     "article",
     { class: `card finding ${normal ? "normal" : ""} ${number === pointed ? "lit" : ""}`, onmouseenter: () => point(number), onmouseleave: () => point(0) },
     h("header", {}, badge({ number, normal }), h("b", {}, percent(share, 1)), h("small", {}, `of the file, ${size(finding.size)}`), helps),
     h("h3", {}, text),
-    evidence.length > 0 && h("ul", {}, evidence.map((line) => h("li", {}, line))),
+    evidence.length > 0 && h("p", { class: "evidence" }, evidence.join(" ")),
     remedy && h("p", {}, remedy),
     node && h("a", { class: "key", href, title: finding.prefix }, finding.prefix),
   );
