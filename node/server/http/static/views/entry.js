@@ -94,26 +94,27 @@ export class Entry {
   // Walk back one revision at a time, because the API has no way to list a key's history.
   async older() {
     const { key, kv } = this;
-    if (!kv || this.reading) return;
-    this.reading = true;
+    if (!kv || this.reading === kv) return;
+    this.reading = kv;
     this.steps ??= [{ kv, before: null }];
     try {
       for (let number = 0; number < STEPS; number++) {
         const last = this.steps.at(-1);
         if (last.kv.version === "1") break;
         const response = await range(key, null, { revision: Number(last.kv.mod_revision) - 1 });
-        if (kv !== this.kv) break;
+        if (kv !== this.kv) return;
         last.before = response.kvs[0];
         this.steps.push({ kv: response.kvs[0], before: null });
       }
-      this.rest = kv === this.kv && this.steps.at(-1).kv.version !== "1";
+      this.rest = this.steps.at(-1).kv.version !== "1";
     } catch (error) {
+      if (kv !== this.kv) return;
       this.rest = false;
       const compacted = error.message.includes("compacted");
-      if (kv === this.kv) this.steps.at(-1).gone = compacted ? "Earlier revisions have been compacted." : error.message;
+      this.steps.at(-1).gone = compacted ? "Earlier revisions have been compacted." : error.message;
     }
     await this.describe();
-    this.reading = false;
+    if (this.reading === kv) this.reading = null;
     this.show();
   }
 
@@ -236,7 +237,7 @@ export class Entry {
 
   history() {
     if (!this.steps) return h("p", { class: "empty" }, "Loading the history");
-    const more = this.rest && !this.reading;
+    const more = this.rest && this.reading !== this.kv;
     const compared = this.steps.filter(({ before }) => before).map(({ kv, before, changes }) => (kv.value === before.value ? UNCHANGED : changes));
     return [
       compared.every(Boolean) && overallView(compared),
