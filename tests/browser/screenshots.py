@@ -18,7 +18,7 @@ from tests.etcd_snapshots import unpack
 DEPLOYMENT = "/registry/deployments/shop/web"
 RELEASES = "/registry/secrets/monitoring/"
 SHOTS = {
-    "space": ("space", ".tile", 1360, 914),
+    "space": ("space", ".tile", 1400, 906),
     "history": (f"data//registry/?key={DEPLOYMENT}&tab=history", ".overall", 1200, 636),
     "secret": (
         f"data/{RELEASES}?key={RELEASES}sh.helm.release.v1.metrics.v12",

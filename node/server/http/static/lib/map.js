@@ -35,7 +35,7 @@ export function mapView(report, page, width, height) {
   const { tree, findings } = report;
   const node = page.prefix ? find(tree, page.prefix) : begin(tree);
   const marks = findings.map((finding, at) => ({ number: at + 1, normal: finding.normal, node: nodeOf(finding, tree) }));
-  const context = { ...page, marks: marks.filter((mark) => mark.node), total: tree.size };
+  const context = { ...page, top: node, marks: marks.filter((mark) => mark.node) };
   const whole = { x: 0, y: 0, width, height };
   const legend = [["live", "live data"], ["history", "history and deleted keys"]].map(([name, text]) => h("span", { class: name }, text));
   return h(
@@ -87,7 +87,7 @@ function tilesOf(node, { x, y, width, height }, context) {
 function tile(part, { x, y, width, height }, context) {
   const { node } = part;
   const inner = { x: EDGE - 1, y: HEAD - 1, width: width - 2 * EDGE, height: height - HEAD - EDGE };
-  const nested = inner.width > 70 && inner.height > 40 && partsOf(part, inner.width * inner.height).some((each) => each.node);
+  const nested = inner.width > 70 && inner.height > 40 && opens(node, inner.width * inner.height, context);
   const marks = context.marks.filter((mark) => node && (nested ? mark.node === node : contains(node, mark.node)));
   const lit = marks.some(({ number }) => number === context.pointed);
   const history = percent(part.old_size, part.size);
@@ -103,9 +103,16 @@ function tile(part, { x, y, width, height }, context) {
   };
   const title = [marks.map(badge), h("b", {}, shortened(part, width - 16 - 24 * marks.length))];
   if (nested) return h("div", box, h("a", { class: "head", ...link }, title, h("small", {}, size(part.size))), tilesOf(node, inner, context));
-  const roomy = width > 130 && height > 70;
+  const roomy = width > 170 && height > 70;
   const text = width > 38 && height > 22 && [h("span", { class: "head" }, title), height >= 42 && width > 46 && h("small", { class: "size" }, size(part.size)), roomy && h("small", {}, `${amount}, ${history} history`)];
   return h("a", { ...box, ...link }, text);
+}
+
+// Whether to draw a node's children. A pile of small keys says more as one tile with its prefix.
+function opens(node, area, { top, marks }) {
+  const drawn = node ? partsOf(node, area).filter((part) => part.node) : [];
+  const marked = drawn.some((part) => marks.some((mark) => contains(part.node, mark.node)));
+  return drawn.length > 0 && (node === top || marked || drawn.reduce((sum, part) => sum + part.size, 0) > node.size / 3);
 }
 
 // Drop the middle of a name that does not fit: its end is what tells it from its neighbors.

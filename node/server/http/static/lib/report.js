@@ -21,7 +21,7 @@ const PARTS = [
 ];
 // From this width on, the findings are a column beside the map. In pixels.
 const WIDE = 1000;
-const COLUMN = 430;
+const COLUMN = 460;
 const GUTTER = 32;
 
 export const widthOf = (root) => root.clientWidth - 2 * parseFloat(getComputedStyle(root).paddingLeft);
@@ -92,7 +92,7 @@ function findingView(finding, number, { tree }, { links, pointed, point }) {
     h("header", {}, badge({ number, normal }), h("b", {}, percent(share, 1)), h("small", {}, `of the file, ${size(finding.size)}`), helps),
     h("h3", {}, text),
     evidence.length > 0 && h("p", { class: "evidence" }, evidence.join(" ")),
-    remedy && h("p", {}, remedy),
+    remedy && h("p", {}, remedy.split(/(--[\w=-]+)/).map((words, at) => (at % 2 ? h("code", {}, words) : words))),
     node && h("a", { class: "key", href, title: finding.prefix }, finding.prefix),
   );
 }
