@@ -40,7 +40,7 @@ def take(page: Page, url: str, name: str) -> None:
     page.field(selector)
     page.run("return document.fonts.ready.then(() => null)")
     picture = Image.open(io.BytesIO(page.driver.get_screenshot_as_png())).convert("RGB")
-    small = picture.quantize(256, Image.Quantize.MAXCOVERAGE, dither=Image.Dither.NONE)
+    small = picture.quantize(256, Image.Quantize.MAXCOVERAGE, kmeans=1, dither=Image.Dither.NONE)
     small.save(ROOT / f"docs/images/console-{name}.png", optimize=True)
 
 
