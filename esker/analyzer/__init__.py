@@ -3,13 +3,17 @@
 The store keeps every revision of every key until it is compacted, so the rows show which keys were
 written how often and with which values. Nothing needs to be tracked on the write path.
 
-    rows  >  changes  >  per-key histories  >  prefix tree, causes       >  report
-           changes.py       history.py         prefixes.py, causes.py     report.py
+    first pass     every row ──► per-key counters ──────────────┬─► prefix tree ──┐
+                   changes.py    history.py                     │   prefixes.py   ├─► report
+    second pass    the last revisions of some keys ──► groups ──┴─► findings ─────┘   report.py
+                   samples.py                          groups.py    causes.py
 
-A **change** is one put or delete of one key. A key's **history** aggregates its changes. A
-**cause** is a pattern in the histories that explains growth, such as a key that is repeatedly
-rewritten with the same value.
+Sizes and counts come from the counters, and are exact. What the values mean comes from the samples:
+which fields change and who changes them (`rewrites.py`), and who owns an object (`kubernetes.py`).
 
-`source.py` opens a database and `analysis.py` feeds its rows through the pipeline. The pipeline
-modules are pure and independent of the server, so they also work on etcd's databases.
+A **group** is a set of keys that belong together and behave alike. Each large group gets one
+**finding**, and the findings together account for the whole file.
+
+`source.py` opens a database and `analysis.py` runs the passes. The other modules are pure and
+independent of the server, so they also work on etcd's databases.
 """

@@ -1,6 +1,8 @@
 """Runs the analysis as a subprocess of a member (see `node/space/reports.py`).
 
-    python -m esker.analyzer PATH PREFIX        PREFIX is a hex-encoded key prefix
+    python -m esker.analyzer PATH PREFIX [SETTINGS]
+
+PREFIX is a hex-encoded key prefix, and SETTINGS is `findings.Settings` as JSON.
 
 Prints JSON lines: progress percentages, then the report. Errors go to stderr.
 """
@@ -15,6 +17,7 @@ import time
 import msgspec
 
 from esker.analyzer.analysis import analyze
+from esker.analyzer.findings import Settings
 from esker.analyzer.report_json import json_of
 from esker.analyzer.source import SourceError
 
@@ -47,9 +50,10 @@ class Pacer:
             time.sleep(PAUSE_SECONDS)
 
 
-def main(path: str, prefix: str) -> int:
+def main(path: str, prefix: str, settings: str = "{}") -> int:
+    known = msgspec.json.decode(settings, type=Settings)
     try:
-        report = analyze(path, bytes.fromhex(prefix), Pacer().advance)
+        report = analyze(path, bytes.fromhex(prefix), Pacer().advance, known)
     except SourceError as error:
         print(error, file=sys.stderr)
         return 1

@@ -1,234 +1,344 @@
-"""Finds the write patterns that make a database grow.
+"""Judges each group of keys: what it is, why it is large, and what to do about it.
 
-Each key matches at most one pattern. A pattern is reported as a cause if it accounts for enough of
-the bytes that compaction would free. A database with little history is healthy and has no cause.
+Every group gets a finding. One that is too small to matter, or that looks as it should, is marked
+as normal, so a healthy database is explained without accusing anyone.
 """
 
 from __future__ import annotations
 
 import re
 from collections import defaultdict
-from collections.abc import Callable, Mapping
-from enum import Enum
-from typing import NamedTuple
+from collections.abc import Hashable, Iterator
+from functools import cache
 
-from esker.analyzer.history import KeyHistory
-from esker.analyzer.prefixes import Keys, Prefix, common, summed
+from esker.analyzer.findings import (
+    DELETE_OR_RAISE,
+    NO_ACTION,
+    Cause,
+    FileFacts,
+    Finding,
+    counted,
+    duration,
+)
+from esker.analyzer.groups import Group, Habit, combined, find_groups, objects_in, shape
+from esker.analyzer.kubernetes import HELM, ObjectFacts, pile_remedy, plural
+from esker.analyzer.prefixes import Keys
+from esker.analyzer.rewrites import Flapping, Rewrites
+from esker.analyzer.samples import Samples
+from esker.analyzer.wording import application_hint, origins, subject
 from esker.node.runtime.sizes import human_bytes
+from esker.objects.changes import listed
 
-OLD_SHARE_MIN = 0.3
-"""Below this fraction of old rows, a database counts as regularly compacted."""
 OLD_REVISIONS_MIN = 100
 OLD_BYTES_MIN = 1 << 20
-"""A history below both of these thresholds is too small to have a cause."""
-PATTERN_SHARE_MIN = 0.4
-"""The fraction of old rows that a pattern must account for to be reported."""
-
+"""A history below both of these thresholds is too small to have a culprit."""
+REWRITTEN_PUTS = 8
+"""Puts per key from which updates count as rewriting. Large values need only three."""
 LARGE_BYTES = 32 << 10
-LOOP_DELETES = 5
-PUTS_MIN = 5
-"""A key with fewer puts has no pattern."""
-HOT_PUTS_MIN = 50
-"""Fewer puts of distinct values to one key are ordinary updates."""
+DOMINANT_SHARE = 0.25
+"""Live keys that look ordinary are a cause only with this fraction of all row bytes."""
+DELETED_SHARE = 0.15
+"""Up to this fraction, deleted keys are the usual turnover between two compactions."""
+PILE_KEYS, PILE_BYTES, MANY_KEYS = 100, 512 << 10, 2_000
+"""Live keys without any other symptom are a pile from the first two limits, or from the third."""
+KEPT_MAX = 15
+"""Finished objects per owner. Helm and Deployments keep about ten by default."""
 LONG_SECONDS = 24 * 3600
 
 _IS_LOCK_KEY = re.compile(rb"/[0-9a-f]{9,16}$").search
 """Matches the keys of etcd's lock and election recipes: a prefix followed by a lease ID."""
+_FIXED_POPULATIONS = frozenset(
+    ("Pod", "Node", "CustomResourceDefinition", "ClusterRole", "Service", "Deployment")
+)
+"""Kinds that are large in many healthy clusters, as long as they are in use."""
 
 
-class Pattern(Enum):
-    """The ways in which keys fill a database. The values appear in machine-readable output."""
+class Judge:
+    """Produces the findings about the keys of one database."""
 
-    UNCHANGED = "rewritten-unchanged"
-    REORDERED = "rewritten-in-another-order"
-    ALTERNATING = "alternating-values"
-    LOOP = "created-and-deleted-in-a-loop"
-    LARGE = "large-values-rewritten"
-    HOT = "rewritten-often"
-    DELETED = "deleted-but-not-compacted"
-    LEASED = "leases-that-do-not-end"
-    NOT_COMPACTED = "history-that-is-not-compacted"
+    def __init__(self, keys: Keys, samples: Samples, file: FileFacts) -> None:
+        self._keys = keys
+        self._file = file
+        self._total = combined(keys)
+        self._objects = objects_in(samples)
+        self._rewrites = cache(lambda group: Rewrites(group.names(), samples))
+
+    def findings(self) -> list[Finding]:
+        """Return findings that cover every row exactly once."""
+        alike: defaultdict[Hashable, list[Group]] = defaultdict(list)
+        for group in find_groups(self._keys, self._objects):
+            alike[self._signature(group)].append(group)
+        groups = [
+            Group([item for part in parts for item in part.keys], self._objects)
+            if len(parts) > 1
+            else parts[0]
+            for parts in alike.values()
+        ]
+        found = [
+            self._judge(group)._replace(
+                size=group.total.size, freed=group.total.old_size, prefix=group.prefix
+            )
+            for group in groups
+        ]
+        return found + list(self._rest(groups))
+
+    def _signature(self, group: Group) -> Hashable:
+        """Return a value that is equal for groups that the same client rewrites in the same way."""
+        if not self._is_rewritten(group):
+            return group
+        rewrites, key = self._rewrites(group), next(group.names())
+        fields, writers = sorted(rewrites.fields()[0]), sorted(rewrites.writers)
+        if group.objects:
+            place = group.objects[0].resource
+        else:  # Without fields to compare, only neighbors are taken to be related.
+            place = key[: key.find(b"/", 1) + 1] if fields else shape(key) or key
+        return place, self._rewritten(group).cause, *fields, None, *writers
+
+    def _is_rewritten(self, group: Group) -> bool:
+        total = group.total
+        is_large = total.size >= LARGE_BYTES * total.revisions
+        return group.habit is not Habit.LOOPING and total.puts >= total.keys * (
+            3 if is_large else REWRITTEN_PUTS
+        )
+
+    def _judge(self, group: Group) -> Finding:
+        total = group.total
+        old_revisions = total.revisions - (total.keys if total.live_size else 0)
+        is_notable = old_revisions >= OLD_REVISIONS_MIN or total.old_size >= OLD_BYTES_MIN
+        is_notable = is_notable or self._file.is_full
+        if group.habit is Habit.QUIET and (pile := self._pile(group)):
+            return pile
+        if self._is_heartbeat(group):
+            text = f"{subject(group)}: renewed {counted(total.puts, 'time')}. That is normal."
+            return Finding(Cause.HEARTBEAT, text, self._compact(), normal=True)
+        if is_notable and self._is_rewritten(group):
+            return self._rewritten(group)
+        is_lock = group.habit is Habit.GONE and total.lease and _IS_LOCK_KEY(next(group.names()))
+        if is_notable and (group.habit is Habit.LOOPING or is_lock):
+            return self._loop(group)
+        if group.habit is Habit.GONE:
+            creator = group.usual(lambda facts: facts.creator)
+            return Finding(
+                Cause.DELETED,
+                f"{subject(group)}: deleted, but the old revisions are still stored.",
+                f"A delete frees no space until the next compaction. {self._compact()}",
+                [*origins(group), *([f"{creator} created them."] if creator else [])],
+                normal=not is_notable or total.size < DELETED_SHARE * self._total.size,
+            )
+        if 2 * total.old_size > total.size:
+            text = f"{subject(group)}: {counted(total.puts, 'write')}, with no unusual pattern."
+            return Finding(Cause.NOT_COMPACTED, text, self._compact(), normal=True)
+        text = f"{subject(group)}: live data, {self._each(group)}."
+        if self._file.is_full and total.size >= DOMINANT_SHARE * self._total.size:
+            return Finding(Cause.LIVE, text, DELETE_OR_RAISE, list(origins(group)))
+        return Finding(Cause.LIVE, text, NO_ACTION, normal=True)
+
+    def _is_heartbeat(self, group: Group) -> bool:
+        if group.habit is Habit.GONE or group.total.puts < 2 * group.total.keys:
+            return False
+        if group.usual(lambda facts: facts.kind) == "Node":
+            rewrites = self._rewrites(group)
+            is_periodic = all(each.endswith("lastHeartbeatTime") for each in rewrites.fields()[0])
+            return is_periodic and rewrites.writers in ([], ["kubelet"])
+        return bool(group.usual(lambda facts: facts.is_heartbeat))
+
+    # Live data
+
+    def _pile(self, group: Group) -> Finding | None:
+        """Return a finding if keys are created and never deleted."""
+        total = group.total
+        if leased := self._long_leases(group):
+            return leased
+        is_large = total.live_size >= DOMINANT_SHARE * self._total.size and (
+            self._file.is_full or total.live_size >= PILE_BYTES or total.keys >= MANY_KEYS
+        )
+        evidence = [*origins(group), self._live(group)]
+        if group.objects:
+            example = _typical(group)
+            if not _objects_pile_up(group, example, is_large=is_large):
+                return None
+            return Finding(Cause.PILE, _pile_text(group, example), pile_remedy(example), evidence)
+        if not is_large or total.keys < PILE_KEYS:
+            return None
+        remedy = "Delete those that are not needed, and have the client " + (
+            "use shorter leases." if total.lease else "clean up or attach its keys to a lease."
+        )
+        text = f"{subject(group)} pile up: {self._each(group)}."
+        return Finding(Cause.PILE, text, application_hint(group.prefix) or remedy, evidence)
+
+    def _long_leases(self, group: Group) -> Finding | None:
+        ttls = sorted(self._file.leases.get(history.lease, 0) for _, history in group.keys)
+        median = ttls[len(ttls) // 2]
+        if median <= LONG_SECONDS or group.total.keys < PILE_KEYS or group.objects:
+            return None
+        return Finding(
+            Cause.LEASED,
+            f"{subject(group)} are kept alive by leases with a TTL of {duration(median)}.",
+            "Grant leases with a TTL of seconds or minutes, and have the client keep them alive.",
+            [self._live(group)],
+        )
+
+    def _live(self, group: Group) -> str:
+        total = group.total
+        if 10 * total.old_size < total.size:
+            return "This is live data."
+        return f"{human_bytes(total.live_size)} is live data, and the rest is its history."
+
+    def _each(self, group: Group) -> str:
+        total = group.total
+        return human_bytes(total.live_size // total.keys) + (" each" if total.keys > 1 else "")
+
+    # History
+
+    def _rewritten(self, group: Group) -> Finding:
+        rewrites, total = self._rewrites(group), group.total
+        evidence = [self._rate(group)]
+        if rewrites.growth > 8 * rewrites.compared:
+            growth = human_bytes(rewrites.growth // rewrites.compared)
+            evidence.append(f"The value grows by about {growth} with each write.")
+        if total.keys > 1:
+            evidence += origins(group)
+        flapping = rewrites.flapping()
+        if flapping and len(flapping.writers) > 1:
+            return _fight(group, flapping)._replace(evidence=evidence)
+        cause, what, remedy = _change(group, rewrites, flapping)
+        times = counted(total.puts, "time")
+        if rewrites.writers:
+            text = f"{listed(rewrites.writers)} wrote {subject(group)} {times}; {what}."
+        else:
+            text = f"{subject(group)}: written {times}; {what}."
+        return Finding(cause, text, application_hint(group.prefix) or remedy, evidence)
+
+    def _loop(self, group: Group) -> Finding:
+        total = group.total
+        created = total.deletes + sum(each.keys for _, each in group.keys if each.live_size)
+        text = f"{subject(group)}: created {counted(created, 'time')}"
+        text += f" and deleted {counted(total.deletes, 'time')}."
+        evidence = [self._rate(group), *origins(group)]
+        if total.keys == 1 and group.objects and group.objects[0].creator:
+            evidence.append(f"It was created by {group.objects[0].creator}.")
+        if total.puts > created:
+            evidence.append(f"That includes {counted(total.puts - created, 'update')} in between.")
+        if not total.lease:
+            remedy = "Find out why the client recreates it, and have it update the key instead."
+            if group.objects:
+                remedy = "Look for one controller that deletes what another one creates."
+            return Finding(Cause.LOOP, text, remedy, evidence)
+        ttl = self._file.leases.get(total.lease)
+        state = "ended" if ttl is None else f"TTL {ttl} s"
+        evidence.append(f"The writer used lease {total.lease:x} ({state}).")
+        remedy = "If this is a lock, have waiters watch it instead of retrying in a loop."
+        return Finding(Cause.LOOP, text, remedy, evidence)
+
+    def _rate(self, group: Group) -> str:
+        """Rows have no timestamps, so the rate is a fraction of all revisions."""
+        total = group.total
+        share = total.revisions / self._total.revisions
+        each = human_bytes(total.size // max(1, total.puts))
+        return f"That is {share:.0%} of all revisions, at {each} per write."
+
+    def _compact(self) -> str:
+        """Return the advice to compact, without recommending a setting that is already on."""
+        file = self._file
+        now = "Compact the history with `eskerctl space recover`"
+        if file.settings.auto_compaction:
+            return f"{now}, or leave it to auto-compaction." if file.is_full else NO_ACTION
+        if file.compact_revision and file.settings.auto_compaction is None:
+            return f"{now}, or wait for the next regular compaction."
+        if self._objects:
+            return f"{now}. The API server does so itself unless --etcd-compaction-interval is 0."
+        if file.settings.auto_compaction is None and not file.is_etcd:
+            return f"{now}."
+        return f"{now}, and enable auto-compaction (--auto-compaction-retention)."
+
+    def _rest(self, groups: list[Group]) -> Iterator[Finding]:
+        size = self._total.size - sum(group.total.size for group in groups)
+        freed = self._total.old_size - sum(group.total.old_size for group in groups)
+        keys = self._total.keys - sum(group.total.keys for group in groups)
+        if size:
+            text = f"{counted(keys, 'other key')}, in groups of less than 5% each."
+            remedy = self._compact() if 2 * freed > size else NO_ACTION
+            yield Finding(Cause.OTHER, text, remedy, normal=True, size=size, freed=freed)
 
 
-class Finding(NamedTuple):
-    """A cause, with its evidence and its remedy.
+def _typical(group: Group) -> ObjectFacts:
+    """Return an object with the most common state, creator and kind of owner."""
 
-    - `where`: the prefix that holds at least 90% of these keys' bytes.
-    - `share`: their fraction of all row bytes in the database.
-    - `text`, `remedy`: one sentence each.
-    """
+    def traits(facts: ObjectFacts) -> Hashable:
+        return facts.state, facts.creator, facts.owner.kind, facts.has_ttl
 
-    pattern: Pattern
-    where: Prefix
-    share: float
-    text: str
-    remedy: str
+    usual = group.tally(traits)[0][0]
+    return next(facts for facts in group.objects if traits(facts) == usual)
 
 
-class KeySum(KeyHistory):
-    """The combined history of several keys with the same pattern."""
-
-    pattern: Pattern | None = None
-
-
-def has_long_lease(history: KeyHistory, leases: Mapping[int, int]) -> bool:
-    """Return whether a key's lease has a TTL of more than a day, or no longer exists."""
-    return history.lease != 0 and leases.get(history.lease, LONG_SECONDS + 1) > LONG_SECONDS
-
-
-def pattern_of(key: bytes, history: KeyHistory) -> Pattern | None:
-    """Classify one key. Return None for a live key with only a few updates."""
-    if isinstance(history, KeySum):
-        return history.pattern
-    puts = history.puts
-    if history.deletes >= LOOP_DELETES or (
-        history.live_size == 0 and puts <= 1 and _IS_LOCK_KEY(key)
-    ):
-        return Pattern.LOOP
-    if puts >= PUTS_MIN:
-        if 2 * history.reordered > history.compared:
-            return Pattern.REORDERED
-        if 2 * history.unchanged > puts:
-            return Pattern.UNCHANGED
-        if 2 * (history.unchanged + history.repeated) > puts:
-            return Pattern.ALTERNATING
-    if history.revisions > 2 and history.size > LARGE_BYTES * history.revisions:
-        return Pattern.LARGE
-    if puts >= HOT_PUTS_MIN:
-        return Pattern.HOT
-    return Pattern.DELETED if history.live_size == 0 else None
+def _objects_pile_up(group: Group, example: ObjectFacts, *, is_large: bool) -> bool:
+    keys = group.total.keys
+    if example.state or example.owner.kind == HELM:
+        per_owner = group.tally(lambda facts: facts.owner.name or facts.origin)[0][1]
+        return per_owner > KEPT_MAX or (keys >= PILE_KEYS and (is_large or not example.owner.kind))
+    origin = group.usual(lambda facts: facts.origin)
+    if example.kind == "Event":
+        return keys >= PILE_KEYS and (is_large or bool(origin))
+    if example.kind in _FIXED_POPULATIONS and not origin:
+        return False
+    if example.kind == "Pod" and example.owner.kind:  # Their owner wants that many.
+        return False
+    if example.kind.endswith("Report") or origin:
+        is_many = keys >= PILE_KEYS and 2 * group.total.live_size >= PILE_BYTES
+        return is_many or (is_large and keys > KEPT_MAX)
+    return is_large and keys >= PILE_KEYS
 
 
-def find_causes(keys: Keys, *, compacted: bool, leases: Mapping[int, int]) -> list[Finding]:
-    """Return the causes, largest first; none if the database is healthy.
-
-    - `compacted`: whether the database was ever compacted.
-    - `leases`: TTL in seconds by lease ID.
-    """
-    overall = summed(b"", keys)
-    total = overall.size
-    groups: defaultdict[Pattern | None, Keys] = defaultdict(list)
-    old = old_revisions = 0
-    for item in keys:
-        key, history = item
-        freed = history.old_size
-        if freed:
-            old += freed
-            old_revisions += history.revisions - (history.keys if history.live_size else 0)
-            groups[pattern_of(key, history)].append(item)
-    found = _long_leases(keys, overall, leases)
-    is_small = old_revisions < OLD_REVISIONS_MIN and old < OLD_BYTES_MIN
-    if is_small or old < OLD_SHARE_MIN * total:
-        return found
-    for pattern, items in groups.items():
-        freed = sum(history.old_size for _, history in items)
-        if pattern is not None and freed >= PATTERN_SHARE_MIN * old:
-            found.append(_finding(pattern, items, freed, overall, leases))
-    found.sort(key=lambda finding: -finding.share)
-    if not found:
-        found.append(_not_compacted(common(keys), old / total, compacted=compacted))
-    return found
+def _pile_text(group: Group, example: ObjectFacts) -> str:
+    total = group.total
+    owner = group.usual(lambda facts: facts.owner)
+    states = [f"{count:,} {state}" for state, count in group.tally(lambda f: f.state) if state]
+    if owner and owner.kind == HELM:
+        details = ", ".join([f"{human_bytes(total.live_size)} of {plural(example.kind)}", *states])
+        return f"Helm keeps {total.keys:,} releases of {owner.name} ({details})."
+    creator = group.usual(lambda facts: facts.creator)
+    # The controller manager acts for the owner, which is named already.
+    is_news = creator and not (creator == "kube-controller-manager" and example.owner.kind)
+    name = f"{subject(group)} from {creator}" if is_news else subject(group)
+    return f"{name} were never cleaned up ({listed(states)})." if states else f"{name} pile up."
 
 
-def _long_leases(keys: Keys, overall: Prefix, leases: Mapping[int, int]) -> list[Finding]:
-    """Find keys that pile up because their leases are long-lived."""
-    held = [
-        (key, history)
-        for key, history in keys
-        if history.lease and history.live_size and has_long_lease(history, leases)
-    ]
-    size = sum(history.live_size for _, history in held)
-    if sum(history.keys for _, history in held) < OLD_REVISIONS_MIN or 2 * size < overall.size:
-        return []
-    return [_finding(Pattern.LEASED, held, size, overall, leases)]
-
-
-def _finding(
-    pattern: Pattern, items: Keys, size: int, overall: Prefix, leases: Mapping[int, int]
-) -> Finding:
-    text, remedy = _TEXTS[pattern]
-    where = common(items)
-    facts = _facts(items, where, overall.revisions, leases)
-    return Finding(pattern, where, size / overall.size, text(facts), remedy)
-
-
-def _not_compacted(where: Prefix, share: float, *, compacted: bool) -> Finding:
-    since = "since the last compaction" if compacted else "because it was never compacted"
-    text = f"No unusual write pattern, but {share:.0%} of the data is old revisions {since}."
-    return Finding(Pattern.NOT_COMPACTED, where, share, text, _COMPACT)
-
-
-class Facts(NamedTuple):
-    """Formatted figures for a finding's text. Rows have no timestamps, so `rate` is a fraction of
-    all revisions.
-    """
-
-    keys: str
-    puts: str
-    deletes: str
-    size: str
-    rate: str
-    lease: str
-
-
-def _facts(items: Keys, where: Prefix, revisions: int, leases: Mapping[int, int]) -> Facts:
-    name = where.prefix.decode(errors="backslashreplace")
-    total = summed(b"", items)
-    deletes = sum(history.deletes for _, history in items)
-    puts = total.revisions - deletes
-    return Facts(
-        keys=f"{total.keys:,} keys under {name}" if total.keys > 1 else f"The key {name}",
-        puts=f"{puts:,} times",
-        deletes=f"{deletes:,} times",
-        size=human_bytes(total.size // max(1, puts)),
-        rate=f"{total.revisions / revisions:.0%} of all revisions",
-        lease=_lease_text({history.lease for _, history in items} - {0}, leases),
+def _fight(group: Group, flapping: Flapping) -> Finding:
+    writes = round((group.total.puts - group.total.keys) * flapping.share)
+    details = [" <-> ".join(flapping.values)] if flapping.values else []
+    details.append(("" if flapping.share == 1 else "about ") + counted(writes, "write"))
+    return Finding(
+        Cause.FIGHT,
+        f"{listed(flapping.writers)} are fighting over {flapping.field} of {subject(group)}"
+        f" ({', '.join(details)}).",
+        "Remove the field from " + ("all but one." if flapping.writers[2:] else "one of the two."),
     )
 
 
-def _lease_text(used: set[int], leases: Mapping[int, int]) -> str:
-    """Describe one of the leases, preferring one that still exists."""
-    if not used:
-        return "without a lease"
-    lease = max(used & leases.keys() or used)
-    which = "lease" if len(used) == 1 else "several leases, such as"
-    state = f"TTL {leases[lease]} s" if lease in leases else "ended"
-    return f"with {which} {lease:x} ({state})"
-
-
-_COMPACT = "Compact now and enable auto-compaction (--auto-compaction-retention)."
-
-_TEXTS: dict[Pattern, tuple[Callable[[Facts], str], str]] = {
-    Pattern.UNCHANGED: (
-        lambda f: f"{f.keys}: written {f.puts}, mostly with an unchanged value.",
-        "Have the client compare with the stored value and write only if it differs.",
-    ),
-    Pattern.REORDERED: (
-        lambda f: f"{f.keys}: written {f.puts}; only the order of the fields or items changed.",
-        "Have the client serialize in a fixed order and write only if the value differs.",
-    ),
-    Pattern.ALTERNATING: (
-        lambda f: f"{f.keys}: written {f.puts}, alternating between a few values.",
-        "Look for clients that overwrite each other, or for a flapping state.",
-    ),
-    Pattern.LOOP: (
-        lambda f: f"{f.keys}: created {f.puts} and deleted {f.deletes} ({f.rate}), {f.lease}.",
-        "If this is a lock, have waiters watch it instead of retrying in a loop.",
-    ),
-    Pattern.LARGE: (
-        lambda f: f"{f.keys}: written {f.puts}, with about {f.size} each time.",
-        "Store the large value elsewhere, or split it so that an update rewrites only one part.",
-    ),
-    Pattern.HOT: (
-        lambda f: f"{f.keys}: written {f.puts}, each time with a new value.",
-        "Write less often or compact more often: every write keeps the previous value.",
-    ),
-    Pattern.DELETED: (
-        lambda f: f"{f.keys}: deleted, but the old revisions are still stored.",
-        "Compact the history: a delete frees no space until the next compaction.",
-    ),
-    Pattern.LEASED: (
-        lambda f: f"{f.keys}: kept alive by leases with a TTL of more than a day.",
-        "Grant leases with a TTL of seconds or minutes, and have the client keep them alive.",
-    ),
-}
+def _change(group: Group, rewrites: Rewrites, flapping: Flapping | None) -> tuple[Cause, str, str]:
+    """Return the cause, what changes from one revision to the next, and the remedy."""
+    who = listed(rewrites.writers) or "the client"
+    fields, is_complete = rewrites.fields()
+    if 2 * (rewrites.unchanged + rewrites.reordered) > rewrites.compared:
+        if 10 * rewrites.reordered > rewrites.compared:
+            remedy = f"Have {who} serialize in a fixed order and write only if the value differs."
+            return Cause.REORDERED, "only the order of the fields or items changed", remedy
+        remedy = f"Have {who} compare with the stored value and write only if it differs."
+        return Cause.UNCHANGED, "the value mostly stayed the same", remedy
+    if flapping:
+        values = listed(flapping.values) or "a few values"
+        remedy = "Look for clients that overwrite each other, or for a flapping state."
+        return Cause.ALTERNATING, f"{flapping.field or 'it'} alternates between {values}", remedy
+    if fields:
+        what = f"{'only' if is_complete and not fields[3:] else 'mostly'} {listed(fields)} changed"
+        remedy = f"Have {who} write less often, or keep what changes in a small value of its own."
+    elif rewrites.formats["encrypted"]:
+        what = "the values are encrypted, so the fields and the writer are unknown"
+        remedy = "Find the writer in the API server's audit log or the object's managedFields."
+    else:
+        what = "the value changed each time"
+        remedy = "Write less often or compact more often: every write keeps the previous value."
+    if group.total.size < LARGE_BYTES * group.total.revisions:
+        return Cause.HOT, what, remedy
+    split = "Store the large value elsewhere, or split it so that an update rewrites only one part."
+    return Cause.LARGE, what, remedy if fields or rewrites.formats["encrypted"] else split

@@ -1,33 +1,45 @@
-"""Lists a key's revisions, each with a diff against the previous one."""
+"""Describes one key: a summary, its newest value, and what each revision changed."""
 
 from __future__ import annotations
 
-import difflib
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Iterator
-from contextlib import suppress
+from itertools import chain
 
 import msgspec
 
-from esker.analyzer.analysis import Progress
+from esker.analyzer.analysis import Progress, with_progress
 from esker.analyzer.changes import Change, main_of
-from esker.analyzer.report_json import text_of
+from esker.analyzer.findings import counted
+from esker.analyzer.kubernetes import facts_of
 from esker.analyzer.source import Source, open_source
-from esker.analyzer.values import same_parts
+from esker.analyzer.wording import text_of
+from esker.node.runtime.sizes import human_bytes
+from esker.objects import decode, is_secret, render
+from esker.objects.changes import Revision, compare_revisions
 
 STEPS_MAX = 200
-"""Only this many of the newest revisions are shown; a key can have millions."""
+"""Only this many of the newest revisions are examined; a key can have millions."""
+STEP_BYTES_MAX = 16 << 20
+"""Fewer are examined if their values exceed this size."""
+SUMMARIES_MAX = 5
 LEASE_KEYS_MAX = 10
-LINES_MAX = 2000
-"""Longer values are not diffed, because diffing takes quadratic time."""
+
+
+class FieldChange(msgspec.Struct):
+    """A field or a line that changed, with its values for display."""
+
+    path: str
+    old: str
+    new: str
 
 
 class Step(msgspec.Struct):
     """One change to a key.
 
     - `kind`: created, updated, unchanged, reordered or deleted.
-    - `difference`: the lines of the value that were removed (`-`) and added (`+`).
     - `lease_ttl`: in seconds; None if the key has no lease or the lease is gone.
+    - `summary`, `writers`, `changes`: as in `Comparison`; empty if created or deleted.
     """
 
     revision: int
@@ -35,47 +47,87 @@ class Step(msgspec.Struct):
     size: int
     lease: int
     lease_ttl: int | None
-    difference: list[str]
+    summary: str = ""
+    writers: list[str] = []
+    changes: list[FieldChange] = []
 
 
 class KeyReport(msgspec.Struct):
-    """A key's most recent changes, oldest first.
+    """A key's history.
 
-    - `omitted`: the number of older changes.
+    - `summary`: a few lines on its size and its most frequent changes.
+    - `value`: the newest value, rendered. `has_hidden_parts` says whether secrets were hidden.
+    - `steps`: the most recent changes, oldest first; `omitted` is the number of older ones.
     - `same_lease`: some other keys attached to this key's last lease. The database does not record
       which client holds a lease, but that client's keys usually identify it.
     """
 
+    summary: list[str]
+    value: str
+    has_hidden_parts: bool
     steps: list[Step]
     omitted: int
     same_lease: list[str]
 
 
-def explain(key: bytes, path: str, progress: Progress) -> KeyReport:
-    """Return the uncompacted changes to `key` in the database at `path`.
+def explain(key: bytes, path: str, progress: Progress, *, reveal: bool = False) -> KeyReport | None:
+    """Describe the uncompacted changes to `key` in the database at `path`; None if there are none.
 
-    Raises SourceError if `path` is not a database or is corrupt.
+    Secrets are hidden unless `reveal` is set. Raises SourceError if `path` is not a database or is
+    corrupt.
     """
     newest: deque[Change] = deque()
     before: bytes | None = None
-    omitted = 0
+    value, lease = b"", 0
+    omitted = size = held = 0
     with open_source(path) as source:
         for change in _changes(source, progress):
-            if change[1] == key:
-                newest.append(change)
-                if len(newest) > STEPS_MAX:
-                    before = newest.popleft()[2]
-                    omitted += 1
-    steps, last_lease = [], 0
-    for revision, _, value, lease, size in newest:
-        difference = [] if value is None else _difference(before or b"", value)
-        kind, ttl = _kind(before, value), source.leases.get(lease)
-        steps.append(Step(main_of(revision), kind, size, lease, ttl, difference))
-        before, last_lease = value, last_lease if value is None else lease
-    others = (
-        _keys_on_lease(last_lease, path, progress) - {key} if last_lease in source.leases else set()
+            if change[1] != key:
+                continue
+            newest.append(change)
+            size, held = size + change[4], held + change[4]
+            if change[2] is not None:
+                value, lease = change[2], change[3]
+            while len(newest) > STEPS_MAX or (held > STEP_BYTES_MAX and len(newest) > 1):
+                _, _, before, _, dropped = newest.popleft()
+                omitted, held = omitted + 1, held - dropped
+    if not newest:
+        return None
+    steps = list(_steps(before, newest, source.leases, reveal=reveal))
+    facts = facts_of(key, decode(value))
+    name = f"{facts.kind} {facts.name}" if facts else text_of(key)
+    title = f"{name}: {counted(omitted + len(steps), 'revision')}, {human_bytes(size)} in all."
+    others = _keys_on_lease(lease, path, progress) - {key} if lease in source.leases else set()
+    return KeyReport(
+        [title, *_frequent_changes(steps)],
+        render(key, value, reveal=reveal),
+        not reveal and is_secret(key, value),
+        steps,
+        omitted,
+        [text_of(other) for other in sorted(others)],
     )
-    return KeyReport(steps, omitted, [text_of(other) for other in sorted(others)])
+
+
+def _steps(
+    value_before: bytes | None, changes: deque[Change], leases: dict[int, int], *, reveal: bool
+) -> Iterator[Step]:
+    key = changes[0][1]
+    before = None if value_before is None else Revision(key, value_before, reveal=reveal)
+    for revision, _, value, lease, size in changes:
+        after = None if value is None else Revision(key, value, reveal=reveal)
+        kind = "deleted" if after is None else "created"
+        step = Step(main_of(revision), kind, size, lease, leases.get(lease))
+        if before is not None and after is not None:
+            step.kind, step.summary, step.writers, fields = compare_revisions(before, after)
+            step.changes = [FieldChange(*field) for field in fields]
+        yield step
+        before = after
+
+
+def _frequent_changes(steps: list[Step]) -> Iterator[str]:
+    counts = Counter(step.summary or step.kind for step in steps)
+    for summary, count in counts.most_common(SUMMARIES_MAX):
+        yield f"{count} of the last {len(steps)}: {summary}"
 
 
 def _keys_on_lease(lease_id: int, path: str, progress: Progress) -> set[bytes]:
@@ -91,32 +143,4 @@ def _keys_on_lease(lease_id: int, path: str, progress: Progress) -> set[bytes]:
 
 
 def _changes(source: Source, progress: Progress) -> Iterator[Change]:
-    done, size = 0, source.size
-    for changes in source.changes():
-        yield from changes
-        done += sum([change[4] for change in changes])
-        progress(min(done, size), size)
-
-
-def _kind(before: bytes | None, value: bytes | None) -> str:
-    if value is None:
-        return "deleted"
-    if before is None:
-        return "created"
-    if before == value:
-        return "unchanged"
-    return "reordered" if same_parts(before, value) else "updated"
-
-
-def _difference(before: bytes, value: bytes) -> list[str]:
-    """Return the lines that differ. JSON is pretty-printed first, since it is often one line."""
-    old, new = _lines(before), _lines(value)
-    if len(old) + len(new) > LINES_MAX:
-        return []
-    return [line for line in difflib.ndiff(old, new) if line[0] in "+-"]
-
-
-def _lines(value: bytes) -> list[str]:
-    with suppress(msgspec.DecodeError, ValueError):  # The value is not JSON.
-        value = msgspec.json.format(value, indent=1)
-    return value.decode(errors="backslashreplace").splitlines()
+    return chain.from_iterable(with_progress(source, progress))

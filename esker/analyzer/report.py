@@ -2,33 +2,28 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator
 from heapq import nlargest
 
 import msgspec
 
-from esker.analyzer.causes import Finding, find_causes
+from esker.analyzer.causes import Judge
+from esker.analyzer.findings import (
+    DELETE_OR_RAISE,
+    NEAR_QUOTA_SHARE,
+    NO_ACTION,
+    Cause,
+    FileFacts,
+    Finding,
+)
+from esker.analyzer.pages import page_findings
 from esker.analyzer.prefixes import Keys, Prefix, summed, tree
+from esker.analyzer.samples import Samples
+from esker.node.runtime.sizes import DEFAULT_QUOTA_BYTES, NO_QUOTA_BYTES, human_bytes
 
 TOP_KEYS = 10
 PAGE_BYTES = 4096
-
-
-class FileFacts(msgspec.Struct):
-    """The report's inputs other than the histories.
-
-    - `file`, `used`: bytes in all pages, and in the pages that are not free.
-    - `other_tables`: the part of `used` outside the key table.
-    - `leases`: TTL in seconds by lease ID.
-    """
-
-    file: int
-    used: int
-    first_revision: int
-    last_revision: int
-    compact_revision: int
-    leases: Mapping[int, int]
-    other_tables: int = 0
+_REMAINDERS = (Cause.OTHER, Cause.OVERHEAD, Cause.FREE)
 
 
 class Sum(msgspec.Struct):
@@ -61,21 +56,18 @@ class TopKey(msgspec.Struct):
 class SpaceReport(msgspec.Struct):
     """A report on what fills a database.
 
-    - `first_revision`, `last_revision`: the span of the history.
-    - `compact_revision`: the revision of the last compaction; 0 if there was none.
-    - `other_tables`: overhead that compaction cannot free, such as leases and users.
+    - `status`: sentences about the quota and the alarms, as far as they are known.
+    - `findings`: largest first, then the remainders. Their sizes add up to the size of the file.
     """
 
+    facts: FileFacts
     sums: Sum
-    first_revision: int
-    last_revision: int
-    compact_revision: int
     revisions: int
     keys: int
+    status: list[str]
     findings: list[Finding]
     tree: Prefix
     top_keys: list[TopKey]
-    other_tables: int = 0
 
     @property
     def compaction_frees(self) -> int:
@@ -89,12 +81,12 @@ class SpaceReport(msgspec.Struct):
         """
         sums = self.sums
         freed = self.compaction_frees
-        key_pages = sums.live + freed + sums.overhead - self.other_tables
+        key_pages = sums.live + freed + sums.overhead - self.facts.other_tables
         left = key_pages * sums.live // max(1, sums.live + freed)
         return sums.free + max(0, key_pages - max(left, PAGE_BYTES))
 
 
-def make_report(keys: Keys, facts: FileFacts, prefix: bytes) -> SpaceReport:
+def make_report(keys: Keys, samples: Samples, facts: FileFacts, prefix: bytes) -> SpaceReport:
     """Build the report from sorted histories. The tree and top keys are restricted to `prefix`."""
     total = summed(b"", keys)
     deleted = sum([history.size for _, history in keys if not history.live_size])
@@ -103,6 +95,7 @@ def make_report(keys: Keys, facts: FileFacts, prefix: bytes) -> SpaceReport:
         TOP_KEYS, (item for item in shown if item[1].keys == 1), lambda item: item[1].size
     )
     return SpaceReport(
+        facts,
         Sum(
             file=facts.file,
             live=total.size - total.old_size,
@@ -111,13 +104,34 @@ def make_report(keys: Keys, facts: FileFacts, prefix: bytes) -> SpaceReport:
             overhead=max(0, facts.used - total.size),
             free=facts.file - facts.used,
         ),
-        facts.first_revision,
-        facts.last_revision,
-        facts.compact_revision,
         total.revisions,
         total.keys,
-        find_causes(keys, compacted=facts.compact_revision > 0, leases=facts.leases),
+        list(_status(facts)),
+        _findings(keys, samples, facts, total.size),
         tree(shown, prefix),
         [TopKey(key, each.size, each.old_size, each.revisions) for key, each in top],
-        facts.other_tables,
     )
+
+
+def _findings(keys: Keys, samples: Samples, facts: FileFacts, row_bytes: int) -> list[Finding]:
+    found = [*Judge(keys, samples, facts).findings(), *page_findings(facts, row_bytes)]
+    found.sort(key=lambda each: (each.normal and each.cause in _REMAINDERS, -each.size))
+    if found and facts.is_full and all(each.normal for each in found):
+        # Nobody is at fault, but something has to be done, and the largest part is where to start.
+        remedy = DELETE_OR_RAISE if found[0].remedy == NO_ACTION else found[0].remedy
+        found[0] = found[0]._replace(normal=False, remedy=remedy)
+    return found
+
+
+def _status(facts: FileFacts) -> Iterator[str]:
+    usage, quota = facts.quota_usage, facts.settings.quota
+    if "NOSPACE" in facts.alarms:
+        yield "The NOSPACE alarm is active, so the cluster rejects writes."
+    if "CORRUPT" in facts.alarms:
+        yield "The CORRUPT alarm is active: the members' data differs."
+    if quota and quota < NO_QUOTA_BYTES:
+        share = usage / quota
+        yield f"{human_bytes(usage)} of the {human_bytes(quota)} quota is used ({share:.0%})."
+    elif not quota and usage >= NEAR_QUOTA_SHARE * DEFAULT_QUOTA_BYTES:
+        default = human_bytes(DEFAULT_QUOTA_BYTES)
+        yield f"{human_bytes(usage)} is used. The quota is unknown here; the default is {default}."

@@ -6,18 +6,16 @@ from typing import Any
 
 from esker.analyzer.prefixes import Prefix
 from esker.analyzer.report import SpaceReport
-
-
-def text_of(key: bytes) -> str:
-    """Return a printable form of a key. Invalid UTF-8 is shown as `\\x..`."""
-    text = key.decode(errors="backslashreplace")
-    return "".join(char if char.isprintable() else ascii(char)[1:-1] for char in text)
+from esker.analyzer.wording import text_of
 
 
 def json_of(report: SpaceReport) -> dict[str, Any]:
     """Convert the report to JSON-compatible values."""
-    sums = report.sums
+    sums, facts = report.sums, report.facts
     return {
+        "quota": facts.settings.quota,
+        "alarms": list(facts.alarms),
+        "status": report.status,
         "file": sums.file,
         "live": sums.live,
         "history": sums.history,
@@ -26,18 +24,23 @@ def json_of(report: SpaceReport) -> dict[str, Any]:
         "free": sums.free,
         "compaction_frees": report.compaction_frees,
         "defragmentation_frees": report.defragmentation_frees,
-        "first_revision": report.first_revision,
-        "last_revision": report.last_revision,
-        "compact_revision": report.compact_revision,
+        "first_revision": facts.first_revision,
+        "last_revision": facts.last_revision,
+        "compact_revision": facts.compact_revision,
         "revisions": report.revisions,
         "keys": report.keys,
         "findings": [
             {
-                "cause": finding.pattern.value,
-                "prefix": text_of(finding.where.prefix),
-                "share": round(finding.share, 3),
+                "cause": finding.cause.value,
+                "prefix": text_of(finding.prefix),
+                "share": round(finding.size / sums.file, 3),
+                "size": finding.size,
                 "text": finding.text,
+                "evidence": list(finding.evidence),
+                "compaction_helps": finding.compaction_helps,
+                "compaction_frees": finding.freed,
                 "remedy": finding.remedy,
+                "normal": finding.normal,
             }
             for finding in report.findings
         ],

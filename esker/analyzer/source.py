@@ -39,6 +39,7 @@ MEMBER_ROWS_PER_READ = 20
 """
 
 _HEAD_BYTES = 512
+_ALARMS = {1: "NOSPACE", 2: "CORRUPT"}
 _READ: dict[str, Any] = {"readonly": True, "create": False, "max_dbs": 32, "map_size": 0}
 """With `map_size` 0, LMDB adopts the writer's map size. With the default, reads fail if the file
 grows in the meantime.
@@ -64,12 +65,15 @@ class Source(Protocol):
 
     - `compact_revision`: the revision of the last compaction; 0 if there was none.
     - `leases`: TTL in seconds by lease ID.
-    - `other_tables`: bytes in used pages outside the key table.
+    - `other_tables`: bytes in used pages outside the key table; `lease_table` is a part of that.
+    - `alarms`: the names of the active alarms, sorted.
     """
 
     compact_revision: int
     leases: dict[int, int]
     other_tables: int
+    lease_table: int
+    alarms: list[str]
 
     @property
     def size(self) -> int:
@@ -92,14 +96,17 @@ class EtcdFile:
         self._file = file = BboltFile(data)
         meta = dict(row for leaf in file.leaves(b"meta") for row in leaf.rows)
         self.compact_revision = int(_MAIN.unpack_from(meta.get(b"finishedCompactRev", bytes(8)))[0])
+        pages_before = file.pages_read
         self.leases = {
             int.from_bytes(key, "big", signed=True): varint(found[1])
             for leaf in file.leaves(b"lease")
             for key, value in leaf.rows
             if (found := _LEASE_TTL(value))
         }
+        self.lease_table = (file.pages_read - pages_before) * file.page_size
+        self.alarms = _alarms(key for leaf in file.leaves(b"alarm") for key, _ in leaf.rows)
         for bucket in file.buckets:
-            if bucket not in (b"key", b"meta", b"lease"):
+            if bucket not in (b"key", b"meta", b"lease", b"alarm"):
                 list(file.leaves(bucket))  # Read only to count their pages.
         self.other_tables = file.pages_read * file.page_size
         self._leaves = file.leaves(b"key") if half is None else file.halves(b"key")[half.value]
@@ -142,6 +149,9 @@ class EskerFile:
                 for key, value in txn.cursor(self._tables[b"lease"])
             }
             self.other_tables = self._used(txn, names - {b"key"})
+            self.lease_table = self._used(txn, [b"lease"]) - self._used(txn, [])
+            alarms = txn.cursor(self._tables[b"alarm"]) if b"alarm" in names else ()
+            self.alarms = _alarms(key for key, _ in alarms)
 
     @property
     def size(self) -> int:
@@ -184,6 +194,11 @@ class EskerFile:
         return int((2 + pages) * stats[0]["psize"])
 
 
+def _alarms(keys: Iterable[bytes]) -> list[str]:
+    """Name the alarms in an alarm table. In both formats, a row's key ends with the alarm type."""
+    return sorted({_ALARMS[key[-1]] for key in keys if key[-1] in _ALARMS})
+
+
 @contextmanager
 def open_source(path: str, half: Half | None = None) -> Iterator[Source]:
     """Open a file or an esker member's data directory.
@@ -203,7 +218,7 @@ def open_source(path: str, half: Half | None = None) -> Iterator[Source]:
         with lmdb.open(path, subdir=False, lock=False, **_READ) as environment:
             yield EskerFile(environment, half, ROWS_PER_READ)
     except OSError as error:
-        raise SourceError(f"{path}: {error.strerror}") from error
+        raise SourceError(f"{error.filename or path}: {error.strerror}") from error
     except TruncatedFile as error:
         raise SourceError(str(error)) from error
     except (BadRow, DamagedFile) as error:

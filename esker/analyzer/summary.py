@@ -9,11 +9,11 @@ are combined into one entry, named after their common prefix:
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Mapping
 from heapq import nlargest
 from os.path import commonprefix
 
-from esker.analyzer.causes import KeySum, has_long_lease, pattern_of
+from esker.analyzer.groups import combined, habit_of
+from esker.analyzer.history import KeyHistory
 from esker.analyzer.prefixes import Keys
 from esker.analyzer.report import TOP_KEYS
 
@@ -21,7 +21,7 @@ GROUP_KEYS_MAX = 100
 """Maximum keys per combined entry. An entry that spans /a/x/ and /a/y/ is shown under /a/."""
 
 
-def summarize(keys: Keys, leases: Mapping[int, int], prefix: bytes) -> Keys:
+def summarize(keys: Keys, prefix: bytes) -> Keys:
     """Condense sorted `keys`, preserving the overall totals and the totals under `prefix`.
 
     The result is not sorted.
@@ -34,23 +34,13 @@ def summarize(keys: Keys, leases: Mapping[int, int], prefix: bytes) -> Keys:
         groups: defaultdict[object, Keys] = defaultdict(list)
         for key, history in keys[start : start + GROUP_KEYS_MAX]:
             if key not in largest:
-                kind = (
-                    pattern_of(key, history),
-                    history.live_size > 0,
-                    has_long_lease(history, leases),
-                    key.startswith(prefix),
-                )
+                kind = habit_of(history), bool(history.lease), key.startswith(prefix)
                 groups[kind].append((key, history))
         summary += map(_combine, groups.values())
     return summary
 
 
-def _combine(keys: Keys) -> tuple[bytes, KeySum]:
-    first_key, first = keys[0]
-    total = KeySum(keys=len(keys), lease=first.lease, pattern=pattern_of(first_key, first))
-    for _, history in keys:
-        total.revisions += history.revisions
-        total.size += history.size
-        total.live_size += history.live_size
-        total.deletes += history.deletes
-    return commonprefix([first_key, keys[-1][0]]) or b"", total  # noqa: RUF071
+def _combine(keys: Keys) -> tuple[bytes, KeyHistory]:
+    total = combined(keys)
+    total.example = keys[0][0]
+    return commonprefix([total.example, keys[-1][0]]) or b"", total  # noqa: RUF071

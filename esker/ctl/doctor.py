@@ -19,11 +19,10 @@ from esker.ctl.findings import Headroom, MemberFacts, Problem, examine, headroom
 from esker.ctl.options import ERROR, Command, new_client
 from esker.ctl.output import emit
 from esker.ctl.progress import waiting
-from esker.ctl.quota import NO_QUOTA
+from esker.ctl.quota import reported_quota
 from esker.node.runtime.sizes import human_bytes
 
 _DENIED = ("permission denied", "user name is empty", "user name not found", "user not found")
-_QUOTA = re.compile(rb"^etcd_server_quota_backend_bytes (\S+)", re.MULTILINE)
 _FSYNC_BUCKETS = re.compile(
     rb'^etcd_disk_wal_fsync_duration_seconds_bucket\{le="([^"]+)"\} (\S+)', re.MULTILINE
 )
@@ -169,12 +168,10 @@ def _with_details(client: Client, member: MemberFacts, revision: int) -> MemberF
         b"",
     )
     version = metrics and optional("/version ({})", lambda: client.get_page("/version", url), b"")
-    found = _QUOTA.search(metrics)
-    quota = member.quota or (int(float(found[1])) if found else 0)
     return hashed._replace(
         is_esker=b'"esker"' in version,
         skipped=tuple(skipped),
-        quota=quota if 0 < quota < NO_QUOTA else 0,
+        quota=reported_quota(member.quota, metrics),
         keeps_all_history=b"\nesker_auto_compaction_enabled 0" in metrics,
         fsync_p99_seconds=_p99(_FSYNC_BUCKETS.findall(metrics)),
         alarms=tuple(sorted({alarm.get("alarm", "") for alarm in alarms.get("alarms", [])})),

@@ -13,12 +13,11 @@ from esker.ctl.client import CallError
 from esker.ctl.errors import UNIMPLEMENTED
 from esker.ctl.options import BAD_ARGUMENTS, Command, fail, new_client
 from esker.ctl.output import Field, emit, header_fields, with_numbers
-from esker.node.runtime.sizes import human_bytes
+from esker.node.runtime.sizes import NO_QUOTA_BYTES, human_bytes
 
 _SIZE = re.compile(r"(?P<number>\d{1,18}(\.\d{1,9})?) ?(?P<unit>([kmgt]i?)?b?)", re.ASCII | re.I)
+_METRIC = re.compile(rb"^etcd_server_quota_backend_bytes (\S+)", re.MULTILINE)
 _POWERS = {"": 0, "k": 1, "m": 2, "g": 3, "t": 4}
-NO_QUOTA = (1 << 63) - 1
-"""The quota reported by a member started with `--quota-backend-bytes=-1`."""
 
 
 @click.command("quota", cls=Command)
@@ -60,6 +59,13 @@ def parse_size(size: str) -> int:
     return int(Decimal(found["number"]) * base ** _POWERS[unit[:1].replace("b", "")])
 
 
+def reported_quota(from_status: int, metrics: bytes) -> int:
+    """Return the quota in a member's status or else in its /metrics; 0 if it has none."""
+    found = _METRIC.search(metrics)
+    size = from_status or (int(float(found[1])) if found else 0)
+    return size if 0 < size < NO_QUOTA_BYTES else 0
+
+
 def explanation(facts: Mapping[str, str]) -> str:
     """Describe a full database, from the metadata attached to a NOSPACE error."""
     sizes = {name: human_bytes(int(value)) for name, value in facts.items() if value.isdecimal()}
@@ -78,7 +84,7 @@ def _line(response: Mapping[str, Any]) -> str:
         if response.get("replicated")
         else "from this member's --quota-backend-bytes"
     )
-    amount = "no quota" if size == NO_QUOTA else f"{size} bytes ({human_bytes(size)})"
+    amount = "no quota" if size == NO_QUOTA_BYTES else f"{size} bytes ({human_bytes(size)})"
     return f"{amount}, {source}"
 
 

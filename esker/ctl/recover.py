@@ -14,6 +14,7 @@ from __future__ import annotations
 import math
 import time
 from collections.abc import Iterator, Mapping, Sequence
+from itertools import chain
 from typing import Any, NamedTuple
 
 import click
@@ -23,11 +24,14 @@ from esker.ctl.findings import FULL_FRACTION
 from esker.ctl.options import Command, endpoints, fail, new_client
 from esker.ctl.output import emit
 from esker.ctl.progress import waiting
+from esker.ctl.space_source import space_report
+from esker.ctl.space_view import finding_lines
 from esker.node.runtime.sizes import human_bytes
 
 LAG_MAX = 1000
 """A member is lagging if its applied index trails another member's by more than this."""
 HEALTHY_SECONDS = 60.0
+FINDINGS_SHOWN = 3
 _POLL_SECONDS = 0.5
 _SETTLE_SECONDS = 1.0
 
@@ -193,35 +197,47 @@ def _verify_writable(client: Client) -> None:
     except CallError as error:
         if "space exceeded" not in error.message:
             raise
-        fail(
-            "the cluster is still full because its live data exceeds the quota. Delete keys"
-            " (`eskerctl space` shows the largest) or raise the quota: `eskerctl quota` for esker,"
-            " --quota-backend-bytes on every member for etcd"
-        )
+        fail("\n".join(["the cluster is still full. What remains is not history:", *_advice()]))
+
+
+def _advice() -> Iterator[str]:
+    """Yield what fills a database that compaction and defragmentation did not empty."""
+    try:
+        findings = [each for each in space_report()["findings"] if not each["normal"]]
+    except CallError as error:
+        yield f"Could not analyze it: {error}. Try `eskerctl space`."
+        findings = []
+    for finding in findings[:FINDINGS_SHOWN]:
+        yield from finding_lines(finding)
+    yield (
+        "You can also raise the quota: `eskerctl quota` for esker, --quota-backend-bytes on every"
+        " member for etcd."
+    )
 
 
 def _still_full(states: Sequence[MemberState]) -> Iterator[str]:
-    """Yield a warning if live data alone nearly fills a member's quota."""
+    """Yield a warning if what remains nearly fills a member's quota."""
     fullest = max(states, key=lambda state: state.in_use / (state.quota or math.inf))
     if fullest.quota and fullest.in_use > FULL_FRACTION * fullest.quota:
         yield (
             f"However, {human_bytes(fullest.in_use)} of the {human_bytes(fullest.quota)} quota is"
-            " still in use. Delete keys or raise the quota: eskerctl quota."
+            " still in use:"
         )
+        yield from _advice()
 
 
 def _show(done: Recovered) -> None:
     rows = list(zip(done.before, done.after, strict=True))
     freed = sum(before.size - after.size for before, after in rows)
     emit(
-        simple=[
-            *(
+        simple=chain(
+            (
                 f"{before.endpoint}: {human_bytes(before.size)}, now {human_bytes(after.size)}"
                 for before, after in rows
             ),
-            f"The cluster accepts writes again. Freed {human_bytes(max(0, freed))} in total.",
-            *_still_full(done.after),
-        ],
+            [f"The cluster accepts writes again. Freed {human_bytes(max(0, freed))} in total."],
+            _still_full(done.after),
+        ),
         json=lambda: {
             "revision": done.revision,
             "freed": freed,

@@ -3,15 +3,22 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
+from textwrap import TextWrapper
 from typing import Any
 
 import msgspec
 
 from esker.analyzer.explain import KeyReport
+from esker.analyzer.findings import NO_ACTION, counted
 from esker.ctl.output import emit
 from esker.node.runtime.sizes import human_bytes
+from esker.objects.display import one_line
 
 BAR_WIDTH = 24
+STEPS_SHOWN = 20
+CHANGES_SHOWN = 10
+LINES_SHOWN, LINE_LENGTH_MAX = 200, 200
+_WRAPPER = TextWrapper(100, " " * 7, " " * 7, break_long_words=False, break_on_hyphens=False)
 _PARTS = {
     "live": "live data",
     "history": "history",
@@ -26,17 +33,9 @@ def show_report(report: Mapping[str, Any]) -> None:
     emit(simple=_report(report), json=lambda: report, fields=_fields(report))
 
 
-def _counted(number: int, noun: str) -> str:
-    """Format a count with its noun, pluralized as needed.
-
-    >>> _counted(1, "key"), _counted(2000, "key")
-    ('1 key', '2,000 keys')
-    """
-    return f"{number:,} {noun}{'' if number == 1 else 's'}"
-
-
 def _report(report: Mapping[str, Any]) -> Iterator[str]:
-    counts = f"{_counted(report['keys'], 'key')}, {_counted(report['revisions'], 'revision')}"
+    yield from report["status"]
+    counts = f"{counted(report['keys'], 'key')}, {counted(report['revisions'], 'revision')}"
     yield f"{human_bytes(report['file'])} in the file, {counts}"
     for part, name in _PARTS.items():
         size = report[part]
@@ -51,11 +50,17 @@ def _report(report: Mapping[str, Any]) -> Iterator[str]:
     returned = human_bytes(report["defragmentation_frees"])
     yield f"Defragmenting afterwards would reclaim about {returned} of disk space."
     yield ""
-    if not report["findings"]:
-        yield "Nothing unusual found."
+    if all(finding["normal"] for finding in report["findings"]):
+        yield "Nothing needs attention. The file holds:"
+    advised = set()
     for finding in report["findings"]:
-        yield f"* {finding['text']}"
-        yield f"  {finding['remedy']}"
+        if not finding["normal"]:
+            yield from finding_lines(finding)
+        elif finding["share"] >= 0.005:
+            # Several parts of a healthy database have the same advice, which is to compact.
+            is_repeated = finding["remedy"] in advised
+            yield from finding_lines({**finding, "remedy": NO_ACTION} if is_repeated else finding)
+            advised.add(finding["remedy"])
     yield ""
     yield "Largest prefixes (size, revisions, keys):"
     yield from _tree(report["tree"], report["tree"]["size"] * 0.02, 1)
@@ -63,6 +68,19 @@ def _report(report: Mapping[str, Any]) -> Iterator[str]:
     yield "Keys with the largest history (size, revisions):"
     for key in report["top_keys"]:
         yield f"  {human_bytes(key['size']):>8} {key['revisions']:>9,}  {key['key']}"
+
+
+def finding_lines(finding: Mapping[str, Any]) -> Iterator[str]:
+    """Yield a finding as its share and its text, followed by the evidence and the advice."""
+    yield f"{100 * finding['share']:3.0f} %  {finding['text']}"
+    details = [] if finding["normal"] else [*finding["evidence"]]
+    if finding["compaction_helps"] and not finding["normal"]:
+        details.append(f"Compaction would free {human_bytes(finding['compaction_frees'])}.")
+    elif not finding["normal"]:
+        details.append("Compaction will not help.")
+    for paragraph in (" ".join(details), finding["remedy"]):
+        if paragraph != NO_ACTION:
+            yield from _WRAPPER.wrap(paragraph)
 
 
 def _tree(node: Mapping[str, Any], size_min: float, depth: int) -> Iterator[str]:
@@ -78,8 +96,9 @@ def _fields(report: Mapping[str, Any]) -> Iterator[tuple[str, object]]:
     for name in ("file", *_PARTS, "keys", "revisions"):
         yield name.capitalize(), report[name]
     for finding in report["findings"]:
-        yield "Cause", finding["cause"]
-        yield "Prefix", finding["prefix"].encode()
+        if not finding["normal"]:
+            yield "Cause", finding["cause"]
+            yield "Prefix", finding["prefix"].encode()
 
 
 def show_steps(report: KeyReport) -> None:
@@ -87,14 +106,29 @@ def show_steps(report: KeyReport) -> None:
 
 
 def _steps(report: KeyReport) -> Iterator[str]:
-    if report.omitted:
-        yield f"({report.omitted:,} older revisions are not shown)"
-    for step in report.steps:
-        lease = ""
-        if step.lease:
-            ttl = f"TTL {step.lease_ttl} s" if step.lease_ttl is not None else "ended"
-            lease = f", lease {step.lease:x} ({ttl})"
-        yield f"revision {step.revision}: {step.kind}, {human_bytes(step.size)}{lease}"
-        yield from (f"    {line}" for line in step.difference)
+    title, *frequent = report.summary
+    yield title
+    yield from (f"  {line}" for line in frequent)
     if report.same_lease:
         yield f"Other keys on the same lease: {', '.join(report.same_lease)}"
+    yield ""
+    steps = report.steps[-STEPS_SHOWN:]
+    if older := report.omitted + len(report.steps) - len(steps):
+        yield f"({older:,} older revisions are not shown)"
+    for step in steps:
+        writers = f" by {', '.join(step.writers)}" if step.writers else ""
+        ttl = "ended" if step.lease_ttl is None else f"TTL {step.lease_ttl} s"
+        lease = f", lease {step.lease:x} ({ttl})" if step.lease else ""
+        yield f"revision {step.revision}: {step.kind}{writers}, {human_bytes(step.size)}{lease}"
+        for change in step.changes[:CHANGES_SHOWN]:
+            yield f"    {change.path}: {change.old} -> {change.new}"
+        if len(step.changes) > CHANGES_SHOWN:
+            yield f"    and {counted(len(step.changes) - CHANGES_SHOWN, 'more change')}"
+    yield ""
+    yield "The newest value:"
+    lines = report.value.splitlines()
+    yield from (f"    {one_line(line, LINE_LENGTH_MAX)}" for line in lines[:LINES_SHOWN])
+    if len(lines) > LINES_SHOWN:
+        yield f"    ({len(lines) - LINES_SHOWN:,} more lines; -w json has them all)"
+    if report.has_hidden_parts:
+        yield "Secrets are hidden. Pass --show-secrets to see them."

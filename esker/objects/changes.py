@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator, Sequence
-from itertools import islice
+from itertools import islice, zip_longest
 from typing import Any, Literal, NamedTuple
 
 from esker.objects.display import leaf_text, one_line
@@ -22,7 +22,8 @@ _BOOKKEEPING = frozenset(
 )
 """The API server changes these as a side effect of other changes."""
 _SEPARATORS = re.compile(r"[\s,;|&]+")
-_MISSING = object()
+_MISSING = Hidden(ABSENT, object())
+"""Stands for a missing field. It equals no value, and is displayed as ABSENT."""
 
 
 class Item(str):
@@ -112,7 +113,7 @@ def compare_revisions(old: Revision, new: Revision) -> Comparison:
     if not found:
         return Comparison("reordered", f"only {reordered_part(old, new)} changed", writers, [])
     if found[0].path:
-        changes = [FieldChange(path_text(path), _shown(a), _shown(b)) for path, a, b in found]
+        changes = [FieldChange(path_text(path), leaf_text(a), leaf_text(b)) for path, a, b in found]
         fields = listed([change.path for change in changes])
         summary = f"{listed(writers)} changed {fields}" if writers else f"{fields} changed"
         return Comparison("updated", summary, writers, changes)
@@ -206,10 +207,6 @@ def _owns(fields: Any, path: Path) -> bool:
     return any(child == {} or _owns(child, path[1:]) for child in children)
 
 
-def _shown(leaf: Any) -> str:
-    return ABSENT if leaf is _MISSING else leaf_text(leaf)
-
-
 def _changed_lines(old: str | Hidden, new: str | Hidden) -> list[FieldChange]:
     """Pair the lines that only one of two texts has. Unlike a diff, this takes linear time."""
     before, after = (str(text).splitlines() for text in (old, new))
@@ -218,9 +215,9 @@ def _changed_lines(old: str | Hidden, new: str | Hidden) -> list[FieldChange]:
         [(number, line) for number, line in enumerate(lines, 1) if line not in kept][:CHANGES_MAX]
         for lines in (before, after)
     )
-    changes = []
-    for index in range(max(len(removed), len(added))):
-        sides = [side[index] if index < len(side) else (0, _MISSING) for side in (removed, added)]
-        number = sides[1][0] or sides[0][0]
-        changes.append(FieldChange(f"line {number}", _shown(sides[0][1]), _shown(sides[1][1])))
-    return changes
+    return [
+        FieldChange(f"line {new_number or old_number}", leaf_text(old_line), leaf_text(new_line))
+        for (old_number, old_line), (new_number, new_line) in zip_longest(
+            removed, added, fillvalue=(0, _MISSING)
+        )
+    ]

@@ -15,9 +15,8 @@ from typing import Any
 
 from esker.node.config import values
 from esker.node.runtime.log_rotation import Rotation
+from esker.node.runtime.sizes import DEFAULT_QUOTA_BYTES, NO_QUOTA_BYTES
 
-DEFAULT_QUOTA_BYTES = 2 << 30
-NO_QUOTA_BYTES = (1 << 63) - 1
 ELECTION_TIMEOUT_MAX_MS = 50_000
 REQUEST_BYTES_MAX = 32 << 20
 """Upper bound of --max-request-bytes: half a peer frame, so that every member can receive any

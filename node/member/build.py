@@ -19,7 +19,7 @@ from esker.node.apply.auth_store import AuthStore
 from esker.node.apply.lessor import Lessor
 from esker.node.apply.members import Members
 from esker.node.apply.schema import TABLES
-from esker.node.config.settings import NO_QUOTA_BYTES, NodeConfig
+from esker.node.config.settings import NodeConfig
 from esker.node.kv.watches import Watches
 from esker.node.member.parts import Parts, compose
 from esker.node.member.run import RunningMember
@@ -36,6 +36,7 @@ from esker.node.replication.replica import Replica
 from esker.node.runtime.histograms import Histograms
 from esker.node.runtime.process import soft_limit
 from esker.node.runtime.scheduler import Scheduler
+from esker.node.runtime.sizes import NO_QUOTA_BYTES
 from esker.node.storage.bootstrap import Opened, Opener, open_data
 from esker.node.storage.compactor import Compactor
 from esker.raft.core.config import Config

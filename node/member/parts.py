@@ -115,7 +115,7 @@ def compose(
     applier.lessor.grant_observers.append(lambda lease: histograms.lease_ttl.observe(lease.TTL))
     database = MaintenanceOperations(replica.backend, replica)
     alarm = SpaceAlarm(quota, consensus, applier.alarms, admission, database)
-    reports = SpaceReports(config.data_dir, replica.backend, loop.time, lambda: replica.store)
+    reports = _space_reports(config, replica, quota)
     return Parts(
         config=config,
         cluster_id=identity.cluster_id,
@@ -151,6 +151,16 @@ def compose(
         other_members=MemberForwarder(members, peer_rpc),
         space_reports=reports,
         space_diagnosis=SpaceDiagnosis(quota, applier.alarms, database, reports, access),
+    )
+
+
+def _space_reports(config: NodeConfig, replica: Replica, quota: Quota) -> SpaceReports:
+    return SpaceReports(
+        config.data_dir,
+        replica.backend,
+        asyncio.get_running_loop().time,
+        lambda: replica.store,
+        lambda: {"quota": quota.bytes, "auto_compaction": config.compaction[1] > 0},
     )
 
 

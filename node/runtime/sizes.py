@@ -4,6 +4,10 @@ agree.
 
 from __future__ import annotations
 
+DEFAULT_QUOTA_BYTES = 2 << 30
+NO_QUOTA_BYTES = (1 << 63) - 1
+"""The quota of a member that was started with `--quota-backend-bytes=-1`."""
+
 
 def human_bytes(size: int) -> str:
     """Return a size with a decimal unit, in etcdctl's form: `25 kB`, `2.1 MB`."""

@@ -91,9 +91,11 @@ class SpaceDiagnosis:
         except ApplyError as error:
             log.warning("failed to analyze the database", extra={"error": str(error)})
             return
-        self._found = findings(json.loads(report))
+        parsed = json.loads(report)
+        self._found = findings(parsed)
         if not self._logged:
-            log.warning(log_message(self._known()))
+            causes = [each["text"] for each in parsed["findings"] if not each["normal"]]
+            log.warning(log_message(self._known()), extra={"causes": " ".join(causes[:3])})
             self._logged = True
 
 

@@ -11,10 +11,11 @@ A compaction or defragmentation invalidates the cached reports.
 from __future__ import annotations
 
 import asyncio
+import json
 import os
 import sys
 from asyncio.subprocess import DEVNULL, PIPE, Process
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 
 from esker.mvcc.lmdb.backend import LmdbBackend
 from esker.mvcc.store import Store
@@ -54,7 +55,7 @@ class Analysis:
 
 class SpaceReports:
     """Runs one analysis at a time. `store()` returns the current store, which changes when a
-    snapshot is installed.
+    snapshot is installed. `settings()` returns the analyzer's `Settings` as a dict.
 
     - `_analyses`: the queued, running and cached analyses, by prefix.
     """
@@ -65,11 +66,13 @@ class SpaceReports:
         backend: LmdbBackend,
         seconds: Callable[[], float],
         store: Callable[[], Store],
+        settings: Callable[[], Mapping[str, object]] = dict,
     ) -> None:
         self._data_dir = os.path.abspath(data_dir)
         self._backend = backend
         self._seconds = seconds
         self._store = store
+        self._settings = settings
         self._analyses: dict[bytes, Analysis] = {}
         self._queue: asyncio.Queue[tuple[bytes, Analysis]] = asyncio.Queue(WAITING_MAX)
 
@@ -130,6 +133,7 @@ class SpaceReports:
         try:
             process = await asyncio.create_subprocess_exec(
                 *command,
+                json.dumps(self._settings()),
                 env=environment(),
                 stdin=DEVNULL,
                 stdout=PIPE,

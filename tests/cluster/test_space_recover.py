@@ -80,7 +80,7 @@ def test_a_full_cluster_is_examined_explained_and_recovered(
     assert "critical The NOSPACE alarm is active." in sick.out
     assert ("compaction is disabled on 3 of 3 members" in sick.out) == (not release)
     assert ("the file uses" if release else "the data uses") in sick.out
-    (finding,) = json.loads(ok("space", "-w", "json", at=at))["findings"]
+    finding, *_ = json.loads(ok("space", "-w", "json", at=at))["findings"]
     assert (finding["cause"], finding["prefix"]) == ("rewritten-unchanged", "/agents/")
     assert "Defragment" in run("space", "recover", "--dry-run", at=at).err
     assert "pass --yes" in run("space", "recover", at=at).err
@@ -156,7 +156,8 @@ def test_recovery_says_that_the_keys_themselves_are_too_large(new_cluster: NewCl
             client.put(b"/agents/%02d" % number, b"x" * 100_000)
     client.delete(b"/agents/%02d" % (QUOTA_BYTES * 9 // 1_000_000), b"/agents0")
     recovered = ok("space", "recover", "--yes", at=client.url)
-    assert "of the 4.2 MB quota is still in use. Delete keys or raise the quota" in recovered
+    assert "of the 4.2 MB quota is still in use" in recovered
+    assert "keys under /agents/: live data" in recovered
 
 
 def test_a_learner_is_left_out(new_cluster: NewCluster, tmp_path: Path) -> None:

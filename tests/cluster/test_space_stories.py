@@ -75,8 +75,8 @@ def test_deleted_services_still_use_the_space(
     check_full(client)
 
     text = ok("space", at=cluster[0].client_url)
-    assert "300 keys under /registry/services/specs/: deleted, but the old revisions are" in text
-    assert "a delete frees no space until the next compaction" in text
+    assert "300 Services in several namespaces: deleted, but the old revisions are" in text
+    assert "A delete frees no space until the next compaction" in text
     recover(cluster)
 
 

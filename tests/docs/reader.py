@@ -17,7 +17,7 @@ from typing import Self
 from esker.testing import Cluster
 from tests.cluster.etcd_programs import RELEASES
 from tests.cluster.harness import free_port
-from tests.docs.pages import Step, pattern, steps
+from tests.docs.pages import ROOT, Step, pattern, steps
 from tests.docs.terminal import FAILED, Terminal
 
 ADDRESS = re.compile(r"\b(?:127\.0\.0\.1|localhost|10\.0\.0\.\d+):\d{4,5}\b")
@@ -157,6 +157,7 @@ class Reader:
             "HOME": str(self._home),
             "PATH": f"{self._files / 'programs'}:{os.environ['PATH']}",
             "PYTHON": sys.executable,
+            "SNAPSHOTS": str(ROOT / "tests" / "etcd_snapshots"),
             "COLUMNS": "200",
             "LOCAL_MEMBERS": str(members),
             "CLIENT": client,

@@ -6,12 +6,12 @@ lock-3.6        a key that is created and deleted 1,500 times
 mixed-3.6       binary keys and values, leases, and a user `ann` with the password `secret-of-ann`
                 and the role `reader`; compacted at revision 200
 kubernetes-3.6  a Kubernetes API server: 200 Services created, some patched, half of them deleted
-
-The other files have planted causes. `tests/cluster/space_stories` describes and records them.
 kubernetes-controllers-3.6
                 two field managers fight over the replicas of Deployment shop/web, a controller
                 rewrites Application gitops/shop, Helm keeps 40 releases, 7 Leases are renewed, and
                 the password in Secret shop/db changes once
+
+The other files have planted causes. `tests/cluster/space_stories` describes and records them.
 """
 
 from __future__ import annotations

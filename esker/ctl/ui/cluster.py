@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import re
 from collections.abc import Iterator
 from functools import partial
 
@@ -11,8 +10,9 @@ from esker.analyzer.analysis import Progress, analyze
 from esker.analyzer.report_json import json_of
 from esker.ctl.client import Client, b64
 from esker.ctl.errors import UNIMPLEMENTED, CallError, Unreachable
-from esker.ctl.quota import NO_QUOTA
+from esker.ctl.quota import reported_quota
 from esker.ctl.snapshot import download
+from esker.ctl.space_source import etcd_settings
 from esker.ctl.transport import OpenCall
 from esker.ctl.ui.source import About, Handler, Message, Reports, in_thread
 
@@ -23,8 +23,6 @@ _QUICK = (
 )
 _SLOW = ("kv/compaction", "maintenance/member/defragment", "maintenance/space")
 """With `_QUICK`, all that the console calls. Nothing else is passed on. These have no deadline."""
-
-_QUOTA = re.compile(rb"^etcd_server_quota_backend_bytes (\S+)", re.MULTILINE)
 
 
 class ClusterSource:
@@ -106,7 +104,7 @@ class ClusterSource:
         if fresh or not os.path.exists(self._snapshot):
             download(self._patient, None, f"{self._snapshot}.part")
             os.replace(f"{self._snapshot}.part", self._snapshot)
-        return json_of(analyze(self._snapshot, prefix, progress))
+        return json_of(analyze(self._snapshot, prefix, progress, etcd_settings(self._client)))
 
 
 def _check_login(client: Client) -> None:
@@ -142,8 +140,6 @@ def _user(client: Client) -> str:
 def _quota(client: Client, endpoint: str) -> int:
     """Return the quota from a member's metrics, or 0 if it has none or serves them elsewhere."""
     try:
-        found = _QUOTA.search(client.get_page("/metrics", endpoint))
+        return reported_quota(0, client.get_page("/metrics", endpoint))
     except CallError:
         return 0
-    quota = int(float(found[1])) if found else 0
-    return quota if 0 < quota < NO_QUOTA else 0

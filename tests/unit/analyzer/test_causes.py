@@ -1,4 +1,4 @@
-"""Typical histories and the cause that each must produce. Healthy ones have none."""
+"""Typical histories and the cause that each must produce. Healthy ones accuse nobody."""
 
 from __future__ import annotations
 
@@ -6,19 +6,36 @@ import json
 from collections.abc import Callable
 from pathlib import Path
 from random import Random
+from typing import Any
 
 import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
 
-from esker.analyzer import analysis
-from esker.analyzer.causes import Finding, Pattern, find_causes
+from esker.analyzer import analysis, samples
+from esker.analyzer.findings import Cause, FileFacts, Finding, Settings
+from esker.analyzer.report import make_report
+from tests.examples import examples
 from tests.unit.analyzer.story import Story
 
 DAY = 24 * 3600
 
 
-def causes(story: Story) -> list[Finding]:
-    keys = list(story.histories().items())
-    return find_causes(keys, compacted=False, leases=story.leases)
+def findings(story: Story, known: Settings | None = None, **facts: Any) -> list[Finding]:
+    histories = story.histories()
+    keys, size = histories.items(), histories.size
+    file = FileFacts(
+        size, size, 2, story.revision, facts.pop("compacted", 0), story.leases, **facts
+    )
+    file.settings = known or Settings()
+    file.used_leases = {history.lease for _, history in keys}
+    return make_report(
+        keys, samples.collect([story.changes], samples.choose(keys)), file, b""
+    ).findings
+
+
+def causes(story: Story, known: Settings | None = None) -> list[Finding]:
+    return [finding for finding in findings(story, known) if not finding.normal]
 
 
 def heartbeat_with_equal_values(story: Story) -> None:
@@ -95,6 +112,17 @@ def leases_of_a_year(story: Story) -> None:
         story.put(f"/sessions/{number}", b"v" * 200, lease=number + 1)
 
 
+def new_keys_only(story: Story) -> None:
+    for number in range(700):
+        story.put(f"/results/{number}/output", b"v" * 900)
+
+
+def keys_with_random_names(story: Story) -> None:
+    random = Random(5)
+    for _ in range(700):
+        story.put(f"/users/{''.join(random.choices('abcdefgh', k=9))}/profile", b"v" * 900)
+
+
 def normal_updates_without_compaction(story: Story) -> None:
     random = Random(4)
     for _ in range(5):
@@ -103,32 +131,31 @@ def normal_updates_without_compaction(story: Story) -> None:
 
 
 @pytest.mark.parametrize(
-    ("write", "pattern", "where"),
+    ("write", "cause", "where"),
     [
-        (heartbeat_with_equal_values, Pattern.UNCHANGED, "/agents/web-"),
-        (two_programs_that_overwrite_each_other, Pattern.ALTERNATING, "/config/endpoint"),
-        (registry_in_another_order, Pattern.REORDERED, "/registry/service-"),
-        (addresses_in_another_order, Pattern.REORDERED, "dns.backends"),
-        (lock_with_one_key, Pattern.LOOP, "/locks/backup/694d7a2b3c4d5e6f"),
-        (lock_with_a_new_session_for_each_try, Pattern.LOOP, "/locks/backup/"),
-        (large_document, Pattern.LARGE, "/dashboards/main"),
-        (few_revisions_of_very_large_values, Pattern.LARGE, "/models/"),
-        (counter, Pattern.HOT, "stats:requests"),
-        (deleted_objects, Pattern.DELETED, "/objects/"),
-        (leases_of_a_year, Pattern.LEASED, "/sessions/"),
-        (normal_updates_without_compaction, Pattern.NOT_COMPACTED, "/objects/"),
+        (heartbeat_with_equal_values, Cause.UNCHANGED, "/agents/web-"),
+        (two_programs_that_overwrite_each_other, Cause.ALTERNATING, "/config/endpoint"),
+        (registry_in_another_order, Cause.REORDERED, "/registry/service-"),
+        (addresses_in_another_order, Cause.REORDERED, "dns.backends"),
+        (lock_with_one_key, Cause.LOOP, "/locks/backup/694d7a2b3c4d5e6f"),
+        (lock_with_a_new_session_for_each_try, Cause.LOOP, "/locks/backup/"),
+        (large_document, Cause.LARGE, "/dashboards/main"),
+        (few_revisions_of_very_large_values, Cause.LARGE, "/models/"),
+        (counter, Cause.HOT, "stats:requests"),
+        (deleted_objects, Cause.DELETED, "/objects/"),
+        (leases_of_a_year, Cause.LEASED, "/sessions/"),
+        (new_keys_only, Cause.PILE, "/results/"),
+        (keys_with_random_names, Cause.PILE, "/users/"),
     ],
 )
-def test_the_cause_is_reported(
-    write: Callable[[Story], None], pattern: Pattern, where: str
-) -> None:
+def test_the_cause_is_reported(write: Callable[[Story], None], cause: Cause, where: str) -> None:
     story = Story()
     for number in range(20):
         story.put(f"/other/{number}", "something")
     write(story)
     found = causes(story)
-    assert [(each.pattern, each.where.prefix.decode()) for each in found] == [(pattern, where)]
-    assert where in found[0].text or pattern is Pattern.NOT_COMPACTED
+    assert [(each.cause, each.prefix.decode()) for each in found] == [(cause, where)]
+    assert where in found[0].text
     assert found[0].remedy.endswith(".")
 
 
@@ -165,6 +192,7 @@ def nothing(_story: Story) -> None:
     "write",
     [
         static_configuration,
+        normal_updates_without_compaction,
         regularly_compacted,
         services_with_short_leases,
         new_database,
@@ -198,7 +226,7 @@ def test_multiple_passes_give_the_same_report(
 
     def essence() -> object:
         report = analysis.analyze(path, prefix, lambda *_: None)
-        found = [(each.pattern, each.share, each.where.prefix) for each in report.findings]
+        found = [(each.cause, each.size, each.prefix) for each in report.findings]
         largest = [each.size for each in report.top_keys]
         return report.sums, report.keys, report.revisions, report.tree.size, found, largest
 
@@ -214,4 +242,94 @@ def test_a_lock_is_reported_with_its_lease_and_rate() -> None:
         story.put(f"/other/{number}")
     story.leases[0x694D7A2B3C4D5E6F] = 60
     (found,) = causes(story)
-    assert found.text.endswith("(75% of all revisions), with lease 694d7a2b3c4d5e6f (TTL 60 s).")
+    assert "75% of all revisions" in found.evidence[0]
+    assert "lease 694d7a2b3c4d5e6f (TTL 60 s)" in found.evidence[1]
+
+
+def test_unrelated_culprits_are_not_merged() -> None:
+    story = Story()
+    for number in range(1000):
+        story.put(f"/app/results/{number}", b"v" * 900)
+        story.put("/app/config/a", json.dumps({"seen": number, "rest": "x" * 400}))
+        story.put("/app/config/b", json.dumps({"load": number, "rest": "x" * 300}))
+    assert [each.prefix for each in causes(story)] == [
+        b"/app/results/",
+        b"/app/config/a",
+        b"/app/config/b",
+    ]
+
+
+def k8s(kind: str, name: str, manager: str, **fields: Any) -> str:
+    namespace, _, name = name.partition("/")
+    metadata = {"name": name, "namespace": namespace, "managedFields": [{"manager": manager}]}
+    metadata |= fields.pop("metadata", {})
+    return json.dumps({"apiVersion": "a.example/v1", "kind": kind, "metadata": metadata, **fields})
+
+
+def backups(story: Story, owner: str, count: int, **fields: Any) -> None:
+    metadata = {"ownerReferences": [{"kind": "Schedule", "name": owner}]}
+    for number in range(count):
+        name = f"ops/{owner}-{number:05}"
+        value = k8s("Backup", name, "saver", metadata=metadata, **fields)
+        story.put(f"/registry/a.example/backups/{name}", value)
+
+
+@pytest.mark.parametrize("points", [samples.POINTS, 40])
+def test_objects_are_counted_by_owner(points: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The kind is unknown to the rules. With few points, most objects are never decoded."""
+    monkeypatch.setattr(samples, "POINTS", points)
+    story = Story()
+    backups(story, "daily", 301, status={"phase": "Completed"})
+    backups(story, "hourly", 503, status={"phase": "Failed"})
+    assert [each.text for each in causes(story)] == [
+        "503 Backups of Schedule ops/hourly from saver were never cleaned up (503 Failed).",
+        "301 Backups of Schedule ops/daily from saver were never cleaned up (301 Completed).",
+    ]
+
+
+def test_a_ttl_that_is_set_is_not_recommended() -> None:
+    story = Story()
+    backups(story, "daily", 50, spec={"ttlSecondsAfterFinished": 9}, status={"phase": "Failed"})
+    assert "already have a TTL" in causes(story)[0].remedy
+
+
+@pytest.mark.parametrize(
+    ("auto_compaction", "compacted", "is_recommended"),
+    [(True, 0, False), (None, 5, False), (None, 0, True), (False, 5, True)],
+)
+def test_auto_compaction_is_recommended_only_if_it_is_off(
+    auto_compaction: bool | None, compacted: int, is_recommended: bool
+) -> None:
+    story = Story()
+    deleted_objects(story)
+    found = findings(story, Settings(None, auto_compaction), compacted=compacted, is_etcd=True)
+    assert ("--auto-compaction-retention" in found[0].remedy) == is_recommended
+
+
+@pytest.mark.parametrize("write", [static_configuration, new_database, regularly_compacted])
+def test_a_full_database_always_has_a_finding(write: Callable[[Story], None]) -> None:
+    story = Story()
+    write(story)
+    assert causes(story, Settings(quota=story.histories().size))
+    assert not all(each.normal for each in findings(story, alarms=["NOSPACE"]))
+
+
+KEYS = st.lists(st.sampled_from(["/", "a", "1", "-", ":", "/registry/pods/", "\n"]), min_size=1)
+VALUES = st.sampled_from(
+    [None, "", "[1]", '{"a": 1}', "k8s:enc:x", k8s("Pod", "a/a", "m"), k8s("Event", "/", "")]
+)
+
+
+@settings(max_examples=examples(60))
+@given(st.lists(st.tuples(KEYS, VALUES, VALUES, st.integers(1, 30)), max_size=8), st.booleans())
+def test_findings_cover_every_byte_once(
+    writes: list[tuple[list[str], str | None, str | None, int]], is_full: bool
+) -> None:
+    story = Story()
+    for parts, first, second, times in writes:
+        story.put("".join(parts))
+        for value in [first, second] * times:
+            story.delete("".join(parts)) if value is None else story.put("".join(parts), value)
+    found = findings(story, alarms=["NOSPACE"] if is_full else [])
+    assert sum(each.size for each in found) == story.histories().size
+    assert all(each.text.isprintable() for each in found)

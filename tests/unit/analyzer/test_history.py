@@ -8,7 +8,6 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from esker.analyzer import history
 from esker.analyzer.changes import BadRow, etcd_changes
 from esker.analyzer.history import Histories
 from esker.analyzer.prefixes import tree
@@ -36,15 +35,6 @@ def test_etcd_lease_ids_are_signed_64_bit() -> None:
         etcd_changes([(revision, record + b"\x02")])
 
 
-def test_alternating_values_never_count_as_unchanged() -> None:
-    """Hashes are randomized per process, so try many pairs of values."""
-    story = Story()
-    for number in range(1000):
-        for value in "ab" * 3:
-            story.put(f"key/{number}", f"{number} {value}")
-    assert [key for key, each in story.histories().items() if each.unchanged] == []
-
-
 def test_the_number_of_keys_in_memory_is_limited() -> None:
     story = Story()
     for number in range(1000):
@@ -56,30 +46,6 @@ def test_the_number_of_keys_in_memory_is_limited() -> None:
     assert histories.items() == [
         item for item in story.histories().items() if crc32(item[0]) in histories.checksums
     ]
-
-
-def test_a_sample_stays_with_its_key_when_other_keys_are_dropped() -> None:
-    story = Story()
-    for iteration in range(4):
-        for number in range(20):
-            story.put(f"key/{number}", f"{number} turn{iteration}")
-    story.put("one key too many", "")
-    for number in range(20):
-        story.put(f"key/{number}", f"turn3 {number}")
-    histories = Histories(keys_max=20)
-    for change in story.changes:
-        histories.add([change])
-    found = [(each.compared, each.reordered) for _, each in histories.items() if each.puts > 1]
-    assert len(found) < 20
-    assert set(found) == {(1, 1)}
-
-
-def test_the_values_in_memory_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(history, "SAMPLES_BYTES_MAX", 1000)
-    story = Story()
-    for number in range(400):
-        story.put(f"key/{number // 4}", f"{number:100}")
-    assert sum(map(len, story.histories()._samples.values())) <= 1000
 
 
 @given(

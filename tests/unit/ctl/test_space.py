@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 import json
+import re
 import threading
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from esker.ctl import space
+from esker.ctl import space_source
 from esker.ctl.__main__ import run
 from esker.ctl.client import Client
+from tests.cluster.space_stories import STORIES
+from tests.cluster.space_stories.held_out import HELD_OUT
+from tests.cluster.space_stories.story import Story as Planted
 from tests.etcd_snapshots import unpack
 from tests.unit.analyzer.story import Story
 
@@ -30,8 +34,7 @@ from tests.unit.analyzer.story import Story
             "/TEST/LOCKER/519a2859a612a05",
         ),
         ("services-3.5", "deleted-but-not-compacted", "/registry/services/specs/team-"),
-        ("kubernetes-3.6", "deleted-but-not-compacted", "/registry/"),
-        ("mixed-3.6", "history-that-is-not-compacted", "/mixed/"),
+        ("kubernetes-3.6", "deleted-but-not-compacted", "/registry/services/specs/load/svc-"),
     ],
 )
 def test_the_cause_is_reported(
@@ -43,10 +46,80 @@ def test_the_cause_is_reported(
 ) -> None:
     assert run(["space", "--from", str(unpack(name, tmp_path)), "-w", "json"]) == 0
     report: dict[str, Any] = json.loads(capsys.readouterr().out)
-    assert [(each["cause"], each["prefix"]) for each in report["findings"]] == [(cause, prefix)]
+    found = [(each["cause"], each["prefix"]) for each in report["findings"] if not each["normal"]]
+    assert found == [(cause, prefix)]
+    assert sum(each["size"] for each in report["findings"]) == report["file"]
     parts = ("live", "history", "deleted", "overhead", "free")
     assert sum(report[part] for part in parts) == report["file"]
     assert report["tree"]["size"] == report["live"] + report["history"] + report["deleted"]
+
+
+def output(capsys: pytest.CaptureFixture[str], *arguments: object) -> str:
+    assert run(["space", *map(str, arguments)]) == 0
+    return capsys.readouterr().out
+
+
+@pytest.mark.parametrize("story", [*STORIES, *HELD_OUT], ids=lambda story: story.name)
+def test_a_planted_cause_is_named(
+    story: Planted, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    report = json.loads(output(capsys, "--from", unpack(story.name, tmp_path), "-w", "json"))
+    found = [each for each in report["findings"] if not each["normal"]]
+    assert bool(found) != story.healthy
+    top = found[: story.culprits]
+    text = " ".join(" ".join([each["text"], *each["evidence"], each["remedy"]]) for each in top)
+    assert [name for name in story.names if name not in text] == []
+    assert [name for name in story.never if name in text] == []
+    if story.healthy:
+        leases = next(each for each in report["findings"] if each["cause"] == "heartbeats")
+        assert "Compact the history" in leases["remedy"]
+    elif story.compaction_helps is not None:
+        assert top[0]["compaction_helps"] == story.compaction_helps
+
+
+def test_the_readme_shows_the_real_output(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    text = output(capsys, "--from", unpack("kubernetes-controllers-3.6", tmp_path))
+    readme = (Path(__file__).parents[3] / "README.md").read_text()
+    shown = readme[readme.index(" 31 %  Helm") :].partition("...")[0]
+    assert shown in text
+    assert "autoscaler and gitops-sync are fighting over spec.replicas" in shown
+    assert "only status.reconciledAt changed" in shown
+
+
+def test_the_report_starts_with_the_alarm(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert output(capsys, "--from", unpack("live-keys", tmp_path)).startswith("The NOSPACE alarm")
+
+
+def test_explain_shows_an_object_as_yaml_after_a_summary(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    path = unpack("kubernetes-controllers-3.6", tmp_path)
+    lines = output(capsys, "explain", "/registry/deployments/shop/web", "--from", path).splitlines()
+    assert lines[:3] == [
+        "Deployment shop/web: 401 revisions, 716 kB in all.",
+        "  100 of the last 200: autoscaler changed spec.replicas",
+        "  100 of the last 200: gitops-sync changed spec.replicas",
+    ]
+    assert {"    spec.replicas: 10 -> 8", "    kind: Deployment"} <= set(lines)
+    assert len(lines) < 200
+
+
+@pytest.mark.parametrize("form", ["simple", "json"])
+def test_explain_shows_a_secret_only_on_request(
+    form: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    path = unpack("kubernetes-controllers-3.6", tmp_path)
+    command = ("explain", "/registry/secrets/shop/db", "--from", path, "-w", form)
+    (password,) = re.findall(r"  password: ([\w-]+)", output(capsys, *command, "--show-secrets"))[
+        -1:
+    ]
+    hidden = output(capsys, *command)
+    assert "data.password" in hidden
+    assert password not in hidden
 
 
 def test_the_output_shows_the_cause_and_the_largest_keys(
@@ -64,9 +137,9 @@ def test_explain_shows_the_difference_between_revisions(
     path = str(unpack("registry-3.4", tmp_path))
     assert run(["space", "--from", path, "explain", "/micro/registry/shop.orders/node-1"]) == 0
     lines = capsys.readouterr().out.splitlines()
-    assert lines[0].startswith("revision 3: created")
-    assert sum(": reordered" in line for line in lines) > 50
-    assert any('-    "name": "subscriber-a"' in line for line in lines)
+    assert lines[0].startswith("/micro/registry/shop.orders/node-1: 150 revisions")
+    assert any("only the order of the fields or items changed" in line for line in lines[1:3])
+    assert any('"name": "subscriber-a"' in line for line in lines)
     assert run(["space", "--from", path, "explain", "/missing"]) == 1
 
 
@@ -81,10 +154,13 @@ def test_explain_shows_the_newest_revisions_and_the_holder_of_the_lease(
     for _ in range(250):
         story.put("/lock", lease=7)
     assert run(["space", "--from", story.file(tmp_path / "db"), "explain", "/lock"]) == 0
-    first, second, *_, last = capsys.readouterr().out.splitlines()
-    assert first == "(50 older revisions are not shown)"
-    assert second.startswith("revision 55: unchanged")
-    assert last == "Other keys on the same lease: /members/db-2"
+    assert capsys.readouterr().out.splitlines()[1:6] == [
+        "  200 of the last 200: the value did not change",
+        "Other keys on the same lease: /members/db-2",
+        "",
+        "(230 older revisions are not shown)",
+        "revision 235: unchanged, 32 B, lease 7 (TTL 60 s)",
+    ]
 
 
 @pytest.mark.parametrize("content", [b"", b"no database", b"\0" * 100_000])
@@ -140,6 +216,6 @@ def test_a_report_in_a_progress_response_is_ignored(
         return {"percent": 100, "report": {"fresh": body.get("fresh")}}
 
     monkeypatch.setattr(Client, "call", call)
-    monkeypatch.setattr(space, "show_progress", lambda: True)
+    monkeypatch.setattr(space_source, "show_progress", lambda: True)
     assert run(["space", "-w", "json"]) == 0
     assert json.loads(capsys.readouterr().out) == {"fresh": True}

@@ -34,6 +34,7 @@ def part(prefix: str, size: int, *parts: dict[str, Any]) -> dict[str, Any]:
 
 
 REPORT = {
+    "findings": [{"text": "Jobs pile up.", "normal": False}],
     "compaction_frees": 1 << 20,
     "tree": part(
         "",

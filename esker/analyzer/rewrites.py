@@ -1,0 +1,144 @@
+"""Summarizes how the sampled revisions of a group differ from their predecessors."""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Iterable
+from typing import NamedTuple, TypeVar
+
+from esker.analyzer.samples import Samples
+from esker.objects.changes import Item, Path, Revision, path_text
+from esker.objects.display import leaf_text
+
+COMPARED_MAX = 200
+COMPARED_BYTES_MAX = 4 << 20
+"""Limits for one group. Comparing two Kubernetes objects takes about a millisecond."""
+FREQUENT_SHARE = 0.2
+"""A field that changes in this fraction of the rewrites is worth naming."""
+_SHOWN_LENGTH_MAX = 24
+
+T = TypeVar("T")
+
+
+class Flapping(NamedTuple):
+    """A field that keeps returning to earlier values.
+
+    - `field`: empty if the values have no fields.
+    - `values`: for display; empty if they are long or many.
+    - `share`: the fraction of the rewrites that change it.
+    """
+
+    field: str
+    values: list[str]
+    writers: list[str]
+    share: float
+
+
+class Rewrites:
+    """Statistics on the rewrites of some keys.
+
+    - `compared`: the number of rewrites that were examined.
+    - `unchanged`, `reordered`: those that stored the same value, or its parts in another order.
+    - `growth`: the bytes by which they enlarged the values, in total.
+    - `formats`: the values' formats.
+    - `_changes`: by path, how many rewrites changed it; `_writers`: who did.
+    - `_subtrees`: by path, how many changed it or anything below it.
+    - `_returns`: by path, how many restored an earlier value, of `_chances` that could have.
+    """
+
+    def __init__(self, keys: Iterable[bytes], samples: Samples) -> None:
+        self.compared = self.unchanged = self.reordered = self.growth = self._size = 0
+        self.formats: Counter[str] = Counter()
+        self._changes: Counter[Path] = Counter()
+        self._subtrees: Counter[Path] = Counter()
+        self._returns: Counter[Path] = Counter()
+        self._chances: Counter[Path] = Counter()
+        self._writers: defaultdict[Path, Counter[str]] = defaultdict(Counter)
+        self._values: defaultdict[Path, dict[str, None]] = defaultdict(dict)
+        self._all_writers: Counter[str] = Counter()
+        rewritten = [key for key in keys if len(samples.get(key, ())) > 1]
+        # Any prefix of this order is spread evenly over the keys.
+        for _, key in sorted((index * 0.618 % 1, key) for index, key in enumerate(rewritten)):
+            if self.compared >= COMPARED_MAX or self._size >= COMPARED_BYTES_MAX:
+                break
+            self._add(key, samples[key])
+
+    def _add(self, key: bytes, values: list[bytes | None]) -> None:
+        before: Revision | None = None
+        earlier: defaultdict[Path, list[object]] = defaultdict(list)
+        for value in values:
+            revision = None if value is None else Revision(key, value)
+            if before is not None and revision is not None:
+                self._compare(before, revision, earlier)
+            before = revision
+
+    def _compare(
+        self, before: Revision, revision: Revision, earlier: defaultdict[Path, list[object]]
+    ) -> None:
+        """Count one rewrite. `earlier` has the values that each field of this key has had."""
+        self.compared += 1
+        self._size += len(revision.value)
+        self.growth += len(revision.value) - len(before.value)
+        self.formats[revision.decoded.format] += 1
+        differences = revision.differences(before)
+        if not differences:
+            self.unchanged += revision.value == before.value
+            self.reordered += revision.value != before.value
+        writers = revision.writers(before, [each.path for each in differences[:10]])
+        self._all_writers.update(writers)
+        paths = dict.fromkeys(_general(each.path) for each in differences)
+        subtrees = dict.fromkeys(path[: end + 1] for path in paths for end in range(len(path)))
+        self._subtrees.update(subtrees.keys())
+        for path in paths:
+            self._changes[path] += 1
+            self._writers[path].update(writers)
+        for exact, old, new in differences:
+            path = _general(exact)
+            self._chances[path] += bool(earlier[exact])
+            self._returns[path] += new in earlier[exact]
+            earlier[exact].append(old)
+            if path and len(self._values[path]) < 4:
+                self._values[path].update(dict.fromkeys(map(leaf_text, (old, new))))
+
+    @property
+    def writers(self) -> list[str]:
+        """The frequent writers, most frequent first."""
+        return _frequent(self._all_writers, self.compared)
+
+    def fields(self) -> tuple[list[str], bool]:
+        """Return the fields that change frequently, and whether no other field ever changed.
+
+        If every rewrite changes another entry of a map, the map is named.
+        """
+        frequent = _frequent(self._subtrees, self.compared)
+        parents = {path[:-1] for path in frequent}
+        named = [path for path in frequent if path not in parents]
+        is_complete = all(
+            any(path[: len(each)] == each for each in named) for path in self._changes
+        )
+        return list(map(path_text, named)), is_complete
+
+    def flapping(self) -> Flapping | None:
+        """Return the field that changes back and forth, preferring one with several writers.
+
+        One writer's flapping field is ignored if other fields change more often.
+        """
+        found = []
+        for path in _frequent(self._changes, self.compared):
+            writers = sorted(_frequent(self._writers[path], self._changes[path]))
+            is_main = self._changes[path] == max(self._changes.values())
+            if 3 * self._returns[path] > 2 * self._chances[path] and (is_main or writers[1:]):
+                values = list(self._values[path])
+                is_short = len(values) < 4 and all(len(v) <= _SHOWN_LENGTH_MAX for v in values)
+                share = self._changes[path] / self.compared
+                found.append(Flapping(path_text(path), values if is_short else [], writers, share))
+        return max(found, key=lambda each: len(each.writers) > 1, default=None)
+
+
+def _general(path: Path) -> Path:
+    """Drop list indexes, so that the same field of different items counts as one."""
+    return tuple(Item() if isinstance(part, Item) and part.isdecimal() else part for part in path)
+
+
+def _frequent(counts: Counter[T], total: int) -> list[T]:
+    return [each for each, count in counts.most_common() if count >= FREQUENT_SHARE * total]
