@@ -14,8 +14,9 @@ from typing import Any
 
 import click
 
-from esker.ctl.client import CallError, Client, Unreachable, is_retryable
+from esker.ctl.client import CallError, Client, Unreachable
 from esker.ctl.findings import Headroom, MemberFacts, Problem, examine, headrooms
+from esker.ctl.locate import MemberNotFound, locate
 from esker.ctl.options import ERROR, Command, new_client
 from esker.ctl.output import emit
 from esker.ctl.progress import waiting
@@ -107,34 +108,21 @@ def _client_urls(member: Mapping[str, Any]) -> list[str]:
 
 
 def _status(client: Client, member: Mapping[str, Any]) -> MemberFacts:
-    """Return a listed member's status from the first URL that leads to it.
-
-    Its advertised URLs may not work from here, as behind a tunnel, so the endpoints are tried too.
-    """
-    urls, errors = _client_urls(member), {}
-    for url in dict.fromkeys([*urls, *client.settings.endpoints]):
-        try:
-            status = client.call("maintenance/status", {}, url)
-        except CallError as error:
-            if not is_retryable(error):  # The member is up, and has rejected us.
-                raise
-            errors[url] = str(error)
-            continue
-        if status["header"].get("member_id") != member.get("ID"):
-            errors[url] = f"another member responds at {url}"
-            continue
-        size = int(status.get("dbSize", 0))
-        return MemberFacts(
-            url,
-            version=status.get("version", ""),
-            leader=int(status.get("leader", 0)),
-            applied=int(status.get("raftAppliedIndex", 0)),
-            revision=int(status["header"].get("revision", 0)),
-            size=size,
-            in_use=int(status.get("dbSizeInUse", size)),
-            quota=int(status.get("dbSizeQuota", 0)),
-        )
-    return MemberFacts(urls[0], error="; ".join(errors[url] for url in urls))
+    try:
+        url, status = locate(client, member)
+    except MemberNotFound as error:
+        return MemberFacts(_client_urls(member)[0], error=str(error))
+    size = int(status.get("dbSize", 0))
+    return MemberFacts(
+        url,
+        version=status.get("version", ""),
+        leader=int(status.get("leader", 0)),
+        applied=int(status.get("raftAppliedIndex", 0)),
+        revision=int(status["header"].get("revision", 0)),
+        size=size,
+        in_use=int(status.get("dbSizeInUse", size)),
+        quota=int(status.get("dbSizeQuota", 0)),
+    )
 
 
 def _with_details(client: Client, member: MemberFacts, revision: int) -> MemberFacts:

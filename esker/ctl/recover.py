@@ -15,13 +15,15 @@ import math
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import chain
+from operator import itemgetter
 from typing import Any, NamedTuple
 
 import click
 
 from esker.ctl.client import CallError, Client, b64
 from esker.ctl.findings import FULL_FRACTION
-from esker.ctl.options import Command, endpoints, fail, new_client
+from esker.ctl.locate import locate
+from esker.ctl.options import Command, fail, new_client
 from esker.ctl.output import emit
 from esker.ctl.progress import waiting
 from esker.ctl.space_source import space_report
@@ -67,8 +69,11 @@ class Recovered(NamedTuple):
 def recover(*, keep: int, dry_run: bool, yes: bool) -> None:
     """Make a full cluster writable again: compact, defragment all members, disarm the alarm."""
     client, untimed = new_client(), new_client(no_deadline=True)
-    targets = endpoints(client, cluster=True)
-    before = _states(client, targets)
+    listed = client.call("cluster/member/list", {}).get("members", [])
+    members = sorted(
+        (each for each in listed if "clientURLs" in each), key=itemgetter("clientURLs")
+    )
+    before = _states(client, members)
     revision = max(state.revision for state in before) - keep
     _log(f"Compact the history before revision {revision}.")
     for state in _defrag_order(before):
@@ -84,14 +89,14 @@ def recover(*, keep: int, dry_run: bool, yes: bool) -> None:
         _confirm()
     with waiting("compacting"):
         _compact(untimed, revision)
-        _wait_until_deleted(client, targets)
+        _wait_until_deleted(client, members)
     for state in _defrag_order(before):
         with waiting(f"defragmenting {state.endpoint}"):
             untimed.call("maintenance/defragment", {}, state.endpoint)
-            _healthy_states(client, targets)
+            _healthy_states(client, members)
     _disarm(untimed)
     _verify_writable(untimed)
-    _show(Recovered(revision, before, _states(client, targets)))
+    _show(Recovered(revision, before, _states(client, members)))
 
 
 def _confirm() -> None:
@@ -111,17 +116,12 @@ def _defrag_order(states: Sequence[MemberState]) -> list[MemberState]:
     return sorted(voters, key=lambda state: state.is_leader)
 
 
-def _states(client: Client, targets: Sequence[str]) -> list[MemberState]:
+def _states(client: Client, members: Sequence[Mapping[str, Any]]) -> list[MemberState]:
     """Return every member's status. Fail if any is down or lagging."""
     try:
-        responses = [(target, client.call("maintenance/status", {}, target)) for target in targets]
+        states = [_state(*locate(client, member)) for member in members]
     except CallError as error:
         fail(f"a member is unreachable, and defragmentation needs all of them: {error}")
-    # A member can have several URLs; keep one.
-    found = {
-        response["header"]["member_id"]: _state(target, response) for target, response in responses
-    }
-    states = list(found.values())
     newest = max(state.applied for state in states)
     for state in states:
         if newest - state.applied > LAG_MAX:
@@ -153,26 +153,26 @@ def _compact(client: Client, revision: int) -> None:
             raise
 
 
-def _wait_until_deleted(client: Client, targets: Sequence[str]) -> None:
+def _wait_until_deleted(client: Client, members: Sequence[Mapping[str, Any]]) -> None:
     """Wait until the size in use has stopped falling on every member.
 
     Each member deletes compacted rows on its own, and only the one that took the request reports
     completion. Defragmenting earlier would copy the remaining rows and leave the file large.
     """
-    sizes = [state.in_use for state in _healthy_states(client, targets)]
+    sizes = [state.in_use for state in _healthy_states(client, members)]
     while True:
         time.sleep(_SETTLE_SECONDS)
-        before, sizes = sizes, [state.in_use for state in _healthy_states(client, targets)]
+        before, sizes = sizes, [state.in_use for state in _healthy_states(client, members)]
         if all(now >= then for now, then in zip(sizes, before, strict=True)):
             return
 
 
-def _healthy_states(client: Client, targets: Sequence[str]) -> list[MemberState]:
+def _healthy_states(client: Client, members: Sequence[Mapping[str, Any]]) -> list[MemberState]:
     """Poll until every member is up and caught up."""
     deadline = time.monotonic() + HEALTHY_SECONDS
     while True:
         try:
-            return _states(client, targets)
+            return _states(client, members)
         except click.ClickException:
             if time.monotonic() > deadline:
                 raise

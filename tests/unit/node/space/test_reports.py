@@ -127,7 +127,7 @@ async def test_defragmentation_invalidates_cached_reports(member: Member) -> Non
 
 async def test_error_names_an_unreadable_database(member: Member, tmp_path: Path) -> None:
     (tmp_path / "member" / "backend" / "CURRENT").write_text("00000077\n")
-    with pytest.raises(AnalysisFailed, match="00000077: No such file"):
+    with pytest.raises(AnalysisFailed, match=r"00000077/data\.mdb: No such file"):
         await member.report()
 
 
