@@ -225,6 +225,11 @@ def open_source(path: str, half: Half | None = None) -> Iterator[Source]:
         raise SourceError(f"{path} is damaged: {error}") from error
     except lmdb.CorruptedError as error:
         raise SourceError(f"{path} is damaged: {error}") from error
+    except lmdb.InvalidError as error:
+        raise SourceError(
+            f"{path} is neither an etcd nor an esker database."
+            " If it is compressed, decompress it first"
+        ) from error
     except lmdb.Error as error:
         raise SourceError(f"{path} is neither an etcd nor an esker database: {error}") from error
 

@@ -55,7 +55,7 @@ class MemberState(NamedTuple):
 
 
 class Recovered(NamedTuple):
-    """The compaction revision, and the members' status before and after."""
+    """The compaction revision (0 if none), and the members' status before and after."""
 
     revision: int
     before: Sequence[MemberState]
@@ -65,7 +65,7 @@ class Recovered(NamedTuple):
 @click.command("recover", cls=Command)
 @click.option("--keep", default=0, type=click.IntRange(0), help="revisions of history to keep [0]")
 @click.option("--dry-run", is_flag=True, help="show the steps without changing anything")
-@click.option("--yes", is_flag=True, help="skip the confirmation prompt")
+@click.option("-y", "--yes", is_flag=True, help="skip the confirmation prompt")
 def recover(*, keep: int, dry_run: bool, yes: bool) -> None:
     """Make a full cluster writable again: compact, defragment all members, disarm the alarm."""
     client, untimed = new_client(), new_client(no_deadline=True)
@@ -74,8 +74,11 @@ def recover(*, keep: int, dry_run: bool, yes: bool) -> None:
         (each for each in listed if "clientURLs" in each), key=itemgetter("clientURLs")
     )
     before = _states(client, members)
-    revision = max(state.revision for state in before) - keep
-    _log(f"Compact the history before revision {revision}.")
+    revision = max(0, max(state.revision for state in before) - keep)
+    if revision:
+        _log(f"Compact the history before revision {revision}.")
+    else:
+        _log(f"Compact nothing: --keep {keep} covers the whole history.")
     for state in _defrag_order(before):
         role = "the leader" if state.is_leader else "a follower"
         _log(
@@ -88,7 +91,8 @@ def recover(*, keep: int, dry_run: bool, yes: bool) -> None:
     if not yes:
         _confirm()
     with waiting("compacting"):
-        _compact(untimed, revision)
+        if revision:
+            _compact(untimed, revision)
         _wait_until_deleted(client, members)
     for state in _defrag_order(before):
         with waiting(f"defragmenting {state.endpoint}"):
@@ -197,7 +201,7 @@ def _verify_writable(client: Client) -> None:
     except CallError as error:
         if "space exceeded" not in error.message:
             raise
-        fail("\n".join(["the cluster is still full. What remains is not history:", *_advice()]))
+        fail("\n".join(["the cluster is still full. This is what remains:", *_advice()]))
 
 
 def _advice() -> Iterator[str]:

@@ -42,19 +42,19 @@ def space(ctx: click.Context, path: str, prefix: str) -> None:
 
 
 @space.command("explain")
-@click.argument("key")
+@click.argument("name", metavar="KEY")  # An argument called "key" would displace the flag --key.
 @_FROM
 @click.option("--show-secrets", is_flag=True, help="show passwords and the data of Secrets")
 @click.pass_context
-def explain_key(ctx: click.Context, key: str, path: str, *, show_secrets: bool) -> None:
+def explain_key(ctx: click.Context, name: str, path: str, *, show_secrets: bool) -> None:
     """Show who changes a key and how, and its newest value."""
     with (
         database_file(path or ctx.meta[_SOURCE]) as file,
-        counting("space", in_bytes=True) as progress,
+        counting("analyzing", in_bytes=True) as progress,
     ):
-        found = explain(os.fsencode(key), file, progress.reach, reveal=show_secrets)
+        found = explain(os.fsencode(name), file, progress.reach, reveal=show_secrets)
     if found is None:
-        fail(f"the database has no revision of key {key}")
+        fail(f"the database has no revision of key {name}")
     show_steps(found)
 
 

@@ -31,7 +31,7 @@ def space_report(path: str = "", prefix: bytes = b"") -> dict[str, Any]:
     if not path and (report := _report_from_member(prefix)):
         return report
     settings = Settings() if path else etcd_settings(new_client())
-    with database_file(path) as file, counting("space", in_bytes=True) as progress:
+    with database_file(path) as file, counting("analyzing", in_bytes=True) as progress:
         return json_of(analyze(file, prefix, progress.reach, settings))
 
 
@@ -57,7 +57,7 @@ def _report_from_member(prefix: bytes) -> dict[str, Any] | None:
                 response = client.call("maintenance/space", {**body, "progress": True})
                 progress.reach(int(response.get("percent", 0)), 100)
 
-    with counting("space") as progress:
+    with counting("analyzing") as progress:
         if show_progress():
             threading.Thread(target=poll_progress, daemon=True).start()
         try:

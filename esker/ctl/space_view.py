@@ -40,13 +40,18 @@ def _report(report: Mapping[str, Any]) -> Iterator[str]:
     for part, name in _PARTS.items():
         size = report[part]
         share = size / max(1, report["file"])
-        yield f"  {name:<13}{human_bytes(size):>9}  {share:>4.0%}  {'#' * round(BAR_WIDTH * share)}"
+        bar = "#" * round(BAR_WIDTH * share)
+        yield f"  {name:<13}{human_bytes(size):>9}  {share:>4.0%}  {bar}".rstrip()
     yield ""
     first, last = report["first_revision"], report["last_revision"]
     compacted = report["compact_revision"]
     state = f"Last compacted at revision {compacted}." if compacted else "It was never compacted."
-    yield f"The history spans revisions {first} to {last}. {state}"
-    yield f"Compaction would free about {human_bytes(report['compaction_frees'])} for new data."
+    if report["revisions"]:
+        yield f"The history spans revisions {first} to {last}. {state}"
+    if freed := report["compaction_frees"]:
+        yield f"Compaction would free about {human_bytes(freed)} for new data."
+    else:
+        yield "Compaction would free nothing."
     returned = human_bytes(report["defragmentation_frees"])
     yield f"Defragmenting afterwards would reclaim about {returned} of disk space."
     yield ""
@@ -61,11 +66,13 @@ def _report(report: Mapping[str, Any]) -> Iterator[str]:
             is_repeated = finding["remedy"] in advised
             yield from finding_lines({**finding, "remedy": NO_ACTION} if is_repeated else finding)
             advised.add(finding["remedy"])
+    if not report["tree"]["size"]:
+        return
     yield ""
     yield "Largest prefixes (size, revisions, keys):"
     yield from _tree(report["tree"], report["tree"]["size"] * 0.02, 1)
     yield ""
-    yield "Keys with the largest history (size, revisions):"
+    yield "Largest keys, with their history (size, revisions):"
     for key in report["top_keys"]:
         yield f"  {human_bytes(key['size']):>8} {key['revisions']:>9,}  {key['key']}"
 

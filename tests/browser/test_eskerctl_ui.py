@@ -76,6 +76,13 @@ def test_a_kubernetes_snapshot(page: Page, tmp_path: Path) -> None:
         page.hides("<hidden>")
 
 
+def test_a_snapshot_that_is_full_of_leases(page: Page, tmp_path: Path) -> None:
+    with eskerctl_ui(tmp_path, "--from", str(unpack("leaked-leases", tmp_path))) as url:
+        page.visit(url)
+        page.shows("eskerctl lease revoke", ".finding code")
+        assert "`" not in page.text(".finding")
+
+
 def test_a_full_etcd_without_its_gateway(page: Page, tmp_path: Path) -> None:
     with running_etcd(tmp_path, {"quota-backend-bytes": "2000000"}) as etcd:
         with pytest.raises(ApiError, match="space exceeded"):

@@ -146,8 +146,10 @@ def test_when_is_a_compaction_safe(new_cluster: NewCluster) -> None:
 
     steps = run("space", "recover", "--keep=10", "--dry-run", at=url).err
     assert f"Compact the history before revision {newest - 10}." in steps
+    kept_all = run("space", "recover", "--keep=10000", "-y", at=url).err
+    assert "Compact nothing: --keep 10000 covers the whole history." in kept_all
     found = client.get(b"/config", revision=old)
-    assert found is not None and found.value == b"old", "a dry run changes nothing"
+    assert found is not None and found.value == b"old", "neither run compacts"
 
     ok("space", "recover", "--keep=10", "--yes", at=url)
     kept = client.get(b"/counter", revision=newest - 5)

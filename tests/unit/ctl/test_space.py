@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gzip
 import json
 import re
 import threading
@@ -219,3 +220,29 @@ def test_a_report_in_a_progress_response_is_ignored(
     monkeypatch.setattr(space_source, "show_progress", lambda: True)
     assert run(["space", "-w", "json"]) == 0
     assert json.loads(capsys.readouterr().out) == {"fresh": True}
+
+
+def test_explain_takes_the_key_of_a_client_certificate(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    story = Story()
+    story.put("/a")
+    path = story.file(tmp_path / "db")
+    assert output(capsys, "explain", "/a", "--key", "client.key", "--from", path).startswith("/a:")
+
+
+def test_the_report_leaves_out_what_a_database_does_not_have(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    text = output(capsys, "--from", Story().file(tmp_path / "db"))
+    assert "Compaction would free nothing." in text
+    assert "spans revisions" not in text
+    assert "Largest" not in text
+
+
+def test_a_compressed_backup_gets_a_hint(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    path = tmp_path / "backup.db.gz"
+    path.write_bytes(gzip.compress(unpack("lock-3.6", tmp_path).read_bytes()))
+    assert "decompress it first" in rejected(path, capsys)

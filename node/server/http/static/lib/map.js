@@ -33,6 +33,7 @@ export function nodeOf(finding, tree) {
 // `page` is described in report.js.
 export function mapView(report, page, width, height) {
   const { tree, findings } = report;
+  if (!tree.size && !page.prefix) return h("section", { class: "map" }, h("h2", {}, "Where"), h("p", { class: "empty" }, "The database has no keys."));
   const node = page.prefix ? find(tree, page.prefix) : begin(tree);
   const marks = findings.map((finding, at) => ({ number: at + 1, normal: finding.normal, node: nodeOf(finding, tree) }));
   const context = { ...page, top: node, marks: marks.filter((mark) => mark.node) };

@@ -30,7 +30,7 @@ export const widthOf = (root) => root.clientWidth - 2 * parseFloat(getComputedSt
 export function overview(report) {
   const { file, keys, revisions, status = [], alarms = [], quota } = report;
   const compacted = report.compact_revision ? `was last compacted at revision ${count(report.compact_revision)}` : "was never compacted";
-  const frees = `It ${compacted}. A compaction would free ${size(report.compaction_frees)}.`;
+  const frees = `It ${compacted}. A compaction would free ${report.compaction_frees ? size(report.compaction_frees) : "nothing"}.`;
   return [
     h(
       "section",
@@ -92,10 +92,13 @@ function findingView(finding, number, { tree }, { links, pointed, point }) {
     h("header", {}, badge({ number, normal }), h("b", {}, percent(share, 1)), h("small", {}, `of the file, ${size(finding.size)}`), helps),
     h("h3", {}, text),
     evidence.length > 0 && h("p", { class: "evidence" }, evidence.join(" ")),
-    remedy && h("p", {}, remedy.split(/(--[\w=-]+)/).map((words, at) => (at % 2 ? h("code", {}, words) : words))),
+    remedy && h("p", {}, withCode(remedy)),
     node && h("a", { class: "key", href, title: finding.prefix }, finding.prefix),
   );
 }
+
+// Set flags, and commands in backticks, as code.
+const withCode = (text) => text.split(/(`[^`]+`|--[\w=-]+)/).map((words, at) => (at % 2 ? h("code", {}, words.replaceAll("`", "")) : words));
 
 function largest({ top_keys: keys }, { links }) {
   const row = ({ key, size: bytes, revisions }) =>

@@ -140,8 +140,12 @@ export class SpaceView {
   }
 
   alarm() {
-    const frees = this.report ? ` and frees ${size(this.report.compaction_frees)}` : "";
-    return card("The cluster is rejecting writes because a member has reached its quota.", `Compacting the history takes a few seconds${frees}.`, "alarm NOSPACE", [button("Make it writable", askRecover, this), button("Disarm the alarm", askDisarm, this)]);
+    const frees = this.report?.compaction_frees;
+    const remedy =
+      frees === 0
+        ? "There is no history to compact. Unless defragmenting frees enough, remove the cause below or raise the quota."
+        : `Compacting the history takes a few seconds${frees ? ` and frees ${size(frees)}` : ""}.`;
+    return card("The cluster is rejecting writes because a member has reached its quota.", remedy, "alarm NOSPACE", [button("Make it writable", askRecover, this), button("Disarm the alarm", askDisarm, this)]);
   }
 
   freePages({ dbSize, dbSizeInUse }) {
