@@ -17,6 +17,8 @@ REORDERED_BYTES_MAX = 1 << 16
 """Longer text is not checked for reordering."""
 ABSENT = "(none)"
 
+_ATTRIBUTED_MAX = 10
+"""Writers are looked up for this many fields. Each lookup may scan all of managedFields."""
 _BOOKKEEPING = frozenset(
     ("metadata", name) for name in ("managedFields", "generation", "resourceVersion")
 )
@@ -89,7 +91,7 @@ class Revision:
         earlier = items_at(before.decoded.data, "metadata", "managedFields")[:CHANGES_MAX]
         touched = [entry for entry in entries if entry not in earlier]
         found: list[Any] = []
-        for path in paths:
+        for path in islice(paths, _ATTRIBUTED_MAX):
             owners = [entry for entry in entries if _owns(at(entry, "fieldsV1"), path)]
             found += [entry for entry in owners if entry in touched] or owners or touched
         names = {one_line(text_at(entry, "manager"), 128) for entry in found or touched}

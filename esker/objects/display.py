@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import json
+import re
 from typing import Any
 
 from esker.objects.limits import printable_text
@@ -29,9 +30,9 @@ def render(key: bytes, value: bytes, *, reveal: bool = False) -> str:
         return f"<{decoded.format}, {len(value):,} bytes>"
     data = _plain(decoded.data if reveal else hide(key, decoded))
     if decoded.format == "text":
-        return str(data)
+        return _escaped(str(data))
     if decoded.format == "json":
-        return json.dumps(data, indent=2, ensure_ascii=False)
+        return _escaped(json.dumps(data, indent=2, ensure_ascii=False))
     import yaml  # Importing it takes 15 ms, and most commands do not need it.
 
     if isinstance(data.get("metadata"), dict):
@@ -55,6 +56,11 @@ def one_line(text: str, length_max: int) -> str:
     """
     short = text if len(text) <= length_max else text[:length_max] + "..."
     return "".join(char if char.isprintable() else ascii(char)[1:-1] for char in short)
+
+
+def _escaped(text: str) -> str:
+    """Escape the C1 control characters, which JSON allows and some terminals obey."""
+    return re.sub(r"[\x7f-\x9f]", lambda found: f"\\u{ord(found[0]):04x}", text)
 
 
 def _plain(data: Any) -> Any:

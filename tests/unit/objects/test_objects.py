@@ -109,6 +109,13 @@ SECRET = {"apiVersion": "v1", "kind": "Secret"}
         (b"k", as_json({"tokens": ["hunter2"]})),
         (b"k", as_json({"credentials": {"db": "hunter2"}})),
         (b"k", b"postgres://ann:hunter2@db/shop"),
+        (b"k", b"password: |\n  hunter2\n"),
+        (b"k", b"env:\n- name: DB_PASSWORD\n  value: hunter2"),
+        (b"k", as_json({"args": ["--password", "hunter2"]})),
+        (b"k", as_json({"headers": {"Authorization": "Bearer hunter2"}})),
+        (b"k", as_json({"user": {"client-key-data": "hunter2"}})),
+        (b"/app/secrets/a", as_json({"apiVersion": "v1", "kind": "Config", "a": "hunter2"})),
+        (b"k", as_json({"manifests": [SECRET | {"data": {"a": "hunter2"}}]})),
         (b"k", b"user = ann\npassword = hunter2\n"),
     ],
 )
@@ -142,6 +149,11 @@ def test_text_is_compared_by_line() -> None:
     assert compare(b"k", b"a\nb\nc", b"a\nx\nc").changes == [("line 2", "b", "x")]
     assert compare(b"k", b"10.0.0.1,10.0.0.2", b"10.0.0.2,10.0.0.1").kind == "reordered"
     assert compare(b"k", b"12", b"21").kind == "updated"
+
+
+@pytest.mark.parametrize("value", ["a\x9b2J", '{"a": "\x9b2J"}'])
+def test_terminal_escapes_are_not_rendered(value: str) -> None:
+    assert "\\u009b2J" in render(b"k", value.encode())
 
 
 def nested(depth: int) -> bytes:
