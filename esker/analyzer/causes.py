@@ -7,7 +7,7 @@ as normal, so a healthy database is explained without accusing anyone.
 from __future__ import annotations
 
 import re
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Hashable, Iterator
 from functools import cache
 
@@ -43,12 +43,14 @@ PILE_KEYS, PILE_BYTES, MANY_KEYS = 100, 512 << 10, 2_000
 """Live keys without any other symptom are a pile from the first two limits, or from the third."""
 KEPT_MAX = 15
 """Finished objects per owner. Helm and Deployments keep about ten by default."""
+PER_OWNER_MAX = 2
+"""Up to this many objects per Node or Pod are its companions, such as a Node's Lease."""
 LONG_SECONDS = 24 * 3600
 
 _IS_LOCK_KEY = re.compile(rb"/[0-9a-f]{9,16}$").search
 """Matches the keys of etcd's lock and election recipes: a prefix followed by a lease ID."""
 _FIXED_POPULATIONS = frozenset(
-    ("Pod", "Node", "CustomResourceDefinition", "ClusterRole", "Service", "Deployment")
+    ("Pod", "CustomResourceDefinition", "ClusterRole", "Service", "Deployment")
 )
 """Kinds that are large in many healthy clusters, as long as they are in use."""
 
@@ -281,12 +283,21 @@ def _objects_pile_up(group: Group, example: ObjectFacts, *, is_large: bool) -> b
         return keys >= PILE_KEYS and (is_large or bool(origin))
     if example.kind in _FIXED_POPULATIONS and not origin:
         return False
-    if example.kind == "Pod" and example.owner.kind:  # Their owner wants that many.
+    if _is_wanted(group, example):
         return False
     if example.kind.endswith("Report") or origin:
         is_many = keys >= PILE_KEYS and 2 * group.total.live_size >= PILE_BYTES
         return is_many or (is_large and keys > KEPT_MAX)
     return is_large and keys >= PILE_KEYS
+
+
+def _is_wanted(group: Group, example: ObjectFacts) -> bool:
+    """Return whether the number of objects follows from the size of the cluster."""
+    if example.kind == "Node" or (example.kind == "Pod" and example.owner.kind):
+        return True
+    if example.owner.kind not in ("Node", "Pod") or example.kind.endswith("Report"):
+        return False
+    return max(Counter(facts.owner for facts in group.objects).values()) <= PER_OWNER_MAX
 
 
 def _pile_text(group: Group, example: ObjectFacts) -> str:

@@ -35,6 +35,8 @@ OWNED_MIN = 10
 HOT_REVISIONS = 20
 """An object that only passes through its life cycle has fewer revisions."""
 LOOP_DELETES = 5
+SHAPE_BYTES_MAX = 256
+"""The rest of a key is ignored: grouping takes time quadratic in the length of a shape."""
 
 _VARYING = re.compile(rb"(?<![A-Za-z0-9])[A-Za-z]*+[0-9][A-Za-z0-9-]*+")
 """Matches the words of a key that contain a digit: counters, IDs and hashes."""
@@ -229,6 +231,7 @@ def shape(key: bytes) -> bytes:
     >>> [shape(key) for key in (b"/v2/jobs/17/log", b"/queue/mail-3f9a", b"app:users:17", b"x")]
     [b'/v2/jobs/*/', b'/queue/mail-', b'app:users:', b'']
     """
+    key = key[:SHAPE_BYTES_MAX]
     end = key.rfind(b"/") + 1 or key.rfind(b":") + 1
     start = min(key.find(b"/", 1) + 1, end)
     word = _FIRST_WORD(key, end)

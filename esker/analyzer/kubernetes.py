@@ -8,9 +8,11 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
+from itertools import islice
 from typing import Any, NamedTuple
 
 from esker.objects.display import one_line
+from esker.objects.secrets import hide
 from esker.objects.values import Decoded, at, items_at, text_at
 
 HELM = "Helm release"
@@ -83,6 +85,7 @@ def facts_of(key: bytes, decoded: Decoded) -> ObjectFacts | None:
     managers = _managers(data) or [""]
     labels = at(data, "metadata", "labels")
     labels = labels if isinstance(labels, dict) else {}
+    shown_labels = hide(b"", Decoded("json", dict(islice(labels.items(), 20))))
     facts = ObjectFacts(
         directory.removesuffix(b"/" + namespace.encode()) + b"/",
         kind,
@@ -94,7 +97,7 @@ def facts_of(key: bytes, decoded: Decoded) -> ObjectFacts | None:
         managers[-1],
         _state(data, labels),
         ", ".join(_text(str(each)) for each in items_at(data, "metadata", "finalizers")[:3]),
-        tuple(_text(f"{label}={value}") for label, value in list(labels.items())[:20]),
+        tuple(_text(f"{label}={value}") for label, value in shown_labels.items()),
         at(data, "spec", "ttlSecondsAfterFinished") is not None
         or at(data, "spec", "ttlStrategy") is not None,
         kind == "Lease"
@@ -108,6 +111,8 @@ def _from_key(directory: bytes, name: str) -> ObjectFacts:
     """Describe an encrypted object. Its key is /root/[group/]resource/[namespace/]name."""
     segments = directory.split(b"/")
     depth = 4 if b"." in b"".join(segments[2:3]) else 3
+    if len(segments) > 3 and segments[-2].decode(errors="replace") in _ENCRYPTED_KINDS:
+        depth = len(segments) - 1  # --etcd-prefix may have several segments.
     *_, resource = (_text(each.decode(errors="replace")) for each in segments[:depth])
     namespace = _text(b"/".join(segments[depth:]).decode(errors="replace"))
     return ObjectFacts(

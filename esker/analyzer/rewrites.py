@@ -84,7 +84,7 @@ class Rewrites:
         if not differences:
             self.unchanged += revision.value == before.value
             self.reordered += revision.value != before.value
-        writers = revision.writers(before, [each.path for each in differences[:10]])
+        writers = revision.writers(before, [each.path for each in differences])
         self._all_writers.update(writers)
         paths = dict.fromkeys(_general(each.path) for each in differences)
         subtrees = dict.fromkeys(path[: end + 1] for path in paths for end in range(len(path)))

@@ -14,6 +14,7 @@ from hypothesis import strategies as st
 
 from esker.analyzer import analysis, samples
 from esker.analyzer.findings import Cause, FileFacts, Finding, Settings
+from esker.analyzer.groups import shape
 from esker.analyzer.report import make_report
 from tests.examples import examples
 from tests.unit.analyzer.story import Story
@@ -285,6 +286,39 @@ def test_objects_are_counted_by_owner(points: int, monkeypatch: pytest.MonkeyPat
         "503 Backups of Schedule ops/hourly from saver were never cleaned up (503 Failed).",
         "301 Backups of Schedule ops/daily from saver were never cleaned up (301 Completed).",
     ]
+
+
+@pytest.mark.parametrize(
+    ("kind", "owner"), [("Node", ""), ("Lease", "Node"), ("CiliumEndpoint", "Pod")]
+)
+def test_nodes_and_what_each_node_or_pod_needs_are_no_pile(kind: str, owner: str) -> None:
+    story = Story()
+    for name in (f"worker-{number}" for number in range(150)):
+        metadata = {"ownerReferences": [{"kind": owner, "name": name}] if owner else []}
+        value = k8s(kind, f"/{name}", "agent", metadata=metadata, spec="x" * 4000)
+        story.put(f"/registry/things/{name}", value)
+    assert causes(story) == []
+
+
+def test_encrypted_releases_are_named_under_any_etcd_prefix() -> None:
+    story = Story()
+    for number in range(40):
+        story.put(f"/clusters/a/registry/secrets/shop/sh.helm.release.v1.web.v{number}", "k8s:enc:")
+    assert causes(story)[0].text.startswith("Helm keeps 40 releases of shop/web (")
+
+
+def test_labels_do_not_reveal_secrets() -> None:
+    story = Story()
+    for number in range(150):
+        metadata = {"labels": {"token": "hunter2"}}
+        value = k8s("Run", f"a/run-{number}", "ci", metadata=metadata, spec="x" * 4000)
+        story.put(f"/registry/runs/a/run-{number}", value)
+    assert "They are labeled token=<hidden>." in causes(story)[0].evidence
+
+
+def test_the_shape_of_a_long_key_is_short() -> None:
+    """Grouping visits every prefix of a shape, which takes quadratic time."""
+    assert len(shape(b"a/" * 300_000)) < 1000
 
 
 def test_a_ttl_that_is_set_is_not_recommended() -> None:
