@@ -99,6 +99,7 @@ def test_a_full_etcd_without_its_gateway(page: Page, tmp_path: Path) -> None:
             page.shows("of 2.0 MB", ".members")
             page.go("space")
             page.shows("color", ".tile")
+            page.shows("still work. The details are from a snapshot", ".verdict")
             page.click("Make it writable")
             page.shows("etcd blocks all requests", "dialog")
             page.click("Start")

@@ -128,15 +128,18 @@ export class SpaceView {
     const head = full ? "The database is full." : `${size(used)}${quota ? ` of ${size(quota)}` : ""} is in use.`;
     const limit = source.kind === "etcd" ? size(quota) : h("button", { class: "quiet", title: "Change the quota", onclick: () => askQuota(quota) }, size(quota));
     return [
-      h("section", { class: `verdict ${full ? "bad" : ""}` }, h("h1", {}, head), h("p", {}, full ? "Writes are rejected. Reads and deletes still work." : this.trend(quota))),
+      h("section", { class: `verdict ${full ? "bad" : ""}` }, h("h1", {}, head), h("p", {}, full ? "Writes are rejected. Reads and deletes still work." : this.trend(quota), this.origin())),
       bar(sumsOf(own, this.report), Number(own.dbSize), quota, limit),
       h("div", { class: "causes urgent" }, full && this.alarm(), this.freePages(own)),
     ];
   }
 
   trend(quota) {
-    if (source.kind === "member") return this.samplesProblem || growth(this.samples, quota);
-    return source.kind === "etcd" && this.report ? `The details are from a snapshot at revision ${count(this.report.last_revision)}.` : "";
+    return source.kind === "member" ? this.samplesProblem || growth(this.samples, quota) : "";
+  }
+
+  origin() {
+    return source.kind === "etcd" && this.report ? ` The details are from a snapshot at revision ${count(this.report.last_revision)}.` : "";
   }
 
   alarm() {
