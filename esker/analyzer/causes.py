@@ -200,6 +200,8 @@ class Judge:
             evidence.append(f"The value grows by about {growth} with each write.")
         if total.keys > 1:
             evidence += origins(group)
+        if not total.live_size:
+            evidence.append(f"{'It has' if total.keys == 1 else 'They have'} been deleted since.")
         flapping = rewrites.flapping()
         if flapping and len(flapping.writers) > 1:
             return _fight(group, flapping)._replace(evidence=evidence)

@@ -15,6 +15,8 @@ COMPARED_BYTES_MAX = 4 << 20
 """Limits for one group. Comparing two Kubernetes objects takes about a millisecond."""
 FREQUENT_SHARE = 0.2
 """A field that changes in this fraction of the rewrites is worth naming."""
+FIGHT_SHARE = 0.1
+"""A contested field needs only this fraction: each change causes several writes of the status."""
 _SHOWN_LENGTH_MAX = 24
 
 T = TypeVar("T")
@@ -124,9 +126,10 @@ class Rewrites:
         One writer's flapping field is ignored if other fields change more often.
         """
         found = []
-        for path in _frequent(self._changes, self.compared):
+        for path in _frequent(self._changes, self.compared, FIGHT_SHARE):
             writers = sorted(_frequent(self._writers[path], self._changes[path]))
             is_main = self._changes[path] == max(self._changes.values())
+            is_main = is_main and self._changes[path] >= FREQUENT_SHARE * self.compared
             if 3 * self._returns[path] > 2 * self._chances[path] and (is_main or writers[1:]):
                 values = list(self._values[path])
                 is_short = len(values) < 4 and all(len(v) <= _SHOWN_LENGTH_MAX for v in values)
@@ -140,5 +143,5 @@ def _general(path: Path) -> Path:
     return tuple(Item() if isinstance(part, Item) and part.isdecimal() else part for part in path)
 
 
-def _frequent(counts: Counter[T], total: int) -> list[T]:
-    return [each for each, count in counts.most_common() if count >= FREQUENT_SHARE * total]
+def _frequent(counts: Counter[T], total: int, share: float = FREQUENT_SHARE) -> list[T]:
+    return [each for each, count in counts.most_common() if count >= share * total]

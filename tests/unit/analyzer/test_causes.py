@@ -307,6 +307,26 @@ def test_encrypted_releases_are_named_under_any_etcd_prefix() -> None:
     assert causes(story)[0].text.startswith("Helm keeps 40 releases of shop/web (")
 
 
+def test_a_fight_is_found_among_the_status_writes_that_it_causes() -> None:
+    story = Story()
+    for write in range(300):
+        turn = write // 6
+        managers = [
+            {"manager": "ab"[turn % 2], "fieldsV1": {"f:spec": {}}},
+            {"manager": "operator", "fieldsV1": {"f:status": {}}},
+        ]
+        fields = {"spec": turn % 2, "status": write - turn, "metadata": {"managedFields": managers}}
+        story.put("/registry/apps/shop/web", k8s("App", "shop/web", "", **fields))
+    assert causes(story)[0].text.startswith("a and b are fighting over spec of App shop/web")
+
+
+def test_a_rewritten_key_that_is_gone_is_said_to_be() -> None:
+    story = Story()
+    counter(story)
+    story.delete("stats:requests")
+    assert "It has been deleted since." in causes(story)[0].evidence
+
+
 def test_labels_do_not_reveal_secrets() -> None:
     story = Story()
     for number in range(150):
