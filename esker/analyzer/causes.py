@@ -335,7 +335,7 @@ def _change(group: Group, rewrites: Rewrites, flapping: Flapping | None) -> tupl
     if 2 * (rewrites.unchanged + rewrites.reordered) > rewrites.compared:
         if 10 * rewrites.reordered > rewrites.compared:
             remedy = f"Have {who} serialize in a fixed order and write only if the value differs."
-            return Cause.REORDERED, "only the order of the fields or items changed", remedy
+            return Cause.REORDERED, f"only {rewrites.reordered_part} changed", remedy
         remedy = f"Have {who} compare with the stored value and write only if it differs."
         return Cause.UNCHANGED, "the value mostly stayed the same", remedy
     if flapping:

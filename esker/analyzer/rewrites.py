@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from typing import NamedTuple, TypeVar
 
 from esker.analyzer.samples import Samples
-from esker.objects.changes import Item, Path, Revision, path_text
+from esker.objects.changes import Item, Path, Revision, path_text, reordered_part
 from esker.objects.display import leaf_text
 
 COMPARED_MAX = 200
@@ -41,6 +41,7 @@ class Rewrites:
 
     - `compared`: the number of rewrites that were examined.
     - `unchanged`, `reordered`: those that stored the same value, or its parts in another order.
+    - `reordered_part`: what the last of the reordered ones changed.
     - `growth`: the bytes by which they enlarged the values, in total.
     - `formats`: the values' formats.
     - `_changes`: by path, how many rewrites changed it; `_writers`: who did.
@@ -50,6 +51,7 @@ class Rewrites:
 
     def __init__(self, keys: Iterable[bytes], samples: Samples) -> None:
         self.compared = self.unchanged = self.reordered = self.growth = self._size = 0
+        self.reordered_part = ""
         self.formats: Counter[str] = Counter()
         self._changes: Counter[Path] = Counter()
         self._subtrees: Counter[Path] = Counter()
@@ -83,9 +85,11 @@ class Rewrites:
         self.growth += len(revision.value) - len(before.value)
         self.formats[revision.decoded.format] += 1
         differences = revision.differences(before)
-        if not differences:
-            self.unchanged += revision.value == before.value
-            self.reordered += revision.value != before.value
+        if revision.value == before.value:
+            self.unchanged += 1
+        elif not differences:
+            self.reordered += 1
+            self.reordered_part = reordered_part(before, revision)
         writers = revision.writers(before, [each.path for each in differences])
         self._all_writers.update(writers)
         paths = dict.fromkeys(_general(each.path) for each in differences)

@@ -327,6 +327,14 @@ def test_a_rewritten_key_that_is_gone_is_said_to_be() -> None:
     assert "It has been deleted since." in causes(story)[0].evidence
 
 
+def test_a_new_time_in_managed_fields_is_not_taken_for_a_new_order() -> None:
+    story = Story()
+    for time in range(200):
+        metadata = {"managedFields": [{"manager": "sync", "time": str(time)}]}
+        story.put("/registry/apps/shop/web", k8s("App", "shop/web", "", metadata=metadata))
+    assert causes(story)[0].text.endswith("only managedFields or the order of items changed.")
+
+
 def test_labels_do_not_reveal_secrets() -> None:
     story = Story()
     for number in range(150):
