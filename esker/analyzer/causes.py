@@ -131,7 +131,8 @@ class Judge:
             text = f"{subject(group)}: {counted(total.puts, 'write')}, with no unusual pattern."
             return Finding(Cause.NOT_COMPACTED, text, self._compact(), normal=True)
         text = f"{subject(group)}: live data, {self._each(group)}."
-        if self._file.is_full and total.size >= DOMINANT_SHARE * self._total.size:
+        is_huge = total.live_size >= max(PILE_BYTES, 4 * LARGE_BYTES * total.keys)
+        if (is_huge or self._file.is_full) and total.size >= DOMINANT_SHARE * self._total.size:
             return Finding(Cause.LIVE, text, DELETE_OR_RAISE, list(origins(group)))
         return Finding(Cause.LIVE, text, NO_ACTION, normal=True)
 
@@ -260,7 +261,7 @@ class Judge:
         freed = self._total.old_size - sum(group.total.old_size for group in groups)
         keys = self._total.keys - sum(group.total.keys for group in groups)
         if size:
-            text = f"{counted(keys, 'other key')}, in groups of less than 5% each."
+            text = f"{counted(keys, 'other key')}, in groups too small to matter."
             remedy = self._compact() if 2 * freed > size else NO_ACTION
             yield Finding(Cause.OTHER, text, remedy, normal=True, size=size, freed=freed)
 
@@ -337,7 +338,8 @@ def _change(group: Group, rewrites: Rewrites, flapping: Flapping | None) -> tupl
             remedy = f"Have {who} serialize in a fixed order and write only if the value differs."
             return Cause.REORDERED, f"only {rewrites.reordered_part} changed", remedy
         remedy = f"Have {who} compare with the stored value and write only if it differs."
-        return Cause.UNCHANGED, "the value mostly stayed the same", remedy
+        how = "stayed" if rewrites.unchanged == rewrites.compared else "mostly stayed"
+        return Cause.UNCHANGED, f"the value {how} the same", remedy
     if flapping:
         values = listed(flapping.values) or "a few values"
         remedy = "Look for clients that overwrite each other, or for a flapping state."

@@ -125,7 +125,7 @@ def _steps(
 
 
 def _frequent_changes(steps: list[Step]) -> Iterator[str]:
-    counts = Counter(step.summary or step.kind for step in steps)
+    counts = Counter(step.summary or step.kind for step in steps if len(steps) > 1)
     for summary, count in counts.most_common(SUMMARIES_MAX):
         yield f"{count} of the last {len(steps)}: {summary}"
 

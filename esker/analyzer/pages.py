@@ -40,9 +40,15 @@ def _unused_leases(ttls: list[int]) -> Finding:
     evidence = [f"Their usual TTL is {ttl:,} seconds, and each is stored until it expires."]
     remedy = "Have the client reuse or revoke its leases"
     if ttl >= 1000 and ttl % 100 == 0:
-        evidence.append(f"That is {duration(ttl)}. In milliseconds, it would be {ttl / 1000:g} s.")
+        evidence.append(
+            f"That is {duration(ttl)}, so the client may have meant {duration(ttl // 1000)} and"
+            " given it in milliseconds."
+        )
         remedy = "Have the client give TTLs in seconds, and reuse or revoke its leases"
-    remedy += ". Free the space with `eskerctl lease list` and `eskerctl lease revoke`."
+    remedy += (
+        ". To free the space sooner, `eskerctl lease revoke` each lease in `eskerctl lease list`"
+        " for which `eskerctl lease timetolive --keys` shows no keys."
+    )
     return Finding(Cause.UNUSED_LEASES, f"{len(ttls):,} leases have no keys.", remedy, evidence)
 
 

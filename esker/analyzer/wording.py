@@ -69,7 +69,7 @@ def origins(group: Group) -> Iterator[str]:
         return
     if not group.objects:
         largest, history = max(group.keys, key=lambda item: item[1].size // item[1].keys)
-        yield f"The largest is {one_line(text_of(history.example or largest), _KEY_LENGTH_MAX)}."
+        yield f"One of them is {one_line(text_of(history.example or largest), _KEY_LENGTH_MAX)}."
         return
     if len(group.objects) < group.total.keys:
         yield f"The details are estimated from {counted(len(group.objects), 'sample')}."

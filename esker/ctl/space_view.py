@@ -9,7 +9,7 @@ from typing import Any
 import msgspec
 
 from esker.analyzer.explain import KeyReport
-from esker.analyzer.findings import NO_ACTION, counted
+from esker.analyzer.findings import NO_ACTION, Cause, counted
 from esker.ctl.output import emit
 from esker.node.runtime.sizes import human_bytes
 from esker.objects.display import one_line
@@ -37,8 +37,12 @@ def _report(report: Mapping[str, Any]) -> Iterator[str]:
     yield from report["status"]
     counts = f"{counted(report['keys'], 'key')}, {counted(report['revisions'], 'revision')}"
     yield f"{human_bytes(report['file'])} in the file, {counts}"
-    for part, name in _PARTS.items():
-        size = report[part]
+    sizes = {name: report[part] for part, name in _PARTS.items()}
+    for finding in report["findings"]:
+        if finding["cause"] == Cause.UNUSED_LEASES.value:
+            sizes["overhead"] -= finding["size"]
+            sizes["leases"] = finding["size"]
+    for name, size in sizes.items():
         share = size / max(1, report["file"])
         bar = "#" * round(BAR_WIDTH * share)
         yield f"  {name:<13}{human_bytes(size):>9}  {share:>4.0%}  {bar}".rstrip()
@@ -56,16 +60,15 @@ def _report(report: Mapping[str, Any]) -> Iterator[str]:
     yield f"Defragmenting afterwards would reclaim about {returned} of disk space."
     yield ""
     if all(finding["normal"] for finding in report["findings"]):
-        yield "Nothing needs attention. The file holds:"
-    advised = set()
+        yield "Nothing unusual was found. The file holds:"
+    has_advised = False
     for finding in report["findings"]:
         if not finding["normal"]:
             yield from finding_lines(finding)
         elif finding["share"] >= 0.005:
-            # Several parts of a healthy database have the same advice, which is to compact.
-            is_repeated = finding["remedy"] in advised
-            yield from finding_lines({**finding, "remedy": NO_ACTION} if is_repeated else finding)
-            advised.add(finding["remedy"])
+            # The only advice for a normal part is to compact, so give it once.
+            yield from finding_lines({**finding, "remedy": NO_ACTION} if has_advised else finding)
+            has_advised |= finding["remedy"] != NO_ACTION
     if not report["tree"]["size"]:
         return
     yield ""

@@ -113,6 +113,10 @@ def leases_of_a_year(story: Story) -> None:
         story.put(f"/sessions/{number}", b"v" * 200, lease=number + 1)
 
 
+def one_huge_value(story: Story) -> None:
+    story.put("/models/current", bytes(1_200_000))
+
+
 def new_keys_only(story: Story) -> None:
     for number in range(700):
         story.put(f"/results/{number}/output", b"v" * 900)
@@ -146,6 +150,7 @@ def normal_updates_without_compaction(story: Story) -> None:
         (deleted_objects, Cause.DELETED, "/objects/"),
         (leases_of_a_year, Cause.LEASED, "/sessions/"),
         (new_keys_only, Cause.PILE, "/results/"),
+        (one_huge_value, Cause.LIVE, "/models/current"),
         (keys_with_random_names, Cause.PILE, "/users/"),
     ],
 )
