@@ -74,6 +74,8 @@ def explanation(facts: Mapping[str, str]) -> str:
         text += f", of which compaction would free {sizes['reclaimable']}"
     if prefix := facts.get("largest_prefix"):
         text += f". The largest prefix is {prefix} with {sizes['largest_prefix_bytes']}"
+    if members := facts.get("raised_by"):
+        text += f". The alarm was raised by member {members}"
     return text + ". See `eskerctl space` and `eskerctl space recover`."
 
 

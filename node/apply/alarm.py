@@ -2,7 +2,8 @@
 
 An alarm is a (member, type) pair, stored as one row. A member proposes NOSPACE when its database is
 full (`node/space/alarm.py`), and the leader proposes CORRUPT when members' data differs
-(`node/maintenance/corruption_check.py`). Alarms are raised and cleared through the log.
+(`node/maintenance/corruption_check.py`). Alarms are raised and cleared through the log. The row
+records whether an operator raised it, because members clear only their own alarms.
 
 - NOSPACE rejects requests that grow the store: puts, transactions with a put in either branch, and
   lease grants. Deletes and compactions still work.
@@ -30,6 +31,7 @@ from esker.node.api.messages import (
 from esker.node.apply.requests import Request
 from esker.node.apply.schema import ALARM, END, FIRST, alarm_key, alarm_of
 
+_BY_OPERATOR = b"operator"
 _REJECTED_WHEN_CORRUPT = (
     PutRequest,
     DeleteRangeRequest,
@@ -50,14 +52,14 @@ class Alarms:
 
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
-        self._raised: set[AlarmMember] = set()
+        self._raised: dict[AlarmMember, bytes] = {}
         self.nospace = False
         self.corrupt = False
 
     def restore(self) -> None:
         """Load the rows. Alarms survive restarts and quota changes."""
         rows = self._backend.range(ALARM, FIRST, END, 0)
-        self._raised = {AlarmMember(*alarm_of(key)) for key, _ in rows}
+        self._raised = {AlarmMember(*alarm_of(key)): origin for key, origin in rows}
         self._refresh()
 
     def get(self, alarm: int = AlarmType.NONE) -> list[AlarmMember]:
@@ -68,14 +70,18 @@ class Alarms:
     def raised(self, member: int, alarm: int) -> bool:
         return AlarmMember(member, alarm) in self._raised
 
-    def activate(self, member: int, alarm: int) -> list[AlarmMember]:
+    def out_of_space(self) -> list[int]:
+        """The members whose NOSPACE alarm was raised by their quota, not by an operator."""
+        return [each.memberID for each in self.get(AlarmType.NOSPACE) if not self._raised[each]]
+
+    def activate(self, member: int, alarm: int, *, by_operator: bool = False) -> list[AlarmMember]:
         """Raise an alarm and return it, even if it was already active. NONE is a no-op."""
         if alarm == AlarmType.NONE:
             return []
         each = AlarmMember(member, alarm)
         if each not in self._raised:
-            self._raised.add(each)
-            self._backend.put(ALARM, alarm_key(member, alarm), b"")
+            self._raised[each] = origin = _BY_OPERATOR if by_operator else b""
+            self._backend.put(ALARM, alarm_key(member, alarm), origin)
             self._refresh()
         return [each]
 
@@ -84,7 +90,7 @@ class Alarms:
         each = AlarmMember(member, alarm)
         if each not in self._raised:
             return []
-        self._raised.remove(each)
+        del self._raised[each]
         self._backend.delete(ALARM, alarm_key(member, alarm))
         self._refresh()
         return [each]

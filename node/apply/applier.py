@@ -252,7 +252,6 @@ class Applier:
             return rejection
         self.members.put_conf_state(advance(True))
         if change.kind == ChangeKind.REMOVE:
-            # Only the member itself would have cleared this alarm.
             self.alarms.deactivate(change.member.ID, AlarmType.NOSPACE)
         return self.members.apply(change)
 
@@ -341,7 +340,8 @@ class Applier:
 
     def _alarm(self, request: AlarmRequest) -> AlarmResponse:
         if request.action == AlarmAction.ACTIVATE:
-            alarms = self.alarms.activate(request.memberID, request.alarm)
+            by_operator = identity_of(self._entry.data) != CLUSTER
+            alarms = self.alarms.activate(request.memberID, request.alarm, by_operator=by_operator)
         elif request.action == AlarmAction.DEACTIVATE:
             self._hit("alarm.before_clear")
             alarms = self.alarms.deactivate(request.memberID, request.alarm)

@@ -4,7 +4,7 @@ This lists every row that apply writes. The backend itself adds the applied inde
 
     table             key                     value (msgpack)
     lease             lease ID                LeaseRecord: TTL and remaining TTL, seconds
-    alarm             member ID, alarm type   empty
+    alarm             member ID, alarm type   "operator" if one raised it, else empty
     members           member ID               Member
     members_removed   member ID               empty; kept forever, since IDs are never reused
     cluster           clusterID               the cluster ID

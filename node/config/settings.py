@@ -25,11 +25,8 @@ request that another member accepted, whatever its own setting.
 LEASE_CHECKPOINT_MS = 300_000
 """How often a lease's remaining TTL is checkpointed, as in etcd. Shorter leases never are."""
 
-LIMIT_PERCENT = 50
-"""Default share of the quota, in percent, above which history is compacted."""
-URGENT_SHARE = 0.7
-"""Above this share of the quota, only seconds of history are kept, unless a retention is set."""
-FLOOR_MS = 300_000
+FLOOR_MS = 10_000
+"""In space mode, the history that is always kept, unless a retention is set."""
 
 LOCAL_PEER = ("http://localhost:2380",)
 LOCAL_CLIENT = ("http://localhost:2379",)
@@ -165,9 +162,10 @@ class NodeConfig:
         values.text, "", "history to keep: hours, a duration, or a number of revisions; 0: all"
     )
     auto_compaction_quota_percent: int = _store(
-        values.integer(10, round(100 * URGENT_SHARE)),
-        LIMIT_PERCENT,
-        "in space mode, compact above this percentage of the quota (10 to 70)",
+        values.integer(10, 70),
+        50,
+        "in space mode, the percentage of the quota beside the live data that history may take"
+        " (10 to 70)",
     )
     compaction_batch_limit: int = _store(
         values.integer(1), 1_000, "revisions deleted per compaction batch"

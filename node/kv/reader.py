@@ -81,8 +81,8 @@ class Reader:
             serializable = request.serializable
         else:
             serializable = is_serializable(request)
-        rejection = self._admission.rejection(request)
-        if rejection is not None:
+        rejection = self._admission.admit(request)
+        if isinstance(rejection, Exception):
             done(rejection)
         elif not serializable:
             self._consensus.linearizable(read.confirmed)

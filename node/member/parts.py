@@ -9,11 +9,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from functools import partial
 from typing import NamedTuple
 
 from esker.node.auth.access import AccessControl
 from esker.node.auth.passwords import Passwords
-from esker.node.config.settings import NodeConfig
+from esker.node.config.settings import FLOOR_MS, NodeConfig
 from esker.node.kv.reader import Reader
 from esker.node.kv.watches import Watches
 from esker.node.lease.renewal import Leases
@@ -33,7 +34,7 @@ from esker.node.space.alarm import SpaceAlarm
 from esker.node.space.auto_compactor import AutoCompactor, Policy, new_policy
 from esker.node.space.auto_defrag import AutoDefrag
 from esker.node.space.diagnosis import SpaceDiagnosis
-from esker.node.space.policy import BySpace
+from esker.node.space.policy import BySpace, usage_of
 from esker.node.space.reports import SpaceReports
 from esker.node.storage.bootstrap import MemberIdentity
 from esker.raft.driver.driver import RaftDriver
@@ -67,6 +68,7 @@ class Parts(NamedTuple):
     corruption_check: CorruptionCheck
     auto_compactor: AutoCompactor
     auto_defrag: AutoDefrag
+    space_alarm: SpaceAlarm
     other_members: MemberForwarder
     space_reports: SpaceReports
     space_diagnosis: SpaceDiagnosis
@@ -102,7 +104,7 @@ def compose(
     loop, applier, members = asyncio.get_running_loop(), replica.applier, replica.applier.members
     access = AccessControl(config, applier.auth, lambda: replica.applied_index)
     quota = Quota(config.quota_backend_bytes, applier.quota)
-    admission = Admission(replica, quota, txn_ops_max=config.max_txn_ops)
+    admission = _admission(config, replica, quota)
     consensus = Consensus(
         config,
         identity.member_id,
@@ -114,7 +116,6 @@ def compose(
     )
     applier.lessor.grant_observers.append(lambda lease: histograms.lease_ttl.observe(lease.TTL))
     database = MaintenanceOperations(replica.backend, replica)
-    alarm = SpaceAlarm(quota, consensus, applier.alarms, admission, database)
     reports = _space_reports(config, replica, quota)
     return Parts(
         config=config,
@@ -147,10 +148,11 @@ def compose(
         database=database,
         corruption_check=CorruptionCheck(config, consensus, replica, database, peer_rpc),
         auto_compactor=AutoCompactor(_policy(config, replica, quota), consensus, replica),
-        auto_defrag=AutoDefrag(config, consensus, alarm, database),
+        auto_defrag=AutoDefrag(config, consensus, database),
+        space_alarm=SpaceAlarm(quota, consensus, applier.alarms, admission, peer_rpc),
         other_members=MemberForwarder(members, peer_rpc),
         space_reports=reports,
-        space_diagnosis=SpaceDiagnosis(quota, applier.alarms, database, reports, access),
+        space_diagnosis=SpaceDiagnosis(quota, replica, database, reports, access),
     )
 
 
@@ -164,17 +166,18 @@ def _space_reports(config: NodeConfig, replica: Replica, quota: Quota) -> SpaceR
     )
 
 
+def _admission(config: NodeConfig, replica: Replica, quota: Quota) -> Admission:
+    """Writers are paced only by default. With a longer retention they would wait too long."""
+    mode, retention = config.compaction
+    pace_ms = retention if mode == "space" and retention <= FLOOR_MS else 0
+    return Admission(replica, quota, txn_ops_max=config.max_txn_ops, pace_seconds=pace_ms / 1e3)
+
+
 def _policy(config: NodeConfig, replica: Replica, quota: Quota) -> Policy | None:
     """Return the auto-compaction policy, or None if auto-compaction is disabled."""
     mode, retention = config.compaction
     if mode == "space" and retention:
-        return BySpace(
-            quota=lambda: quota.bytes,
-            share=config.auto_compaction_quota_percent / 100,
-            floor_ms=retention if config.auto_compaction_retention else None,
-            used=lambda: replica.backend.size().in_use,
-            compacted=lambda: replica.store.compact_rev,
-            idle=lambda: replica.compactor.idle,
-        )
+        share = config.auto_compaction_quota_percent / 100
+        return BySpace(partial(usage_of, replica, quota), share=share, floor_ms=retention)
     now_ms = asyncio.get_running_loop().time() * 1e3
     return new_policy(mode, retention, now_ms, replica.store.current_rev)

@@ -87,6 +87,7 @@ class RunningMember:
             parts.replica.compactor.run(),
             parts.auto_compactor.run(),
             parts.auto_defrag.run(),
+            parts.space_alarm.run(),
             parts.space_reports.run(),
             parts.space_diagnosis.run(),
             parts.watches.run(),

@@ -4,6 +4,7 @@
     size      a transaction has a bounded number of operations, and writes no key twice
     reach     a transaction's compares and ranges do not scan the same keys too often
     quota     this member's database has room for the request
+    pace      an overwrite waits if more like it would use up that room before compaction can
 
 Only the receiving member can reject a request on these grounds, because members may differ in
 settings and file size. Once a request is in the log, every member must execute it the same way. A
@@ -23,7 +24,7 @@ from esker.mvcc.kv import SortOrder
 from esker.mvcc.store import Store
 from esker.mvcc.tree_index import Span
 from esker.mvcc.txn import has_filters
-from esker.node.api.errors import NoSpace, RequestError, TooManyOps
+from esker.node.api.errors import ApplyError, NoSpace, RequestError, TooManyOps, TooManyRequests
 from esker.node.api.messages import (
     LeaseGrantRequest,
     PutRequest,
@@ -42,6 +43,9 @@ PUT_OVERHEAD_BYTES = 256
 """The database space that a put takes beyond its key and value: metadata, revision and index."""
 GRANT_BYTES = 64
 
+DELAY_SECONDS_MIN, DELAY_SECONDS_MAX = 0.005, 4.0
+"""Shorter delays are skipped. The longest is within the 5 s that clients usually wait."""
+
 SCANS_MAX = 8
 REPEATED_KEYS_MAX = 10_000
 """A transaction may scan the whole store SCANS_MAX times, plus REPEATED_KEYS_MAX keys (30 ms).
@@ -53,18 +57,32 @@ all other writes would wait behind it.
 
 
 class Admission:
-    """Validates requests. `full_observers` are called when this member runs out of quota."""
+    """Validates requests.
 
-    def __init__(self, replica: Replica, quota: Quota, *, txn_ops_max: int) -> None:
-        self.full_observers: list[Callable[[], None]] = []
+    - `full_observers`: called when this member runs out of quota, with the bytes that did not fit.
+    - `delayed`: the number of requests that are waiting out a delay. The caller maintains it.
+    - `pace_seconds`: the age from which history is compacted if space is short; 0 disables pacing.
+    """
+
+    def __init__(
+        self, replica: Replica, quota: Quota, *, txn_ops_max: int, pace_seconds: float = 0
+    ) -> None:
+        self.full_observers: list[Callable[[int], None]] = []
+        self.delayed = 0
+        self._pace_seconds = pace_seconds
         self._replica = replica
         self._txn_ops_max = txn_ops_max
         self._quota = quota
         self._writes_checked = 0
         replica.index_observers.append(self._check_applied)
 
-    def rejection(self, request: Request | RangeRequest) -> RequestError | NoSpace | None:
-        """The error to return to the client, or None if the request is admitted."""
+    def admit(
+        self, request: Request | RangeRequest, waited: bool = False
+    ) -> ApplyError | float | None:
+        """Return the error for the client, the seconds to wait before proposing, or None.
+
+        A request that has `waited` is checked again, but not delayed again.
+        """
         try:
             if type(request) is RangeRequest:
                 # Reads add no data, so they skip the quota check.
@@ -78,13 +96,32 @@ class Admission:
         except RequestError as error:
             return error
         added = added_bytes(request)
-        if added and added >= self._room():
+        if not added:
+            return None
+        room = self.room()
+        if added >= room:
             for observer in self.full_observers:
-                observer()
+                observer(added)
             return NoSpace()
-        return None
+        return None if waited or 2 * room > self._quota.bytes else self._pace(request, added / room)
 
-    def _room(self) -> int:
+    def _pace(self, request: object, share_of_room: float) -> TooManyRequests | float | None:
+        """Spread half of the room over `pace_seconds`, by when compaction frees what is written now.
+        The other half is a reserve, because other members admit writes too.
+
+        The waiting writers share that rate equally, so the delay is proportional to the size, and
+        small writes hardly notice a burst of large ones. Writers beyond what the rate can serve in
+        time are rejected; otherwise they would raise the alarm for everyone.
+        """
+        delay = 2 * self._pace_seconds * share_of_room * (self.delayed + 1)
+        if delay < DELAY_SECONDS_MIN or not overwrites(self._replica.store, request):
+            return None
+        if delay > DELAY_SECONDS_MAX and self.delayed:
+            return TooManyRequests()
+        return min(delay, DELAY_SECONDS_MAX)
+
+    def room(self) -> int:
+        """The unused part of the quota, in bytes. It is negative if the quota is exceeded."""
         backend = self._replica.backend
         return self._quota.bytes - backend.size().in_use - backend.pending_bytes()
 
@@ -98,14 +135,14 @@ class Admission:
         writes = applier.store.counts.puts + applier.lessor.granted_total
         if writes == self._writes_checked:
             return
-        full = self._room() <= 0 and not applier.alarms.nospace
+        full = self.room() <= 0 and not applier.alarms.nospace
         if full and not self._replica.compactor.idle:
             return
         self._writes_checked = writes
         if full:
             for observer in self.full_observers:
                 # The observers propose an alarm, which has to wait until apply has returned.
-                asyncio.get_running_loop().call_soon(observer)
+                asyncio.get_running_loop().call_soon(observer, 0)
 
 
 # -- quota
@@ -118,6 +155,16 @@ def added_bytes(request: Request | RangeRequest) -> int:
     if type(request) is TxnRequest:
         return max(_added_by(request.success), _added_by(request.failure))
     return GRANT_BYTES if type(request) is LeaseGrantRequest else 0
+
+
+def overwrites(store: Store, request: object) -> bool:
+    """Whether a request may replace a value, and so creates history that compaction can free."""
+    if type(request) is PutRequest:
+        return store.index.get(request.key) is not None
+    if type(request) is TxnRequest:
+        ops = (*request.success, *request.failure)
+        return any(overwrites(store, op.request_put or op.request_txn) for op in ops)
+    return False
 
 
 def _added_by(ops: list[RequestOp]) -> int:

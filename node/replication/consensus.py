@@ -118,20 +118,25 @@ class Consensus:
 
     # -- proposals and reads
 
-    def propose(self, request: Request, done: Done, caller: Caller = None) -> Cancel | None:
+    def propose(
+        self, request: Request, done: Done, caller: Caller = None, waited: bool = False
+    ) -> Cancel | None:
         """Replicate and apply a request. `done` gets the response or an error.
 
-        Without a leader, the request is held until there is one or it times out. The returned
-        function withdraws a held request.
+        Without a leader, the request is held until there is one or it times out. When space
+        is short, it may first be delayed, unless it has `waited` already. The returned function
+        withdraws a held or delayed request.
 
         After OutcomeUnknown the request may still be applied; after any other error, nothing has
         changed. A learner proposes only internal requests, such as publishing its URLs. It rejects
         client requests before they get here (`node/services/table.py`).
         """
-        error = self._unavailable() or self._admission.rejection(request)
-        if error is not None:
-            done(error)
+        verdict = self._unavailable() or self._admission.admit(request, waited)
+        if isinstance(verdict, Exception):
+            done(verdict)
             return None
+        if verdict:
+            return self._propose_later(verdict, request, done, caller)
         request_id = self._proposals.next_id()
         data = encode(request_id, request, caller)
         if len(data) > self._request_bytes_max:
@@ -146,6 +151,27 @@ class Consensus:
         elif self._submit(request_id, data):
             return None
         return partial(self._proposals.withdraw, request_id)
+
+    def _propose_later(
+        self, seconds: float, request: Request, done: Done, caller: Caller
+    ) -> Cancel:
+        withdraw: Cancel | None
+
+        def propose() -> None:
+            nonlocal withdraw
+            self._admission.delayed -= 1
+            withdraw = self.propose(request, done, caller, waited=True)
+
+        def give_up() -> None:
+            nonlocal withdraw
+            self._admission.delayed -= 1
+            withdraw = None
+            timer.cancel()
+            done(errors.TooManyRequests())
+
+        self._admission.delayed += 1
+        timer, withdraw = self._loop.call_later(seconds, propose), give_up
+        return lambda: withdraw() if withdraw is not None else None
 
     def _submit(self, request_id: int, data: bytes) -> bool:
         """Hand an entry to Raft, or hold it and return False."""

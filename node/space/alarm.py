@@ -1,37 +1,44 @@
-"""Raises the NOSPACE alarm when a request would exceed the quota, and clears it when there is room.
+"""Raises the NOSPACE alarm when a write does not fit, and clears it as soon as that write would.
 
 The quota counts bytes in use, not free pages. The alarm is replicated: while it is raised, every
 member rejects requests that grow the database. Deletes and compactions still work.
+
+Each member clears its own alarm. The leader clears that of a member which is down, by its own free
+space; if the member is still full when it returns, it raises the alarm again. An alarm that an
+operator has raised stays until an operator clears it.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from functools import partial
+from contextlib import suppress
 
-from esker.node.api.messages import AlarmAction, AlarmRequest, AlarmType
+from esker.node.api.messages import AlarmAction, AlarmRequest, AlarmType, EmptyMessage
 from esker.node.apply.alarm import Alarms
 from esker.node.apply.requests import CLUSTER
-from esker.node.maintenance.operations import MaintenanceOperations
+from esker.node.net.peer_rpc import PeerMethod, PeerRpc
 from esker.node.replication.admission import Admission
 from esker.node.replication.consensus import Consensus
 from esker.node.replication.quota import Quota
+from esker.raft.net.transport import CallFailed, PeerUnavailable
 
 log = logging.getLogger("esker.alarm")
 
-CLEAR_SHARE = 0.8
-"""The alarm is cleared when less than this share of the quota is in use."""
+CHECK_SECONDS = 0.5
+DOWN_SECONDS = 2.0
+"""A member that does not respond within this time counts as down."""
+ROOM_SHARE_MIN, ROOM_SHARE_MAX = 0.01, 0.2
+"""Bounds on the fraction of the quota that must be free to clear the alarm. Without the first, the
+alarm would flap with every write. Without the second, one oversized write would raise it forever.
+"""
 
 
 class SpaceAlarm:
-    """Proposes raising and clearing this member's alarm.
+    """Proposes raising and clearing alarms.
 
     - `_proposed`: a proposal is in flight.
-    - `_ours`: the alarm was raised by the quota, or before this process started. An alarm that an
-      operator raises while this process runs is not cleared automatically.
-    - `_caught_up`: every entry committed before startup is applied. Until then, an alarm from the
-      previous process may still be in the log.
+    - `_needed`: the bytes of the write that raised this member's alarm; 0 if unknown.
     """
 
     def __init__(
@@ -40,66 +47,67 @@ class SpaceAlarm:
         consensus: Consensus,
         alarms: Alarms,
         admission: Admission,
-        database: MaintenanceOperations,
+        peer_rpc: PeerRpc,
     ) -> None:
         self._quota = quota
-        self._database = database
         self._consensus = consensus
         self._alarms = alarms
+        self._admission = admission
+        self._peer_rpc = peer_rpc
         self._proposed = False
-        self._ours = self._caught_up = False
+        self._needed = 0
         admission.full_observers.append(self._raise)
-        quota.observers.append(self._check_soon)
 
-    def check(self) -> None:
-        """Clear the alarm if enough of the quota is free."""
-        if not self._caught_up:
-            self._consensus.linearizable(self._adopt_alarm)
-            return
-        member = self._consensus.member_id
-        used_bytes = self._database.size().in_use
-        if (
-            self._ours
-            and not self._proposed
-            and used_bytes < CLEAR_SHARE * self._quota.bytes
-            and self._alarms.raised(member, AlarmType.NOSPACE)
-        ):
-            log.info(
-                "clearing the NOSPACE alarm: enough space is free again",
-                extra={"in_use": used_bytes, "quota": self._quota.bytes},
-            )
-            self._propose(AlarmAction.DEACTIVATE)
+    async def run(self) -> None:
+        """Clear alarms whose cause has ended, until the task is cancelled."""
+        while True:
+            await asyncio.sleep(CHECK_SECONDS)
+            await self.check()
 
-    def _adopt_alarm(self, error: object) -> None:
-        """Take ownership of an alarm that was raised before this process started."""
-        if error is None and not self._caught_up:
-            self._caught_up = True
-            self._ours |= self._alarms.raised(self._consensus.member_id, AlarmType.NOSPACE)
-            self._check_soon()
+    async def check(self) -> None:
+        """Clear the alarms that this member is responsible for, if there is room."""
+        consensus = self._consensus
+        for member in self._alarms.out_of_space():
+            is_own = member == consensus.member_id
+            if not self._has_room(self._needed if is_own else 0) or self._proposed:
+                continue
+            if is_own or (consensus.is_leader and await self._is_down(member)):
+                reason = "there is room again" if is_own else "the member that raised it is down"
+                log.info("clearing the NOSPACE alarm: %s", reason, extra={"member": f"{member:x}"})
+                self._propose(AlarmAction.DEACTIVATE, member)
 
-    def _check_soon(self) -> None:
-        """Check in the next loop iteration. The caller may be applying entries, and must finish
-        before anything new is proposed.
-        """
-        asyncio.get_running_loop().call_soon(self.check)
+    def _has_room(self, needed: int) -> bool:
+        quota = self._quota.bytes
+        wanted = min(max(needed, ROOM_SHARE_MIN * quota), ROOM_SHARE_MAX * quota)
+        return self._admission.room() > wanted
 
-    def _raise(self) -> None:
+    async def _is_down(self, member: int) -> bool:
+        """Ask the member, because its connection stays open if it hangs or loses power."""
+        try:
+            with suppress(CallFailed):  # A rejection is a response too.
+                call = self._peer_rpc.call
+                await call(member, PeerMethod.STATUS, EmptyMessage(), object, DOWN_SECONDS)
+        except PeerUnavailable:
+            return True
+        return False
+
+    def _raise(self, needed: int) -> None:
         member = self._consensus.member_id
         if not self._proposed and not self._alarms.raised(member, AlarmType.NOSPACE):
             log.warning(
                 "quota exceeded; raising the NOSPACE alarm", extra={"member": f"{member:x}"}
             )
-            self._ours = True
-            self._propose(AlarmAction.ACTIVATE)
+            self._needed = needed
+            self._propose(AlarmAction.ACTIVATE, member)
 
-    def _propose(self, action: AlarmAction) -> None:
+    def _propose(self, action: AlarmAction, member: int) -> None:
         self._proposed = True
-        request = AlarmRequest(action, self._consensus.member_id, AlarmType.NOSPACE)
-        self._consensus.propose(request, partial(self._proposal_done, action), CLUSTER)
+        request = AlarmRequest(action, member, AlarmType.NOSPACE)
+        self._consensus.propose(request, self._proposal_done, CLUSTER)
 
-    def _proposal_done(self, action: AlarmAction, result: object) -> None:
+    def _proposal_done(self, result: object) -> None:
         self._proposed = False
         if isinstance(result, Exception):
             log.warning("failed to update the NOSPACE alarm", extra={"error": repr(result)})
-        elif action is AlarmAction.DEACTIVATE:
-            self._ours = False
+        elif not self._alarms.nospace:
+            self._needed = 0

@@ -16,7 +16,6 @@ from esker.node.api.errors import ApplyError
 from esker.node.config.settings import NodeConfig
 from esker.node.maintenance.operations import MaintenanceOperations
 from esker.node.replication.consensus import Consensus
-from esker.node.space.alarm import SpaceAlarm
 from esker.node.space.samples import SpaceSamples
 
 log = logging.getLogger("esker.space")
@@ -43,11 +42,9 @@ class AutoDefrag:
         self,
         config: NodeConfig,
         consensus: Consensus,
-        alarm: SpaceAlarm,
         database: MaintenanceOperations,
     ) -> None:
         self._consensus = consensus
-        self._alarm = alarm
         self._database = database
         self._enabled = config.compaction[0] == "space"
         self._quiet = 0
@@ -61,8 +58,7 @@ class AutoDefrag:
             await self.check()
 
     async def check(self) -> None:
-        """Clear the NOSPACE alarm if possible, sample the size, and defragment if worthwhile."""
-        self._alarm.check()
+        """Sample the size, and defragment if worthwhile."""
         self.samples.add(asyncio.get_running_loop().time(), self._database.size().in_use)
         applied, self._applied = self._applied, self._consensus.applied_index
         self._quiet = self._quiet + 1 if self._applied - applied < QUIET_ENTRIES else 0

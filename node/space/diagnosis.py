@@ -1,8 +1,8 @@
 """Explains why the database is full, in the log and in the error details of rejected requests.
 
 The sizes are available immediately. Finding the largest prefix takes a separate process some
-seconds (`reports`). That runs when the NOSPACE alarm is raised, and again every few minutes while
-it lasts, because the operator may be deleting keys.
+seconds (`reports`). That runs when the NOSPACE alarm is raised, and again after a compaction, which
+makes its figures obsolete.
 """
 
 from __future__ import annotations
@@ -14,19 +14,18 @@ from collections.abc import Mapping
 from typing import Any
 
 from esker.node.api.errors import ApplyError
-from esker.node.apply.alarm import Alarms
 from esker.node.auth.access import AccessControl
 from esker.node.maintenance.operations import MaintenanceOperations
 from esker.node.replication.quota import Quota
+from esker.node.replication.replica import Replica
 from esker.node.runtime.sizes import human_bytes
-from esker.node.space.alarm import CLEAR_SHARE
 from esker.node.space.reports import SpaceReports
 
 log = logging.getLogger("esker.space")
 
 CHECK_SECONDS = 1.0
-REANALYZE_SECONDS = 300.0
-"""The interval between analyses for the same alarm."""
+REANALYZE_SECONDS = 10.0
+"""The minimum pause between two analyses."""
 MAIN_SHARE = 0.5
 """Report a longer prefix instead of its parent if it has more than this share of the bytes."""
 PREFIX_LENGTH_MAX = 200
@@ -35,35 +34,36 @@ PREFIX_LENGTH_MAX = 200
 class SpaceDiagnosis:
     """Explains the current NOSPACE alarm.
 
-    - `_found`: the last analysis's findings; empty before that, and without an alarm.
-    - `_next`: when the next analysis is due.
-    - `_logged`: the current alarm has been explained in the log.
+    - `_found`: the last analysis's findings. They hold while the store's compact revision is
+      `_compacted`, which is None without an alarm and before its first analysis.
+    - `_next`: the earliest time for the next analysis.
     """
 
     def __init__(
         self,
         quota: Quota,
-        alarms: Alarms,
+        replica: Replica,
         database: MaintenanceOperations,
         reports: SpaceReports,
         access: AccessControl,
     ) -> None:
         self._quota = quota
-        self._alarms = alarms
+        self._replica = replica
+        self._alarms = replica.applier.alarms
         self._database = database
         self._reports = reports
         self._access = access
         self._found: dict[str, str] = {}
         self._next = 0.0
-        self._logged = False
+        self._compacted: int | None = None
 
     def facts(self) -> dict[str, str]:
         """Return the error details for a client, with sizes in bytes. The prefix is omitted while
         authentication is enabled, because the client may not be allowed to read it.
 
-        If there is room, an operator raised the alarm and sizes explain nothing, so return none.
+        If an operator raised the alarm, sizes explain nothing, so return none.
         """
-        if self._database.size().in_use < CLEAR_SHARE * self._quota.bytes:
+        if self._alarms.nospace and not self._alarms.out_of_space():
             return {}
         facts = self._known()
         if self._access.enabled:
@@ -71,8 +71,11 @@ class SpaceDiagnosis:
         return facts
 
     def _known(self) -> dict[str, str]:
-        sizes = {"quota": str(self._quota.bytes), "in_use": str(self._database.size().in_use)}
-        return sizes | self._found
+        facts = {"quota": str(self._quota.bytes), "in_use": str(self._database.size().in_use)}
+        if members := self._alarms.out_of_space():
+            facts["raised_by"] = ",".join(f"{member:x}" for member in members)
+        is_current = self._compacted == self._replica.store.finished_compact_rev
+        return facts | self._found if is_current else facts
 
     async def run(self) -> None:
         """Explain each alarm, until the task is cancelled."""
@@ -80,23 +83,30 @@ class SpaceDiagnosis:
         while True:
             await asyncio.sleep(CHECK_SECONDS)
             if not self._alarms.nospace:
-                self._found, self._next, self._logged = {}, 0.0, False
-            elif now() >= self._next:
+                self._compacted = None
+            elif (
+                self._compacted != self._replica.store.finished_compact_rev and now() >= self._next
+            ):
                 await self._explain()
                 self._next = now() + REANALYZE_SECONDS
 
     async def _explain(self) -> None:
+        compacted = self._replica.store.finished_compact_rev
         try:
-            _, report = await self._reports.report(b"", progress=False)
+            _, report = await self._reports.report(b"", progress=False, fresh=True)
         except ApplyError as error:
             log.warning("failed to analyze the database", extra={"error": str(error)})
             return
-        parsed = json.loads(report)
-        self._found = findings(parsed)
-        if not self._logged:
+        parsed, is_first = json.loads(report), self._compacted is None
+        self._found, self._compacted = findings(parsed), compacted
+        if is_first and self._alarms.nospace:
             causes = [each["text"] for each in parsed["findings"] if not each["normal"]]
-            log.warning(log_message(self._known()), extra={"causes": " ".join(causes[:3])})
-            self._logged = True
+            facts = self._known() | self._found
+            fields = {
+                "raised_by": facts.pop("raised_by", "an operator"),
+                "causes": " ".join(causes[:3]),
+            }
+            log.warning(log_message(facts), extra=fields)
 
 
 def findings(report: Mapping[str, Any]) -> dict[str, str]:

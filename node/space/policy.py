@@ -1,108 +1,123 @@
-"""The `space` compaction policy: keeps as much history as fits in a share of the quota.
+"""The `space` compaction policy: history may take half of the space that live data leaves.
 
-    quota      |---------------------------------------------------------|
-    in use     |  live data  |  history ..............  |                 60% of the quota
-    limit      |----------------------------|                             50% by default
-    afterwards |  live data  |  history ..  |
+    little live data    |live|  history ................ |  free ...................... |
+    much live data      |live ...................................|  history  |  free    |
+    NOSPACE             |live .........................................................||
 
-The policy cannot tell how much of the data is history. It assumes that all revisions are equally
-large and compacts the excess share. If that frees too little, the next check compacts again.
+Equivalently, the policy keeps the newest writes that would fit into the free space once more. That
+needs only the bytes written and the bytes in use, not the size of the history, which is unknown. If
+the estimate is off, the free space is still real, and the next check corrects it.
 
-Clients need recent history to resume interrupted watches, so the last few minutes are kept unless
-the database is about to fill up, and the last few seconds always are. A retention set by the
-operator is never shortened, even if the database fills up.
+There is one exception: the last ten seconds are always kept, because clients need them to resume a
+watch. Writers that would fill the database in less time are slowed down instead
+(`node/replication/admission.py`).
 """
 
 from __future__ import annotations
 
-import math
 from collections import deque
 from collections.abc import Callable
-from itertools import takewhile
+from typing import NamedTuple
 
-from esker.node.config.settings import FLOOR_MS, URGENT_SHARE
+from esker.node.replication.quota import Quota
+from esker.node.replication.replica import Replica
 
-CHECK_MS = 2_000
+CHECK_MS = 1_000
 GOAL_SHARE = 0.8
-"""Compact down to this share of the limit, if there is enough history."""
-STEP_SHARE = 0.02
-"""The data must grow by this share of the quota between compactions. Otherwise a database that is
-mostly live data would be compacted at every check, to no effect.
-"""
-URGENT_PAUSE_MS = 60_000
-"""Above URGENT_SHARE, compact this often even without growth. The new history may be deletes, and
-only compaction frees the space of deleted keys.
-"""
+"""Compact down to this fraction of what is allowed, so that it is not needed at every check."""
+SAMPLES_PER_QUOTA = 1_000
+"""Older samples are thinned out to about this many for each quota's worth of writes."""
+ROW_BYTES = 64
+"""What a put stores besides its key and value."""
 
-URGENT_FLOOR_MS = 10_000
+
+class Usage(NamedTuple):
+    """The state of a member's database. Sizes are in bytes.
+
+    - `free`: the unused part of the quota; 0 while any member is out of space.
+    - `keys`, `used`: the live keys, and the bytes in use.
+    - `puts`, `put_bytes`: totals since the member started.
+    - `compacted`: the compact revision, or a number below 1.
+    - `idle`: all compactions have finished. Until then, `free` is too low.
+    """
+
+    free: int
+    used: int
+    keys: int
+    puts: int
+    put_bytes: int
+    compacted: int
+    idle: bool
+
+
+def usage_of(replica: Replica, quota: Quota) -> Usage:
+    store, used = replica.store, replica.backend.size().in_use
+    counts = store.counts
+    return Usage(
+        0 if replica.applier.alarms.out_of_space() else max(0, quota.bytes - used),
+        used,
+        store.status().keys,
+        counts.puts,
+        counts.put_bytes,
+        store.compact_rev,
+        replica.compactor.idle,
+    )
+
+
+class _Sample(NamedTuple):
+    taken_ms: float
+    revision: int
+    written: int
 
 
 class BySpace:
     """Implements `auto_compactor.Policy`.
 
-    - `quota()`, `used()`: the quota and the bytes in use.
-    - `share`: the share of the quota above which history is compacted.
-    - `floor_ms`: never compact history younger than this. None means FLOOR_MS, or URGENT_FLOOR_MS
-      above URGENT_SHARE.
-    - `compacted()`: the compact revision, or a number below 1.
-    - `idle()`: whether all compactions have finished. Until then, `used()` is too high.
-    - `_compacting`: a compaction was proposed, and the next idle check will show its effect.
-    - `_settled`: the bytes in use after the last compaction; 0 if there was none.
-    - `_compacted_ms`: the time of the last compaction.
-    - `_samples`: (time, revision) for each check within the floor, plus one before it.
+    - `share`: the fraction of the space beside the live data that history may take.
+    - `floor_ms`: never compact history younger than this.
+    - `_written`: an estimate of the history that was created since the member started, in bytes.
+    - `_recent`: the samples within the floor. `_old`: earlier ones, back to the compact revision.
     """
 
-    def __init__(
-        self,
-        *,
-        quota: Callable[[], int],
-        share: float,
-        floor_ms: int | None,
-        used: Callable[[], int],
-        compacted: Callable[[], int],
-        idle: Callable[[], bool],
-    ) -> None:
+    def __init__(self, usage: Callable[[], Usage], *, share: float, floor_ms: int) -> None:
         self.paused = True
         self.wait_ms: float = CHECK_MS
-        self._quota = quota
-        self._share = share
-        self._floor_ms = FLOOR_MS if floor_ms is None else floor_ms
-        self._urgent_floor_ms = URGENT_FLOOR_MS if floor_ms is None else floor_ms
-        self._used = used
-        self._compacted = compacted
-        self._idle = idle
-        self._compacting = False
-        self._settled = 0
-        self._compacted_ms = -math.inf
-        self._samples: deque[tuple[float, int]] = deque()
+        self._usage = usage
+        self._history_per_free = share / (1 - share)
+        self._floor_ms = floor_ms
+        self._last = usage()
+        self._written = 0
+        self._recent: deque[_Sample] = deque()
+        self._old: deque[_Sample] = deque()
 
     def tick(self, now_ms: float, revision: int) -> int | None:
-        samples = self._samples
-        samples.append((now_ms, revision))
-        while len(samples) > 1 and now_ms - samples[1][0] >= self._floor_ms:
-            samples.popleft()
-        if self.paused or not self._idle():
+        usage = self._usage()
+        self._sample(now_ms, revision, usage)
+        if self.paused or not usage.idle or not self._old:
             return None
-        used, quota = self._used(), self._quota()
-        if self._compacting:
-            self._compacting, self._settled = False, used
-        urgent = used > URGENT_SHARE * quota
-        grown = used > max(self._share * quota, self._settled + STEP_SHARE * quota)
-        if not grown and not (urgent and now_ms - self._compacted_ms >= URGENT_PAUSE_MS):
+        allowed = self._history_per_free * usage.free
+        if usage.free and self._written - self._old[0].written <= allowed:
             return None
-        floor_ms = self._urgent_floor_ms if urgent else self._floor_ms
-        old_enough = list(takewhile(lambda sample: now_ms - sample[0] >= floor_ms, samples))
-        if not old_enough:
-            return None
-        compacted = max(0, self._compacted())
-        kept = int((revision - compacted) * GOAL_SHARE * self._share * quota / used) if grown else 0
-        _, newest_allowed = old_enough[-1]
-        target = min(revision - kept, newest_allowed)
-        return target if target > compacted else None
+        fitting = (s for s in self._old if self._written - s.written < GOAL_SHARE * allowed)
+        target = next(fitting, self._old[-1]).revision
+        return target if target > usage.compacted else None
+
+    def _sample(self, now_ms: float, revision: int, usage: Usage) -> None:
+        last, self._last = self._last, usage
+        self._written += usage.put_bytes - last.put_bytes + ROW_BYTES * (usage.puts - last.puts)
+        # A delete turns a live value into history. Its size is unknown, so take the average.
+        self._written += max(0, last.keys - usage.keys) * last.used // max(1, last.keys)
+        self._recent.append(_Sample(now_ms, revision, self._written))
+        old, step = self._old, (usage.used + usage.free) // SAMPLES_PER_QUOTA
+        while self._recent and now_ms - self._recent[0].taken_ms >= self._floor_ms:
+            if len(old) > 1 and old[-1].written - old[-2].written <= step:
+                old.pop()
+            old.append(self._recent.popleft())
+        while len(old) > 1 and old[1].revision <= usage.compacted:
+            old.popleft()
 
     def succeeded(self, target: int, now_ms: float) -> None:
-        self._compacting = True
-        self._compacted_ms = now_ms
+        """The next check sees the compact revision, so there is nothing to record."""
 
     def compaction_applied(self, now_ms: float) -> None:
-        """The next check looks at the bytes in use, so there is nothing to record."""
+        """Likewise."""

@@ -57,7 +57,7 @@ def new_admission(machine: Machine, used_bytes: int = 0) -> Admission:
 
 
 def test_rejections(machine: Machine) -> None:
-    rejection = new_admission(machine).rejection
+    rejection = new_admission(machine).admit
     again = RequestOp(request_range=RangeRequest(*EVERYTHING))
     assert rejection(PutRequest(b"a")) is rejection(RangeRequest(b"a")) is None
     assert isinstance(rejection(PutRequest()), KeyNotProvided)
@@ -70,14 +70,14 @@ def test_rejections(machine: Machine) -> None:
 def test_a_full_database_rejects_only_requests_that_add_to_it(machine: Machine) -> None:
     full = new_admission(machine, 743)
     refused: list[bool] = []
-    full.full_observers.append(lambda: refused.append(True))
-    assert full.rejection(PutRequest(b"k")) is not None
-    assert full.rejection(LeaseGrantRequest(5, 5)) is None
+    full.full_observers.append(lambda needed: refused.append(True))
+    assert full.admit(PutRequest(b"k")) is not None
+    assert full.admit(LeaseGrantRequest(5, 5)) is None
     assert refused == [True]
     larger = new_admission(machine, 5000)
-    assert isinstance(larger.rejection(LeaseGrantRequest(5, 5)), NoSpace)
-    assert larger.rejection(DeleteRangeRequest(b"a")) is None
-    assert larger.rejection(TxnRequest()) is None
+    assert isinstance(larger.admit(LeaseGrantRequest(5, 5)), NoSpace)
+    assert larger.admit(DeleteRangeRequest(b"a")) is None
+    assert larger.admit(TxnRequest()) is None
 
 
 # -- quota

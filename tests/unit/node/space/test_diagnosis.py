@@ -57,8 +57,8 @@ class Reports:
         self.asked = 0
         self.failure: AnalysisFailed | None = None
 
-    async def report(self, _prefix: bytes, *, progress: bool) -> tuple[int, bytes]:
-        assert not progress
+    async def report(self, _prefix: bytes, *, progress: bool, fresh: bool) -> tuple[int, bytes]:
+        assert fresh and not progress
         self.asked += 1
         if self.failure is not None:
             raise self.failure
@@ -70,6 +70,7 @@ class Full:
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(space_diagnosis, "CHECK_SECONDS", 0)
+        monkeypatch.setattr(space_diagnosis, "REANALYZE_SECONDS", 0)
         self.member = LoneMember(quota_backend_bytes=QUOTA)
         parts = self.member.parts
         size = BackendSize(QUOTA, QUOTA)
@@ -113,16 +114,13 @@ async def test_sizes_come_immediately_and_the_rest_after_the_analysis(full: Full
     assert await details(full) == sizes
     await full.set_alarm(AlarmAction.ACTIVATE)
     await full.explain()
-    assert await details(full) == sizes | FOUND
+    assert await details(full) == sizes | FOUND | {"raised_by": f"{MEMBER:x}"}
 
 
-async def test_sizes_are_left_out_if_there_is_room(
-    full: Full, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """An operator must have raised the alarm, so the response is the same as etcd's."""
-    await full.set_alarm(AlarmAction.ACTIVATE)
-    size = BackendSize(QUOTA, QUOTA // 2)
-    monkeypatch.setattr(full.member.parts.replica.backend, "size", lambda: size)
+async def test_sizes_are_left_out_if_an_operator_raised_the_alarm(full: Full) -> None:
+    """The response is then the same as etcd's."""
+    request = AlarmRequest(AlarmAction.ACTIVATE, MEMBER, AlarmType.NOSPACE)
+    await full.member.parts.consensus.ask(request, None)
     _, answer = await full.member.ask("/kv/put", {"key": "YQ=="})
     assert answer["message"] == EXCEEDED and "details" not in answer
 
@@ -144,27 +142,30 @@ async def test_each_alarm_is_explained_once(full: Full, caplog: pytest.LogCaptur
     ]
 
 
-async def test_persistent_alarm_is_analyzed_again(
-    full: Full, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+async def test_figures_from_before_a_compaction_are_dropped(
+    full: Full, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """The operator may be deleting keys, which makes the first figures stale."""
-    monkeypatch.setattr(space_diagnosis, "REANALYZE_SECONDS", 0)
     await full.set_alarm(AlarmAction.ACTIVATE)
     await full.explain()
-    assert full.reports.asked > 1
+    full.member.parts.replica.store.finished_compact_rev = 1
+    assert "reclaimable" not in full.explanation.facts()
+    await full.explain()
+    assert "reclaimable" in full.explanation.facts()
+    assert full.reports.asked == 2
     assert sum("NOSPACE alarm blocks writes" in line for line in caplog.messages) == 1
 
 
 async def test_failed_analysis_is_not_retried_immediately(
-    full: Full, caplog: pytest.LogCaptureFixture
+    full: Full, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr(space_diagnosis, "REANALYZE_SECONDS", 100)
     full.reports.failure = AnalysisFailed("no process")
     await full.set_alarm(AlarmAction.ACTIVATE)
     caplog.set_level(logging.WARNING)
     await full.explain()
     assert full.reports.asked == 1
     assert "failed to analyze the database" in caplog.messages
-    assert set(await details(full)) == {"quota", "in_use"}
+    assert set(await details(full)) == {"quota", "in_use", "raised_by"}
 
 
 async def test_prefix_is_hidden_while_authentication_is_enabled(full: Full) -> None:

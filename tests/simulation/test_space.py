@@ -1,0 +1,138 @@
+"""A cluster with default compaction under random mixes of live data and bursts of history."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Coroutine
+from random import Random
+
+import pytest
+
+from esker.node.api.errors import NoSpace, TooManyRequests
+from esker.node.api.messages import AlarmType, DeleteRangeRequest, PutRequest
+from esker.node.apply.requests import Request
+from esker.node.config.settings import FLOOR_MS
+from tests.simulation.journal import Journal
+from tests.simulation.sim_cluster import SimCluster, SimMember
+from tests.simulation.sim_loop import SimLoop
+from tests.simulation.test_membership import SilentObserver, founded, until
+
+QUOTA = 1 << 20
+FLOOR_SECONDS = FLOOR_MS / 1e3
+RESUME_SECONDS = 5
+SLOW_TICKS = ("--heartbeat-interval=250", "--election-timeout=1500")
+
+
+class World:
+    """Three members. `history` has the time and the revision of every acknowledged write."""
+
+    def __init__(self, cluster: SimCluster, random: Random) -> None:
+        self.cluster, self.random = cluster, random
+        self.now = cluster.loop.time
+        self.history: list[tuple[float, int]] = []
+
+    async def start(self) -> None:
+        await founded(self.cluster, 3, f"--quota-backend-bytes={QUOTA}", *SLOW_TICKS)
+
+    async def accepts(self, request: Request, member: SimMember | None = None) -> bool:
+        """Return whether a request succeeds, or else fails for lack of space."""
+        member = member or self.random.choice(self.cluster.living())
+        future: asyncio.Future[object] = self.cluster.loop.create_future()
+        member.call(member.parts.consensus.propose, request, future.set_result)
+        result = await future
+        if isinstance(result, TooManyRequests):
+            await asyncio.sleep(0.5)
+            return await self.accepts(request, member)
+        if isinstance(result, NoSpace):
+            return False
+        assert not isinstance(result, Exception), result
+        self.history.append((self.now(), result.revision))  # type: ignore[attr-defined]
+        recent = next(rev for at, rev in self.history if at > self.now() - FLOOR_SECONDS + 0.5)
+        assert member.parts.replica.store.compact_rev <= recent, "recent history was compacted"
+        return True
+
+    async def fill(self, share: float, member: SimMember | None = None) -> None:
+        """Add live data until this share of the quota is taken, or a write is rejected."""
+        size = self.random.choice((4_000, 10_000, 30_000))
+        for _ in range(int(share * QUOTA / size)):
+            key = b"live/%d" % self.random.getrandbits(60)
+            if not await self.accepts(PutRequest(key, bytes(size)), member):
+                return
+
+    async def burst(self, number: int, seconds: float) -> None:
+        end, value = self.now() + seconds, bytes(self.random.choice((1_000, 5_000)))
+        while self.now() < end:
+            assert await self.accepts(PutRequest(b"hot/%d" % number, value))
+            await asyncio.sleep(0.05)
+
+    async def outage(self) -> float:
+        """Return the seconds until a small write succeeds."""
+        start = self.now()
+        for _ in range(300):
+            if await self.accepts(PutRequest(b"small", b"x")):
+                break
+            await asyncio.sleep(0.2)
+        return self.now() - start
+
+    def alarms(self) -> list[int]:
+        leader = self.cluster.leader
+        alarms = leader.parts.replica.applier.alarms.get(AlarmType.NOSPACE) if leader else []
+        return [each.memberID for each in alarms]
+
+
+async def bursts_only_slow_down(world: World) -> None:
+    await world.fill(world.random.choice((0, 0.3, 0.6, 0.82)))
+    for _ in range(2):
+        writers, seconds = world.random.choice((1, 3, 20)), world.random.choice((2, 25))
+        await asyncio.gather(*(world.burst(number, seconds) for number in range(writers)))
+        await asyncio.sleep(world.random.choice((0, 5)))
+
+
+async def deleting_ends_the_alarm(world: World) -> None:
+    await world.burst(0, world.random.choice((0, 3)))
+    for _ in range(3):  # Compacting the burst makes room for more.
+        await world.fill(2)
+        await asyncio.sleep(FLOOR_SECONDS + 2)
+    assert world.alarms()
+    assert await world.accepts(DeleteRangeRequest(b"live/", b"live/2"))
+    assert await world.outage() < FLOOR_SECONDS + RESUME_SECONDS
+
+
+async def the_member_that_raised_it_is_down(world: World) -> None:
+    """An oversized write raises the alarm on one member, although there is room."""
+    await world.fill(0.85)
+    member = world.random.choice(world.cluster.living())
+    assert not await world.accepts(PutRequest(b"large", bytes(QUOTA // 5)), member)
+    await until(lambda: world.alarms() == [member.number])
+    await asyncio.sleep(RESUME_SECONDS)
+    assert world.alarms(), "the write still does not fit"
+    member.crash(power=False)
+    await until(lambda: member.down and world.cluster.leader)
+    assert await world.outage() < RESUME_SECONDS
+
+
+@pytest.mark.parametrize(
+    "seed", [0, *(pytest.param(seed, marks=pytest.mark.extended) for seed in range(1, 25))]
+)
+@pytest.mark.parametrize(
+    "scenario", [bursts_only_slow_down, deleting_ends_the_alarm, the_member_that_raised_it_is_down]
+)
+def test_only_live_data_stops_writes(
+    scenario: Callable[[World], Coroutine[None, None, None]], seed: int
+) -> None:
+    loop = SimLoop()
+    cluster = SimCluster(loop, Random(seed), Journal(loop.time), SilentObserver())
+
+    async def run() -> None:
+        world = World(cluster, Random(seed))
+        await world.start()
+        await scenario(world)
+        for each in cluster.living():
+            each.crash(power=False)
+        await asyncio.sleep(0)
+
+    try:
+        loop.run_until_complete(run())
+    finally:
+        loop.close()
+    assert not loop.errors
