@@ -106,12 +106,12 @@ class Admission:
         return None if waited or 2 * room > self._quota.bytes else self._pace(request, added / room)
 
     def _pace(self, request: object, share_of_room: float) -> TooManyRequests | float | None:
-        """Spread half of the room over `pace_seconds`, by when compaction frees what is written now.
-        The other half is a reserve, because other members admit writes too.
+        """Spread half of the room over `pace_seconds`, after which compaction frees these writes.
 
-        The waiting writers share that rate equally, so the delay is proportional to the size, and
-        small writes hardly notice a burst of large ones. Writers beyond what the rate can serve in
-        time are rejected; otherwise they would raise the alarm for everyone.
+        The other half is a reserve, because other members admit writes too. The waiting writers
+        share that rate equally, so the delay is proportional to the size, and small writes hardly
+        notice a burst of large ones. Writers beyond what the rate can serve in time are rejected;
+        otherwise they would raise the alarm for everyone.
         """
         delay = 2 * self._pace_seconds * share_of_room * (self.delayed + 1)
         if delay < DELAY_SECONDS_MIN or not overwrites(self._replica.store, request):

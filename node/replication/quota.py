@@ -18,14 +18,12 @@ class Quota:
 
     - `replicated`: whether a cluster-wide quota is set.
     - `bytes`: the quota in effect.
-    - `observers`: called when the cluster-wide quota changes.
     """
 
     def __init__(self, flag_bytes: int, cluster: ClusterQuota) -> None:
         self._flag_bytes = flag_bytes
         self._cluster = cluster
-        self.observers = cluster.observers
-        self.observers.append(self._changed)
+        cluster.observers.append(self._changed)
         if self.replicated and self.bytes != flag_bytes:
             log.info(
                 "the cluster-wide quota overrides --quota-backend-bytes",

@@ -54,6 +54,7 @@ async def test_a_larger_quota_makes_a_full_member_writable(
     alarms = member.parts.replica.applier.alarms
     await until(lambda: alarms.nospace)
     await quota(member, action="SET", quota=str(MIB))
+    await member.parts.space_alarm.check()
     await until(lambda: not alarms.nospace)
     status, _ = await member.ask("/kv/put", PUT)
     assert status == 200
