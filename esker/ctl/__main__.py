@@ -24,6 +24,7 @@ from esker.ctl import (
     role,
     snapshot,
     space,
+    top,
     txn,
     user,
     watch,
@@ -85,6 +86,7 @@ for command in (
     quota.quota,
     snapshot.snapshot,
     space.space,
+    top.top,
     ui,
 ):
     cli.add_command(command)

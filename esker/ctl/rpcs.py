@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from esker.node.api import messages as m
-from esker.node.api.console_messages import DescribeRequest, DescribeResponse
+from esker.node.api.console_messages import DescribeRequest, DescribeResponse, TopResponse
 
 _PACKAGES = {"Lock": "v3lockpb", "Election": "v3electionpb"}
 
@@ -67,6 +67,7 @@ RPCS = {
     ),
     "maintenance/space": Rpc("Maintenance/Space", m.SpaceRequest, m.SpaceResponse),
     "maintenance/describe": Rpc("Maintenance/Describe", DescribeRequest, DescribeResponse),
+    "maintenance/top": Rpc("Maintenance/Top", m.EmptyMessage, TopResponse),
     "auth/enable": Rpc("Auth/AuthEnable", m.AuthEnableRequest, m.RevisionResponse),
     "auth/disable": Rpc("Auth/AuthDisable", m.AuthDisableRequest, m.RevisionResponse),
     "auth/status": Rpc("Auth/AuthStatus", m.EmptyMessage, m.AuthStatusResponse),

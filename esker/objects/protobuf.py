@@ -117,29 +117,36 @@ class _Decoder:
         return raw if text is None else text
 
     def _fields(self, data: bytes) -> Iterator[tuple[int, int | bytes]]:
-        """Yield each field's number, with its integer or its bytes."""
-        at, size = 0, len(data)
-        while at < size:
+        for field in wire_fields(data):
             self._fields_left -= 1
-            tag, at = _varint(data, at)
-            if self._fields_left < 0 or tag < 8:
+            if self._fields_left < 0:
                 raise Malformed
-            wire_type = tag & 7
-            raw: int | bytes
-            if wire_type == _DELIMITED:
-                length, start = _varint(data, at)
-                at = start + length
-                raw = data[start:at]
-            elif wire_type == _VARINT:
-                raw, at = _varint(data, at)
-            elif wire_type in (_FIXED_64, _FIXED_32):
-                start, at = at, at + (8 if wire_type == _FIXED_64 else 4)
-                raw = int.from_bytes(data[start:at], "little")
-            else:
-                raise Malformed
-            if at > size:
-                raise Malformed
-            yield tag >> 3, raw
+            yield field
+
+
+def wire_fields(data: bytes) -> Iterator[tuple[int, int | bytes]]:
+    """Yield each field's number, with its integer or its bytes. Raises Malformed."""
+    at, size = 0, len(data)
+    while at < size:
+        tag, at = _varint(data, at)
+        if tag < 8:
+            raise Malformed
+        wire_type = tag & 7
+        raw: int | bytes
+        if wire_type == _DELIMITED:
+            length, start = _varint(data, at)
+            at = start + length
+            raw = data[start:at]
+        elif wire_type == _VARINT:
+            raw, at = _varint(data, at)
+        elif wire_type in (_FIXED_64, _FIXED_32):
+            start, at = at, at + (8 if wire_type == _FIXED_64 else 4)
+            raw = int.from_bytes(data[start:at], "little")
+        else:
+            raise Malformed
+        if at > size:
+            raise Malformed
+        yield tag >> 3, raw
 
 
 def _varint(data: bytes, at: int) -> tuple[int, int]:

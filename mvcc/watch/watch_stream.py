@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 
 from esker.mvcc.kv import Notice, WatchMessage, WatchOptions
 from esker.mvcc.tree_index import Span
@@ -50,6 +50,21 @@ class WatchStream:
         """Return (watch ID, key, range_end) for those of these watchers that are active."""
         found = [self._queue.watchers.get(watch_id) for watch_id in watch_ids]
         return [(each.watch_id, each.key, each.range_end) for each in found if each is not None]
+
+    def lags(self) -> Iterator[tuple[bytes, bytes, int]]:
+        """Yield (key, range_end, lag) for each watcher. The lag is the number of revisions from the
+        oldest that it has yet to be sent, to the current one. The stream may change meanwhile.
+        """
+        queued = self._queue.oldest_revisions()
+        following = self._watches.store.current_rev + 1
+        for each in list(self._queue.watchers.values()):
+            if each.state != State.ENDED:
+                unread = following if each.state == State.SYNCED else each.min_rev
+                yield (
+                    each.key,
+                    each.range_end,
+                    max(0, following - queued.get(each.watch_id, unread)),
+                )
 
     def watch(self, options: WatchOptions) -> int:
         """Create a watcher and return its ID, or -1 if the request is rejected.

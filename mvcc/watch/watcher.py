@@ -187,6 +187,14 @@ class ResponseQueue:
         """The number of events that have not been taken."""
         return sum([len(each.notice.events) for each in self._responses if each.notice is not None])
 
+    def oldest_revisions(self) -> dict[int, int]:
+        """Return the revision of each watcher's first queued event, by watch ID."""
+        return {
+            each.watch_id: each.notice.events[0].kv.mod_revision
+            for each in reversed(self._responses)
+            if each.notice is not None and each.notice.events
+        }
+
     def is_ahead_of(self, revision: int) -> bool:
         """Whether any watcher is ahead of the store's current `revision`. This takes amortized
         constant time, because a client with 100,000 watchers may request progress in a loop.

@@ -1,10 +1,10 @@
-"""The messages that only the web console uses. They are not part of etcd's API."""
+"""The messages that only the console and eskerctl use. They are not part of etcd's API."""
 
 from __future__ import annotations
 
 import msgspec
 
-from esker.node.api.fields import Json
+from esker.node.api.fields import Header, Json
 from esker.node.api.messages import ApiMessage
 
 
@@ -24,3 +24,10 @@ class DescribeResponse(ApiMessage):
     """`description` is the result of `esker.objects.describe.describe`."""
 
     description: Json = b""
+
+
+class TopResponse(ApiMessage):
+    """`report` is a `node.activity.report.Report`. The header has no revision."""
+
+    revision: Header = 0
+    report: Json = b""

@@ -56,7 +56,6 @@ _WITHOUT_EFFECT = (
     ("there is no profiler", "enable-pprof", ""),
     ("there is only one logger", "", "logger"),
     ("--log-level applies to all packages", "", "log-package-levels"),
-    ("slow requests are not logged", "", "warning-apply-duration warning-unary-request-duration"),
     ("pre-vote is always enabled", "pre-vote", ""),
     ("the WAL is always fsynced", "unsafe-no-fsync", ""),
     ("obsolete files are deleted automatically", "", "max-snapshots max-wals"),

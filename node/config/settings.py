@@ -287,6 +287,14 @@ class NodeConfig:
         "info",
         "debug, info, warn, error, panic or fatal",
     )
+    warning_apply_duration: int = _log(
+        values.duration_ms, 100, "log a request that takes longer than this to execute"
+    )
+    warning_unary_request_duration: int = _log(
+        lambda value: values.duration_ms(value) or 300,  # 0 means the default, as in etcd.
+        300,
+        "log a request that takes longer than this from arrival to response",
+    )
     log_format: str = _log(
         values.choice("console", "json"), "console", "console (key=value pairs) or json (like etcd)"
     )

@@ -13,6 +13,7 @@ A large result is charged to the client's memory account, and waits if the budge
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable
 from typing import Any
 
@@ -218,9 +219,14 @@ class _Read:
         self._finish(error)
 
     def _finish(self, result: object) -> None:
-        done = self._done if self._scan is None else self._scan.done
+        scan, done, replica = self._scan, self._done, self._reader.replica
         self.cancel()
-        done(result)
+        if scan is None:
+            done(result)
+        else:
+            outer, replica.answering = replica.answering, (None, scan.began)
+            scan.done(result)
+            replica.answering = outer
 
     def cancel(self) -> None:
         self._request = self._scan = None
@@ -234,9 +240,10 @@ def _ignore(_result: object) -> None:
 class _Scan:
     """One attempt at a sliced read. `store` and `compact_rev` are those of its first slice."""
 
-    __slots__ = ("compact_rev", "done", "store", "work")
+    __slots__ = ("began", "compact_rev", "done", "store", "work")
 
     def __init__(self, store: Store, request: RangeRequest | TxnRequest, done: Done) -> None:
+        self.began = asyncio.get_running_loop().time()
         self.store = store
         self.compact_rev = store.compact_rev
         self.done = done

@@ -11,6 +11,8 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 from math import inf
 
+from esker.node.activity.call_log import CallLog
+from esker.node.activity.observer import Observer
 from esker.node.codec.json_codec import JsonCodec
 from esker.node.codec.protobuf_codec import ProtobufCodec
 from esker.node.member.metrics import render
@@ -40,13 +42,23 @@ from esker.node.services.maintenance import MaintenanceService
 from esker.node.services.member_maintenance import MemberMaintenance
 from esker.node.services.methods import Method
 from esker.node.services.request_tasks import RequestTasks
+from esker.node.services.top import TopService
 from esker.node.services.watch import WatchSession
 
 GRPC_OVERHEAD_BYTES = 512 << 10
 """How much larger than `--max-request-bytes` a message may be before it is rejected unread."""
 
 
-def all_methods(parts: Parts, tasks: RequestTasks) -> list[Method]:
+def new_observer(parts: Parts) -> Observer:
+    log = CallLog(
+        parts.config,
+        milestones=lambda: parts.consensus.milestones,
+        disk_seconds=parts.driver.wal.longest_wait,
+    )
+    return Observer(log, parts.scheduler)
+
+
+def all_methods(parts: Parts, tasks: RequestTasks, observer: Observer) -> list[Method]:
     """Create the services of one member, and return the list of all their methods."""
     consensus, access, replica = parts.consensus, parts.access, parts.replica
     applier, watches = replica.applier, parts.watches
@@ -69,6 +81,7 @@ def all_methods(parts: Parts, tasks: RequestTasks) -> list[Method]:
         quota=parts.quota,
     )
     others = MemberMaintenance(consensus, maintenance, parts.other_members)
+    top = TopService(observer, consensus.member_id, applier.members, parts.other_members)
     methods = [
         *table.kv_methods(kv, parts.config.max_txn_ops),
         *table.lease_methods(lease, tasks),
@@ -76,11 +89,13 @@ def all_methods(parts: Parts, tasks: RequestTasks) -> list[Method]:
         *table.maintenance_methods(maintenance),
         *table.member_maintenance_methods(others),
         *table.describe_methods(DescribeService()),
+        *table.top_methods(top),
         *table.auth_methods(auth),
         *table.lock_methods(LockService(kv, claims)),
         *table.election_methods(ElectionService(access, claims, watches)),
         *table.watch_methods(partial(WatchSession, access, watches)),
     ]
+    observer.log.audited |= {each.name for each in methods if table.is_administrative(each)}
     facts, timed = parts.space_diagnosis.facts, parts.config.metrics == "extensive"
     return [table.completed(each, consensus, tasks, facts=facts, timed=timed) for each in methods]
 
@@ -93,13 +108,15 @@ class ClientPort:
         self._parts = parts
         self._loop = loop
         self._tasks = RequestTasks(parts.scheduler)
-        self.counters = ApiCounters(all_methods(parts, self._tasks))
+        observer = new_observer(parts)
+        self.counters = ApiCounters(all_methods(parts, self._tasks, observer))
         codec = JsonCodec(parts.cluster_id, consensus.member_id, lambda: consensus.term)
         self.routes = routes_of(self.counters.methods, codec)
         calls = Calls(
             Gate(consensus, parts.access),
             loop,
             self.counters,
+            observer=observer,
             scheduler=parts.scheduler,
             spawn=self._tasks.run,
             message_bytes_max=config.max_request_bytes + GRPC_OVERHEAD_BYTES,

@@ -27,6 +27,7 @@ class PeerMethod(IntEnum):
     CHANGE_MEMBERS = 4
     STATUS = 5
     DEFRAGMENT = 6
+    TOP = 8
 
 
 class PeerRpc:

@@ -116,6 +116,16 @@ class Consensus:
     def applied_index(self) -> int:
         return self._replica.applied_index
 
+    @property
+    def milestones(self) -> tuple[float | None, float] | None:
+        """When the request whose callback is running was proposed (None for a read), and when its
+        execution began. None if it was not executed, or only read a single key.
+        """
+        if self._replica.answering is None:
+            return None
+        deadline, began = self._replica.answering
+        return deadline and deadline - self.request_timeout, began
+
     # -- proposals and reads
 
     def propose(

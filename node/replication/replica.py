@@ -50,6 +50,9 @@ class Replica:
     - `read_observers`: (token, index), the responses to the driver's `read_index`.
     - `store_observers`: (store), when a snapshot has replaced the store.
 
+    While a request's callback runs, `answering` has its deadline (None for a read) and the time at
+    which its execution began. `_resumed` is that time for an entry that needs more slices.
+
     `_lost_term` is the latest term whose leader's process is known to have exited.
 
     Except during an installation, the applier writes to `store`, and the database's applied index
@@ -80,6 +83,8 @@ class Replica:
         self.leader_changes = 0
         self.slow_applies = 0
         self.installing = False
+        self.answering: tuple[float | None, float] | None = None
+        self._resumed: float | None = None
         self._copy_state = copy_state
         self._hit = hit
         self._loop = asyncio.get_running_loop()
@@ -115,7 +120,7 @@ class Replica:
         started = self._loop.time()
         # If an entry raises, `end_entries` is never called, so none of its rows reach the disk.
         self.backend.begin_entries()
-        done = self._execute(entries, started + ITERATION_SECONDS)
+        done = self._execute(entries, started)
         if done == len(entries):
             self.backend.end_entries(entries[-1].index, entries[-1].term)
         if done:
@@ -124,7 +129,8 @@ class Replica:
             self.slow_applies += 1
         return done
 
-    def _execute(self, entries: Sequence[CommittedEntry], until: float) -> int:
+    def _execute(self, entries: Sequence[CommittedEntry], started: float) -> int:
+        began, until, self._resumed = self._resumed or started, started + ITERATION_SECONDS, None
         proposals, execute, now = self.proposals, self.applier.apply_normal, self._loop.time
         for done, entry in enumerate(entries):
             data = entry.data
@@ -135,11 +141,14 @@ class Replica:
             request, needs_result = own or entry.request, own is not None
             result = execute(entry.index, entry.term, data, request, needs_result=needs_result)
             if result is UNFINISHED:
+                self._resumed = began
                 return done
             waiting = proposals.take(request_id) if needs_result else None
             if waiting is not None:
+                self.answering = waiting[2], began
                 waiting[1](result)
-            if now() >= until:
+                self.answering = None
+            if (began := now()) >= until:
                 return done + 1
         return len(entries)
 

@@ -11,6 +11,8 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from esker.node.activity.call_log import Abandoned
+from esker.node.activity.observer import Observer
 from esker.node.api.errors import RequestError
 from esker.node.api.fields import wire_size
 from esker.node.api.status import LeaderNeeded, MalformedMessage, MessageTooLarge
@@ -22,13 +24,15 @@ from esker.node.services.gate import Gate
 from esker.node.services.methods import Credentials, Sink
 
 if TYPE_CHECKING:
-    from esker.node.runtime.callbacks import Cancel, Done
+    from esker.node.runtime.callbacks import Cancel
     from esker.node.runtime.scheduler import Scheduler
     from esker.node.services.request_tasks import Spawn
 
 CALL_BYTES = 3072
 """The memory of a unary RPC in progress, including a request of up to `_INCLUDED_BYTES`."""
 _INCLUDED_BYTES = 1024
+
+Reply = Callable[[object], int]
 
 
 class Calls:
@@ -45,12 +49,14 @@ class Calls:
         loop: asyncio.AbstractEventLoop,
         counters: ApiCounters,
         *,
+        observer: Observer,
         scheduler: Scheduler,
         spawn: Spawn,
         message_bytes_max: int,
     ) -> None:
         self.gate = gate
         self.loop = loop
+        self.observer = observer
         self.scheduler = scheduler
         self.spawn = spawn
         self.message_bytes_max = message_bytes_max
@@ -61,6 +67,7 @@ class Calls:
         """End the streams that need a leader if there has been none for a long time, so that their
         clients can try another member. Call this every 50 ms.
         """
+        self.observer.log.sweep(self.loop.time())
         if self.needing_leader and self.gate.leaderless:
             self.scheduler.run_steps(None, self._end_leaderless_streams())
 
@@ -92,19 +99,30 @@ class Calls:
 
 class UnaryCall(Exchange):
     """One unary RPC. `reply` is called once with the response or an error, unless the call is
-    abandoned first.
+    abandoned first. It returns the size of what it sends.
 
     The call is charged to `account` until the member lets go of the request. That can be after the
     client has left, because a proposal cannot be taken back.
+
+    The public attributes are those of `node.activity.call_log.Call`. `_calls` is set from the start
+    of the call until the observer has seen it end.
     """
 
-    __slots__ = ("_cancel", "_credentials", "_hold", "_overhead", "_reply", "_started")
+    __slots__ = (
+        *("_calls", "_cancel", "_credentials", "_hold", "_overhead", "_reply"),
+        *("account", "arrived", "began", "method", "request", "size", "user"),
+    )
 
-    def __init__(self, account: Account, credentials: Credentials, reply: Done) -> None:
+    def __init__(
+        self, account: Account, credentials: Credentials, reply: Reply, arrived: float
+    ) -> None:
+        self.account = account
+        self.arrived = arrived
+        self.request: Any = None
         self._credentials = credentials
-        self._reply: Done | None = reply
+        self._reply: Reply | None = reply
         self._cancel: Cancel | None = None
-        self._started = False
+        self._calls: Calls | None = None
         self._hold = Hold(account)
         self._overhead = CALL_BYTES + len(credentials.token)
         account.charge(self._overhead)
@@ -115,23 +133,28 @@ class UnaryCall(Exchange):
         if self._reply is _ignore:
             self._release()
             return
-        self._started = True
-        if len(body) > _INCLUDED_BYTES:
-            hold.resize(len(body))
+        self._calls, self.began = calls, calls.loop.time()
+        self.method, self.user = route.method.name, credentials.common_name
+        self.size = size = len(body)
+        if size > _INCLUDED_BYTES:
+            hold.resize(size)
         if not caught_up and calls.gate.must_catch_up(credentials):
             retry = partial(self.begin, calls, route, body, caught_up=True)
             calls.catch_up(hold.account, credentials, retry)
             return
         hold.account.starting = hold
         try:
-            request = route.decode(body)
-            if len(body) > calls.message_bytes_max:
+            request = self.request = route.decode(body)
+            if size > calls.message_bytes_max:
                 calls.check_size(request, body)
             try:
                 caller = calls.gate.admit(route.method.access, credentials)
             except RequestError:
+                self.user = calls.gate.user_of(credentials)
                 route.method.check(request)
                 raise
+            if caller is not None:
+                self.user = caller.user
             cancel = route.method.handler(request, caller, self._done)
         except Exception as error:
             if self._reply is None:
@@ -149,7 +172,13 @@ class UnaryCall(Exchange):
         self._release()
         if reply is not _ignore:
             self._reply = self._cancel = None
-            reply(result)
+        self._observe(result, reply(result))
+
+    def _observe(self, result: object, sent_bytes: int) -> None:
+        calls = self._calls
+        if calls is not None:
+            calls.observer.ended(self, result, sent_bytes, calls.loop.time())
+            self._calls = self.request = None
 
     def _release(self) -> None:
         hold = self._hold
@@ -161,13 +190,15 @@ class UnaryCall(Exchange):
     def abandon(self) -> None:
         """Give up, because the client has gone. The request may still take effect."""
         if self._reply is not None:
-            self._reply = _ignore
+            self._reply, started = _ignore, self._calls is not None
             cancel, self._cancel = self._cancel, None
             if cancel is not None:
+                self._observe(Abandoned(), 0)
                 cancel()
-            if cancel is not None or not self._started:
+            if cancel is not None or not started:
                 self._release()
 
 
-def _ignore(_result: object) -> None:
+def _ignore(_result: object) -> int:
     """Take the place of `reply` in an abandoned call."""
+    return 0

@@ -42,6 +42,7 @@ PATHS: dict[str, tuple[str, ...]] = {
     "Maintenance/MemberDefragment": ("/maintenance/member/defragment",),
     "Maintenance/Space": ("/maintenance/space",),
     "Maintenance/Describe": ("/maintenance/describe",),
+    "Maintenance/Top": ("/maintenance/top",),
     "Auth/AuthEnable": ("/auth/enable",),
     "Auth/AuthDisable": ("/auth/disable",),
     "Auth/AuthStatus": ("/auth/status",),

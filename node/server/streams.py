@@ -16,11 +16,14 @@ import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import AsyncGenerator, Callable, Iterator, Sequence
 from contextlib import aclosing
+from dataclasses import dataclass, field
 from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Any
 
 from esker.mvcc.kv import Notice, WatchMessage
+from esker.node.activity.call_log import Abandoned
+from esker.node.api.messages import EmptyMessage
 from esker.node.api.status import CANCELED, OK, ErrorStatus, MalformedMessage
 from esker.node.codec.json_text import split_messages
 from esker.node.runtime.memory import Account
@@ -28,6 +31,7 @@ from esker.node.server.calls import Calls
 from esker.node.server.connections import WRITE_TIMEOUT_SECONDS, Exchange
 from esker.node.server.routes import Route
 from esker.node.services.methods import Credentials, Duplex, ServerStream, Session
+from esker.node.services.watch import WatchSession
 
 if TYPE_CHECKING:
     from esker.node.runtime.callbacks import Cancel
@@ -38,6 +42,19 @@ _CHUNKED_BYTES = 1 << 20
 """Larger watch responses are not joined. One revision can carry hundreds of MB of previous values,
 and copying them would stall the event loop.
 """
+
+
+@dataclass(slots=True)
+class _Observed:
+    """A stream as a `node.activity.call_log.Call`."""
+
+    method: str
+    account: Account
+    arrived: float
+    began: float
+    user: str = ""
+    request: Any = field(default_factory=EmptyMessage)
+    size: int = 0
 
 
 class Stream(Exchange, ABC):
@@ -54,13 +71,15 @@ class Stream(Exchange, ABC):
 
     __slots__ = (
         *("_account", "_calls", "_closed", "_finished", "_last", "_malformed", "_messages"),
-        *("_overhead", "_received", "_route", "_session", "full"),
+        *("_observed", "_overhead", "_received", "_route", "_session", "full"),
     )
 
     def __init__(self, calls: Calls, route: Route, account: Account) -> None:
         self._calls = calls
         self._account = account
         self._route = route
+        now = calls.loop.time()
+        self._observed = _Observed(route.method.name, account, now, now)
         self._messages: Iterator[bytes] = iter(())
         self._last = self._received = self._malformed = False
         self._finished = self._closed = False
@@ -86,6 +105,7 @@ class Stream(Exchange, ABC):
         if self._closed:
             return
         route = self._route
+        user = self._observed.user = self._calls.gate.user_of(credentials)
         try:
             if credentials.needs_leader:
                 self._calls.gate.require_leader()
@@ -97,6 +117,8 @@ class Stream(Exchange, ABC):
                 self._session = _Responses(self, self._calls, route, credentials)
             else:
                 self._session = route.method.handler(self, credentials)
+            if isinstance(self._session, WatchSession):
+                self._calls.observer.watching[self._session.stream] = self._account, user
         except Exception as error:
             self.finish(error)
         self.feed(body, last=last)
@@ -141,6 +163,7 @@ class Stream(Exchange, ABC):
         if not self._received and not self.endless:
             self._charge(len(body))  # The method keeps its request.
         self._received = True
+        self._calls.observer.received(self._observed, message)
         self._guarded(self._session.receive, message)
         return True
 
@@ -196,11 +219,13 @@ class Stream(Exchange, ABC):
         """Close the session, because the stream or its connection has ended. Idempotent."""
         if not self._closed:
             self._closed = True
-            self._count(CANCELED)
+            self._count(CANCELED, None if self.endless else Abandoned())
             self._calls.needing_leader.pop(self, None)
             self._account.refund(self._overhead)
             # Break the reference cycle, so that both are freed without the garbage collector.
             session, self._session = self._session, _NO_SESSION
+            if isinstance(session, WatchSession):
+                del self._calls.observer.watching[session.stream]
             session.close()
 
     # -- `Sink`
@@ -214,7 +239,10 @@ class Stream(Exchange, ABC):
                     messages += self._route.codec.frame_in_chunks(response)
                 else:
                     messages.append(self._route.frame(response))
-            self._calls.counters.sent_bytes += sum(map(len, messages))
+            size = sum(map(len, messages))
+            self._calls.counters.sent_bytes += size
+            if self._calls.observer.traffic is not None:
+                self._calls.observer.sent(self._observed, responses, size)
             self._write(messages)
 
     def encode_ahead(self, notice: Notice) -> bool:
@@ -228,19 +256,20 @@ class Stream(Exchange, ABC):
         if self._finished or self._closed:
             return
         if error is None:
-            self._count(OK)
+            self._count(OK, None)
             self._write_end()
         else:
             status = self._route.method.status_of(error)
-            self._count(status.code)
+            self._count(status.code, error)
             self._write_error(status, status.body() if as_unary else status.chunk())
         # Close the session later, because it may be the caller.
         self._calls.scheduler.later(self._account, self._close)
 
-    def _count(self, code: int) -> None:
+    def _count(self, code: int, error: Exception | None) -> None:
         if not self._finished:
             self._finished = True
             self._route.method.count(code)
+            self._calls.observer.stream_ended(self._observed, error, self._calls.loop.time())
 
     def _close(self) -> None:
         if not self._closed:

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import assert_never
 
+from esker.node.api.errors import RequestError
 from esker.node.api.status import LeaderNeeded
 from esker.node.apply.requests import Caller
 from esker.node.auth.access import AccessControl
@@ -52,6 +54,13 @@ class Gate:
         """Raise LeaderNeeded if this member knows no leader."""
         if not self._consensus.leader:
             raise LeaderNeeded
+
+    def user_of(self, credentials: Credentials) -> str:
+        """Return the name to report a client under, whether or not it is admitted. May be empty."""
+        if self._access.enabled:
+            with suppress(RequestError):
+                return self._access.identify(credentials.token, credentials.common_name).user
+        return credentials.common_name
 
     def admit(self, access: Access, credentials: Credentials) -> Caller:
         """Return the request's user, or None if authentication is disabled or the method is public.

@@ -11,7 +11,7 @@ from typing import Any
 
 from esker.mvcc.kv import WatchMessage
 from esker.node.api import messages as m
-from esker.node.api.console_messages import DescribeRequest, DescribeResponse
+from esker.node.api.console_messages import DescribeRequest, DescribeResponse, TopResponse
 from esker.node.api.errors import NoSpace, UnsupportedForLearner
 from esker.node.api.status import ErrorInfo, ErrorStatus, opaque_status
 from esker.node.apply.requests import Caller
@@ -31,9 +31,25 @@ from esker.node.services.maintenance import MaintenanceService
 from esker.node.services.member_maintenance import MemberMaintenance
 from esker.node.services.methods import Access, Duplex, Method, ServerStream, Unary
 from esker.node.services.request_tasks import RequestTasks
+from esker.node.services.top import TopService
 from esker.node.services.watch import WatchSession
 
 PUBLIC, USER, ROOT = Access.PUBLIC, Access.USER, Access.ROOT
+
+_ONLY_READ = frozenset(
+    (
+        *("Auth/UserList", "Auth/RoleList", "Maintenance/Hash", "Maintenance/HashKV"),
+        *("Maintenance/Space", "Maintenance/Top"),
+    )
+)
+
+
+def is_administrative(method: Method) -> bool:
+    """Whether a method's calls are logged: it needs root, at least for some values of its `action`,
+    and it changes the cluster or copies its data.
+    """
+    has_action = "action" in getattr(method.request, "__struct_fields__", ())
+    return (method.access is ROOT or has_action) and method.name not in _ONLY_READ
 
 
 def completed(
@@ -168,6 +184,11 @@ def member_maintenance_methods(members: MemberMaintenance) -> list[Method]:
 def describe_methods(service: DescribeService) -> list[Method]:
     messages = DescribeRequest, DescribeResponse
     return [Unary("Maintenance/Describe", USER, *messages, service.describe)]
+
+
+def top_methods(service: TopService) -> list[Method]:
+    messages = m.EmptyMessage, TopResponse
+    return [Unary("Maintenance/Top", ROOT, *messages, service.top, on_learner=True)]
 
 
 def auth_methods(auth: AuthService) -> list[Method]:

@@ -37,7 +37,7 @@ class WatchSession:
         self._auth_revision = self._current_auth_revision()
         self._unchecked: Iterator[int] | None = None
         self._subscription = watches.subscribe(self)
-        self._stream = self._subscription.stream
+        self.stream = self._subscription.stream
 
     # -- requests
 
@@ -45,9 +45,9 @@ class WatchSession:
         if message.create_request is not None:
             self._create(message.create_request)
         elif message.cancel_request is not None:
-            self._stream.cancel(message.cancel_request.watch_id)
+            self.stream.cancel(message.cancel_request.watch_id)
         elif message.progress_request is not None:
-            self._stream.request_progress()
+            self.stream.request_progress()
 
     def end_of_input(self) -> None:
         """Keep the watchers: the client still reads their events."""
@@ -62,9 +62,9 @@ class WatchSession:
         key = request.key or b"\x00"
         reason = self._denial(self._identify, key, request.range_end)
         if reason:
-            self._stream.reject(reason)
+            self.stream.reject(reason)
             return
-        self._stream.watch(
+        self.stream.watch(
             WatchOptions(
                 key=key,
                 range_end=request.range_end,
@@ -90,11 +90,11 @@ class WatchSession:
         """
         if self._auth_revision != self._current_auth_revision():
             self._auth_revision = self._current_auth_revision()
-            self._unchecked = iter(self._stream.watch_ids())
+            self._unchecked = iter(self.stream.watch_ids())
         if self._unchecked is not None and not self._recheck(self._unchecked):
             self._subscription.mark()
-        elif all(map(self._sink.encode_ahead, self._stream.large_notices())):
-            responses = self._stream.take()
+        elif all(map(self._sink.encode_ahead, self.stream.large_notices())):
+            responses = self.stream.take()
             if responses:
                 self._sink.send(responses)
 
@@ -109,7 +109,7 @@ class WatchSession:
         """
         reasons = {}
         for watch_id in unchecked:
-            for _, key, range_end in self._stream.watched([watch_id]):
+            for _, key, range_end in self.stream.watched([watch_id]):
                 if reason := self._denial(self._identify_again, key, range_end):
                     reasons[watch_id] = reason
             if self._scheduler.should_yield():
@@ -117,7 +117,7 @@ class WatchSession:
         else:
             self._unchecked = None
         if reasons:
-            self._stream.revoke(reasons)
+            self.stream.revoke(reasons)
         return self._unchecked is None
 
     def _identify(self) -> Identity:

@@ -82,7 +82,7 @@ class RaftDriver:
         self.late_ticks = 0
         self._runner = runner = Runner(self._process, on_fatal)
         self._node = node = RawNode(replace(config.core, applied=applied), storage, log.debug)
-        self._wal = queue = WalQueue(wal, runner, state.hard_state, commit, observe_marker)
+        self.wal = queue = WalQueue(wal, runner, state.hard_state, commit, observe_marker)
         self._checkpoints = checkpoints = Checkpoints(storage, queue, config, applied, runner.now)
         self._applying = Applying(state_machine, applied, queue, runner.wake, self._configure)
         sender = SnapshotSender(state_machine, transport, checkpoints, node, runner)
@@ -128,11 +128,11 @@ class RaftDriver:
         await self._runner.stop()
         await self._transport.stop()
         if not self._runner.failed:
-            await self._wal.flush()
+            await self.wal.flush()
 
     def fail(self, error: BaseException) -> None:
         """Stop the driver because of an unexpected error."""
-        self._wal.abandon()
+        self.wal.abandon()
         self._runner.fail(error)
 
     # -- status and requests
@@ -165,7 +165,7 @@ class RaftDriver:
         return self._node.matches()
 
     def check_invariants(self) -> None:
-        for part in (self._node, self._applying, self._checkpoints, self._wal):
+        for part in (self._node, self._applying, self._checkpoints, self.wal):
             part.check_invariants()
 
     def successor(self) -> int:

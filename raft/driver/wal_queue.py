@@ -16,6 +16,8 @@ log = logging.getLogger("esker.raft")
 
 FLUSH_SECONDS = 10.0
 
+_JOBS_REMEMBERED = 256
+
 
 class WalWriter(Protocol):
     """The interface of the WAL thread (`raft.wal.thread`)."""
@@ -59,6 +61,7 @@ class WalQueue:
         self._deferred = False
         self._loop = asyncio.get_running_loop()
         self._started: deque[float] = deque()
+        self._finished: deque[tuple[float, float]] = deque(maxlen=_JOBS_REMEMBERED)
         self._idle = asyncio.Event()
         self._idle.set()
 
@@ -69,6 +72,11 @@ class WalQueue:
     def waiting_seconds(self) -> float:
         """The age of the oldest pending job, or 0 if there is none."""
         return self._loop.time() - self._started[0] if self._started else 0.0
+
+    def longest_wait(self, since: float, until: float) -> float:
+        """The most seconds of this interval that any one recent job has spent pending."""
+        jobs = [*self._finished, *((started, until) for started in self._started)]
+        return max([0.0, *(min(ended, until) - max(started, since) for started, ended in jobs)])
 
     def defer_hard_state(self, hard_state: HardState) -> None:
         """Write `hard_state` with the next job. Only its commit index may have changed."""
@@ -92,7 +100,7 @@ class WalQueue:
 
         def written() -> None:
             self.durable_commit = max(self.durable_commit, commit)
-            self._started.popleft()
+            self._finished.append((self._started.popleft(), self._loop.time()))
             if not self._started:
                 self._idle.set()
             try:

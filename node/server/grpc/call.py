@@ -52,7 +52,9 @@ class GrpcCall:
         self._receiving_since: float | None = connection.connections.now
         self._inbox: Inbox | None = None
         self._encoding: Hold | None = None
-        self._call = UnaryCall(connection.account, credentials, self._respond)
+        self._call = UnaryCall(
+            connection.account, credentials, self._respond, connection.received_at
+        )
 
     def feed(self, data: bytes, *, last: bool) -> None:
         """Take part of the request. The last part starts the call."""
@@ -108,24 +110,25 @@ class GrpcCall:
         calls.counters.received_bytes += len(body)
         self._call.begin(calls, self._route, body)
 
-    def _respond(self, response: object) -> None:
+    def _respond(self, response: object) -> int:
         if isinstance(response, Exception):
             self._reject(response)
-            return
+            return 0
         route = self._route
         try:
             steps = None if route.slices is None else route.slices(response)
             if steps is not None:
                 self._encoding = Hold(self._connection.account)
-                self._encoding.resize(response_bytes(response))
+                self._encoding.resize(size := response_bytes(response))
                 self._encode(LongWork(steps))
-                return
+                return size
             body = route.encode(response)
         except Exception as error:
             self._abort(error)
-            return
+            return 0
         size = len(body)
         self._send_last(size, self._head.response_headers, prefix(size) + body)
+        return size
 
     def _encode(self, work: LongWork[list[bytes]]) -> None:
         """Encode a large response, one slice per loop iteration. Nothing can be sent until the end,

@@ -44,11 +44,12 @@ class GrpcConnection(ClientConnection):
     - `_sweeping`: the last sweep has not finished.
     - `_pinged`: the client has been pinged and has sent nothing since.
     - `_user`: the user named by the client's certificate, or an empty string.
+    - `received_at`: when the frames that are being parsed were read.
     """
 
     __slots__ = (
         *("_flushing", "_http2", "_parsing", "_pinged", "_preface", "_rpcs", "_rules"),
-        *("_sweeping", "_user", "calls"),
+        *("_sweeping", "_user", "calls", "received_at"),
     )
 
     def __init__(self, connections: Connections, calls: Calls, rules: GrpcRules, user: str) -> None:
@@ -60,6 +61,7 @@ class GrpcConnection(ClientConnection):
         self._rpcs: dict[int, GrpcCall | GrpcStream] = {}
         self._flushing = self._parsing = self._sweeping = self._pinged = False
         self._user = user
+        self.received_at = 0.0
 
     # -- receiving
 
@@ -76,7 +78,7 @@ class GrpcConnection(ClientConnection):
         self._pinged = False
         self._http2.feed(data)
         if not self._parsing:
-            self._parsing = True
+            self._parsing, self.received_at = True, self.calls.loop.time()
             self.calls.scheduler.run(self.account, self._parse_frames)
         if self._parsing:
             self._update_reading()

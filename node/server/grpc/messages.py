@@ -28,6 +28,7 @@ class RpcConnection(Protocol):
     calls: Calls
     connections: Connections
     account: Account
+    received_at: float
 
     def send(self, stream_id: int, headers: bytes, data: bytes, trailers: bytes = b"") -> int: ...
 

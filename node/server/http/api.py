@@ -194,16 +194,17 @@ class _JsonCall(UnaryCall):
     __slots__ = ("_connection", "_route", "body", "error", "finished", "slices")
 
     def __init__(self, route: Route, connection: HttpConnection, credentials: Credentials) -> None:
-        super().__init__(connection.account, credentials, self._encode)
+        loop = asyncio.get_running_loop()
+        super().__init__(connection.account, credentials, self._encode, loop.time())
         self._connection = connection
         self._route = route
-        self.finished: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self.finished: asyncio.Future[None] = loop.create_future()
         self.error: ErrorStatus | None = None
         self.slices: Iterator[bytes] | None = None
         self.body = b""
 
-    def _encode(self, response: object) -> None:
-        route = self._route
+    def _encode(self, response: object) -> int:
+        route, size = self._route, 0
         if isinstance(response, Exception):
             self.error = route.method.status_of(response)
         else:
@@ -220,6 +221,7 @@ class _JsonCall(UnaryCall):
                 self.error = route.method.status_of(error)
         if not self.finished.cancelled():
             self.finished.set_result(None)
+        return size
 
     def next_slice(self) -> bytes | None:
         if self.slices is None:

@@ -81,6 +81,8 @@ class FakeConfig:
     grpc_keepalive_interval: int = 7_200_000
     grpc_keepalive_timeout: int = 20_000
     election_timeout: int = 1000
+    warning_apply_duration: int = 100
+    warning_unary_request_duration: int = 300
     cors: tuple[str, ...] = ("*",)
     host_whitelist: tuple[str, ...] = ("*",)
 
@@ -268,7 +270,11 @@ class FakeServer:
             },
             active_since=lambda member: 5.0 if member == 0xA else None,
         )
-        self.driver = SimpleNamespace(commit_index=12, late_ticks=4)
+        self.driver = SimpleNamespace(
+            commit_index=12,
+            late_ticks=4,
+            wal=SimpleNamespace(longest_wait=lambda since, until: 0.0),
+        )
         self.reads = SimpleNamespace(slow_total=1, failed_total=2)
         self.scheduler = Scheduler(
             lambda work: asyncio.get_running_loop().call_soon(work), now=lambda: 0.0
@@ -279,6 +285,7 @@ class FakeServer:
         self.consensus = self.reader = self
         self.compactor = SimpleNamespace(rows_deleted=0, barrier=lambda done: done())
         self.installing = False
+        self.milestones = None
         self.applied_index, self.leader_changes, self.slow_applies = 11, 1, 0
         self.database = FakeDatabase()
         self.consensus = self.replica = self

@@ -370,7 +370,7 @@ class Node:
 
     def stall_disk(self, seconds: float) -> None:
         """Let the oldest job of the log wait since `seconds` ago."""
-        self.driver._wal._started[0] -= seconds
+        self.driver.wal._started[0] -= seconds
 
     def campaign(self) -> None:
         """Begin an election now."""

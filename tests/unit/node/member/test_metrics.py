@@ -9,7 +9,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from esker.node.api.errors import LearnerNotReady
 from esker.node.api.messages import PutRequest
-from esker.node.member.client_port import all_methods
+from esker.node.member.client_port import all_methods, new_observer
 from esker.node.member.metrics import render
 from esker.node.server.counters import VERSION_LENGTH_MAX, VERSIONS_MAX, ApiCounters
 from esker.node.services.request_tasks import RequestTasks
@@ -69,7 +69,7 @@ def name_in(text: str, name: str) -> str:
 
 
 def api_of(server: Any) -> ApiCounters:
-    return ApiCounters(all_methods(server, RequestTasks(server.scheduler)))
+    return ApiCounters(all_methods(server, RequestTasks(server.scheduler), new_observer(server)))
 
 
 def test_dashboards_find_their_metrics() -> None:

@@ -19,7 +19,7 @@ from esker.node.api.messages import (
     TxnRequest,
 )
 from esker.node.codec.json_codec import JsonCodec
-from esker.node.member.client_port import all_methods
+from esker.node.member.client_port import all_methods, new_observer
 from esker.node.server.routes import PATHS, Route, routes_of
 from esker.node.services.methods import ANONYMOUS, Duplex, Method
 from esker.node.services.request_tasks import RequestTasks
@@ -27,7 +27,7 @@ from tests.unit.node.fake_server import FakeConfig, FakeServer
 
 
 def methods_of(server: Any) -> dict[str, Method]:
-    methods = all_methods(server, RequestTasks(server.scheduler))
+    methods = all_methods(server, RequestTasks(server.scheduler), new_observer(server))
     return {method.name: method for method in methods}
 
 
@@ -96,7 +96,7 @@ def test_a_learner_serves_only_its_status_ranges_and_snapshots() -> None:
     for name, method in methods.items():
         if name in (
             *("KV/Range", "Maintenance/Status", "Maintenance/Snapshot", "Maintenance/Space"),
-            "Maintenance/MemberStatus",
+            *("Maintenance/MemberStatus", "Maintenance/Top"),
         ):
             continue
         arguments = (None, ANONYMOUS) if isinstance(method, Duplex) else (None, None, print)

@@ -1,0 +1,121 @@
+"""The one place where a member sees every call of its clients end, whatever their protocol."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator, Sequence
+from typing import Any
+
+from esker.mvcc.kv import WatchMessage
+from esker.mvcc.watch.watch_stream import WatchStream
+from esker.node.activity.call_log import Call, CallLog
+from esker.node.activity.keys import main_operation, prefix_of, range_prefix
+from esker.node.activity.report import WINDOW_SECONDS, Report
+from esker.node.activity.traffic import Subject, Traffic
+from esker.node.api import messages as m
+from esker.node.runtime.memory import Account
+from esker.node.runtime.scheduler import Scheduler
+
+_CLAIMS = (m.LockRequest, m.CampaignRequest, m.LeaderRequest)
+
+
+class Observer:
+    """Passes calls to the log and, during a measurement, counts them.
+
+    - `traffic`: the measurement in progress. Without one, nothing is counted.
+    - `watching`: the connection and the user of each open watch stream.
+    - `_waiting`: the callers of `measure`.
+    """
+
+    def __init__(self, log: CallLog, scheduler: Scheduler) -> None:
+        self.log = log
+        self.traffic: Traffic | None = None
+        self.watching: dict[WatchStream, tuple[Account, str]] = {}
+        self._scheduler = scheduler
+        self._waiting: list[asyncio.Future[Report]] = []
+
+    def ended(self, call: Call, result: object, sent_bytes: int, now: float) -> None:
+        """Observe a unary call. `result` is its response or its error."""
+        log, traffic = self.log, self.traffic
+        if now - call.arrived > log.seconds_min or call.method in log.audited:
+            log.consider(call, result, sent_bytes, now)
+        if traffic is None or call.method == "Maintenance/Top":
+            return
+        request, failed = call.request, isinstance(result, Exception)
+        if type(request) is m.TxnRequest:
+            request = main_operation(request)
+        if type(request) is m.PutRequest:
+            prefix = prefix_of(request.key)
+            cell = traffic.cell(call.account, call.user, prefix)
+            cell[1] += call.size
+            traffic.sample(prefix, request.value, call.size, failed)
+        else:
+            cell = traffic.cell(call.account, call.user, _subject(request) or call.method)
+            if type(request) is m.DeleteRangeRequest:
+                cell[1] += call.size
+        cell[0] += 1
+        cell[2] += sent_bytes
+        cell[3] += failed
+
+    # -- streams
+
+    def received(self, stream: Call, request: object) -> None:
+        """Count a request on a stream."""
+        if self.traffic is not None:
+            subject = _subject(request) or stream.method
+            self.traffic.cell(stream.account, stream.user, subject)[0] += 1
+
+    def sent(self, stream: Call, responses: Sequence[Any], size: int) -> None:
+        """Count `size` bytes of responses. A batch of events counts under its first key."""
+        if self.traffic is None:
+            return
+        for response in responses:
+            if type(response) is WatchMessage and (notice := response.notice) and notice.events:
+                share = size if len(responses) == 1 else min(size, notice.size)
+                prefix = prefix_of(notice.events[0].kv.key)
+                self.traffic.cell(stream.account, stream.user, prefix)[2] += share
+                size -= share
+        if size:
+            self.traffic.cell(stream.account, stream.user, stream.method)[2] += size
+
+    def stream_ended(self, stream: Call, error: Exception | None, now: float) -> None:
+        if stream.method in self.log.audited:
+            self.log.consider(stream, error, 0, now)
+        if self.traffic is not None and error is not None:
+            self.traffic.cell(stream.account, stream.user, stream.method)[3] += 1
+
+    # -- measuring
+
+    async def measure(self) -> Report:
+        """Count this member's calls for WINDOW_SECONDS. Concurrent callers share a measurement, so
+        that its cost does not grow with the number of people who are looking.
+        """
+        loop = asyncio.get_running_loop()
+        if not self._waiting:
+            self.traffic = Traffic()
+            steps = self._finish(self.traffic, loop.time())
+            loop.call_later(WINDOW_SECONDS, self._scheduler.run_steps, None, steps)
+        finished: asyncio.Future[Report] = loop.create_future()
+        self._waiting.append(finished)
+        return await finished
+
+    def _finish(self, traffic: Traffic, began: float) -> Iterator[None]:
+        self.traffic, seconds = None, asyncio.get_running_loop().time() - began
+        for stream, (account, user) in list(self.watching.items()):
+            for key, range_end, lag in stream.lags():
+                traffic.add_watcher(account, user, range_prefix(key, range_end), lag)
+                yield
+        report = traffic.report(max(seconds, WINDOW_SECONDS))
+        waiting, self._waiting = self._waiting, []
+        for finished in waiting:
+            if not finished.cancelled():
+                finished.set_result(report)
+
+
+def _subject(request: Any) -> Subject:
+    """Return the prefix that a request other than a put counts under, or "" if it has no key."""
+    if type(request) is m.WatchRequest:
+        request = request.create_request
+    if type(request) in (m.RangeRequest, m.DeleteRangeRequest, m.WatchCreateRequest):
+        return range_prefix(request.key, request.range_end)
+    return prefix_of(request.name + b"/") if type(request) in _CLAIMS else ""
