@@ -58,6 +58,7 @@ nav:
       - tls.md
       - users.md
       - monitoring.md
+      - doctor.md
       - backups.md
       - upgrades.md
       - kubernetes.md

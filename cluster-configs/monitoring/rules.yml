@@ -11,7 +11,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} is unreachable."
-          solution: "Restart the member, or replace it with `eskerctl member replace`."
+          solution: "Restart the member. If that fails, `eskerctl doctor` says what to do."
 
       - alert: EskerNoLeader
         expr: etcd_server_has_leader{job=~".*(esker|etcd).*"} == 0
@@ -56,11 +56,12 @@ groups:
           etcd_debugging_mvcc_current_revision{job=~".*(esker|etcd).*"}
           - clamp_min(etcd_debugging_mvcc_compact_revision{job=~".*(esker|etcd).*"}, 0)
           > 10000000
+          unless esker_auto_compaction_by_space == 1
         for: 1h
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} has accumulated {{ $value | humanize }} revisions since the last compaction."
-          solution: "Enable auto-compaction with --auto-compaction-retention."
+          solution: "Set --auto-compaction-retention, or lower it."
 
       - alert: EskerSlowDisk
         expr: >
@@ -78,3 +79,18 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has seen {{ $value | humanize }} leader changes in 15 minutes."
           solution: "Check for slow disks, CPU starvation or network latency."
+
+      - alert: EskerCertificateExpiresSoon
+        expr: esker_certificate_expiry_timestamp_seconds{job=~".*(esker|etcd).*"} - time() < 14 * 86400 >= 3 * 86400
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "The certificate in --{{ $labels.flag }} on {{ $labels.instance }} expires within 14 days."
+          solution: "Renew it and replace the files. Members reload them without a restart."
+
+      - alert: EskerCertificateExpiring
+        expr: esker_certificate_expiry_timestamp_seconds{job=~".*(esker|etcd).*"} - time() < 3 * 86400
+        labels: { severity: critical }
+        annotations:
+          summary: "The certificate in --{{ $labels.flag }} on {{ $labels.instance }} expires within 3 days, or has expired."
+          solution: "Renew it and replace the files. Members reload them without a restart."

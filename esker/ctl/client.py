@@ -21,6 +21,7 @@ from esker.ctl.errors import AuthenticationFailed as AuthenticationFailed  # noq
 from esker.ctl.errors import CallError as CallError  # noqa: PLC0414
 from esker.ctl.errors import Unreachable as Unreachable  # noqa: PLC0414
 from esker.ctl.tls import Files, describe_failure, make_context
+from esker.node.net.tls_trust import presented_expiry
 from esker.raft.net.sockets import enable_keepalive
 
 if TYPE_CHECKING:
@@ -157,6 +158,33 @@ class Client:
                     raise CallError(f"HTTP status {response.status}")
                 return response.read()
         except (OSError, http.client.HTTPException) as error:
+            raise Unreachable([f"{endpoint}: {describe_failure(error)}"]) from error
+
+    def certificate_expiry(self, endpoint: str) -> float | None:
+        """Return when the certificate at `endpoint` expires (Unix seconds), or None without TLS.
+
+        The certificate is not verified, so that an expired one can be read. Nothing is sent after
+        the handshake.
+        """
+        host, port, secure = self._parse_endpoint(endpoint)
+        if not secure:
+            return None
+        context = make_context(self.settings.files, skip_verify=True)
+        try:
+            with (
+                socket.create_connection((host, port), self.settings.dial_seconds) as plain,
+                context.wrap_socket(
+                    plain, server_hostname=host, do_handshake_on_connect=False
+                ) as tls,
+            ):
+                try:
+                    tls.do_handshake()
+                except OSError:
+                    # A peer port rejects our certificate, but only after it has shown its own.
+                    if presented_expiry(tls) is None:
+                        raise
+                return presented_expiry(tls)
+        except (OSError, UnicodeError) as error:
             raise Unreachable([f"{endpoint}: {describe_failure(error)}"]) from error
 
     def _parse_endpoint(self, endpoint: str) -> tuple[str, int, bool]:

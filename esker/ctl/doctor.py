@@ -1,7 +1,7 @@
 """`doctor`: check a running cluster and suggest a fix for each problem.
 
 Every member is sampled twice, a few seconds apart, to measure database growth. Only the API,
-/metrics and /version are used, so the command also works against etcd.
+/metrics and TLS handshakes are used, so the command also works against etcd.
 """
 
 from __future__ import annotations
@@ -10,23 +10,27 @@ import re
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from typing import Any
 
 import click
 
 from esker.ctl.client import CallError, Client, Unreachable
-from esker.ctl.findings import Headroom, MemberFacts, Problem, examine, headrooms
+from esker.ctl.facts import Headroom, MemberFacts
+from esker.ctl.findings import Problem, examine, headrooms
 from esker.ctl.locate import MemberNotFound, locate
 from esker.ctl.options import ERROR, Command, new_client
 from esker.ctl.output import emit
 from esker.ctl.progress import waiting
 from esker.ctl.quota import reported_quota
+from esker.node.net.tls_expiry import read_expiry
 from esker.node.runtime.sizes import human_bytes
 
+Member = Mapping[str, Any]
+"""An entry of the member list."""
+
 _DENIED = ("permission denied", "user name is empty", "user name not found", "user not found")
-_FSYNC_BUCKETS = re.compile(
-    rb'^etcd_disk_wal_fsync_duration_seconds_bucket\{le="([^"]+)"\} (\S+)', re.MULTILINE
-)
+_ALARM = re.compile(r"alarm:(\w+)")
 
 
 @click.command("doctor", cls=Command)
@@ -40,22 +44,25 @@ def doctor(seconds: float) -> None:
     """
     client = new_client()
     listed = client.call("cluster/member/list", {}).get("members", [])
-    members = sorted(filter(_client_urls, listed), key=_client_urls)
+    members = sorted(listed, key=_endpoint)
     with (
         waiting(f"checking {len(members)} members"),
         ThreadPoolExecutor(max_workers=max(1, len(members))) as pool,
     ):
-        started = time.monotonic()
-        first = list(pool.map(lambda member: _status(client, member), members))
+        first = list(pool.map(partial(_sample, client), members))
         time.sleep(seconds)
-        elapsed = time.monotonic() - started
-        second = list(pool.map(lambda member: _status(client, member), members))
+        second = list(pool.map(partial(_sample, client), members))
         # Under write load the members are at different revisions. Compare hashes at one that
         # all of them have.
         revision = min((member.revision for member in second if not member.error), default=0)
-        second = list(pool.map(lambda member: _with_details(client, member, revision), second))
-    member_headrooms, problems = headrooms(first, second, elapsed), examine(first, second, elapsed)
-    skipped = [f"{member.endpoint}: {what}" for member in second for what in member.skipped]
+        second = list(pool.map(partial(_with_details, client, revision), members, second))
+    skipped, own = _skipped(second), {}
+    try:
+        own = _own_certificates(client)
+    except OSError as error:
+        skipped.append(f"eskerctl's certificates ({error})")
+    member_headrooms = headrooms(first, second)
+    problems = examine(first, second, own_certificates=own, unix_time=time.time())
     emit(
         simple=_lines(member_headrooms, problems, skipped, len(members)),
         json=lambda: {
@@ -63,9 +70,11 @@ def doctor(seconds: float) -> None:
             "headroom": [headroom._asdict() for headroom in member_headrooms],
             "problems": [
                 {
+                    "check": each.check.value,
                     "severity": each.severity.name.lower(),
                     "what": each.what,
                     "solution": each.solution,
+                    "members": each.members,
                 }
                 for each in problems
             ],
@@ -90,9 +99,11 @@ def _lines(
     yield from map(_headroom_line, member_headrooms)
     yield from (f"skipped  {what}" for what in skipped)
     if not problems:
-        yield f"Checked {members} members: no problems found."
+        yield f"Checked {members} member{'s' * (members != 1)}: no problems found."
     for each in problems:
-        yield f"{each.severity.name.lower():<8} {each.what}"
+        yield f"{each.severity.name.lower():<8} {each.what} [{each.check.value}]"
+        if each.members:
+            yield f"         Members: {', '.join(each.members)}"
         yield f"         {each.solution}"
 
 
@@ -103,18 +114,37 @@ def _headroom_line(headroom: Headroom) -> str:
     return f"{headroom.endpoint}: {left}. The database {headroom.forecast}."
 
 
-def _client_urls(member: Mapping[str, Any]) -> list[str]:
-    return list(member.get("clientURLs", []))
+def _skipped(members: Sequence[MemberFacts]) -> list[str]:
+    """List each skipped check once, after the members that it was skipped for."""
+    return [
+        f"{', '.join(each.endpoint for each in members if what in each.skipped)}: {what}"
+        for what in dict.fromkeys(what for member in members for what in member.skipped)
+    ]
 
 
-def _status(client: Client, member: Mapping[str, Any]) -> MemberFacts:
+def _endpoint(member: Member) -> str:
+    return str((member.get("clientURLs") or member["peerURLs"])[0])
+
+
+def _own_certificates(client: Client) -> dict[str, float]:
+    files = client.settings.files
+    ends = zip(("cert", "cacert"), read_expiry(files.cert, files.ca), strict=True)
+    return {flag: end for flag, end in ends if end is not None}
+
+
+def _sample(client: Client, member: Member) -> MemberFacts:
+    """Read a member's status and metrics. Neither needs a leader."""
+    facts = MemberFacts(_endpoint(member), is_learner=member.get("isLearner", False))
+    if not member.get("clientURLs"):
+        return facts._replace(error="never started", started=False)
     try:
         url, status = locate(client, member)
     except MemberNotFound as error:
-        return MemberFacts(_client_urls(member)[0], error=str(error))
+        return facts._replace(error=error.reason)
     size = int(status.get("dbSize", 0))
-    return MemberFacts(
-        url,
+    facts = facts._replace(
+        endpoint=url,
+        sampled=time.monotonic(),
         version=status.get("version", ""),
         leader=int(status.get("leader", 0)),
         applied=int(status.get("raftAppliedIndex", 0)),
@@ -122,48 +152,75 @@ def _status(client: Client, member: Mapping[str, Any]) -> MemberFacts:
         size=size,
         in_use=int(status.get("dbSizeInUse", size)),
         quota=int(status.get("dbSizeQuota", 0)),
+        alarms=tuple(_ALARM.findall(" ".join(status.get("errors", [])))),
     )
+    unknown = "fsync latency" if facts.quota else "the quota and fsync latency"
+    facts = _optional(
+        f"{unknown}, because /metrics is not available on this port",
+        lambda facts: _with_metrics(facts, client.get_page("/metrics", url)),
+        facts,
+    )
+    return facts._replace(quota=reported_quota(facts.quota, b""))
 
 
-def _with_details(client: Client, member: MemberFacts, revision: int) -> MemberFacts:
-    """Add the facts that the status lacks, where available.
+def _optional(
+    what: str, add: Callable[[MemberFacts], MemberFacts], facts: MemberFacts
+) -> MemberFacts:
+    """Return `add(facts)`, or note that `what` was skipped.
 
-    An etcd learner serves only its status, a member without a leader cannot list alarms, hashing a
-    large history can time out, and etcd may serve its pages on another port.
+    An etcd learner serves only its status, hashing a large history can time out, and etcd may serve
+    its pages on another port.
     """
-    if member.error:
-        return member
-    url, skipped = member.endpoint, []
+    try:
+        return add(facts)
+    except CallError as error:
+        _raise_if_denied(error)
+        reason = "no response" if isinstance(error, Unreachable) else error
+        return facts._replace(skipped=(*facts.skipped, f"{what} ({reason})"))
 
-    def optional(what: str, fetch: Callable[[], Any], default: Any) -> Any:
-        try:
-            return fetch()
-        except CallError as error:
-            _raise_if_denied(error)
-            skipped.append(what.format("no response" if isinstance(error, Unreachable) else error))
-            return default
 
-    hashed: MemberFacts = optional(
-        "the comparison of its data ({})", lambda: _with_hash(client, member, revision), member
+def _with_metrics(facts: MemberFacts, page: bytes) -> MemberFacts:
+    text = page.decode(errors="replace")
+
+    def series(name: str) -> dict[str, float]:
+        """Return a metric's values by the value of its only label, or under "" without one."""
+        found = re.findall(rf'^{name}(?:{{\w+="([^"]*)"}})? (\S+)', text, re.MULTILINE)
+        return {label: float(value) for label, value in found}
+
+    compacts = series("esker_auto_compaction_enabled")
+    fsyncs = series("etcd_disk_wal_fsync_duration_seconds_bucket")
+    return facts._replace(
+        is_esker=bool(compacts),
+        quota=reported_quota(facts.quota, page),
+        keys=int(series("etcd_debugging_mvcc_keys_total").get("", 0)),
+        puts=int(series("etcd_mvcc_put_total").get("", 0)),
+        fsyncs={float(bound): count for bound, count in fsyncs.items()},
+        auto_compaction=bool(compacts[""]) if compacts else None,
+        compacts_by_space=bool(series("esker_auto_compaction_by_space").get("")),
+        certificates=series("esker_certificate_expiry_timestamp_seconds"),
     )
-    alarms = optional(
-        "alarms ({})", lambda: client.call("maintenance/alarm", {"action": "GET"}, url), {}
-    )
-    unknown = "fsync latency" if member.quota else "the quota and fsync latency"
-    metrics = optional(
-        f"{unknown}, because /metrics is not available on this port ({{}})",
-        lambda: client.get_page("/metrics", url),
-        b"",
-    )
-    version = metrics and optional("/version ({})", lambda: client.get_page("/version", url), b"")
-    return hashed._replace(
-        is_esker=b'"esker"' in version,
-        skipped=tuple(skipped),
-        quota=reported_quota(member.quota, metrics),
-        keeps_all_history=b"\nesker_auto_compaction_enabled 0" in metrics,
-        fsync_p99_seconds=_p99(_FSYNC_BUCKETS.findall(metrics)),
-        alarms=tuple(sorted({alarm.get("alarm", "") for alarm in alarms.get("alarms", [])})),
-    )
+
+
+def _with_details(client: Client, revision: int, member: Member, facts: MemberFacts) -> MemberFacts:
+    """Add the facts that are needed only once."""
+    if not facts.error:
+        add_hash = partial(_with_hash, client, revision=revision)
+        facts = _optional("the comparison of its data", add_hash, facts)
+    if facts.certificates or not facts.started:
+        return facts
+    # etcd has no such metric, and a member may be unreachable because its certificate has expired.
+    urls = {"cert-file": facts.endpoint}
+    if peer_urls := [url for url in member.get("peerURLs", []) if url.startswith("https:")]:
+        urls["peer-cert-file"] = peer_urls[0]
+    for flag, url in urls.items():
+        add = partial(_with_certificate, client, flag, url)
+        facts = _optional(f"the expiry of --{flag}", add, facts)
+    return facts._replace(skipped=()) if facts.error else facts
+
+
+def _with_certificate(client: Client, flag: str, url: str, facts: MemberFacts) -> MemberFacts:
+    end = client.certificate_expiry(url)
+    return facts if end is None else facts._replace(certificates={**facts.certificates, flag: end})
 
 
 def _with_hash(client: Client, member: MemberFacts, revision: int) -> MemberFacts:
@@ -189,14 +246,3 @@ def _raise_if_denied(error: CallError) -> None:
     """
     if error.message.endswith(_DENIED):
         raise error
-
-
-def _p99(buckets: Sequence[tuple[bytes, bytes]]) -> float:
-    """Return the upper bound of the histogram bucket that holds p99, or 0 without samples.
-
-    >>> _p99([(b"0.001", b"90"), (b"0.002", b"99"), (b"+Inf", b"100")])
-    0.002
-    """
-    counts = [(float(limit), float(count)) for limit, count in buckets]
-    total = counts[-1][1] if counts else 0.0
-    return next((limit for limit, count in counts if total and count >= 0.99 * total), 0.0)

@@ -1,27 +1,37 @@
-"""The checks behind `eskerctl doctor`. `examine` is a pure function of the members' responses."""
+"""The checks behind `eskerctl doctor`. `examine` is a pure function of the members' responses.
+
+Each check reports once, for all the members that it applies to, with the figures of the worst.
+Thresholds are those of cluster-configs/monitoring/rules.yml, and docs/doctor.md lists the checks;
+tests enforce both.
+"""
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from enum import Enum
 from typing import NamedTuple
 
+from esker.ctl.facts import FULL_IMMINENT_SECONDS, Headroom, MemberFacts, duration, headroom
+from esker.node.net.tls_expiry import CRITICAL_SECONDS, WARNING_SECONDS, format_time
+from esker.node.runtime.quantile import quantile, since
 from esker.node.runtime.sizes import human_bytes
 
 FULL_FRACTION = 0.8
-FULL_SOON_SECONDS = 24 * 3600.0
-GROWTH_WARNING_FRACTION = 0.55
-"""Just above the default compaction threshold, which is half of the quota."""
+FULL_SOON_SECONDS = 24 * 3600
 FREE_FRACTION = 0.5
 FREE_BYTES = 64 << 20
 """Less free space than this is not worth defragmenting."""
 LAG_MAX = 1000
-HISTORY_MAX = 1_000_000
-"""Revisions since the last compaction. Most clusters with auto-compaction stay below this."""
-SLOW_FSYNC_SECONDS = 0.025
+HISTORY_MAX = 10_000_000
+"""Revisions since the last compaction."""
+SLOW_FSYNC_SECONDS = 0.1
 QUOTA_MAX = 8 << 30
 """etcd's recommended maximum. Above it, a member takes minutes to start."""
+
+Members = Sequence[MemberFacts]
+Samples = Sequence[tuple[MemberFacts, MemberFacts]]
+"""Each member's earlier and current sample."""
 
 
 class Severity(Enum):
@@ -36,248 +46,357 @@ class Severity(Enum):
         return self is not Severity.ADVICE
 
 
-class Problem(NamedTuple):
-    """A problem with its figures, and the command or setting that fixes it."""
+class Check(Enum):
+    """The checks, by the stable names that reports and the documentation use."""
 
+    QUORUM_LOST = "quorum-lost"
+    MEMBER_DOWN = "member-down"
+    MEMBER_NOT_STARTED = "member-not-started"
+    NO_LEADER = "no-leader"
+    TWO_MEMBERS = "two-members"
+    LAG = "lag"
+    CORRUPTION = "corruption"
+    MIXED_VERSIONS = "mixed-versions"
+    FULL = "full"
+    NEARLY_FULL = "nearly-full"
+    FULL_SOON = "full-soon"
+    FRAGMENTED = "fragmented"
+    HISTORY = "history"
+    COMPACTION_OFF = "compaction-off"
+    LARGE_QUOTA = "large-quota"
+    SLOW_DISK = "slow-disk"
+    CERTIFICATE = "certificate"
+
+
+class Problem(NamedTuple):
+    """A problem with its figures, what fixes it, and the endpoints of the affected members."""
+
+    check: Check
     severity: Severity
     what: str
     solution: str
+    members: Sequence[str] = ()
 
 
-class MemberFacts(NamedTuple):
-    """One member's reported state. Sizes are in bytes. `error` is set if it did not respond.
-
-    - `hash`: covers `compact_revision` to `hash_revision`. `compact_revision` is None if the hash
-      is unavailable.
-    - `quota`: 0 if disabled or unknown.
-    - `fsync_p99_seconds`: p99 WAL fsync latency; 0 if unknown.
-    - `keeps_all_history`: auto-compaction is disabled. etcd does not report this.
-    - `skipped`: the checks that could not be made, each with its reason.
-    """
-
-    endpoint: str
-    error: str = ""
-    version: str = ""
-    is_esker: bool = False
-    leader: int = 0
-    applied: int = 0
-    revision: int = 0
-    compact_revision: int | None = None
-    hash: int = 0
-    hash_revision: int = 0
-    size: int = 0
-    in_use: int = 0
-    quota: int = 0
-    fsync_p99_seconds: float = 0.0
-    alarms: tuple[str, ...] = ()
-    keeps_all_history: bool = False
-    skipped: tuple[str, ...] = ()
-
-    @property
-    def quota_usage(self) -> int:
-        """Bytes that count against the quota: data in use for esker, the whole file for etcd."""
-        return self.in_use if self.is_esker else self.size
+def _endpoints(members: Iterable[MemberFacts | Headroom]) -> list[str]:
+    return [member.endpoint for member in members]
 
 
-class Headroom(NamedTuple):
-    """How far a member is below its quota. Sizes are in bytes.
-
-    - `left`: None if the quota is unknown.
-    - `seconds_until_full`: None if the quota is unknown or the data is not growing.
-    - `refuses_writes`: the NOSPACE alarm is active, so clients cannot use the remaining space.
-    """
-
-    endpoint: str
-    quota: int
-    left: int | None
-    growth_per_second: int
-    seconds_until_full: int | None
-    refuses_writes: bool
-
-    @property
-    def forecast(self) -> str:
-        """The growth forecast, phrased to complete "The database ..."."""
-        if self.left == 0:
-            return "is full"
-        if self.refuses_writes:
-            return "rejects writes until the alarm is disarmed"
-        if self.seconds_until_full is None:
-            return "is not growing"
-        growth, time = human_bytes(self.growth_per_second), _duration(self.seconds_until_full)
-        return f"is growing by {growth} per second and will be full in about {time}"
+def _responding(before: Members, now: Members) -> Samples:
+    pairs = zip(before, now, strict=True)
+    return [(new if old.error else old, new) for old, new in pairs if not new.error]
 
 
-def _duration(seconds: int) -> str:
-    """Format a duration in the largest unit that fits.
-
-    >>> _duration(40), _duration(90), _duration(864_000)
-    ('40 seconds', '1.5 minutes', '10.0 days')
-    """
-    for unit, length in (("days", 86_400), ("hours", 3600), ("minutes", 60)):
-        if seconds >= length:
-            return f"{seconds / length:,.1f} {unit}"
-    return f"{seconds} seconds"
-
-
-def headrooms(
-    before: Sequence[MemberFacts], now: Sequence[MemberFacts], seconds: float
-) -> list[Headroom]:
-    """Return each reachable member's headroom. `before` was sampled `seconds` earlier."""
-    earlier = {member.endpoint: member for member in before if not member.error}
-    return [
-        _headroom(earlier.get(member.endpoint, member), member, seconds)
-        for member in now
-        if not member.error
-    ]
-
-
-def _headroom(before: MemberFacts, now: MemberFacts, seconds: float) -> Headroom:
-    growth = max(0, round((now.in_use - before.in_use) / seconds))
-    nospace = "NOSPACE" in now.alarms
-    if not now.quota:
-        return Headroom(now.endpoint, 0, None, growth, None, nospace)
-    if now.quota_usage >= now.quota:
-        return Headroom(now.endpoint, now.quota, 0, growth, 0, nospace)
-    # Use the data in use for etcd too: new data fills free pages before the file grows.
-    until_full = (now.quota - now.in_use) // growth if growth else None
-    return Headroom(
-        now.endpoint, now.quota, now.quota - now.quota_usage, growth, until_full, nospace
-    )
+def headrooms(before: Members, now: Members) -> list[Headroom]:
+    """Return each reachable member's headroom. Both samples list the members in the same order."""
+    return [headroom(old, new) for old, new in _responding(before, now)]
 
 
 def examine(
-    before: Sequence[MemberFacts], now: Sequence[MemberFacts], seconds: float
+    before: Members, now: Members, *, own_certificates: Mapping[str, float], unix_time: float
 ) -> list[Problem]:
-    """Return the problems, most urgent first. `before` was sampled `seconds` earlier."""
-    running = [member for member in now if not member.error]
+    """Return the problems, most urgent first. `own_certificates` are eskerctl's, by flag."""
+    samples = _responding(before, now)
+    running = [member for _, member in samples]
     problems = [
-        *_unreachable(now),
-        *(_cluster_problems(running) if running else ()),
-        *(problem for member in running for problem in _member_problems(member)),
-        *_growth_problems(before, running, seconds),
+        *_availability(now),
+        *_corruption(running),
+        *_space(running, headrooms(before, now)),
+        *_history(running),
+        *_replicas(running),
+        *_slow_disks(samples),
+        *_certificates(now, own_certificates, unix_time),
     ]
     return sorted(problems, key=lambda problem: problem.severity.value)
 
 
-def _unreachable(members: Sequence[MemberFacts]) -> Iterator[Problem]:
+def _availability(members: Members) -> Iterator[Problem]:
+    voters = [member for member in members if not member.is_learner]
+    up, quorum = sum(not member.error for member in voters), len(voters) // 2 + 1
     down = [member for member in members if member.error]
-    quorum = len(members) // 2 + 1
-    for member in down:
-        quorum_lost = len(members) - len(down) < quorum
+    # A member that has a leader proves that there is a quorum, whatever can be reached from here.
+    if up < quorum and not any(member.leader for member in members):
         yield Problem(
-            Severity.CRITICAL if quorum_lost else Severity.WARNING,
-            f"{member.endpoint} is unreachable: {member.error}",
-            "Check that this URL is reachable from here, and start the member if it is down."
-            " Only a member that has lost its data needs `eskerctl member replace`.",
-        )
-    if len(members) == 2:
-        yield Problem(
-            Severity.WARNING,
-            "A two-member cluster loses quorum if either member fails.",
-            "Add a third member: eskerctl member add.",
-        )
-
-
-def _cluster_problems(members: Sequence[MemberFacts]) -> Iterator[Problem]:
-    for alarm in sorted({alarm for member in members for alarm in member.alarms}):
-        solution = "eskerctl space recover" if alarm == "NOSPACE" else "eskerctl endpoint hashkv"
-        yield Problem(Severity.CRITICAL, f"The {alarm} alarm is active.", f"Run `{solution}`.")
-    if not all(member.leader for member in members):
-        yield Problem(
+            Check.QUORUM_LOST,
             Severity.CRITICAL,
-            "A member has no leader and is rejecting writes.",
-            "Look for members that are down or partitioned: eskerctl endpoint status --cluster.",
+            f"The cluster has lost quorum and rejects writes: {up} of {len(voters)} voting members"
+            f" respond, and it needs {quorum} ({_reasons(down)}).",
+            f"Start at least {quorum - up} of these members with its data, or restore the network."
+            " Membership cannot change without quorum. If they are gone for good, restart one"
+            " survivor with --force-new-cluster, or restore a backup.",
+            _endpoints(down),
         )
-    newest = max(members, key=lambda member: member.applied)
-    for member in members:
-        if (lag := newest.applied - member.applied) > LAG_MAX:
-            yield Problem(
-                Severity.WARNING,
-                f"{member.endpoint} is {lag:,} entries behind {newest.endpoint}.",
-                "Check this member's load, disk and network.",
-            )
+        return
+    yield from _absent(down, spare=up - quorum, is_esker=any(each.is_esker for each in members))
+    if leaderless := [member for member in members if not member.error and not member.leader]:
+        yield Problem(
+            Check.NO_LEADER,
+            Severity.CRITICAL,
+            "Members without a leader are rejecting writes.",
+            "Check that they can reach the other members' peer URLs. Their logs say why they"
+            " cannot: look for a firewall, a rejected peer certificate or a stalled disk.",
+            _endpoints(leaderless),
+        )
+    if len(voters) == 2:
+        yield Problem(
+            Check.TWO_MEMBERS,
+            Severity.WARNING,
+            "A cluster with two voting members loses quorum if either fails.",
+            "Promote a learner: `eskerctl member promote`."
+            if len(members) > 2
+            else "Add a third member: `eskerctl member add`.",
+        )
+
+
+def _absent(down: Members, *, spare: int, is_esker: bool) -> Iterator[Problem]:
+    """Report the members that do not respond, in a cluster that has quorum."""
+    if failed := [member for member in down if member.started]:
+        what = f"{_count(failed)} unreachable ({_reasons(failed)})."
+        replace = "`eskerctl member replace`" if is_esker else "`member remove` and `member add`"
+        solution = f"Start what is down. Only a member that has lost its data needs {replace}."
+        if spare < 0:
+            what += " The cluster has a leader, so some of them are probably running."
+            solution = "Check that their client URLs work from here, or list others in --endpoints."
+        elif spare == 0 and not all(member.is_learner for member in failed):
+            what += " One more failure will stop all writes."
+        yield Problem(Check.MEMBER_DOWN, Severity.WARNING, what, solution, _endpoints(failed))
+    if unstarted := [member for member in down if not member.started]:
+        yield Problem(
+            Check.MEMBER_NOT_STARTED,
+            Severity.ADVICE if all(each.is_learner for each in unstarted) else Severity.WARNING,
+            f"{_count(unstarted)} in the member list without ever having started.",
+            "Start it with the settings that `member add` printed, or undo that with"
+            " `eskerctl member remove`. Unless it is a learner, it counts as a failed member.",
+            _endpoints(unstarted),
+        )
+
+
+def _count(members: Members) -> str:
+    return "A member is" if len(members) == 1 else f"{len(members)} members are"
+
+
+def _reasons(members: Members) -> str:
+    return "; ".join(dict.fromkeys(member.error for member in members))
+
+
+def _corruption(members: Members) -> Iterator[Problem]:
     hashes = defaultdict(set)
     for member in members:
         if member.compact_revision is not None:
             hashes[member.hash_revision, member.compact_revision].add(member.hash)
-    if any(len(found) > 1 for found in hashes.values()):
+    solution = "Find the member that diverged (`eskerctl endpoint hashkv --cluster`) and replace it"
+    if any("CORRUPT" in member.alarms for member in members):
+        what = "The CORRUPT alarm is active: a member's data differs from the others'."
+        solution += ", and then run `eskerctl alarm disarm`."
+        yield Problem(Check.CORRUPTION, Severity.CRITICAL, what, solution)
+    elif any(len(found) > 1 for found in hashes.values()):
+        what = "Members have different data at the same revision."
+        yield Problem(Check.CORRUPTION, Severity.CRITICAL, what, f"{solution}.")
+
+
+def _space(members: Members, rooms: Sequence[Headroom]) -> Iterator[Problem]:
+    """Report only the furthest stage on the way to a full database: they share their remedy."""
+    limited = sorted((m for m in members if m.quota), key=lambda m: -m.quota_usage / m.quota)
+    crowded = [member for member in limited if member.quota_usage > FULL_FRACTION * member.quota]
+    nearly_full = [member for member in crowded if member.in_use > FULL_FRACTION * member.quota]
+    soon = [
+        (room.seconds_until_full, room, member)
+        for room, member in zip(rooms, members, strict=True)
+        if room.left and room.seconds_until_full is not None
+        if room.seconds_until_full < FULL_SOON_SECONDS
+    ]
+    if any("NOSPACE" in member.alarms for member in members):
+        what = "The NOSPACE alarm is active. Writes are rejected"
+        what += f": {_usage(limited[0])}." if limited else "."
+        solution = _make_room((limited or members)[0])
+        yield Problem(Check.FULL, Severity.CRITICAL, what, solution, _endpoints(crowded))
+        return
+    if nearly_full:
+        what = f"The database is nearly full: {_usage(nearly_full[0])}."
+        what += f" It {min(soon)[1].forecast}." if soon else ""
+        solution = _make_room(nearly_full[0])
+        yield Problem(Check.NEARLY_FULL, Severity.CRITICAL, what, solution, _endpoints(nearly_full))
+        return
+    if soon:
+        seconds, room, member = min(soon)
         yield Problem(
-            Severity.CRITICAL,
-            "Members have different data at the same revision.",
-            "Find the member that diverged (eskerctl endpoint hashkv --cluster) and replace it.",
+            Check.FULL_SOON,
+            Severity.CRITICAL if seconds < FULL_IMMINENT_SECONDS else Severity.WARNING,
+            f"The database {room.forecast}.",
+            _stop_growth(member, room),
+            _endpoints(each for _, each, _ in soon),
         )
-    if disabled := sum(member.keeps_all_history for member in members):
+    yield from _fragmented(members, crowded)
+
+
+def _usage(member: MemberFacts) -> str:
+    subject, used = "the data" if member.is_esker else "the file", human_bytes(member.quota_usage)
+    return f"{subject} uses {used} of the {human_bytes(member.quota)} quota"
+
+
+def _raise_quota(member: MemberFacts) -> str:
+    if member.is_esker:
+        return "raise the quota with `eskerctl quota SIZE`"
+    return "restart the members with a larger --quota-backend-bytes"
+
+
+def _make_room(member: MemberFacts) -> str:
+    if member.compacts_by_space:
+        return (
+            "History is compacted automatically, so look for live data: `eskerctl space` shows what"
+            f" fills the database. Delete keys, or {_raise_quota(member)}."
+        )
+    return (
+        "Run `eskerctl space` to see what fills it, and `eskerctl space recover` to drop old"
+        f" history. If that is not enough, delete keys or {_raise_quota(member)}."
+    )
+
+
+def _stop_growth(member: MemberFacts, room: Headroom) -> str:
+    if member.compacts_by_space or 2 * room.live_growth_per_second > room.growth_per_second:
+        return (
+            "New keys are filling it, so compaction will not help. Find their writer with"
+            f" `eskerctl space` and stop it, or {_raise_quota(member)}."
+        )
+    return f"Most of the growth is history; `eskerctl space` shows whose. {_compact(member)}"
+
+
+def _compact(member: MemberFacts) -> str:
+    if member.auto_compaction:
+        then = "lower --auto-compaction-retention"
+    elif member.is_esker:
+        then = "remove the --auto-compaction-* flags that disable automatic compaction"
+    elif member.is_compacted:
+        then = "make whatever compacts it (a client, or --auto-compaction-retention) keep less"
+    else:
+        then = "set --auto-compaction-retention if it is not set"
+    return f"Compact now with `eskerctl space recover`, and {then}."
+
+
+def _fragmented(members: Members, crowded: Members) -> Iterator[Problem]:
+    """`crowded` are etcd members whose file nears the quota, although their data does not."""
+    sparse = crowded or [
+        member
+        for member in members
+        if member.size - member.in_use > max(FREE_BYTES, FREE_FRACTION * member.size)
+    ]
+    if not sparse:
+        return
+    worst = max(sparse, key=lambda member: member.size - member.in_use)
+    free, size = human_bytes(worst.size - worst.in_use), human_bytes(worst.size)
+    if worst.compacts_by_space:
+        solution = "A member defragments itself once it is quiet. `eskerctl defrag` does it now."
+    elif worst.is_esker:
+        solution = (
+            "Reclaim the disk space with `eskerctl defrag --cluster`; clients are not blocked."
+        )
+    else:
+        solution = "Run `eskerctl defrag` on one member at a time: etcd blocks requests meanwhile."
+    yield Problem(
+        Check.FRAGMENTED,
+        Severity.WARNING if crowded else Severity.ADVICE,
+        f"{free} of the {size} file is free" + (f", but {_usage(worst)}." if crowded else "."),
+        solution,
+        _endpoints(sparse),
+    )
+
+
+def _history(members: Members) -> Iterator[Problem]:
+    # A member that compacts by space may keep any number of revisions, as long as they fit.
+    hoarding = [
+        (member.revision - member.compact_revision, member)
+        for member in members
+        if member.compact_revision is not None and not member.compacts_by_space
+        if member.revision - member.compact_revision > HISTORY_MAX
+    ]
+    if hoarding:
+        revisions, worst = max(hoarding)
+        what = f"{revisions:,} revisions have accumulated since the last compaction."
+        affected = _endpoints(member for _, member in hoarding)
+        yield Problem(Check.HISTORY, Severity.WARNING, what, _compact(worst), affected)
+    elif off := [m for m in members if m.auto_compaction is False and not m.is_compacted]:
         yield Problem(
+            Check.COMPACTION_OFF,
             Severity.ADVICE,
-            f"Auto-compaction is disabled on {disabled} of {len(members)} members,"
+            f"Auto-compaction is disabled on {len(off)} of {len(members)} members,"
             " so history can fill the database.",
             "Remove the --auto-compaction-* flags, unless a client such as Kubernetes compacts.",
+            _endpoints(off),
         )
-    versions = sorted({member.version for member in members})
-    if len(versions) > 1:
+    if large := [member for member in members if member.quota > QUOTA_MAX]:
         yield Problem(
+            Check.LARGE_QUOTA,
             Severity.ADVICE,
-            f"Members are running different versions: {', '.join(versions)}.",
-            "Finish the upgrade.",
-        )
-
-
-def _member_problems(member: MemberFacts) -> Iterator[Problem]:
-    quota, name = member.quota, member.endpoint
-    if quota and member.quota_usage > FULL_FRACTION * quota:
-        subject = "the data" if member.is_esker else "the file"
-        usage = f"{human_bytes(member.quota_usage)} of the {human_bytes(quota)} quota"
-        yield Problem(
-            Severity.CRITICAL if member.quota_usage > 0.95 * quota else Severity.WARNING,
-            f"{name}: {subject} uses {usage}.",
-            "Run `eskerctl space` to see what fills it and `eskerctl space recover` to drop old"
-            " history. If that is not enough, delete keys or raise the quota.",
-        )
-    free = member.size - member.in_use
-    if free > FREE_BYTES and free > FREE_FRACTION * member.size:
-        yield Problem(
-            Severity.ADVICE,
-            f"{name}: {human_bytes(free)} of the {human_bytes(member.size)} file is free.",
-            f"Reclaim the disk space: eskerctl defrag --endpoints={name}.",
-        )
-    compacted = member.compact_revision
-    if compacted is not None and (old := member.revision - compacted) > HISTORY_MAX:
-        yield Problem(
-            Severity.WARNING,
-            f"{name} has {old:,} revisions of uncompacted history.",
-            "Set --auto-compaction-retention, and compact now: eskerctl space recover.",
-        )
-    if member.fsync_p99_seconds > SLOW_FSYNC_SECONDS:
-        yield Problem(
-            Severity.WARNING,
-            f"{name}: p99 WAL fsync latency is {member.fsync_p99_seconds * 1e3:.0f} ms.",
-            "Every write waits for an fsync. Use a faster or dedicated disk.",
-        )
-    if quota > QUOTA_MAX:
-        yield Problem(
-            Severity.ADVICE,
-            f"{name}: the {human_bytes(quota)} quota exceeds {human_bytes(QUOTA_MAX)}.",
+            f"The {human_bytes(large[0].quota)} quota exceeds {human_bytes(QUOTA_MAX)}.",
             "A member with this much data is slow to start. Store less data in this cluster.",
+            _endpoints(large),
         )
 
 
-def _growth_problems(
-    before: Sequence[MemberFacts], now: Sequence[MemberFacts], seconds: float
-) -> Iterator[Problem]:
-    """Find members that will soon be full at their current growth rate.
+def _replicas(members: Members) -> Iterator[Problem]:
+    newest = max((member.applied for member in members), default=0)
+    if lagging := [each for each in members if each.leader and newest - each.applied > LAG_MAX]:
+        yield Problem(
+            Check.LAG,
+            Severity.WARNING,
+            f"{_count(lagging)} up to {newest - min(m.applied for m in lagging):,} entries behind.",
+            "A member that has just started catches up. Otherwise check its CPU, disk and network.",
+            _endpoints(lagging),
+        )
+    if len(versions := sorted({member.version for member in members})) > 1:
+        what = f"Members are running different versions: {', '.join(versions)}."
+        yield Problem(Check.MIXED_VERSIONS, Severity.ADVICE, what, "Finish the upgrade.")
 
-    Growth below GROWTH_WARNING_FRACTION of the quota is normal: every database grows between
-    compactions.
+
+def _slow_disks(samples: Samples) -> Iterator[Problem]:
+    """Judge by the p99 since the member started. That hides a disk that has become slow only
+    recently, so also judge by the median between the samples, which are too close for a p99.
     """
-    for member, headroom in zip(now, headrooms(before, now, seconds), strict=True):
-        soon = (
-            headroom.seconds_until_full is not None
-            and headroom.seconds_until_full < FULL_SOON_SECONDS
+    slow = []
+    for before, now in samples:
+        median = quantile(0.5, since(before.fsyncs, now.fsyncs), count_min=3) or 0
+        p99 = quantile(0.99, now.fsyncs, count_min=100) or 0
+        if median > SLOW_FSYNC_SECONDS:
+            slow.append((median, "Median WAL fsync latency is {:.0f} ms right now.", now))
+        elif p99 > SLOW_FSYNC_SECONDS:
+            slow.append((p99, "p99 WAL fsync latency is {:.0f} ms since startup.", now))
+    if slow:
+        seconds, what, _ = max(slow)
+        yield Problem(
+            Check.SLOW_DISK,
+            Severity.WARNING,
+            what.format(seconds * 1e3),
+            "Every write waits for an fsync. Put the WAL on a faster disk (--wal-dir), or move"
+            " other workloads off this one.",
+            _endpoints(member for _, _, member in slow),
         )
-        writable = headroom.left and not headroom.refuses_writes
-        if soon and writable and member.in_use > GROWTH_WARNING_FRACTION * member.quota:
-            yield Problem(
-                Severity.WARNING,
-                f"{member.endpoint} {headroom.forecast}.",
-                "See which keys are growing: eskerctl space.",
-            )
+
+
+def _certificates(members: Members, own: Mapping[str, float], now: float) -> Iterator[Problem]:
+    expiring = defaultdict(list)
+    for member in members:
+        for flag, end in member.certificates.items():
+            if end - now < WARNING_SECONDS:
+                expiring[flag].append((end, member))
+    is_esker = any(member.is_esker for member in members)
+    for flag, found in expiring.items():
+        solution = "Renew it and replace the files. Members reload them without a restart."
+        if flag.endswith("ca-file"):
+            solution = "Add a new CA to this file everywhere, then reissue the certificates."
+        elif not is_esker:
+            solution = "Renew it and replace the files. etcd reloads them for new connections."
+        affected = _endpoints(member for _, member in found)
+        yield _expiry(f"The certificate in --{flag}", min(found)[0], now, solution, affected)
+    for flag, end in own.items():
+        if end - now < WARNING_SECONDS:
+            solution = "Renew it, also for the other clients that use this file."
+            yield _expiry(f"The certificate in eskerctl's --{flag}", end, now, solution, [])
+
+
+def _expiry(name: str, end: float, now: float, solution: str, members: list[str]) -> Problem:
+    when = (
+        f"expires in {duration(end - now)}" if end > now else f"expired {duration(now - end)} ago"
+    )
+    severity = Severity.CRITICAL if end - now < CRITICAL_SECONDS else Severity.WARNING
+    what = f"{name} {when} ({format_time(end)})."
+    return Problem(Check.CERTIFICATE, severity, what, solution, members)

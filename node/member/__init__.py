@@ -5,5 +5,6 @@ parts        creates the objects that serve requests
 client_port  creates the services and the server in front of them
 run          starts and stops everything, with `shutdown` and `step_down`
 metrics      what /metrics reports
+history      the last day's rates, latencies and sizes, for the console
 seams        the disk, network and randomness, which the simulation replaces
 """

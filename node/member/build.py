@@ -29,8 +29,9 @@ from esker.node.member.step_down import StepDown
 from esker.node.membership.peers import Peers
 from esker.node.net.auto_tls import with_auto_tls
 from esker.node.net.peer_rpc import PeerRpc
-from esker.node.net.peer_sockets import peer_sockets
+from esker.node.net.peer_sockets import TlsSockets, peer_sockets
 from esker.node.net.tls import client_listener
+from esker.node.net.tls_expiry import CertificateExpiry
 from esker.node.replication.proposals import COUNTER_BITS, Proposals
 from esker.node.replication.replica import Replica
 from esker.node.runtime.histograms import Histograms
@@ -123,6 +124,8 @@ class _Builder:
             observe=self._histograms.observe_round_trip,
         )
         parts, wal = self._join_raft(opened, replica, transport)
+        roles = tls, *(sockets.roles if isinstance(sockets, TlsSockets) else ())
+        parts = parts._replace(certificates=CertificateExpiry([r.expiry for r in roles if r]))
         seams.settle()
         return RunningMember(
             parts,

@@ -15,6 +15,7 @@ from esker.node.activity.call_log import CallLog
 from esker.node.activity.observer import Observer
 from esker.node.codec.json_codec import JsonCodec
 from esker.node.codec.protobuf_codec import ProtobufCodec
+from esker.node.member.history import History, read
 from esker.node.member.metrics import render
 from esker.node.member.parts import Parts
 from esker.node.net.tls import Tls
@@ -122,7 +123,10 @@ class ClientPort:
             message_bytes_max=config.max_request_bytes + GRPC_OVERHEAD_BYTES,
         )
         health = Health(consensus, parts.reader, parts.replica.applier.alarms, self.counters)
-        monitoring, now = Monitoring(health, self._metrics, self._values), loop.time()
+        self._history, now = History(), loop.time()
+        monitoring = Monitoring(
+            health, self._metrics, self._values, lambda: self._history.page(loop.time())
+        )
         self.http = HttpServer(
             Site(
                 Connections(connections_max(), parts.budget, now),
@@ -163,7 +167,6 @@ class ClientPort:
             "mvcc.compact_revision": store.compact_rev,
             "api.connections": len(self.http.clients.connections.open),
             "time": int(time.time()),
-            "space.samples": self._parts.auto_defrag.samples.ages(self._loop.time()),
         }
 
     async def start(
@@ -172,8 +175,10 @@ class ClientPort:
         return await self.http.start(urls, tls, metrics_only=metrics_only)
 
     def sweep(self) -> None:
-        """End the streams that have lacked a leader for too long. Call this every 50 ms."""
+        """End streams that have long lacked a leader, and extend the history. Call every 50 ms."""
         self.http.clients.calls.sweep()
+        if self._history.is_due(now := self._loop.time()):
+            self._history.add(read(self._parts, self.counters, now))
 
     async def stop(self, grace: float = 5.0) -> None:
         await self.http.stop(grace)

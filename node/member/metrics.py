@@ -45,7 +45,7 @@ class _MemberCollector(Collector):
         self._api = api
 
     def collect(self) -> Iterator[Metric]:
-        for section in (_raft, _member, _store, _operations, _peers):
+        for section in (_raft, _member, _store, _operations, _certificates, _peers):
             yield from section(self._parts)
         yield from _api(self._api)
         yield from _process()
@@ -140,6 +140,11 @@ def _member(parts: Parts) -> Iterator[Metric]:
     )
     compacts = parts.config.compaction[1] > 0
     yield _gauge("esker_auto_compaction_enabled", "1 if automatic compaction is on.", compacts)
+    yield _gauge(
+        "esker_auto_compaction_by_space",
+        "1 if history is compacted whenever it takes too much of the quota.",
+        compacts and parts.config.compaction[0] == "space",
+    )
     yield _info(name + "version", "The etcd API version.", "server_version", API_VERSION)
     member_id = f"{parts.consensus.member_id:x}"
     yield _info(name + "id", "This member's ID.", "server_id", member_id)
@@ -218,6 +223,17 @@ def _operations(parts: Parts) -> Iterator[Metric]:
         "Leases that expired while this member was the leader.",
         clock.expired_total,
     )
+
+
+def _certificates(parts: Parts) -> Iterator[Metric]:
+    expiry = GaugeMetricFamily(
+        "esker_certificate_expiry_timestamp_seconds",
+        "When a certificate in use expires, in Unix time, by the flag that names its file.",
+        labels=["flag"],
+    )
+    for flag, end in parts.certificates.by_flag().items():
+        expiry.add_metric([flag], end)
+    yield expiry
 
 
 def _peers(parts: Parts) -> Iterator[Metric]:

@@ -23,6 +23,7 @@ from esker.node.maintenance.operations import MaintenanceOperations
 from esker.node.membership.forward import MemberForwarder
 from esker.node.membership.reconfigure import MemberChanges
 from esker.node.net.peer_rpc import PeerRpc
+from esker.node.net.tls_expiry import CertificateExpiry
 from esker.node.replication.admission import Admission
 from esker.node.replication.consensus import Consensus
 from esker.node.replication.quota import Quota
@@ -72,6 +73,7 @@ class Parts(NamedTuple):
     other_members: MemberForwarder
     space_reports: SpaceReports
     space_diagnosis: SpaceDiagnosis
+    certificates: CertificateExpiry = CertificateExpiry()
 
     def sweep(self) -> None:
         """Expire everything whose deadline has passed. Call every 50 ms."""

@@ -93,6 +93,7 @@ class RunningMember:
             parts.watches.run(),
             parts.leases.clock.run(),
             parts.corruption_check.run(),
+            parts.certificates.run(),
             self._guard_files(),
             self._publish(),
             self._serve_clients(serving),

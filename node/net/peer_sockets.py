@@ -24,6 +24,7 @@ class TlsSockets(PlainSockets):
     def __init__(self, listener: Tls, dialer: Tls) -> None:
         self._listener = listener
         self._dialer = dialer
+        self.roles = listener, dialer
 
     async def listen(self, url: PeerUrl, new_protocol: NewProtocol) -> Listener:
         if not url.tls:

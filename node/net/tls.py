@@ -17,6 +17,7 @@ from typing import Any
 from esker.node.config.ciphers import OPENSSL_NAMES
 from esker.node.config.settings import NodeConfig
 from esker.node.net.tls_alert import ListenerContext
+from esker.node.net.tls_expiry import read_expiry
 from esker.node.net.tls_trust import configure_trust, presented_serials, read_revoked_serials
 
 log = logging.getLogger("esker.tls")
@@ -60,20 +61,36 @@ class Tls:
             self._ca_file, self._crl_file = config.trusted_ca_file, config.client_crl_file
             self._common_names = config.client_cert_allowed_cn
             self._hostnames = config.client_cert_allowed_hostname
+        certificate_flag = f"{prefix}cert-file"
         if purpose == ssl.Purpose.SERVER_AUTH:
             # As in etcd, the CRL applies only to incoming connections.
             self._crl_file = ""
             if config.peer_client_cert_file:
                 self._certificate = config.peer_client_cert_file
                 self._key = config.peer_client_key_file
+                certificate_flag = "peer-client-cert-file"
         paths = self._certificate, self._key, self._ca_file, self._crl_file
-        self._files = [path for path in paths if path]
-        self._seen = self._stamps()
+        self._seen = {path: _stamp(path) for path in paths if path}
         self._context, self._revoked = self._build(), self._read_crl()
+        self._expiry = dict.fromkeys((certificate_flag, f"{prefix}trusted-ca-file"))
+        self._read_expiry()
+
+    def expiry(self) -> dict[str, float]:
+        """Return when the certificate and the CA of the next handshake expire, by flag name."""
+        self.context()
+        return {flag: end for flag, end in self._expiry.items() if end is not None}
+
+    def _read_expiry(self) -> None:
+        try:
+            ends = read_expiry(self._certificate, self._ca_file)
+        except OSError as error:  # OpenSSL accepts more than the parser does.
+            log.warning("certificate expiry is not monitored: %s", error)
+            ends = None, None
+        self._expiry = dict(zip(self._expiry, ends, strict=True))
 
     def context(self) -> ssl.SSLContext:
         """Return the context for the next handshake, reloading the files if they have changed."""
-        seen = self._stamps()
+        seen = {path: _stamp(path) for path in self._seen}
         if seen != self._seen:
             self._seen = seen
             # Read the CRL separately, so that a failed renewal cannot delay a revocation.
@@ -86,7 +103,8 @@ class Tls:
             except OSError as error:
                 log.error("certificates have changed, keeping the old ones: %s", error)
             else:
-                log.info("certificates have changed: %s", ", ".join(self._files))
+                log.info("certificates have changed: %s", ", ".join(seen))
+                self._read_expiry()
         return self._context
 
     def name_mismatch(self, certificate: Certificate) -> str:
@@ -116,9 +134,6 @@ class Tls:
         if not self._config.client_cert_auth:
             return ""
         return common_name(certificate_of(transport))
-
-    def _stamps(self) -> list[tuple[int, int, int] | None]:
-        return [_stamp(path) for path in self._files]
 
     def _read_crl(self) -> frozenset[int]:
         try:

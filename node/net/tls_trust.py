@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 import ssl
 from pathlib import Path
+from typing import Any
 
 _PEM_CRL = re.compile(rb"-----BEGIN X509 CRL-----.*?-----END X509 CRL-----", re.DOTALL)
 
@@ -47,6 +48,15 @@ def read_revoked_serials(path: str) -> frozenset[int]:
 
 def presented_serials(connection: ssl.SSLObject) -> list[int]:
     """Return the serial numbers of the certificates that the other side sent, leaf first."""
+    return [int(certificate["serialNumber"], 16) for certificate in _presented(connection)]
+
+
+def presented_expiry(connection: ssl.SSLSocket) -> float | None:
+    """Return when the chain that the other side sent expires (Unix seconds), if it sent one."""
+    ends = (ssl.cert_time_to_seconds(each["notAfter"]) for each in _presented(connection))
+    return min(ends, default=None)
+
+
+def _presented(connection: Any) -> list[dict[str, Any]]:
     # Python 3.13 makes this method public, but its version returns undecoded certificates.
-    chain = connection._sslobj.get_unverified_chain()  # type: ignore[attr-defined]
-    return [int(certificate.get_info()["serialNumber"], 16) for certificate in chain or ()]
+    return [each.get_info() for each in connection._sslobj.get_unverified_chain() or ()]

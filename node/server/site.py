@@ -21,11 +21,12 @@ if TYPE_CHECKING:
 
 
 class Monitoring(NamedTuple):
-    """The sources of the health checks, /metrics and /debug/vars."""
+    """The sources of the health checks, /metrics, /debug/vars and /debug/history."""
 
     health: Health
     metrics: Callable[[], bytes]
     variables: Callable[[], Mapping[str, object]]
+    history: Callable[[], Mapping[str, object]]
 
 
 class Site:

@@ -5,5 +5,4 @@ auto_defrag     returns free pages to the file system when the member is quiet
 alarm           raises and clears the NOSPACE alarm
 diagnosis       explains that alarm in the log and in error details
 reports         runs `esker.analyzer` on the live database
-samples         a day of size samples for the console's forecast
 """

@@ -16,7 +16,6 @@ from esker.node.api.errors import ApplyError
 from esker.node.config.settings import NodeConfig
 from esker.node.maintenance.operations import MaintenanceOperations
 from esker.node.replication.consensus import Consensus
-from esker.node.space.samples import SpaceSamples
 
 log = logging.getLogger("esker.space")
 
@@ -32,7 +31,6 @@ QUIET_ENTRIES = 50
 class AutoDefrag:
     """The periodic space check.
 
-    - `samples`: the bytes in use over the last day.
     - `_enabled`: whether to defragment automatically.
     - `_quiet`: the number of consecutive quiet checks.
     - `_applied`: the applied index at the last check.
@@ -49,7 +47,6 @@ class AutoDefrag:
         self._enabled = config.compaction[0] == "space"
         self._quiet = 0
         self._applied = 0
-        self.samples = SpaceSamples()
 
     async def run(self) -> None:
         """Check the space regularly, until the task is cancelled."""
@@ -58,8 +55,7 @@ class AutoDefrag:
             await self.check()
 
     async def check(self) -> None:
-        """Sample the size, and defragment if worthwhile."""
-        self.samples.add(asyncio.get_running_loop().time(), self._database.size().in_use)
+        """Defragment if worthwhile."""
         applied, self._applied = self._applied, self._consensus.applied_index
         self._quiet = self._quiet + 1 if self._applied - applied < QUIET_ENTRIES else 0
         if self._enabled and self._quiet >= QUIET_CHECKS and self._is_sparse():

@@ -135,7 +135,7 @@ def test_every_failed_refresh_is_visible(new_cluster: NewCluster, page: Page) ->
 
     page.go("space")
     page.shows("app/color", ".largest")
-    for path in ("maintenance/space", "debug/vars"):
+    for path in ("maintenance/space", "debug/history"):
         page.run(FAIL_REQUESTS, path, 500, '{"code": 13, "message": "disk on fire"}')
         page.press("r")
         page.shows("disk on fire", "main")

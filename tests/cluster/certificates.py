@@ -41,12 +41,12 @@ class Authority:
         self.certificate.write_bytes(signed.public_bytes(serialization.Encoding.PEM))
 
     def issue(
-        self, name: str, *, host: str = "localhost", expired: bool = False
+        self, name: str, *, host: str = "localhost", expired: bool = False, days: float = 365
     ) -> tuple[Path, Path]:
         """Issue a server or client certificate for loopback. Return (certificate, key)."""
         key = ec.generate_private_key(ec.SECP256R1())
         names = x509.SubjectAlternativeName([x509.IPAddress(LOOPBACK), x509.DNSName(host)])
-        builder = self._builder(_named(name), key, expired=expired)
+        builder = self._builder(_named(name), key, days=-0.5 if expired else days)
         signed = builder.add_extension(names, critical=False).sign(self._key, hashes.SHA256())
         certificate, private = self.directory / f"{name}.pem", self.directory / f"{name}-key.pem"
         certificate.write_bytes(signed.public_bytes(serialization.Encoding.PEM))
@@ -74,9 +74,9 @@ class Authority:
         return path
 
     def _builder(
-        self, subject: x509.Name, key: ec.EllipticCurvePrivateKey, *, expired: bool = False
+        self, subject: x509.Name, key: ec.EllipticCurvePrivateKey, *, days: float = 365
     ) -> x509.CertificateBuilder:
-        now = datetime.datetime.now(datetime.UTC) - (1.5 * LIFETIME if expired else 0 * LIFETIME)
+        now = datetime.datetime.now(datetime.UTC)
         # Since Python 3.13, default TLS contexts require both key identifiers.
         subject_id = x509.SubjectKeyIdentifier.from_public_key(key.public_key())
         issuer_id = x509.AuthorityKeyIdentifier.from_issuer_public_key(self._key.public_key())
@@ -87,7 +87,7 @@ class Authority:
             .public_key(key.public_key())
             .serial_number(x509.random_serial_number())
             .not_valid_before(now - LIFETIME)
-            .not_valid_after(now + LIFETIME)
+            .not_valid_after(now + datetime.timedelta(days=days))
             .add_extension(subject_id, critical=False)
             .add_extension(issuer_id, critical=False)
         )

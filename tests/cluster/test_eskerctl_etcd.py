@@ -91,6 +91,11 @@ def test_with_users_identified_by_certificate(etcd: Member, tmp_path: Path) -> N
     ok("user", "add", "root", "--no-password", *root, at=at)
     ok("auth", "enable", *root, at=at)
     assert "skipped" not in use_the_tools(etcd, *root)
+    authority.issue("server", days=1)
+    sick = run("doctor", "--seconds=0.1", *root, at=at)
+    assert "critical The certificate in --cert-file expires in 24 hours" in sick.out
+    authority.issue("root", days=5)
+    assert "eskerctl's --cert expires in 5 days" in run("doctor", "--seconds=0.1", *root, at=at).out
     denied = run("doctor", "--seconds=0.1", *as_user("stranger"), at=at)
     assert (denied.code, denied.out) == (1, "")
     assert denied.err.endswith(("user name not found\n", "user not found\n"))

@@ -120,6 +120,13 @@ def promtool(*arguments: str) -> None:
     assert done.returncode == 0, done.stdout + done.stderr
 
 
+def check_rules(directory: Path, test: Mapping[str, Any]) -> None:
+    file = directory / "test.yml"
+    rule_files = [str(MONITORING / "rules.yml")]
+    file.write_text(yaml.safe_dump({"rule_files": rule_files, "tests": [test]}))
+    promtool("test", "rules", str(file))
+
+
 def test_prometheus_accepts_all_expressions(tmp_path: Path) -> None:
     promtool("check", "rules", str(MONITORING / "rules.yml"))
     rules = [
@@ -153,7 +160,30 @@ def test_an_alert_is_raised_before_the_quota_is_used_up(tmp_path: Path) -> None:
             {"eval_time": "15m", "alertname": "EskerQuotaNearlyUsed", "exp_alerts": [raised]},
         ],
     }
-    file = tmp_path / "test.yml"
-    rule_files = [str(MONITORING / "rules.yml")]
-    file.write_text(yaml.safe_dump({"rule_files": rule_files, "tests": [test]}))
-    promtool("test", "rules", str(file))
+    check_rules(tmp_path, test)
+
+
+@pytest.mark.parametrize(
+    ("days", "alert"),
+    [
+        (30, None),
+        (10, "EskerCertificateExpiresSoon"),
+        (1, "EskerCertificateExpiring"),
+        (-1, "EskerCertificateExpiring"),
+    ],
+)
+def test_one_alert_is_raised_before_a_certificate_expires(
+    tmp_path: Path, days: int, alert: str | None
+) -> None:
+    series = 'esker_certificate_expiry_timestamp_seconds{job="esker",flag="cert-file"}'
+    firing = {
+        "expr": 'count by (alertname) (ALERTS{alertstate="firing"})',
+        "eval_time": "15m",
+        "exp_samples": [{"labels": f'{{alertname="{alert}"}}', "value": 1}] if alert else [],
+    }
+    test = {
+        "interval": "1m",
+        "input_series": [{"series": series, "values": f"{days * 86400}+0x20"}],
+        "promql_expr_test": [firing],
+    }
+    check_rules(tmp_path, test)

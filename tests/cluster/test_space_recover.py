@@ -78,6 +78,7 @@ def test_a_full_cluster_is_examined_explained_and_recovered(
     sick = run("doctor", "--seconds=0.2", at=at)
     assert sick.code == 1
     assert "critical The NOSPACE alarm is active." in sick.out
+    assert sick.out.count("critical") == 1
     assert ("compaction is disabled on 3 of 3 members" in sick.out) == (not release)
     assert ("the file uses" if release else "the data uses") in sick.out
     finding, *_ = json.loads(ok("space", "-w", "json", at=at))["findings"]

@@ -94,10 +94,8 @@ def test_the_cluster_is_full_at_night(new_cluster: NewCluster) -> None:
     sick = run("doctor", "--seconds=0.2", "-w", "json", at=everywhere)
     assert sick.code == 1
     first = json.loads(sick.out)["problems"][0]
-    assert (first["what"], first["solution"]) == (
-        "The NOSPACE alarm is active.",
-        "Run `eskerctl space recover`.",
-    )
+    assert first["check"] == "full"
+    assert "`eskerctl space recover`" in first["solution"]
     recover(cluster)
     assert "NOSPACE" not in run("doctor", "--seconds=0.2", at=everywhere).out
 

@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
+import json
 import os
-from collections.abc import Iterator
 from functools import partial
 
 from esker.analyzer.analysis import Progress, analyze
 from esker.analyzer.report_json import json_of
 from esker.ctl.client import Client, b64
-from esker.ctl.errors import UNIMPLEMENTED, CallError, Unreachable
+from esker.ctl.errors import UNIMPLEMENTED, CallError
+from esker.ctl.locate import MemberNotFound, locate
 from esker.ctl.quota import reported_quota
 from esker.ctl.snapshot import download
 from esker.ctl.space_source import etcd_settings
@@ -54,6 +55,8 @@ class ClusterSource:
                 "maintenance/member/defragment": partial(in_thread, self._defragment),
                 "maintenance/space": Reports(self._analyze).space,
             }
+        else:
+            self.handlers["debug/history"] = partial(in_thread, self._history)
 
     def watch(self, request: Message) -> OpenCall:
         return self._client.open("watch", [request], None, self._client.settings.command_seconds)
@@ -73,31 +76,25 @@ class ClusterSource:
         endpoint, _ = self._locate(request.get("ID", ""))
         return dict(self._patient.call("maintenance/defragment", {}, endpoint))
 
-    def _locate(self, member: str) -> tuple[str, Message]:
-        """Return the endpoint and the status of the member with this ID. Raises Unreachable.
+    def _locate(self, member_id: str) -> tuple[str, Message]:
+        """Return the endpoint and the status of the member with this ID. Raises as `locate`."""
+        members = self._client.call("cluster/member/list", {}).get("members", [])
+        member = next((each for each in members if each["ID"] == member_id), None)
+        if member is None:
+            raise CallError("etcdserver: member not found")
+        last = self._endpoints.get(member_id, "")
+        try:
+            endpoint, status = locate(self._client, member, last)
+        except MemberNotFound:
+            self._quotas.pop(last, None)  # It may be restarting with another quota.
+            raise
+        self._endpoints[member_id] = endpoint
+        return endpoint, status
 
-        Seen through a tunnel, the URL that a member advertises may lead nowhere, or to another one.
-        """
-        reasons = []
-        for endpoint in self._candidates(member):
-            try:
-                status = self._client.call("maintenance/status", {}, endpoint)
-            except CallError as error:
-                self._quotas.pop(endpoint, None)  # It may be restarting with another quota.
-                reasons.append(error.message)
-                continue
-            self._endpoints[status["header"]["member_id"]] = endpoint
-            if status["header"]["member_id"] == member:
-                return endpoint, status
-        raise Unreachable(reasons or ["no endpoint leads to this member"])
-
-    def _candidates(self, member: str) -> Iterator[str]:
-        if member in self._endpoints:
-            yield self._endpoints[member]
-        yield from self._client.settings.endpoints
-        for each in self._client.call("cluster/member/list", {}).get("members", []):
-            if each["ID"] == member:
-                yield from each.get("clientURLs", [])
+    def _history(self, _request: Message) -> Message:
+        """Return the history of the member that the console takes for its own."""
+        own = self._client.call("cluster/member/list", {})["header"]["member_id"]
+        return dict(json.loads(self._client.get_page("/debug/history", self._locate(own)[0])))
 
     def _analyze(self, prefix: bytes, fresh: bool, progress: Progress) -> Message:
         """Analyze the last snapshot. Taking one loads etcd, so it is done only when asked for."""

@@ -94,6 +94,7 @@ def _build_app(site: Site) -> web.Application:
             "/v3": redirect("/v3/"),
             "/version": pages.version,
             "/debug/vars": pages.variables,
+            "/debug/history": pages.history,
             "/": console.root,
             "/ui": redirect("/ui/"),
             "/ui/{file:.*}": console.file,

@@ -65,6 +65,10 @@ class Pages:
         require_get(request)
         return _json(await connection_of(request).schedule(self._monitoring.variables))
 
+    async def history(self, request: web.Request) -> web.Response:
+        require_get(request)
+        return _json(await connection_of(request).schedule(self._monitoring.history))
+
 
 def require_get(request: web.Request, *, or_head: bool = False) -> None:
     if request.method != "GET" and not (or_head and request.method == "HEAD"):

@@ -2,13 +2,19 @@
 
 from __future__ import annotations
 
+import socket
+import ssl
+import time
 from collections.abc import Mapping
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 from typing import Any
 
 import pytest
 
 from esker.ctl.__main__ import run
-from esker.ctl.client import CallError, Client, Unreachable
+from esker.ctl.client import CallError, Client, Settings, Unreachable
+from tests.cluster.certificates import Authority
 
 Captured = pytest.CaptureFixture[str]
 DOCTOR = ["doctor", "--seconds=0.1"]
@@ -41,10 +47,9 @@ class BusyMembers:
         value = 2 * revision + (url == self.damaged)
         return {**header, **named, "hash": value, "compact_revision": self.compacted}
 
-    def get_page(self, path: str, _url: str) -> bytes:
-        if path == "/version":
-            return b'{"esker":"1"}' if self.is_esker else b"{}"
-        return b"etcd_server_quota_backend_bytes %d" % self.quota
+    def get_page(self, _path: str, _url: str) -> bytes:
+        own = b"esker_auto_compaction_enabled 1\n" if self.is_esker else b""
+        return own + b"etcd_server_quota_backend_bytes %d" % self.quota
 
 
 @pytest.fixture
@@ -107,4 +112,20 @@ def test_checks_that_need_the_metrics_are_reported_as_skipped(
 ) -> None:
     monkeypatch.setattr(Client, "get_page", lambda *_: members.call("", {}, "closed"))
     assert run(DOCTOR) == 0
-    assert "skipped  a: the quota and fsync latency, because /metrics" in capsys.readouterr().out
+    assert (
+        "skipped  a, b, c: the quota and fsync latency, because /metrics" in capsys.readouterr().out
+    )
+
+
+def test_the_expiry_is_read_from_a_port_that_rejects_the_handshake(tmp_path: Path) -> None:
+    """etcd 3.4's peer port does this to a client without a peer certificate."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(*Authority(tmp_path).issue("peer", expired=True))
+    context.verify_mode, context.maximum_version = ssl.CERT_REQUIRED, ssl.TLSVersion.TLSv1_2
+    with socket.create_server(("127.0.0.1", 0)) as server, ThreadPoolExecutor() as pool:
+        server.settimeout(30)
+        served = pool.submit(lambda: context.wrap_socket(server.accept()[0], server_side=True))
+        end = Client(Settings()).certificate_expiry(f"https://127.0.0.1:{server.getsockname()[1]}")
+    assert isinstance(served.exception(), ssl.SSLError)
+    assert end is not None
+    assert end < time.time()

@@ -49,13 +49,13 @@ from esker.node.api.messages import (
 from esker.node.apply.responses import MembersResponse
 from esker.node.lease.renewal import TimeToLiveReply
 from esker.node.net.peer_rpc import PeerMethod
+from esker.node.net.tls_expiry import CertificateExpiry
 from esker.node.replication.validate import check
 from esker.node.replication.validate_txn import check_txn
 from esker.node.runtime.callbacks import wait_for_result
 from esker.node.runtime.histograms import Histograms
 from esker.node.runtime.memory import MemoryBudget
 from esker.node.runtime.scheduler import Scheduler
-from esker.node.space.samples import SpaceSamples
 from esker.raft.net.transport import PeerCounters
 
 
@@ -300,7 +300,7 @@ class FakeServer:
         self.quota = SimpleNamespace(bytes=self.config.quota_backend_bytes, replicated=False)
         self.histograms = Histograms()
         self.other_members = FakeOtherMembers()
-        self.auto_defrag = SimpleNamespace(samples=SpaceSamples())
+        self.certificates = CertificateExpiry()
         self.log_bytes = lambda: 777
         self.proposals = FakeProposals()
         self.passwords: Any = SimpleNamespace()

@@ -68,6 +68,10 @@ export function call(path, body = {}, options = {}) {
 export const debugVars = async () =>
   source.kind === "member" ? fetchJson(new URL("../debug/vars", BASE)) : { "mvcc.compact_revision": source.compacted };
 
+// A member's /debug/history, which eskerctl passes on.
+export const debugHistory = () =>
+  source.kind === "member" ? fetchJson(new URL("../debug/history", BASE)) : call("debug/history");
+
 // Read keys. `key` and `end` are bytes.
 export const range = (key, end, options = {}, more = {}) =>
   call("kv/range", { key: toBase64(key), range_end: toBase64(end ?? new Uint8Array()), ...options }, more);

@@ -5,14 +5,14 @@ import { hex } from "./format.js";
 import { source } from "./source.js";
 
 const PAUSE = 1500;
-const SAMPLES = 120;
+const SAMPLE_SECONDS = 4;
 
 // - `members`: each member with its `status`, or with the `error` that prevented reading it. A
 //   member has no `name` until it has started.
 // - `leader`: the leader's ID, or "0".
 // - `alarms`: {member, type} of each alarm.
 // - `events`: changes since the page was opened, newest first.
-// - `rates`: revisions per second, newest last.
+// - `samples`: for etcd, which keeps no history, an hour of points like those of history.js.
 // - `updated`: the time of the last successful refresh, or null.
 // - `problem`: why the last refresh failed. While it is set, all other fields are stale.
 export const cluster = {
@@ -23,7 +23,7 @@ export const cluster = {
   revision: 0,
   alarms: [],
   events: [],
-  rates: [],
+  samples: [],
   updated: null,
   problem: "",
 };
@@ -86,16 +86,17 @@ function compare(before, after) {
   }
 }
 
-let sampled = 0;
+let sampled = null;
 
-function sample(revision) {
-  const now = performance.now();
-  if (sampled && cluster.revision && revision >= cluster.revision) {
-    cluster.rates.push(((revision - cluster.revision) * 1000) / (now - sampled));
-    if (cluster.rates.length > SAMPLES) cluster.rates.shift();
+function sample({ dbSize, dbSizeInUse }) {
+  const now = { time: Date.now() / 1000, revision: cluster.revision };
+  if (sampled && now.time < sampled.time + SAMPLE_SECONDS) return;
+  if (sampled) {
+    const revisions = Math.max(0, now.revision - sampled.revision) / (now.time - sampled.time);
+    cluster.samples.push({ time: now.time, revisions, in_use: Number(dbSizeInUse), file: Number(dbSize) });
+    if (cluster.samples.length > 3600 / SAMPLE_SECONDS) cluster.samples.shift();
   }
   sampled = now;
-  cluster.revision = revision;
 }
 
 // The status lists each alarm as "memberID:83 alarm:NOSPACE".
@@ -125,7 +126,8 @@ function update({ header, members }) {
   }
   cluster.leader = leader;
   cluster.alarms = alarmsOf(own.status);
-  sample(Math.max(...members.map(({ status }) => Number(status?.header.revision ?? 0))));
+  cluster.revision = Math.max(...members.map(({ status }) => Number(status?.header.revision ?? 0)));
+  if (source.kind === "etcd") sample(own.status);
   cluster.updated = new Date();
   cluster.problem = "";
 }

@@ -1,25 +1,32 @@
-// The Cluster view: the members, and what has happened since the page was opened.
+// The Cluster view: the members, their history, and the changes since the page was opened.
 
 import { NO_RESPONSE } from "../lib/api.js";
 import { cluster, label, nameOf, observe, votes } from "../lib/cluster.js";
 import { h, render } from "../lib/dom.js";
-import { clock, count, hex, percent, plural, share, size } from "../lib/format.js";
+import { clock, hex, percent, plural, share, size } from "../lib/format.js";
 import { source } from "../lib/source.js";
+import { Charts } from "./charts.js";
 
 const NUMBERS = ["No", "One", "Two", "Three", "Four", "Five", "Six", "Seven"];
 
 export class ClusterView {
   constructor(root) {
     this.root = root;
-    this.close = observe(() => this.show());
+    this.charts = new Charts(() => this.show());
+    this.end = observe(() => this.show());
     this.show();
+  }
+
+  close() {
+    this.end();
+    this.charts.close();
   }
 
   go() {}
 
   show() {
     if (cluster.problem) render(this.root, unknown());
-    else if (cluster.updated) render(this.root, verdict(), table(), h("div", { class: "pair" }, writes(), events()));
+    else if (cluster.updated) render(this.root, verdict(), table(), this.charts.section(), events());
   }
 }
 
@@ -126,27 +133,6 @@ function meter(status) {
     { class: "meter", title: `${size(used)} in use, ${size(status.dbSize)} in the file` },
     h("span", { class: "track" }, h("span", { class: used > quota * 0.85 ? "fill bad" : "fill", style: { width } })),
     h("span", {}, size(used), h("small", {}, ` ${percent(used, quota)} of ${size(quota)}`)),
-  );
-}
-
-function writes() {
-  const rates = cluster.rates;
-  const highest = Math.max(1, ...rates);
-  const step = 300 / 119;
-  const line = rates.map((rate, at) => `${((120 - rates.length + at) * step).toFixed(1)},${(59 - (56 * rate) / highest).toFixed(1)}`);
-  const last = rates.slice(-3);
-  const now = last.reduce((sum, rate) => sum + rate, 0) / Math.max(1, last.length);
-  return h(
-    "section",
-    { class: "writes" },
-    h("h2", {}, "Writes"),
-    h("p", { class: "figure" }, now < 10 ? now.toFixed(1) : count(Math.round(now)), h("small", {}, " revisions per second")),
-    h(
-      "svg",
-      { viewBox: "0 0 300 60", preserveAspectRatio: "none", role: "img", "aria-label": "The last three minutes" },
-      line.length > 1 && h("polyline", { points: line.join(" ") }),
-    ),
-    h("p", { class: "scale" }, h("span", {}, "3 min ago"), h("span", {}, "now")),
   );
 }
 

@@ -2,12 +2,13 @@
 //
 // URL: #space/PREFIX
 
-import { call, debugVars } from "../lib/api.js";
+import { call } from "../lib/api.js";
 import { fromAddress, textOf, toAddress, toBase64, toBytes } from "../lib/bytes.js";
 import { cluster, observe, observeRecovery, refresh } from "../lib/cluster.js";
 import { confirm, field, run } from "../lib/dialog.js";
 import { h, render } from "../lib/dom.js";
 import { count, duration, percent, size } from "../lib/format.js";
+import { hasHistory, readHistory } from "../lib/history.js";
 import { find } from "../lib/map.js";
 import { compact, defragment, disarm, recover } from "../lib/recovery.js";
 import { bar, details, overview, widthOf } from "../lib/report.js";
@@ -100,8 +101,9 @@ export class SpaceView {
   }
 
   async readSamples() {
+    if (!hasHistory) return;
     try {
-      this.samples = (await debugVars())["space.samples"] ?? [];
+      this.samples = (await readHistory()).day.map((point) => [Date.now() / 1000 - point.time, point.in_use]);
       this.samplesProblem = "";
     } catch (error) {
       this.samplesProblem = `Cannot read the growth rate: ${error.message}.`;
@@ -135,7 +137,7 @@ export class SpaceView {
   }
 
   trend(quota) {
-    return source.kind === "member" ? this.samplesProblem || growth(this.samples, quota) : "";
+    return hasHistory ? this.samplesProblem || growth(this.samples, quota) : "";
   }
 
   origin() {
@@ -251,7 +253,7 @@ const askRecover = () =>
 // Describe the growth rate. A sample is [seconds ago, bytes].
 function growth(samples, quota) {
   const span = samples.length ? samples[0][0] - samples.at(-1)[0] : 0;
-  if (span < 600) return "The growth rate is available once the member has been up for ten minutes.";
+  if (span < 600) return "The growth rate is available once the member has been up for a quarter of an hour.";
   const perHour = 3600 * slope(samples);
   const past = duration(span);
   if (perHour * 24 < quota / 1000) return `Usage has not grown in the last ${past}.`;

@@ -1,0 +1,116 @@
+"""A member's recent load, latency and size, for the console's charts and its growth forecast.
+
+Every ten seconds, the counters and histograms behind /metrics are read, and the differences are
+stored in ring buffers. Requests do no extra work. A restart clears the history.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, deque
+from collections.abc import Iterable, Mapping
+from typing import NamedTuple
+
+from esker.node.api.status import OK
+from esker.node.member.parts import Parts
+from esker.node.runtime.histograms import Histogram
+from esker.node.runtime.quantile import Buckets, quantile, since
+from esker.node.server.counters import ApiCounters
+
+STEP_SECONDS = 10
+RINGS = {"hour": (1, 360), "day": (12, 720)}
+"""The steps per point and the number of points of each ring. Together they take about 0.4 MB."""
+
+_READS = ("KV/Range",)
+_WRITES = ("KV/Put", "KV/DeleteRange", "KV/Txn")
+
+
+class Reading(NamedTuple):
+    """A member's figures at `time` (event loop seconds), by column name.
+
+    A point shows `totals` as rates per second, `histograms` as the p99 in seconds (None without
+    observations), and `sizes` as they are.
+    """
+
+    time: float
+    totals: Mapping[str, int]
+    histograms: Mapping[str, Buckets]
+    sizes: Mapping[str, int]
+
+
+def read(parts: Parts, api: ApiCounters, now: float) -> Reading:
+    """Read a member's counters. Requests are timed only with `--metrics=extensive`."""
+    methods = [method for method in api.methods if method.name in _READS + _WRITES]
+    calls = {method.name: sum(method.handled.values()) for method in methods}
+    size, histograms = parts.replica.backend.size(), parts.histograms
+    return Reading(
+        now,
+        totals={
+            "reads": sum(calls[name] for name in _READS),
+            "writes": sum(calls[name] for name in _WRITES),
+            "errors": sum(calls.values()) - sum(method.handled[OK] for method in methods),
+            "revisions": parts.replica.store.current_rev,
+        },
+        histograms={
+            "request": _merged(method.seconds for method in methods if method.seconds),
+            "round_trip": _merged([histograms.round_trips]),
+            "fsync": _merged([histograms.wal_fsync]),
+            "commit": _merged([histograms.backend_commit]),
+        },
+        sizes={"in_use": size.in_use, "file": size.size},
+    )
+
+
+def _merged(histograms: Iterable[Histogram]) -> Buckets:
+    buckets: Counter[float] = Counter()
+    for histogram in histograms:
+        for metric in histogram.collect():
+            for sample in metric.samples:
+                if "le" in sample.labels:
+                    buckets[float(sample.labels["le"])] += int(sample.value)
+    return buckets
+
+
+class History:
+    """The ring buffers."""
+
+    def __init__(self) -> None:
+        self._readings: deque[Reading] = deque(maxlen=1 + max(n for n, _ in RINGS.values()))
+        self._steps = 0
+        self._columns: list[str] = []
+        self._rings: dict[str, deque[tuple[float | None, ...]]] = {
+            name: deque(maxlen=points) for name, (_, points) in RINGS.items()
+        }
+
+    def is_due(self, now: float) -> bool:
+        return not self._readings or now >= self._readings[-1].time + STEP_SECONDS
+
+    def add(self, reading: Reading) -> None:
+        self._readings.append(reading)
+        self._columns = ["time", *reading.totals, *reading.histograms, *reading.sizes]
+        for name, (steps, _) in RINGS.items():
+            if self._steps and self._steps % steps == 0:
+                self._rings[name].append(_point(self._readings[-1 - steps], reading))
+        self._steps += 1
+
+    def page(self, now: float) -> Mapping[str, object]:
+        """Return /debug/history. A ring lists its points oldest first, as values for `columns`.
+
+        Times are meaningful only relative to `now`, so the browser's clock need not agree.
+        """
+        rings = {name: list(points) for name, points in self._rings.items()}
+        return {"now": round(now, 1), "columns": self._columns, **rings}
+
+
+def _point(before: Reading, now: Reading) -> tuple[float | None, ...]:
+    seconds = now.time - before.time
+    rates = [(total - before.totals[name]) / seconds for name, total in now.totals.items()]
+    p99s = [
+        quantile(0.99, since(before.histograms[name], buckets))
+        for name, buckets in now.histograms.items()
+    ]
+    return (
+        round(now.time, 1),
+        *(round(rate, 2) for rate in rates),
+        *(p99 and round(p99, 5) for p99 in p99s),
+        *now.sizes.values(),
+    )
