@@ -74,6 +74,7 @@ nav:
       - glossary.md
   - Explanation:
       - compaction.md
+      - prefix-quotas.md
       - raft.md
       - esker-or-etcd.md
       - decisions.md

@@ -1,7 +1,7 @@
 """The reference model of the store: every version of every key, in plain lists.
 
 The property tests and the simulation compare the real code with it. It is deliberately naive, and
-shares nothing with the code under test except the request and response types.
+shares nothing with the code under test except the message types and the size of a count.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from typing import Any, NamedTuple
 
 from esker.mvcc.kv import Event, EventType, KeyValue
+from esker.node.api.log_messages import PrefixCountRequest
 from esker.node.api.messages import (
     CompactionRequest,
     CompactionResponse,
@@ -22,12 +23,16 @@ from esker.node.api.messages import (
     LeaseRevokeResponse,
     PutRequest,
     PutResponse,
+    QuotaAction,
     RangeRequest,
     RangeResponse,
     RequestOp,
+    RevisionResponse,
     TxnRequest,
     TxnResponse,
 )
+from esker.node.api.quota_messages import PrefixQuotaRequest
+from esker.node.apply import prefix_quotas
 
 
 class Rejected(Exception):
@@ -42,6 +47,64 @@ class Version(NamedTuple):
     kv: KeyValue | None
 
 
+class Quota(NamedTuple):
+    """A prefix's limits. Only keys below `cursor` have been counted, or all if it is None."""
+
+    max_bytes: int
+    max_keys: int
+    cursor: bytes | None = b""
+
+
+class Quotas(dict[bytes, Quota]):
+    """The prefix quotas. Usage is never stored: it is counted from the live pairs each time."""
+
+    def usage(self, prefix: bytes, live: list[KeyValue]) -> tuple[int, int]:
+        """The bytes and keys that have been counted so far."""
+        cursor = self[prefix].cursor
+        return _usage(prefix, [kv for kv in live if cursor is None or kv.key < cursor])
+
+    def change(self, request: PrefixQuotaRequest, live: list[KeyValue]) -> None:
+        prefix, limits = request.prefix, (request.max_bytes, request.max_keys)
+        if request.action == QuotaAction.RESET:
+            if self.pop(prefix, None) is None:
+                raise Rejected("InvalidArgument")
+        elif prefix in self:
+            self[prefix] = Quota(*limits, self[prefix].cursor)
+        else:
+            self[prefix] = Quota(*limits)
+            self.count(prefix, live)
+
+    def count(self, prefix: bytes, live: list[KeyValue]) -> None:
+        if prefix in self and (cursor := self[prefix].cursor) is not None:
+            rest = [kv for kv in live if kv.key.startswith(prefix) and kv.key >= cursor]
+            cursor = None
+            for end, kv in enumerate(rest, 1):
+                size, keys = _usage(prefix, rest[:end])
+                if size >= prefix_quotas.COUNT_BYTES or keys >= prefix_quotas.COUNT_KEYS:
+                    cursor = kv.key + b"\0"
+                    break
+            self[prefix] = self[prefix]._replace(cursor=cursor)
+
+    def forbid(self, before: list[KeyValue], after: list[KeyValue]) -> bool:
+        """Whether a write grows any prefix by more than its quota had left."""
+        return any(
+            new > old and 0 < limit < used + new - old
+            for prefix, quota in self.items()
+            for limit, used, old, new in zip(
+                quota[:2],
+                self.usage(prefix, before),
+                _usage(prefix, before),
+                _usage(prefix, after),
+                strict=True,
+            )
+        )
+
+
+def _usage(prefix: bytes, kvs: list[KeyValue]) -> tuple[int, int]:
+    sizes = [len(kv.key + kv.value) for kv in kvs if kv.key.startswith(prefix)]
+    return sum(sizes), len(sizes)
+
+
 class Model:
     """Every state that the store has had, and every event."""
 
@@ -51,6 +114,7 @@ class Model:
         self.versions: dict[bytes, list[Version]] = {}
         self.events: list[Event] = []
         self.leases: dict[int, int] = {}
+        self.quotas = Quotas()
         self._main = 0
         self._sub = 0
 
@@ -61,6 +125,10 @@ class Model:
             response = self._dispatch(request)
         except Rejected as rejected:
             return str(rejected)
+        if self._sub and self.quotas and self.quotas.forbid(self.live(), self.live(self._main)):
+            for _ in range(self._sub):
+                self.versions[self.events.pop().kv.key].pop()
+            return "PrefixQuotaExceeded"
         if self._sub:
             self.revision = self._main
         return response
@@ -74,6 +142,8 @@ class Model:
             CompactionRequest: self._compact,
             LeaseGrantRequest: self._grant,
             LeaseRevokeRequest: self._revoke,
+            PrefixQuotaRequest: self._quota,
+            PrefixCountRequest: self._quota,
         }
         return handlers[type(request)](request) if type(request) in handlers else None
 
@@ -95,6 +165,10 @@ class Model:
         """The keys in a range that exist at the end of `revision`, in order."""
         keys = sorted(each for each in self.versions if in_range(each, key, end))
         return [kv for each in keys if (kv := self.state(each, revision)) is not None]
+
+    def live(self, revision: int = 0) -> list[KeyValue]:
+        """All keys at the end of `revision`, by default the current one."""
+        return self.select(b"\0", b"\0", revision or self.revision)
 
     def range(self, request: RangeRequest, now: int, compacted: int = -1) -> RangeResponse:
         """The response to a read whose header carries the revision `now`."""
@@ -235,6 +309,13 @@ class Model:
         for key in self._keys_of(request.ID):
             self._write(key, None)
         return LeaseRevokeResponse(self._now)
+
+    def _quota(self, request: PrefixQuotaRequest | PrefixCountRequest) -> RevisionResponse:
+        if isinstance(request, PrefixCountRequest):
+            self.quotas.count(request.prefix, self.live())
+        else:
+            self.quotas.change(request, self.live())
+        return RevisionResponse(self.revision)
 
 
 _VERSION, _CREATE, _MOD, _VALUE, _LEASE = range(5)

@@ -119,7 +119,9 @@ def run(arguments: Sequence[str] | None = None) -> int:
         return _print_error(str(error), BAD_CONNECTION)
     except CallError as error:
         _print_error(str(error), ERROR)
-        if "quota" in error.facts:
+        if "prefix" in error.facts:
+            click.echo(quota.prefix_explanation(error.facts), err=True)
+        elif "quota" in error.facts:
             click.echo(quota.explanation(error.facts), err=True)
         if error.message.endswith("user name is empty"):
             click.echo("Authentication is enabled: log in with --user NAME:PASSWORD.", err=True)

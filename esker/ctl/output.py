@@ -122,6 +122,7 @@ _NUMBER_NAMES = """
     cluster_id member_id revision raft_term create_revision mod_revision version lease count deleted
     ID memberID leader raftIndex raftTerm raftAppliedIndex dbSize dbSizeInUse dbSizeQuota
     compact_revision hash_revision remaining_bytes authRevision quota
+    max_bytes max_keys used_bytes used_keys
 """
 _NUMBERS = frozenset(_NUMBER_NAMES.split())
 _ENUMS = {

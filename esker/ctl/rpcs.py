@@ -9,6 +9,7 @@ from typing import NamedTuple
 
 from esker.node.api import messages as m
 from esker.node.api.console_messages import DescribeRequest, DescribeResponse, TopResponse
+from esker.node.api.quota_messages import PrefixQuotaRequest, PrefixQuotaResponse
 
 _PACKAGES = {"Lock": "v3lockpb", "Election": "v3electionpb"}
 
@@ -60,6 +61,9 @@ RPCS = {
         "Maintenance/MoveLeader", m.MoveLeaderRequest, m.EmptyMessage
     ),
     "maintenance/quota": Rpc("Maintenance/Quota", m.QuotaRequest, m.QuotaResponse),
+    "maintenance/quota/prefix": Rpc(
+        "Maintenance/PrefixQuota", PrefixQuotaRequest, PrefixQuotaResponse
+    ),
     "maintenance/snapshot": Rpc("Maintenance/Snapshot", m.EmptyMessage, m.SnapshotResponse),
     "maintenance/member/status": Rpc("Maintenance/MemberStatus", m.MemberRequest, m.StatusResponse),
     "maintenance/member/defragment": Rpc(

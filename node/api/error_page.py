@@ -130,6 +130,9 @@ ADVICE: dict[type[BaseException], str] = {
     apply.StoppedWaiting: "Use another member.",
     apply.RequestTimedOut: "Check the cluster's health and its disk latency.",
     apply.LeaderFailed: "A new leader has been elected, so there is no need to wait.",
+    apply.PrefixQuotaExceeded: (
+        "If the details name a prefix, only that is full: [prefix quotas](prefix-quotas.md)."
+    ),
     apply.Corrupt: "`eskerctl alarm list` names the member. Rebuild it: [backups](backups.md).",
     apply.InvalidAuthToken: "The token has expired. Log in again.",
 }

@@ -214,6 +214,14 @@ class NoSpace(Retryable):
     """A NOSPACE alarm is active, or the request could grow the database beyond its quota."""
 
 
+class PrefixQuotaExceeded(Retryable):
+    """The write would take a prefix beyond its quota. The error's details name the prefix."""
+
+    def __init__(self, prefix: bytes, unit: str, limit: int, used: int) -> None:
+        super().__init__(prefix, unit, limit, used)
+        self.prefix, self.unit, self.limit, self.used = prefix, unit, limit, used
+
+
 class Corrupt(Retryable):
     """A CORRUPT alarm is active."""
 

@@ -42,6 +42,12 @@ class LeaseExpireRequest(ApiMessage, gc=False):
     term: Uint64 = 0
 
 
+class PrefixCountRequest(ApiMessage, gc=False):
+    """Adds the next uncounted keys under `prefix` to the usage of its quota."""
+
+    prefix: bytes = b""
+
+
 class AuthTokenRequest(ApiMessage, gc=False):
     """Records a login at auth revision `revision`. `digest` is the token's SHA-256, so that the log
     does not leak usable tokens.

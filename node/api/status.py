@@ -195,6 +195,7 @@ _TEXTS: dict[int, dict[type[BaseException], str]] = {
     RESOURCE_EXHAUSTED: {
         MessageTooLarge: _OWN_TEXT,
         apply.NoSpace: "etcdserver: mvcc: database space exceeded",
+        apply.PrefixQuotaExceeded: "etcdserver: mvcc: database space exceeded",
     },
     FAILED_PRECONDITION: {
         apply.LeaseExists: "etcdserver: lease already exists",
@@ -258,6 +259,8 @@ def status_of(error: BaseException) -> ErrorStatus:
     """
     if isinstance(error, RequestFailed):
         return error.status
+    if isinstance(error, apply.PrefixQuotaExceeded):
+        return STATUSES[type(error)]._replace(info=_prefix_info(error))
     for cls in type(error).__mro__:
         found = STATUSES.get(cls)
         if found is not None:
@@ -279,6 +282,15 @@ def opaque_status(error: BaseException) -> ErrorStatus:
     if isinstance(error, MalformedMessage | MessageTooLarge | LeaderNeeded | RequestFailed):
         return found
     return found._replace(code=UNKNOWN)
+
+
+def _prefix_info(error: apply.PrefixQuotaExceeded) -> ErrorInfo:
+    metadata = {
+        "prefix": error.prefix.decode(),
+        f"max_{error.unit}": str(error.limit),
+        f"used_{error.unit}": str(error.used),
+    }
+    return ErrorInfo("PREFIX_QUOTA_EXCEEDED", metadata)
 
 
 def _text(error: BaseException) -> str:

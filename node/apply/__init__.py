@@ -4,7 +4,7 @@
                      ├──► leases    (lessor)            ──►  or an error
                      ├──► users     (auth_store)
                      ├──► members   (members)
-                     └──► alarms    (alarm, downgrade, cluster_quota)
+                     └──► alarms    (alarm, downgrade, cluster_quota, prefix_quotas)
 
 Members that have applied the same entries must have the same state, so nothing here may depend on a
 clock, on randomness, or on one member's settings or file size. Checks that do depend on those run

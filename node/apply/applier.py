@@ -31,7 +31,7 @@ import msgspec
 from esker.mvcc.backend import Backend
 from esker.mvcc.compaction import Compaction
 from esker.mvcc.errors import Compacted, FutureRevision
-from esker.mvcc.steps import PAIR_BYTES, LongWork, Steps, Work, keys_in_slice
+from esker.mvcc.steps import PAIR_BYTES, LongWork, Steps, Work, finish, keys_in_slice
 from esker.mvcc.store import Store
 from esker.mvcc.txn import sorted_steps
 from esker.node.api.errors import ApplyError, NotLeader
@@ -40,6 +40,7 @@ from esker.node.api.log_messages import (
     LeaseCheckpointRequest,
     LeaseExpireRequest,
     MemberAttributesRequest,
+    PrefixCountRequest,
 )
 from esker.node.api.messages import (
     AlarmAction,
@@ -64,12 +65,14 @@ from esker.node.api.messages import (
     TxnRequest,
     TxnResponse,
 )
+from esker.node.api.quota_messages import PrefixQuotaRequest
 from esker.node.apply.alarm import Alarms
 from esker.node.apply.auth_store import AuthStore
 from esker.node.apply.cluster_quota import ClusterQuota
 from esker.node.apply.downgrade import Downgrade
 from esker.node.apply.lessor import NO_LEASE, Lessor
 from esker.node.apply.members import ChangeKind, MemberChange, Members
+from esker.node.apply.prefix_quotas import PrefixQuotas
 from esker.node.apply.requests import CLUSTER, AuthRequest, Request, decode, identity_of
 from esker.node.apply.responses import AuthTokenResponse, MembersResponse
 from esker.node.apply.txn import (
@@ -148,6 +151,7 @@ class Applier:
         self.auth = auth
         self.downgrade = Downgrade(backend)
         self.quota = ClusterQuota(backend, hit)
+        self.prefix_quotas = PrefixQuotas(backend)
         self.compaction_observers: list[Callable[[Compaction], None]] = []
         self._hit = hit
         self._entry = _Entry(0, 0, b"", needs_result=True)
@@ -168,6 +172,8 @@ class Applier:
             AlarmRequest: self._alarm,
             DowngradeRequest: self._downgrade,
             QuotaRequest: self._quota,
+            PrefixQuotaRequest: self._prefix_quota,
+            PrefixCountRequest: self._count_prefix,
             MemberAttributesRequest: members.publish,
             MemberUpdateRequest: members.update,
             AuthTokenRequest: self._token,
@@ -181,6 +187,7 @@ class Applier:
         self.members.restore()
         self.downgrade.restore()
         self.quota.restore()
+        self.prefix_quotas.restore()
         self.auth.restore()
         self.lessor.restore(store.leases.items())
 
@@ -261,6 +268,8 @@ class Applier:
             # etcd checks the lease first here, but last in a txn.
             check_lease(self.lessor, request)
             check_kept(self.store, request)
+        if request.key in self.prefix_quotas.covered:
+            finish(self.prefix_quotas.charge_steps(self.store.view(), [request]))
         writing = self.store.write()
         prev_kv = execute_put(writing, self.store, request)
         if writing.lease_changes:
@@ -273,6 +282,7 @@ class Applier:
         return TxnResponse(response.revision, True, [response])
 
     def _delete_range(self, request: DeleteRangeRequest) -> Steps[DeleteRangeResponse]:
+        yield from self.prefix_quotas.charge_steps(self.store.view(), [request])
         writing = self.store.write()
         response = yield from delete_steps(
             writing, self.store, request, needs_result=self._entry.needs_result
@@ -282,7 +292,12 @@ class Applier:
 
     def _txn(self, request: TxnRequest) -> Steps[TxnResponse]:
         return txn_steps(
-            self.store, self.lessor, request, self._hit, needs_result=self._entry.needs_result
+            self.store,
+            self.lessor,
+            self.prefix_quotas,
+            request,
+            self._hit,
+            needs_result=self._entry.needs_result,
         )
 
     def _compact(self, request: CompactionRequest, *, always_hash: bool) -> CompactionResponse:
@@ -301,10 +316,11 @@ class Applier:
     def _revoke(self, request: LeaseRevokeRequest) -> Steps[LeaseRevokeResponse]:
         """Delete a lease's keys in ascending order, in one revision and in the lease's commit."""
         keys = yield from sorted_steps(self.lessor.attached(request.ID), key=bytes)
-        writing = self.store.write()
+        view, writing = self.store.view(), self.store.write()
         for start in range(0, len(keys), keys_in_slice()):
             self._hit("apply.in_write")
             part = keys[start : start + keys_in_slice()]
+            yield from self.prefix_quotas.release_steps(view, part)
             writing.delete_keys(part)
             yield Work(PAIR_BYTES * len(part))
         revision = yield from end_steps(writing, self.lessor)
@@ -336,6 +352,14 @@ class Applier:
 
     def _quota(self, request: QuotaRequest) -> RevisionResponse:
         self.quota.apply(request)
+        return RevisionResponse(self.store.current_rev)
+
+    def _prefix_quota(self, request: PrefixQuotaRequest) -> RevisionResponse:
+        self.prefix_quotas.apply(self.store.view(), request)
+        return RevisionResponse(self.store.current_rev)
+
+    def _count_prefix(self, request: PrefixCountRequest) -> RevisionResponse:
+        self.prefix_quotas.count(self.store.view(), request.prefix)
         return RevisionResponse(self.store.current_rev)
 
     def _alarm(self, request: AlarmRequest) -> AlarmResponse:

@@ -1,4 +1,4 @@
-"""KeyRanges: a union of half-open key ranges, used for permissions and for a txn's deletes.
+"""KeyRanges: a union of half-open key ranges, for permissions, quotas and a txn's deletes.
 
 add [a, c)   add [c, e)   add [x, no end)      ->   [a, e) [x, no end)
 covers [b, d)   not [b, f)   not [e, x)
@@ -78,7 +78,7 @@ class KeyRanges:
         """Add another union, merging the smaller into the larger. Consumes `other`."""
         if len(other._bounds) > len(self._bounds):
             self._bounds, other._bounds = other._bounds, self._bounds
-        for start, end in other._parts():
+        for start, end in other.intervals():
             self.add(start, end)
 
     def __contains__(self, key: bytes) -> bool:
@@ -89,13 +89,20 @@ class KeyRanges:
         if len(keys) <= len(self._bounds) // 2:
             return any(key in self for key in keys)
         return any(
-            bisect_left(keys, start) < bisect_left(keys, end) for start, end in self._parts()
+            bisect_left(keys, start) < bisect_left(keys, end) for start, end in self.intervals()
         )
 
     def covers(self, start: bytes, end: bytes) -> bool:
         """Whether the union contains all of [start, end), or `start` if that range is empty."""
         at = bisect_right(self._bounds, start)
         return at % 2 == 1 and end <= self._bounds[at]
+
+    def within(self, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
+        """Yield the parts of [start, end) that are in the union, in ascending order."""
+        bounds = self._bounds
+        if start < end:
+            for at in range(bisect_right(bounds, start) // 2 * 2, bisect_left(bounds, end), 2):
+                yield max(start, bounds[at]), min(end, bounds[at + 1])
 
     def contains_all(self, keys: Collection[bytes]) -> bool:
         """Whether the union contains every key. A lease may have 100,000, so only the bounds
@@ -113,5 +120,6 @@ class KeyRanges:
         assert len(self._bounds) % 2 == 0, self._bounds
         assert all(a < b for a, b in pairwise(self._bounds)), self._bounds
 
-    def _parts(self) -> Iterator[tuple[bytes, bytes]]:
+    def intervals(self) -> Iterator[tuple[bytes, bytes]]:
+        """The union's (start, end) pairs, in ascending order."""
         return zip(self._bounds[::2], self._bounds[1::2], strict=True)

@@ -19,6 +19,7 @@ from esker.node.api.log_messages import (
     LeaseCheckpointRequest,
     LeaseExpireRequest,
     MemberAttributesRequest,
+    PrefixCountRequest,
     UserAddRequest,
     UserChangePasswordRequest,
 )
@@ -49,6 +50,7 @@ from esker.node.api.messages import (
     RequestOp,
     TxnRequest,
 )
+from esker.node.api.quota_messages import PrefixQuotaRequest
 from esker.node.apply.key_ranges import NO_END, KeyRanges, end_of
 from esker.node.apply.lessor import NO_LEASE, Lessor
 from esker.node.apply.requests import Request
@@ -182,6 +184,8 @@ RULES: dict[type[Any], Callable[[PermissionSet, Any, Lessor], bool]] = {
     AlarmRequest: _alarm,
     DowngradeRequest: _root,
     QuotaRequest: _root,
+    PrefixQuotaRequest: _root,
+    PrefixCountRequest: _members_only,
     MemberAttributesRequest: _root,
     MemberUpdateRequest: _root,
     AuthEnableRequest: _root,

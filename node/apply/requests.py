@@ -23,6 +23,7 @@ from esker.node.api.log_messages import (
     LeaseCheckpointRequest,
     LeaseExpireRequest,
     MemberAttributesRequest,
+    PrefixCountRequest,
     UserAddRequest,
     UserChangePasswordRequest,
 )
@@ -47,6 +48,7 @@ from esker.node.api.messages import (
     QuotaRequest,
     TxnRequest,
 )
+from esker.node.api.quota_messages import PrefixQuotaRequest
 
 
 class Identity(NamedTuple):
@@ -92,6 +94,8 @@ Request = (
     | LeaseExpireRequest
     | DowngradeRequest
     | QuotaRequest
+    | PrefixQuotaRequest
+    | PrefixCountRequest
     | AuthRequest
 )
 
@@ -121,6 +125,8 @@ KINDS: dict[int, type[Any]] = {
     23: LeaseExpireRequest,
     24: DowngradeRequest,
     25: QuotaRequest,
+    26: PrefixQuotaRequest,
+    27: PrefixCountRequest,
 }
 """The kind of each request type. These numbers are stored in the log: give a new type a new number,
 at most 127, and never reuse one.

@@ -11,6 +11,7 @@ This lists every row that apply writes. The backend itself adds the applied inde
     cluster           origin                  this cluster's random number; see members.py
     cluster           downgrade               the downgrade target, as plain text
     cluster           quota                   the cluster-wide quota, as plain text
+    prefix_quotas     prefix, UTF-8           PrefixQuota: limits and usage
     meta              confState               ConfState
     auth              state                   AuthState
     auth_users        name, UTF-8             User
@@ -31,6 +32,7 @@ CLUSTER = "cluster"
 AUTH = "auth"
 AUTH_USERS = "auth_users"
 AUTH_ROLES = "auth_roles"
+PREFIX_QUOTAS = "prefix_quotas"
 
 TABLES = (
     KEY,
@@ -43,6 +45,7 @@ TABLES = (
     AUTH,
     AUTH_USERS,
     AUTH_ROLES,
+    PREFIX_QUOTAS,
 )
 """All tables of a member's backend."""
 

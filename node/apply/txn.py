@@ -4,7 +4,7 @@
    result is a plan: the operations that will run, in order, each paired with the list that receives
    its response.
 2. `check_steps` validates each planned operation against the store: the lease exists, the revision
-   is readable, there is a value to keep.
+   is readable, there is a value to keep. Then the plan is charged to the prefix quotas.
 3. Only then does writing start, and nothing may fail any more. A txn is therefore rejected or
    executed as a whole, identically on every member. An error in this phase is a bug, and stops the
    member before the entry counts as applied.
@@ -51,6 +51,7 @@ from esker.node.api.messages import (
     TxnResponse,
 )
 from esker.node.apply.lessor import NO_LEASE, Lessor
+from esker.node.apply.prefix_quotas import PrefixQuotas
 
 Response = RangeResponse | PutResponse | DeleteRangeResponse | TxnResponse
 
@@ -151,12 +152,13 @@ def conditional_put(store: Store, request: TxnRequest) -> PutRequest | None:
 def txn_steps(
     store: Store,
     lessor: Lessor,
+    quotas: PrefixQuotas,
     request: TxnRequest,
     hit: Callable[[str], None],
     *,
     needs_result: bool,
 ) -> Steps[TxnResponse]:
-    """Execute a committed txn. On RequestError, Compacted or FutureRevision, nothing has changed.
+    """Execute a committed txn. On ApplyError, Compacted or FutureRevision, nothing has changed.
 
     Ranges and previous values are read only if a local client is waiting for the response
     (`needs_result`). A hundred ranges over the whole keyspace may exhaust memory. If every member
@@ -164,6 +166,7 @@ def txn_steps(
     """
     plan = yield from plan_steps(store.view(), request, [], [])
     yield from check_steps(store, lessor, plan)
+    yield from quotas.charge_steps(store.view(), (each for each, _ in plan))
     writing = store.write()
     try:
         yield from _write_steps(writing, store, plan, hit, needs_result=needs_result)

@@ -45,7 +45,7 @@ class _MemberCollector(Collector):
         self._api = api
 
     def collect(self) -> Iterator[Metric]:
-        for section in (_raft, _member, _store, _operations, _certificates, _peers):
+        for section in (_raft, _member, _store, _prefix_quotas, _operations, _certificates, _peers):
             yield from section(self._parts)
         yield from _api(self._api)
         yield from _process()
@@ -187,6 +187,30 @@ def _store(parts: Parts) -> Iterator[Metric]:
     yield _gauge(
         name + "pending_events_total", "Events waiting to be sent.", watches.pending_events
     )
+
+
+def _prefix_quotas(parts: Parts) -> Iterator[Metric]:
+    def gauge(name: str, description: str) -> GaugeMetricFamily:
+        return GaugeMetricFamily("esker_prefix_quota_" + name, description, labels=["prefix"])
+
+    max_bytes = gauge("max_bytes", "A prefix's limit on live bytes.")
+    used_bytes = gauge("used_bytes", "Size of the live keys and values under a prefix.")
+    max_keys = gauge("max_keys", "A prefix's limit on live keys, if it has one.")
+    used_keys = gauge("used_keys", "Number of live keys under a prefix.")
+    rejected = CounterMetricFamily(
+        "esker_prefix_quota_rejected_total",
+        "Writes that a prefix's quota rejected, through any member.",
+        labels=["prefix"],
+    )
+    for quota in parts.prefix_quotas.quotas.all():
+        label = [quota.prefix.decode()]
+        max_bytes.add_metric(label, quota.max_bytes)
+        used_bytes.add_metric(label, quota.used_bytes)
+        if quota.max_keys:
+            max_keys.add_metric(label, quota.max_keys)
+        used_keys.add_metric(label, quota.used_keys)
+        rejected.add_metric(label, parts.prefix_quotas.rejected[quota.prefix])
+    yield from (max_bytes, used_bytes, max_keys, used_keys, rejected)
 
 
 def _operations(parts: Parts) -> Iterator[Metric]:

@@ -36,6 +36,7 @@ from esker.node.space.auto_compactor import AutoCompactor, Policy, new_policy
 from esker.node.space.auto_defrag import AutoDefrag
 from esker.node.space.diagnosis import SpaceDiagnosis
 from esker.node.space.policy import BySpace, usage_of
+from esker.node.space.prefix_quotas import PrefixQuotaMonitor
 from esker.node.space.reports import SpaceReports
 from esker.node.storage.bootstrap import MemberIdentity
 from esker.raft.driver.driver import RaftDriver
@@ -56,6 +57,7 @@ class Parts(NamedTuple):
     driver: RaftDriver
     transport: TcpTransport
     quota: Quota
+    prefix_quotas: PrefixQuotaMonitor
     consensus: Consensus
     access: AccessControl
     scheduler: Scheduler
@@ -79,6 +81,7 @@ class Parts(NamedTuple):
         """Expire everything whose deadline has passed. Call every 50 ms."""
         self.consensus.sweep()
         self.access.sweep()
+        self.prefix_quotas.sweep()
         self.watches.sweep((self.access.enabled, self.access.revision))
         self.replica.backend.poll()
 
@@ -128,6 +131,7 @@ def compose(
         driver=driver,
         transport=transport,
         quota=quota,
+        prefix_quotas=PrefixQuotaMonitor(applier.prefix_quotas, consensus),
         consensus=consensus,
         access=access,
         scheduler=scheduler,
@@ -164,7 +168,13 @@ def _space_reports(config: NodeConfig, replica: Replica, quota: Quota) -> SpaceR
         replica.backend,
         asyncio.get_running_loop().time,
         lambda: replica.store,
-        lambda: {"quota": quota.bytes, "auto_compaction": config.compaction[1] > 0},
+        lambda: {
+            "quota": quota.bytes,
+            "auto_compaction": config.compaction[1] > 0,
+            "limited_prefixes": [
+                each.prefix.decode() for each in replica.applier.prefix_quotas.all()
+            ],
+        },
     )
 
 

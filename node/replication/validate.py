@@ -48,6 +48,7 @@ from esker.node.api.messages import (
     QuotaRequest,
     RangeRequest,
 )
+from esker.node.api.quota_messages import PrefixQuotaRequest
 from esker.node.apply.lessor import NO_LEASE, TTL_MAX
 from esker.node.apply.requests import NAME_BYTES_MAX, AuthRequest, Request
 
@@ -65,6 +66,8 @@ QUOTA_BYTES_MAX = 32 << 30
 """The maximum cluster-wide quota. Every member's database can grow to at least 128 GiB
 (`node/member/build.py`), which leaves room for both the data and free pages.
 """
+PREFIX_BYTES_MAX = 255
+"""The maximum length of a prefix with a quota. It must fit in a backend key."""
 
 
 def check(request: Request | RangeRequest) -> None:
@@ -138,6 +141,30 @@ def _check_quota(request: QuotaRequest) -> None:
         raise InvalidArgument("a quota needs the action SET")
 
 
+def _check_prefix_quota(request: PrefixQuotaRequest) -> None:
+    if not QuotaAction.GET <= request.action <= QuotaAction.RESET:
+        raise InvalidArgument(f"unknown quota action {request.action}")
+    if request.action != QuotaAction.GET:
+        _check_prefix(request.prefix)
+    if request.action != QuotaAction.SET:
+        if request.max_bytes or request.max_keys:
+            raise InvalidArgument("a quota needs the action SET")
+    elif not 0 < request.max_bytes <= QUOTA_BYTES_MAX:
+        raise InvalidArgument(
+            f"a quota of {request.max_bytes} bytes is not between 1 byte and 32 GiB"
+        )
+    elif request.max_keys < 0:
+        raise InvalidArgument(f"a quota of {request.max_keys} keys is negative")
+
+
+def _check_prefix(prefix: bytes) -> None:
+    """The prefix becomes a metric label and appears in logs, so it must be text."""
+    if not 0 < len(prefix) <= PREFIX_BYTES_MAX:
+        raise InvalidArgument(f"a prefix needs 1 to {PREFIX_BYTES_MAX} bytes, not {len(prefix)}")
+    if not prefix.decode(errors="surrogateescape").isprintable():
+        raise InvalidArgument(f"the prefix {repr(prefix)[1:]} is not printable UTF-8")
+
+
 def _check_names(request: AuthRequest) -> None:
     """Check the length of user and role names. Only some requests allow an empty name, so apply
     checks for that.
@@ -162,6 +189,7 @@ _CHECKS: dict[type[Any], Callable[[Any], None]] = {
     AlarmRequest: _check_alarm,
     DowngradeRequest: _check_downgrade,
     QuotaRequest: _check_quota,
+    PrefixQuotaRequest: _check_prefix_quota,
     UserAddRequest: _check_names,
     AuthUserDeleteRequest: _check_names,
     UserChangePasswordRequest: _check_names,

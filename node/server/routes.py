@@ -37,6 +37,7 @@ PATHS: dict[str, tuple[str, ...]] = {
     "Maintenance/Downgrade": ("/maintenance/downgrade",),
     "Maintenance/MoveLeader": ("/maintenance/transfer-leadership",),
     "Maintenance/Quota": ("/maintenance/quota",),
+    "Maintenance/PrefixQuota": ("/maintenance/quota/prefix",),
     "Maintenance/Snapshot": ("/maintenance/snapshot",),
     "Maintenance/MemberStatus": ("/maintenance/member/status",),
     "Maintenance/MemberDefragment": ("/maintenance/member/defragment",),

@@ -38,6 +38,7 @@ from esker.node.api.messages import (
     SpaceResponse,
     StatusResponse,
 )
+from esker.node.api.quota_messages import PrefixQuotaRequest, PrefixQuotaResponse, PrefixUsage
 from esker.node.api.version import API_VERSION, CLUSTER_VERSION, STORAGE_VERSION
 from esker.node.apply.requests import Caller
 from esker.node.maintenance.operations import MaintenanceOperations
@@ -161,6 +162,26 @@ class MaintenanceService:
             await self._consensus.ask(request, caller)
         revision = self._replica.store.current_rev
         return QuotaResponse(revision, self._quota.bytes, self._quota.replicated)
+
+    async def prefix_quota(
+        self, request: PrefixQuotaRequest, caller: Caller
+    ) -> PrefixQuotaResponse:
+        """Set or remove a prefix quota through the log, then list them all from local state."""
+        check(request)
+        if request.action != QuotaAction.GET:
+            await self._consensus.ask(request, caller)
+        prefixes = [
+            PrefixUsage(
+                each.prefix,
+                each.max_bytes,
+                each.max_keys,
+                each.used_bytes,
+                each.used_keys,
+                counting=each.cursor is not None,
+            )
+            for each in self._replica.applier.prefix_quotas.all()
+        ]
+        return PrefixQuotaResponse(self._replica.store.current_rev, prefixes)
 
     async def transfer_leadership(
         self, request: MoveLeaderRequest, _caller: Caller

@@ -13,6 +13,7 @@ from esker.mvcc.kv import WatchMessage
 from esker.node.api import messages as m
 from esker.node.api.console_messages import DescribeRequest, DescribeResponse, TopResponse
 from esker.node.api.errors import NoSpace, UnsupportedForLearner
+from esker.node.api.quota_messages import PrefixQuotaRequest, PrefixQuotaResponse
 from esker.node.api.status import ErrorInfo, ErrorStatus, opaque_status
 from esker.node.apply.requests import Caller
 from esker.node.replication.consensus import Consensus
@@ -158,6 +159,7 @@ def maintenance_methods(maintenance: MaintenanceService) -> list[Method]:
     moved = m.MoveLeaderRequest, empty
     copied = empty, m.SnapshotResponse
     older = m.DowngradeRequest, m.DowngradeResponse
+    prefixes = PrefixQuotaRequest, PrefixQuotaResponse
     space = m.SpaceRequest, m.SpaceResponse
     return [
         Unary(name + "Alarm", USER, m.AlarmRequest, m.AlarmResponse, maintenance.alarm),
@@ -168,6 +170,7 @@ def maintenance_methods(maintenance: MaintenanceService) -> list[Method]:
         Unary(name + "Downgrade", ROOT, *older, maintenance.downgrade),
         Unary(name + "MoveLeader", ROOT, *moved, maintenance.transfer_leadership),
         Unary(name + "Quota", USER, m.QuotaRequest, m.QuotaResponse, maintenance.quota),
+        Unary(name + "PrefixQuota", ROOT, *prefixes, maintenance.prefix_quota),
         ServerStream(name + "Snapshot", ROOT, *copied, maintenance.snapshot, on_learner=True),
         Unary(name + "Space", ROOT, *space, maintenance.space, on_learner=True),
     ]

@@ -1,9 +1,9 @@
 """Creates a new cluster member's data directory from an esker or etcd snapshot, for disaster
 recovery or migration.
 
-Keys, history and leases are kept. The old cluster's members, alarms and log index are dropped, and
-the normal bootstrap code then creates the member. All members restored from the same file, with the
-same --initial-cluster and token, therefore start from the same state.
+Keys, history, leases and prefix quotas are kept. The old cluster's members, alarms and log index
+are dropped, and the normal bootstrap code then creates the member. All members restored from the
+same file, with the same --initial-cluster and token, therefore start from the same state.
 
 The member is built in a temporary subdirectory and renamed into place when it is complete.
 """

@@ -13,6 +13,7 @@ from esker.node.api.log_messages import (
     LeaseCheckpointRequest,
     LeaseExpireRequest,
     MemberAttributesRequest,
+    PrefixCountRequest,
     UserAddRequest,
     UserChangePasswordRequest,
 )
@@ -41,6 +42,7 @@ from esker.node.api.messages import (
     RequestOp,
     TxnRequest,
 )
+from esker.node.api.quota_messages import PrefixQuotaRequest
 from esker.node.apply.requests import CLUSTER, KINDS, Identity, encode
 from esker.node.apply.schema import TABLES
 from tests.examples import examples
@@ -93,6 +95,10 @@ REQUESTS: dict[type, st.SearchStrategy[Any]] = {
     QuotaRequest: st.builds(
         QuotaRequest, st.integers(0, 3), st.sampled_from([0, 1, 1 << 20, 5 << 30])
     ),
+    PrefixQuotaRequest: st.builds(
+        PrefixQuotaRequest, st.integers(0, 3), KEY, st.integers(1, 3), st.integers(0, 1)
+    ),
+    PrefixCountRequest: st.builds(PrefixCountRequest, KEY),
     AuthEnableRequest: st.builds(AuthEnableRequest),
     AuthDisableRequest: st.builds(AuthDisableRequest),
     AuthTokenRequest: st.builds(
@@ -136,6 +142,7 @@ def everything(machine: Machine) -> list[object]:
         (store.current_rev, store.compact_rev, machine.leases(), machine.alarms.get()),
         (auth.enabled, auth.revision, auth.users(), auth.roles()),
         (machine.applier.downgrade.target, machine.applier.quota.bytes, machine.members.list()),
+        machine.applier.prefix_quotas.all(),
         rows,
     ]
 

@@ -9,7 +9,13 @@ from typing import Any
 
 from esker.mvcc.errors import Compacted, FutureRevision
 from esker.node.api import messages as m
-from esker.node.api.errors import ApplyError, OutcomeUnknown, RequestError, Retryable
+from esker.node.api.errors import (
+    ApplyError,
+    OutcomeUnknown,
+    PrefixQuotaExceeded,
+    RequestError,
+    Retryable,
+)
 from esker.node.api.status import INTERNAL, UNAVAILABLE, status_of
 from esker.node.codec.protobuf import writer
 from tests.grpc_client import End, GrpcClient, Message
@@ -246,6 +252,8 @@ def _error(end: End) -> Exception:
 
 
 def _errors(of: type[ApplyError]) -> Iterator[tuple[str, Exception]]:
+    if of is PrefixQuotaExceeded:
+        return  # Clients that ignore the details take it for NoSpace.
     yield status_of(of()).text, of()
     for each in of.__subclasses__():
         yield from _errors(each)

@@ -349,8 +349,8 @@ APPLY = (
         "the compares of a txn miss the last write before it",
         (
             "node.apply.txn:txn_steps",
-            "store.view()",
-            "ReadTxn(store, max(store.compact_rev, store.current_rev - 1))",
+            "plan_steps(store.view()",
+            "plan_steps(ReadTxn(store, max(store.compact_rev, store.current_rev - 1))",
         ),
         seed=0,
         within=50,

@@ -19,7 +19,7 @@ from esker.bbolt.reader import BboltFile, DamagedFile, FileBytes, Leaf, is_bbolt
 from esker.bbolt.writer import BboltWriter
 from esker.mvcc.errors import CorruptionError
 from esker.mvcc.lmdb.generations import new_file, open_file
-from esker.node.apply.schema import TABLES
+from esker.node.apply.schema import PREFIX_QUOTAS, TABLES
 from esker.node.storage.etcd_files.rows import BUCKETS, EMPTY_BUCKETS, FROM_ETCD, TO_ETCD, Row
 
 SPARE_BYTES = 1 << 30
@@ -125,7 +125,12 @@ def to_etcd(source: str, target: str, advance: Advance) -> None:
         while more:
             # Reopen the file for each batch, so that the mapped pages are released.
             with open_file(source) as environment:
-                rows = environment.open_db(table.encode(), create=False)
+                try:
+                    rows = environment.open_db(table.encode(), create=False)
+                except lmdb.NotFoundError:
+                    if table == PREFIX_QUOTAS:
+                        return  # The snapshot is from a release without prefix quotas.
+                    raise
                 with environment.begin(db=rows) as txn:
                     cursor = txn.cursor()
                     batch, done = next(_batches(cursor)) if cursor.set_range(start) else ([], 0)

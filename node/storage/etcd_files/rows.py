@@ -9,9 +9,13 @@
     auth             authEnabled, authRevision  one byte; eight bytes
     authUsers        name                       EtcdUser (protobuf)
     authRoles        name                       EtcdRole (protobuf)
+    eskerQuotas      prefix                     PrefixQuotaRequest (protobuf)
 
 esker has the same tables, with differently encoded values (`node/apply/schema.py`,
 `mvcc/record.py`). Revisions and lease IDs are encoded identically.
+
+etcd ignores the last bucket, but keeps it in its own snapshots. It holds only the limits: etcd may
+change the keys, so esker counts them again.
 
 All other rows describe the membership and the log position. They are dropped, because a restore
 creates a new cluster with a new log.
@@ -33,9 +37,11 @@ from esker.mvcc.schema import (
     encode_int,
 )
 from esker.node.api.fields import Uint64
-from esker.node.api.messages import ApiMessage, Permission
+from esker.node.api.messages import ApiMessage, Permission, QuotaAction
+from esker.node.api.quota_messages import PrefixQuotaRequest
 from esker.node.apply.auth_store import AuthRole, AuthState, User
 from esker.node.apply.lessor import LeaseRecord
+from esker.node.apply.prefix_quotas import PrefixQuota
 from esker.node.apply.schema import (
     ALARM,
     AUTH,
@@ -43,6 +49,7 @@ from esker.node.apply.schema import (
     AUTH_STATE,
     AUTH_USERS,
     LEASE,
+    PREFIX_QUOTAS,
     alarm_key,
     alarm_of,
     lease_id_of,
@@ -98,6 +105,7 @@ BUCKETS = {
     KEY: b"key",
     LEASE: b"lease",
     META: b"meta",
+    PREFIX_QUOTAS: b"eskerQuotas",
 }
 """etcd's bucket name for each converted table."""
 EMPTY_BUCKETS = (b"cluster", b"members", b"members_removed")
@@ -115,6 +123,7 @@ _read_lease, _write_lease = reader(EtcdLease), writer(EtcdLease)
 _read_alarm, _write_alarm = reader(EtcdAlarm), writer(EtcdAlarm)
 _read_user, _write_user = reader(EtcdUser), writer(EtcdUser)
 _read_role, _write_role = reader(EtcdRole), writer(EtcdRole)
+_read_quota, _write_quota = reader(PrefixQuotaRequest), writer(PrefixQuotaRequest)
 
 # From etcd
 
@@ -172,6 +181,13 @@ def _roles_from_etcd(rows: Iterable[Row]) -> Iterator[Row]:
         yield key, _pack(AuthRole(tuple(permissions)))
 
 
+def _quotas_from_etcd(rows: Iterable[Row]) -> Iterator[Row]:
+    for prefix, value in rows:
+        prefix.decode()  # Raises ValueError for a damaged prefix.
+        limits = _read_quota(value)
+        yield prefix, _pack(PrefixQuota(prefix, limits.max_bytes, limits.max_keys))
+
+
 FROM_ETCD: Mapping[str, Callable[[Iterable[Row]], Iterator[Row]]] = {
     ALARM: _alarms_from_etcd,
     AUTH: _auth_from_etcd,
@@ -180,6 +196,7 @@ FROM_ETCD: Mapping[str, Callable[[Iterable[Row]], Iterator[Row]]] = {
     KEY: _keys_from_etcd,
     LEASE: _leases_from_etcd,
     META: _meta_from_etcd,
+    PREFIX_QUOTAS: _quotas_from_etcd,
 }
 """The translator for each table. Given sorted rows, it yields sorted rows, and raises on a damaged
 one.
@@ -232,6 +249,13 @@ def _roles_to_etcd(rows: Iterable[Row]) -> Iterator[Row]:
         yield name, _write_role(EtcdRole(name, list(role.permissions)))
 
 
+def _quotas_to_etcd(rows: Iterable[Row]) -> Iterator[Row]:
+    for prefix, row in rows:
+        quota = msgspec.msgpack.decode(row, type=PrefixQuota)
+        limits = PrefixQuotaRequest(QuotaAction.SET, prefix, quota.max_bytes, quota.max_keys)
+        yield prefix, _write_quota(limits)
+
+
 TO_ETCD: Mapping[str, Callable[[Iterable[Row]], Iterator[Row]]] = {
     ALARM: _alarms_to_etcd,
     AUTH: _auth_to_etcd,
@@ -240,5 +264,6 @@ TO_ETCD: Mapping[str, Callable[[Iterable[Row]], Iterator[Row]]] = {
     KEY: _keys_to_etcd,
     LEASE: _leases_to_etcd,
     META: _meta_to_etcd,
+    PREFIX_QUOTAS: _quotas_to_etcd,
 }
 """The same for the opposite direction."""

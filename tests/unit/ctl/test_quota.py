@@ -21,6 +21,8 @@ def asked(monkeypatch: pytest.MonkeyPatch) -> list[Mapping[str, Any]]:
     bodies: list[Mapping[str, Any]] = []
 
     def call(_: Client, path: str, body: Mapping[str, Any]) -> Any:
+        if path == "maintenance/quota/prefix" and not body:
+            return {"header": HEADER}
         assert path == "maintenance/quota"
         bodies.append(body)
         replicated = {"replicated": True} if "quota" in body else {}
@@ -99,6 +101,11 @@ def test_sizes(size: str, count: int) -> None:
         (["4,5GB"], "'4,5GB' is not a size such as 4GiB, 500MB or 4294967296"),
         (["--", "-1"], "'-1' is not a size such as 4GiB, 500MB or 4294967296"),
         (["4GB", "--reset"], "--reset does not take a size"),
+        (["--reset", "4GB"], "--reset does not take a size"),
+        (["set", "/a/", "lots"], "'lots' is not a size such as 4GiB, 500MB or 4294967296"),
+        (["set", "/a/", "500"], "'500' needs a unit, as in 500MB or 500B"),
+        (["set", "/a/*", "1MB"], "a prefix is not a pattern; remove the * from '/a/*'"),
+        (["set", "", "1MB"], "the prefix is empty; to limit the whole database, use `quota SIZE`"),
         (["4GB", "-w", "table"], "table not supported as output format"),
     ],
 )

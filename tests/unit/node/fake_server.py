@@ -295,9 +295,11 @@ class FakeServer:
             alarms=self.alarms,
             downgrade=SimpleNamespace(target=""),
             lessor=self.lessor,
+            prefix_quotas=SimpleNamespace(all=list),
             members=self.members,
         )
         self.quota = SimpleNamespace(bytes=self.config.quota_backend_bytes, replicated=False)
+        self.prefix_quotas = SimpleNamespace(quotas=SimpleNamespace(all=list))
         self.histograms = Histograms()
         self.other_members = FakeOtherMembers()
         self.certificates = CertificateExpiry()

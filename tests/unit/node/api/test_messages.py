@@ -8,7 +8,7 @@ from enum import IntEnum
 import pytest
 
 from esker.mvcc.kv import Event, KeyValue, WatchMessage
-from esker.node.api import console_messages, messages
+from esker.node.api import console_messages, messages, quota_messages
 from esker.node.api.fields import Field, FieldKind, camel_case, fields_of, wire_size
 from esker.node.api.messages import PutRequest, RequestOp, TxnRequest
 from tests.unit.node.fake_server import FakeServer
@@ -98,6 +98,10 @@ SnapshotResponse: remaining_bytes 2 uint64, blob 3 bytes, version 4 string
 
 QuotaRequest: action 1 QuotaAction, quota 2 int64
 QuotaResponse: header 1 ResponseHeader, quota 2 int64, replicated 3 bool
+PrefixQuotaRequest: action 1 QuotaAction, prefix 2 bytes, max_bytes 3 int64, max_keys 4 int64
+PrefixUsage: prefix 1 bytes, max_bytes 2 int64, max_keys 3 int64, used_bytes 4 int64,
+    used_keys 5 int64, counting 6 bool
+PrefixQuotaResponse: header 1 ResponseHeader, prefixes 2 PrefixUsage[]
 AuthEnableRequest:
 AuthDisableRequest:
 SpaceRequest: prefix 1 bytes, progress 2 bool, fresh 3 bool
@@ -195,7 +199,7 @@ def described(field: Field) -> str:
 def test_names_numbers_and_types_match_etcd() -> None:
     defined = {
         name: cls
-        for name, cls in (vars(messages) | vars(console_messages)).items()
+        for name, cls in (vars(messages) | vars(console_messages) | vars(quota_messages)).items()
         if inspect.isclass(cls) and issubclass(cls, messages.msgspec.Struct | Event)
         if not name.startswith("_") and name != "ApiMessage"
     }

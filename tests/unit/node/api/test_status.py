@@ -161,6 +161,7 @@ def test_every_error_is_in_the_table_above() -> None:
     with_own_text = {
         "InvalidArgument",
         "ClaimFailed",
+        "PrefixQuotaExceeded",
         "MemberUnreachable",
         "CopyFailed",
         "AnalysisFailed",
@@ -169,11 +170,21 @@ def test_every_error_is_in_the_table_above() -> None:
     assert missing == bases | with_own_text | end_the_member
 
 
+PREFIX_FULL = apply_errors.PrefixQuotaExceeded(b"/a/", "keys", 10, 9)
+
+
+def test_a_full_prefix_looks_like_a_full_database_except_for_the_details() -> None:
+    status = status_of(PREFIX_FULL)
+    assert status._replace(info=None) == status_of(apply_errors.NoSpace())
+    metadata = {"prefix": "/a/", "max_keys": "10", "used_keys": "9"}
+    assert status.info == ("PREFIX_QUOTA_EXCEEDED", metadata)
+
+
 def test_every_request_error_has_a_status(caplog: pytest.LogCaptureFixture) -> None:
     kinds = (apply_errors.RequestError, apply_errors.Retryable, apply_errors.OutcomeUnknown)
     for cls in vars(apply_errors).values():
         if inspect.isclass(cls) and issubclass(cls, kinds):
-            told = status_of(cls("why"))
+            told = status_of(PREFIX_FULL if cls is type(PREFIX_FULL) else cls("why"))
             assert told.code != errors.INTERNAL
             assert json.loads(told.chunk())["error"]["http_status"]
     assert not caplog.records

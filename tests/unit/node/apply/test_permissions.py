@@ -204,7 +204,12 @@ def test_every_request_type_has_a_rule() -> None:
 def test_most_requests_are_for_root_alone(kind: int) -> None:
     lessor = Lessor(Machine().backend)
     request = KINDS[kind]()
-    of_members = ("LeaseCheckpointRequest", "LeaseExpireRequest", "AuthTokenRequest")
+    of_members = (
+        "LeaseCheckpointRequest",
+        "LeaseExpireRequest",
+        "AuthTokenRequest",
+        "PrefixCountRequest",
+    )
     of_anybody = ("TxnRequest", "LeaseGrantRequest", "LeaseRevokeRequest", "AlarmRequest")
     name = type(request).__name__
     assert permits(PermissionSet(root=True), request, lessor) == (name not in of_members)

@@ -151,6 +151,8 @@ TABLE = [
     Row(N.TOKEN, "/maintenance/quota"),
     Row(N.ROOT, "/maintenance/quota", {"action": "SET", "quota": "2097152"}),
     Row(N.ROOT, "/maintenance/quota", {"action": "RESET"}),
+    Row(N.ROOT, "/maintenance/quota/prefix"),
+    Row(N.ROOT, "/maintenance/quota/prefix", {"action": "SET", "prefix": "cQ==", "max_bytes": "9"}),
     Row(N.ROOT, "/maintenance/defragment"),
     Row(N.ROOT, "/maintenance/member/defragment"),
     Row(N.ROOT, "/maintenance/downgrade", {"action": "VALIDATE", "version": "3.5"}),

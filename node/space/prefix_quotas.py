@@ -1,0 +1,59 @@
+"""The part of prefix quotas that depends on time; `node/apply/prefix_quotas.py` enforces them.
+
+The leader proposes the entries that count a new quota's keys, one at a time, so a client's write
+waits for at most one of them. Their progress is replicated, and a new leader simply continues.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import Counter
+
+from esker.node.api.errors import PrefixQuotaExceeded
+from esker.node.api.log_messages import PrefixCountRequest
+from esker.node.apply.prefix_quotas import PrefixQuotas
+from esker.node.apply.requests import CLUSTER
+from esker.node.replication.consensus import Consensus
+from esker.raft.net.throttle import ThrottledWarnings
+
+log = logging.getLogger("esker.quota")
+
+
+class PrefixQuotaMonitor:
+    """Drives unfinished counts, and reports rejected writes.
+
+    `rejected`: how many writes each prefix's quota has rejected since this process started.
+    """
+
+    def __init__(self, quotas: PrefixQuotas, consensus: Consensus) -> None:
+        self.quotas = quotas
+        self.rejected = Counter[bytes]()
+        self._consensus = consensus
+        self._loop = asyncio.get_running_loop()
+        self._warnings = ThrottledWarnings(log, self._loop.time)
+        self._proposed = False
+        quotas.rejection_observers.append(self._report)
+
+    def sweep(self) -> None:
+        """Continue an unfinished count, and forget removed quotas. Call this every 50 ms."""
+        for prefix in self.rejected.keys() - {quota.prefix for quota in self.quotas.all()}:
+            del self.rejected[prefix]
+        if self._consensus.is_leader and not self._proposed and (quota := self.quotas.uncounted()):
+            self._proposed = True
+            self._consensus.propose(PrefixCountRequest(quota.prefix), self._counted, CLUSTER)
+
+    def _counted(self, result: object) -> None:
+        self._proposed = False
+        if isinstance(result, Exception):
+            log.debug("failed to count a prefix; retrying", extra={"error": repr(result)})
+        else:
+            # We are being called from apply, which must finish before anything new is proposed.
+            self._loop.call_soon(self.sweep)
+
+    def _report(self, error: PrefixQuotaExceeded) -> None:
+        self.rejected[error.prefix] += 1
+        self._warnings.warn(
+            f"rejecting writes under the prefix {error.prefix.decode()!r}:"
+            f" they exceed its quota of {error.limit} {error.unit}"
+        )
