@@ -8,6 +8,7 @@ import socket
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, closing
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import aiohttp
@@ -15,8 +16,10 @@ import pytest
 from yarl import URL
 
 from esker.ctl.__main__ import run
-from esker.ctl.client import b64, unb64
+from esker.ctl.client import Settings, b64, unb64
+from esker.ctl.errors import UNIMPLEMENTED, CallError
 from esker.ctl.options import Failure
+from esker.ctl.ui.cluster import ClusterSource
 from esker.ctl.ui.page import page_of
 from esker.ctl.ui.server import serving
 from esker.ctl.ui.snapshot import SnapshotSource
@@ -165,3 +168,19 @@ def test_the_page_embeds_only_the_report(
     hostile = "</script><!--<img src=x>"
     report["tree"]["prefix"] = report["findings"][0]["text"] = hostile
     assert "<img" not in page_of(report, hostile)
+
+
+async def test_a_member_that_denies_access_is_not_unreachable(tmp_path: Path) -> None:
+    def call(path: str, _body: object, _endpoint: str = "") -> Any:
+        if path == "maintenance/status":
+            raise CallError("etcdserver: permission denied", 7)
+        if path == "maintenance/quota":
+            raise CallError("unknown method", UNIMPLEMENTED)
+        return {"members": [{"ID": "1", "clientURLs": ["http://a:2379"]}]}
+
+    client: Any = SimpleNamespace(call=call, settings=Settings(), with_settings=lambda **_: client)
+    with pytest.raises(CallError) as raised:
+        await ClusterSource(client, str(tmp_path)).handlers["maintenance/member/status"](
+            {"ID": "1"}
+        )
+    assert (raised.value.message, raised.value.code) == ("etcdserver: permission denied", 7)
