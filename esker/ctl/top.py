@@ -13,6 +13,7 @@ from rich.console import Console
 from rich.live import Live
 from rich.text import Text
 
+from esker.analyzer.findings import counted
 from esker.ctl.client import CallError, Client, is_retryable
 from esker.ctl.options import Command, new_client, until_interrupted, write_format
 from esker.ctl.output import emit
@@ -22,7 +23,7 @@ from esker.node.runtime.sizes import human_bytes
 
 _WIDTH = 140
 """Of output that does not go to a terminal."""
-_BUSIEST_WIDTH_MIN = 12
+_BUSIEST_WIDTH_MIN = 20
 
 
 def _count(rate: float) -> str:
@@ -90,10 +91,11 @@ def _follow(client: Client, console: Console, sort: str, limit: int) -> None:
 
 
 def _ranked(report: Report, sort: str, limit: int) -> Report:
-    tables = {
-        name: sorted(getattr(report, name), key=attrgetter(sort), reverse=True)[:limit]
-        for name in ("clients", "prefixes", "writers")
-    }
+    """Rows with nothing but idle watchers are shown only when sorting by watchers."""
+    tables = {}
+    for name in ("clients", "prefixes", "writers"):
+        rows = [row for row in getattr(report, name) if row.load or row.lag or getattr(row, sort)]
+        tables[name] = sorted(rows, key=attrgetter(sort), reverse=True)[:limit]
     return msgspec.structs.replace(report, **tables)
 
 
@@ -106,11 +108,12 @@ def _summary(report: Report) -> Iterator[Text]:
             yield Text("The watch could not keep up, so the figures are extrapolated.", "yellow")
         return
     missing = [member for member in report.members if member.error]
+    reached = f"{len(report.members) - len(missing)} of " if missing else ""
     yield Text(
-        f"{len(report.members) - len(missing)} of {len(report.members)} members:"
+        f"{reached}{counted(len(report.members), 'member')}:"
         f" {_count(total.calls)} calls/s, {_bytes(total.written)}/s written,"
         f" {_bytes(total.read)}/s read, {_count(total.errors)} errors/s,"
-        f" {total.watchers:,} watcher{'s' * (total.watchers != 1)}",
+        f" {counted(total.watchers, 'watcher')}",
         "bold",
     )
     for member in missing:
@@ -122,9 +125,9 @@ def _lines(report: Report, width: int) -> Iterator[Text]:
     columns = list(_CELLS)[:2] if report.source == "watch" else list(_CELLS)
     writes = [column for column in columns if column in ("calls", "written", "errors")]
     tables = [
+        (_grid("KUBERNETES WRITER", report.writers, columns, writes), "BUSIEST PREFIX", report.writers),
         (_grid("CLIENT", report.clients, columns, columns), "BUSIEST PREFIX", report.clients),
         (_grid("PREFIX", report.prefixes, columns, columns), "BUSIEST CLIENT", report.prefixes),
-        (_grid("KUBERNETES WRITER", report.writers, columns, writes), "PREFIX", report.writers),
     ]
     grids = [line for grid, _, rows in tables if rows for line in grid]
     if not grids:

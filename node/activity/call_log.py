@@ -13,6 +13,7 @@ from typing import Any, Protocol
 
 from esker.node.activity.keys import main_operation, operations, printable
 from esker.node.api import messages as m
+from esker.node.api.errors import NoSpace, TooManyRequests
 from esker.node.api.fields import FieldKind, fields_of
 from esker.node.api.status import status_of
 from esker.node.config.settings import NodeConfig
@@ -119,7 +120,8 @@ class CallLog:
 
     def _maybe_slow(self, call: Call, result: object, sent_bytes: int, now: float) -> None:
         milestones = self._milestones()
-        proposed, executing = milestones or (None, now)
+        rejected = isinstance(result, NoSpace | TooManyRequests)  # After a delay, but before Raft.
+        proposed, executing = milestones or (now if rejected else None, now)
         if now - call.arrived <= self._unary_seconds and now - executing <= self._apply_seconds:
             return
         if not self._admit(SLOW, call.method, _outcome(result), now):
@@ -130,7 +132,7 @@ class CallLog:
         line = _line(call, result, fields, now)
         dequeued = call.began if proposed is None else max(call.began, proposed)
         phases = {"queue": dequeued - call.arrived}
-        if milestones or call.method.startswith("KV/"):
+        if milestones or (call.method.startswith("KV/") and not isinstance(result, Abandoned)):
             disk = self._disk_seconds(dequeued, executing)
             phases |= {"raft": executing - dequeued - disk, "disk": disk, "apply": now - executing}
         log.warning(SLOW, extra=line | {name: _duration(each) for name, each in phases.items()})

@@ -12,6 +12,7 @@ from tests.browser.page import Page
 from tests.cluster.client import ApiError, b64
 from tests.cluster.conftest import NewCluster
 from tests.cluster.harness import Cluster, wait_until
+from tests.cluster.test_eskerctl_top import NOISY, twenty_clients
 
 pytestmark = pytest.mark.extended
 
@@ -37,6 +38,18 @@ def test_a_lost_leader(cluster: Cluster, page: Page) -> None:
     leader.start()
     page.shows("All three members are healthy.", "h1")
     page.shows(f"{leader.name} is reachable again", ".events")
+
+
+def test_top_names_the_noisy_prefix(new_cluster: NewCluster, page: Page) -> None:
+    member = new_cluster(1).start()[0]
+    with twenty_clients([member]):
+        page.open(member, "top")
+        page.shows(NOISY, "[aria-label=Client] tbody tr:first-child")
+        page.shows("event-flood", "[aria-label='Kubernetes writer'] tbody tr:first-child")
+        page.click("Errors/s")
+        page.shows("Errors/s", "[aria-sort]")
+    member.kill()
+    page.shows("The load cannot be measured")
 
 
 def test_keys_and_their_past(new_cluster: NewCluster, page: Page) -> None:

@@ -6,6 +6,8 @@ import json
 import os
 from functools import partial
 
+import msgspec
+
 from esker.analyzer.analysis import Progress, analyze
 from esker.analyzer.report_json import json_of
 from esker.ctl.client import Client, b64
@@ -14,6 +16,7 @@ from esker.ctl.locate import MemberNotFound, locate
 from esker.ctl.quota import reported_quota
 from esker.ctl.snapshot import download
 from esker.ctl.space_source import etcd_settings
+from esker.ctl.top_source import measure
 from esker.ctl.transport import OpenCall
 from esker.ctl.ui.source import About, Handler, Message, Reports, in_thread
 
@@ -23,7 +26,7 @@ _QUICK = (
     *("maintenance/alarm", "maintenance/quota", "maintenance/member/status"),
 )
 _SLOW = ("kv/compaction", "maintenance/member/defragment", "maintenance/space")
-"""With `_QUICK`, all that the console calls. Nothing else is passed on. These have no deadline."""
+"""With `_QUICK`, all that is passed on as it is. These have no deadline."""
 
 
 class ClusterSource:
@@ -48,6 +51,7 @@ class ClusterSource:
         self.handlers: dict[str, Handler] = {
             **{path: partial(in_thread, client.call, path) for path in _QUICK},
             **{path: partial(in_thread, self._patient.call, path) for path in _SLOW},
+            "maintenance/top": partial(in_thread, self._top),
         }
         if self.about.kind == "etcd":
             self.handlers |= {
@@ -63,6 +67,9 @@ class ClusterSource:
 
     def close(self) -> None:
         pass
+
+    def _top(self, _request: Message) -> Message:
+        return {"report": msgspec.to_builtins(measure(self._client))}
 
     def _status(self, request: Message) -> Message:
         endpoint, status = self._locate(request.get("ID", ""))

@@ -49,7 +49,8 @@ class LoneDriver:
         self._loop = asyncio.get_running_loop()
         self.term, self.leader, self.is_leader, self.commit_index = TERM, MEMBER, True, 0
         self.late_ticks = 0
-        self.wal = SimpleNamespace(longest_wait=lambda since, until: 0.0)
+        self.wal_seconds = 0.0
+        self.wal = SimpleNamespace(longest_wait=lambda since, until: self.wal_seconds)
         self.failed: list[BaseException] = []
         self.applies = self.confirms = True
         self._reads: list[int] = []

@@ -15,6 +15,7 @@ from hypothesis import strategies as st
 
 from esker.analyzer.source import open_source
 from esker.objects import compare, decode, is_secret, render, schema
+from esker.objects.writers import writer_of
 from tests.etcd_snapshots import unpack
 from tests.examples import examples
 from tests.unit.analyzer.story import varint
@@ -68,6 +69,24 @@ def test_a_change_names_its_fields_and_its_writer(stored: Stored) -> None:
     assert compare(WEB, first, second).summary == "autoscaler changed spec.replicas"
     assert compare(WEB, second, third).summary == "gitops-sync changed spec.replicas"
     assert compare(WEB, second, third).changes == [("spec.replicas", "10", "8")]
+
+
+def test_the_writer_is_found_without_decoding_everything(stored: Stored) -> None:
+    for key, values in stored.items():
+        entries = decode(values[-1]).data["metadata"].get("managedFields", [{"manager": ""}])
+        if b"/events/" not in key:
+            assert writer_of(values[-1]) in [entry["manager"] for entry in entries]
+    assert {writer_of(value) for value in stored[WEB][-10:]} == {"autoscaler", "gitops-sync"}
+    event = field(1, field(17, field(1, b"manager")))
+    for source, writer in ((field(5, field(1, b"kubelet")), "kubelet"), (b"", "manager")):
+        assert writer_of(protobuf(b"v1", b"Event", event + source)) == writer
+
+
+@given(st.data())
+def test_a_damaged_object_has_any_writer_or_none(stored: Stored, data: st.DataObject) -> None:
+    value = stored[data.draw(st.sampled_from(sorted(stored)))][-1]
+    at = data.draw(st.integers(0, min(len(value), 400)))
+    assert isinstance(writer_of(value[:at] + data.draw(st.binary()) + value[at + 1 :]), str)
 
 
 def test_unknown_kinds_and_fields_are_shown_by_number() -> None:

@@ -14,9 +14,10 @@ import { ClusterView } from "./views/cluster.js";
 import { DataView } from "./views/data.js";
 import { NowView } from "./views/now.js";
 import { SpaceView } from "./views/space.js";
+import { TopView } from "./views/top.js";
 
 // A file has no members, and nothing happens in it.
-const VIEWS = source.kind === "file" ? { space: SpaceView, data: DataView } : { cluster: ClusterView, space: SpaceView, data: DataView, now: NowView };
+const VIEWS = source.kind === "file" ? { space: SpaceView, data: DataView } : { cluster: ClusterView, space: SpaceView, data: DataView, now: NowView, top: TopView };
 const [HOME] = Object.keys(VIEWS);
 const THEMES = ["system", "light", "dark"];
 

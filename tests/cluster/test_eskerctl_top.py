@@ -1,0 +1,79 @@
+"""`eskerctl top` against real members, and against etcd."""
+
+from __future__ import annotations
+
+import json
+import threading
+from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager
+
+import pytest
+
+from tests.cluster.conftest import NewCluster
+from tests.cluster.eskerctl import ok, run
+from tests.cluster.etcd_programs import RELEASES
+from tests.cluster.grpc_client import GrpcClient
+from tests.cluster.harness import Cluster, Member, wait_until
+
+pytestmark = pytest.mark.slow
+
+NOISY = "/registry/events/shop/"
+
+
+@contextmanager
+def twenty_clients(members: Sequence[Member]) -> Iterator[None]:
+    """Write Kubernetes objects over gRPC and JSON. One client, on the last member, never pauses."""
+    stop = threading.Event()
+
+    def write(number: int) -> None:
+        member = members[-1 - number % len(members)]
+        prefix = f"/registry/leases/team-{number}/" if number else NOISY
+        managers = [{"manager": f"operator-{number}" if number else "event-flood"}]
+        value = json.dumps({"kind": "Widget", "metadata": {"managedFields": managers}}).encode()
+        with closing(member.connect() if number % 3 else GrpcClient(member.client_url)) as client:
+            while not stop.wait(0.5 if number else 0):
+                client.put(f"{prefix}a".encode(), value)
+
+    with ThreadPoolExecutor(20) as pool:
+        writers = [pool.submit(write, number) for number in range(20)]
+        try:
+            yield
+        finally:
+            stop.set()
+        for writer in writers:
+            writer.result()
+
+
+def test_the_noisy_client_is_at_the_top_although_a_member_is_down(cluster: Cluster) -> None:
+    down, follower = cluster.followers()
+    leader = cluster.wait_leader()
+    down.kill()
+    with twenty_clients([leader, follower]):
+        report = json.loads(ok("top", "--limit=30", "-w", "json", at=leader.client_url))
+    noisy, *others = report["clients"]
+    assert noisy["busiest"] == report["prefixes"][0]["name"] == NOISY
+    assert report["prefixes"][0]["busiest"] == noisy["address"]
+    assert len({row["busiest"] for row in others}) > 10
+    assert report["writers"][0]["name"] == "event-flood"
+    assert [each["name"] for each in report["members"] if each["error"]] == [down.name]
+
+
+@pytest.mark.extended
+def test_etcd_shows_writes_and_needs_root(new_cluster: NewCluster) -> None:
+    if not RELEASES[1].etcd:
+        pytest.skip("etcd 3.5 is not installed")
+    etcd = new_cluster(1)[0]
+    etcd.command, at = (RELEASES[1].etcd,), etcd.client_url
+    etcd.start()
+    wait_until("etcd serves", lambda: run("put", "a", "1", at=at).code == 0)
+    with twenty_clients([etcd]):
+        summary, writers, prefixes = ok("top", at=at).split("\n\n")
+    assert "come from a watch" in summary
+    assert prefixes.splitlines()[1].startswith(NOISY)
+    assert writers.splitlines()[1].startswith("event-flood")
+    for name in ("root", "app"):
+        ok("user", "add", f"{name}:pw", at=at)
+    ok("auth", "enable", at=at)
+    assert run("top", "--user=app:pw", at=at).err == "Error: etcdserver: permission denied\n"
+    assert "Nothing happened" in ok("top", "--user=root:pw", at=at)
