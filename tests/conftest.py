@@ -100,3 +100,9 @@ def fail_unexpected_skip(report: Report, config: pytest.Config) -> Report:
             report.outcome = "failed"
             report.longrepr = f"unexpected skip: {reason}"
     return report
+
+
+@pytest.fixture(autouse=True)
+def short_measurements(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Keep Maintenance/Top from taking two seconds in members that run in this process."""
+    monkeypatch.setattr("esker.node.activity.observer.WINDOW_SECONDS", 0.01)

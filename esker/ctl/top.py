@@ -125,7 +125,11 @@ def _lines(report: Report, width: int) -> Iterator[Text]:
     columns = list(_CELLS)[:2] if report.source == "watch" else list(_CELLS)
     writes = [column for column in columns if column in ("calls", "written", "errors")]
     tables = [
-        (_grid("KUBERNETES WRITER", report.writers, columns, writes), "BUSIEST PREFIX", report.writers),
+        (
+            _grid("KUBERNETES WRITER", report.writers, columns, writes),
+            "BUSIEST PREFIX",
+            report.writers,
+        ),
         (_grid("CLIENT", report.clients, columns, columns), "BUSIEST PREFIX", report.clients),
         (_grid("PREFIX", report.prefixes, columns, columns), "BUSIEST CLIENT", report.prefixes),
     ]

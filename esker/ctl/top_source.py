@@ -44,7 +44,7 @@ def _measure_writes(client: Client) -> Report:
             cell = traffic.cell(None, "", prefix)
             cell[0] += 1
             cell[1] += size
-            traffic.sample(prefix, value, size, False)
+            traffic.sample(prefix, value, (1, size, 0, 0))
             seen = int(event["kv"]["mod_revision"])
     probe = {"key": b64(b"\0"), "serializable": True, "count_only": True}
     last = int(client.call("kv/range", probe)["header"]["revision"])

@@ -34,9 +34,9 @@ _WAIT_BY_DESIGN = frozenset(
 _DELETING = frozenset(("KV/DeleteRange", "KV/Txn"))
 _ARGUMENTS = frozenset(
     (
-        *("action", "alarm", "ID", "isLearner", "key", "keys", "memberID", "name", "peerURLs"),
-        *("perm", "permType", "physical", "prefix", "quota", "range_end", "revision", "role"),
-        *("targetID", "user", "version"),
+        *("action", "alarm", "ID", "isLearner", "key", "max_bytes", "max_keys", "memberID", "name"),
+        *("peerURLs", "perm", "permType", "physical", "prefix", "quota", "range_end", "revision"),
+        *("role", "targetID", "user", "version"),
     )
 )
 """The fields of administrative requests that may be logged."""

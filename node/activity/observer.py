@@ -16,6 +16,12 @@ from esker.node.api import messages as m
 from esker.node.runtime.memory import Account
 from esker.node.runtime.scheduler import Scheduler
 
+SAMPLING = 20
+SMALL_BYTES = 8 << 10
+"""Counting a call adds up to 6 % to its cost. So once a measurement has counted its share of calls
+exactly, it counts only one in SAMPLING of the small ones, chosen at random.
+"""
+
 _CLAIMS = (m.LockRequest, m.CampaignRequest, m.LeaderRequest)
 
 
@@ -39,23 +45,12 @@ class Observer:
         log, traffic = self.log, self.traffic
         if now - call.arrived > log.seconds_min or call.method in log.audited:
             log.consider(call, result, sent_bytes, now)
-        if traffic is None or call.method == "Maintenance/Top":
+        if traffic is None:
             return
-        request, failed = call.request, isinstance(result, Exception)
-        if type(request) is m.TxnRequest:
-            request = main_operation(request)
-        if type(request) is m.PutRequest:
-            prefix = prefix_of(request.key)
-            cell = traffic.cell(call.account, call.user, prefix)
-            cell[1] += call.size
-            traffic.sample(prefix, request.value, call.size, failed)
-        else:
-            cell = traffic.cell(call.account, call.user, _subject(request) or call.method)
-            if type(request) is m.DeleteRangeRequest:
-                cell[1] += call.size
-        cell[0] += 1
-        cell[2] += sent_bytes
-        cell[3] += failed
+        if traffic.exact_calls_left or call.size + sent_bytes > SMALL_BYTES:
+            _count(traffic, call, result, sent_bytes, 1)
+        elif traffic.random() < 1 / SAMPLING:
+            _count(traffic, call, result, sent_bytes, SAMPLING)
 
     # -- streams
 
@@ -110,6 +105,29 @@ class Observer:
         for finished in waiting:
             if not finished.cancelled():
                 finished.set_result(report)
+
+
+def _count(traffic: Traffic, call: Call, result: object, sent_bytes: int, weight: int) -> None:
+    """Count a call as `weight` calls like it."""
+    if call.method == "Maintenance/Top":
+        return
+    if traffic.exact_calls_left:
+        traffic.exact_calls_left -= 1
+    request, failed = call.request, isinstance(result, Exception)
+    if type(request) is m.TxnRequest:
+        request = main_operation(request)
+    if type(request) is m.PutRequest:
+        prefix = prefix_of(request.key)
+        cell = traffic.cell(call.account, call.user, prefix)
+        cell[1] += weight * call.size
+        traffic.sample(prefix, request.value, (weight, weight * call.size, 0, weight * failed))
+    else:
+        cell = traffic.cell(call.account, call.user, _subject(request) or call.method)
+        if type(request) is m.DeleteRangeRequest:
+            cell[1] += weight * call.size
+    cell[0] += weight
+    cell[2] += weight * sent_bytes
+    cell[3] += weight * failed
 
 
 def _subject(request: Any) -> Subject:

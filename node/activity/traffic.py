@@ -21,6 +21,7 @@ from esker.objects.writers import OBJECT_STARTS, writer_of
 
 CELLS_MAX = 256
 """Folding this many takes about 2 ms."""
+EXACT_CALLS = 1000
 DECODED_IN_FULL = 40
 """After this many objects, the nth is decoded with probability DECODED_IN_FULL / n. Of 10,000
 objects, about 260 are.
@@ -78,6 +79,7 @@ class _Table:
 class Traffic:
     """Counts calls and watchers until `report` is called. The connection is None if it is unknown.
 
+    - `exact_calls_left`: how many more calls to count before the observer starts to sample them.
     - `_cells`: the counts, in the order of `RATES`, that are not in the tables yet.
     - `_objects`: how many Kubernetes objects have been put.
     """
@@ -87,7 +89,8 @@ class Traffic:
         self._total, self._clients, self._prefixes = _Table(), _Table(), _Table()
         self._writers = _Table()
         self._objects = 0
-        self._random = Random(0).random
+        self.exact_calls_left = EXACT_CALLS
+        self.random = Random(0).random
 
     def cell(self, connection: Connection | None, user: str, subject: Subject) -> list[int]:
         """Return the counters to add to, in the order of `RATES`. They are valid until the next
@@ -100,15 +103,15 @@ class Traffic:
             cell = self._cells[connection, user, subject] = [0, 0, 0, 0]
         return cell
 
-    def sample(self, prefix: bytes, value: bytes, size: int, failed: bool) -> None:
-        """Count a put of `size` bytes for its writer, if the value is a Kubernetes object."""
+    def sample(self, prefix: bytes, value: bytes, amounts: Sequence[int]) -> None:
+        """Add a put's `amounts` to its writer, if the value is a Kubernetes object."""
         if not value.startswith(OBJECT_STARTS):
             return
         self._objects += 1
         weight = max(1.0, self._objects / DECODED_IN_FULL)
-        if self._random() * weight < 1 and (writer := writer_of(value)):
-            amounts = weight, weight * size, 0, weight * failed
-            self._writers.add((printable(writer), ""), amounts, _subject_name(prefix))
+        if self.random() * weight < 1 and (writer := writer_of(value)):
+            scaled = [weight * amount for amount in amounts]
+            self._writers.add((printable(writer), ""), scaled, _subject_name(prefix))
 
     def add_watcher(self, connection: Connection, user: str, prefix: bytes, lag: int) -> None:
         self._total.add_watcher(("", ""), lag)

@@ -7,14 +7,6 @@ from collections.abc import Iterator
 
 import pytest
 
-from esker.node.activity import observer
-
-
-@pytest.fixture(autouse=True)
-def short_measurements(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Keep Maintenance/Top from taking two seconds."""
-    monkeypatch.setattr(observer, "WINDOW_SECONDS", 0.01)
-
 
 @pytest.fixture
 def no_collector() -> Iterator[None]:

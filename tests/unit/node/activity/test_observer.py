@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Callable
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -189,6 +190,19 @@ async def test_calls_count_under_their_prefix(member: LoneMember) -> None:
         ("/app/", 1, 0, 0, 1),
         ("(LeaseLeases)", 1, 0, 0, 0),
     ]
+
+
+async def test_a_busy_member_samples_small_calls_but_not_large_ones(member: LoneMember) -> None:
+    observer = member.client_port.http.clients.calls.observer
+    traffic = observer.traffic = Traffic()
+    call: Any = SimpleNamespace(method="KV/Range", account=None, user="", size=10, arrived=0)
+    for key, times, size in ((b"/small/", 20_000, 10), (b"/large/", 3, 1_000_000)):
+        call.request = m.RangeRequest(key)
+        for _ in range(times):
+            observer.ended(call, None, size, 0)
+    small, large = traffic.report(1).prefixes
+    assert small.calls == pytest.approx(20_000, rel=0.1) and small.read == 10 * small.calls
+    assert (large.calls, large.read) == (3, 3_000_000)
 
 
 async def test_watchers_and_their_lag() -> None:

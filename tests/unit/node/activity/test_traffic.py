@@ -105,7 +105,7 @@ def test_writers_are_estimated_from_a_sample() -> None:
     for number in range(10_000):
         entries = [{"manager": "flood" if number % 10 else "kubelet"}]
         value = json.dumps({"kind": "Widget", "metadata": {"managedFields": entries}}).encode()
-        traffic.sample(b"/registry/widgets/", value, 100, False)
+        traffic.sample(b"/registry/widgets/", value, (1, 100, 0, 0))
     flood, kubelet = traffic.report(1).writers
     assert (flood.name, kubelet.name) == ("flood", "kubelet")
     assert flood.calls == pytest.approx(9000, rel=0.25)
