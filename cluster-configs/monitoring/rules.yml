@@ -42,9 +42,32 @@ groups:
           summary: "{{ $labels.instance }} will reach its quota within a day."
           solution: "Run `eskerctl space` to see which keys are growing."
 
+      - alert: EskerPrefixQuotaNearlyUsed
+        # All members report the same usage, so there is one alert per prefix.
+        expr: >
+          max by (job, prefix) (esker_prefix_quota_used_bytes{job=~".*(esker|etcd).*"} / esker_prefix_quota_max_bytes{job=~".*(esker|etcd).*"}) > 0.8
+          or max by (job, prefix) (esker_prefix_quota_used_keys{job=~".*(esker|etcd).*"} / esker_prefix_quota_max_keys{job=~".*(esker|etcd).*"}) > 0.8
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "The prefix {{ $labels.prefix }} has used {{ $value | humanizePercentage }} of its quota."
+          solution: "See who writes there with `eskerctl space`. Delete keys, or raise the limit with `eskerctl quota set`."
+
+      - alert: EskerPrefixWritesRejected
+        expr: >
+          max by (job, prefix) (rate(esker_prefix_quota_rejected_total{job=~".*(esker|etcd).*"}[5m])) > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "Writes under {{ $labels.prefix }} exceed its quota. Other keys are unaffected."
+          solution: "See who writes there with `eskerctl space`. Delete keys, or raise the limit with `eskerctl quota set`."
+
       - alert: EskerWritesRefused
+        # A prefix quota returns the same code, but is no reason to page. It cannot mask a full
+        # database, which rejects writes before they reach that quota.
         expr: >
           sum by (job) (rate(grpc_server_handled_total{job=~".*(esker|etcd).*",grpc_method=~"Put|Txn",grpc_code="ResourceExhausted"}[5m])) > 0
+          unless on (job) rate(esker_prefix_quota_rejected_total{job=~".*(esker|etcd).*"}[5m]) > 0
         for: 1m
         labels: { severity: critical }
         annotations:

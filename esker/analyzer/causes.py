@@ -7,6 +7,7 @@ as normal, so a healthy database is explained without accusing anyone.
 from __future__ import annotations
 
 import re
+import shlex
 from collections import Counter, defaultdict
 from collections.abc import Hashable, Iterator
 from functools import cache
@@ -109,7 +110,7 @@ class Judge:
         is_notable = old_revisions >= OLD_REVISIONS_MIN or total.old_size >= OLD_BYTES_MIN
         is_notable = is_notable or self._file.is_full
         if group.habit is Habit.QUIET and (pile := self._pile(group)):
-            return pile
+            return pile._replace(remedy=pile.remedy + self._quota_advice(group))
         if self._is_heartbeat(group):
             text = f"{subject(group)}: renewed {counted(total.puts, 'time')}. That is normal."
             return Finding(Cause.HEARTBEAT, text, self._compact(), normal=True)
@@ -168,6 +169,18 @@ class Judge:
         )
         text = f"{subject(group)} pile up: {self._each(group)}."
         return Finding(Cause.PILE, text, application_hint(group.prefix) or remedy, evidence)
+
+    def _quota_advice(self, group: Group) -> str:
+        """Return a sentence with the command that stops a pile from growing, if there is one."""
+        shared = group.prefix[: group.prefix.rfind(b"/") + 1] or group.prefix
+        prefix = shared.decode(errors="surrogateescape")
+        if self._file.is_etcd or prefix in ("", "/", "/registry/") or not prefix.isprintable():
+            return ""
+        if prefix.startswith(self._file.settings.limited_prefixes):
+            return " A quota limits them: see `eskerctl quota`."
+        live = sum(each.live_size for key, each in self._keys if key.startswith(shared))
+        command = f"eskerctl quota set {shlex.quote(prefix)} {live // 10**6 + 1}MB"
+        return f" To stop them from growing further: `{command}`."
 
     def _long_leases(self, group: Group) -> Finding | None:
         ttls = sorted(self._file.leases.get(history.lease, 0) for _, history in group.keys)

@@ -60,10 +60,14 @@ class Finding(NamedTuple):
 
 
 class Settings(msgspec.Struct, frozen=True):
-    """What the server knows and its database does not. None means unknown."""
+    """What the server knows and its database does not. None means unknown.
+
+    `limited_prefixes` have a quota.
+    """
 
     quota: int | None = None
     auto_compaction: bool | None = None
+    limited_prefixes: tuple[str, ...] = ()
 
 
 class FileFacts(msgspec.Struct):

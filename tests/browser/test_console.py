@@ -154,6 +154,25 @@ def test_a_full_database_is_mended(new_cluster: NewCluster, page: Page) -> None:
     assert client.put(b"report", b"done") > 0
 
 
+def test_a_prefix_is_limited(new_cluster: NewCluster, page: Page) -> None:
+    member = new_cluster(1).start()[0]
+    member.client.put(b"jobs/1", bytes(900_000))
+    page.open(member, "space")
+    page.click("Limit a prefix")
+    page.fill("dialog [name=prefix]", "jobs/")
+    page.fill("dialog [name=size]", "1")
+    page.click("Set the quota")
+    page.shows("900 kB", ".prefix-quotas")
+    with pytest.raises(ApiError, match="space exceeded"):
+        member.client.put(b"jobs/2", bytes(200_000))
+    member.client.put(b"jobs/2", bytes(50_000))
+    page.shows("950 kB", ".prefix-quotas")
+    page.click("Remove")
+    page.click("Remove the quota")
+    page.shows("None.", ".prefix-quotas")
+    member.client.put(b"jobs/2", bytes(200_000))
+
+
 def filled(page: Page) -> float:
     """Return how full the bar in the Space view is, as a percentage."""
     widths = page.run("return [...document.querySelectorAll('.part')].map(e => e.style.width)")

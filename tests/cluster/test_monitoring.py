@@ -187,3 +187,35 @@ def test_one_alert_is_raised_before_a_certificate_expires(
         "promql_expr_test": [firing],
     }
     check_rules(tmp_path, test)
+
+
+def test_a_full_prefix_warns_once_and_pages_nobody(tmp_path: Path) -> None:
+    """Two members of the job `esker` have a full prefix. The job `etcd` has a full database."""
+    quota, rejections = "esker_prefix_quota_", "0+60x20"
+    values = {
+        "/events/": {"used_bytes": "99x20", "max_bytes": "100x20", "rejected_total": rejections},
+        "/jobs/": {"used_keys": "9x20", "max_keys": "10x20", "rejected_total": "0x20"},
+        "/small/": {"used_bytes": "1x20", "max_bytes": "100x20", "used_keys": "1x20"},
+    }
+    series = {
+        f'{quota}{name}{{job="esker",instance="{member}",prefix="{prefix}"}}': value
+        for member in ("n1", "n2")
+        for prefix, metrics in values.items()
+        for name, value in metrics.items()
+    }
+    for job in ("esker", "etcd"):
+        labels = f'job="{job}",grpc_method="Txn",grpc_code="ResourceExhausted"'
+        series[f"grpc_server_handled_total{{{labels}}}"] = rejections
+    firing = [
+        'alertname="EskerPrefixQuotaNearlyUsed",job="esker",prefix="/events/",severity="warning"',
+        'alertname="EskerPrefixQuotaNearlyUsed",job="esker",prefix="/jobs/",severity="warning"',
+        'alertname="EskerPrefixWritesRejected",job="esker",prefix="/events/",severity="warning"',
+        'alertname="EskerWritesRefused",job="etcd",severity="critical"',
+    ]
+    expected = [{"labels": f'ALERTS{{alertstate="firing",{each}}}', "value": 1} for each in firing]
+    test = {
+        "interval": "1m",
+        "input_series": [{"series": name, "values": value} for name, value in series.items()],
+        "promql_expr_test": [{"expr": "ALERTS", "eval_time": "15m", "exp_samples": expected}],
+    }
+    check_rules(tmp_path, test)

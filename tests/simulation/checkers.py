@@ -75,6 +75,13 @@ class Story:
                 f"model: entry {entry.index}, {request}, leaves revision {entry.revision},"
                 f" compacted {entry.compacted}; it should be {model.revision}, {model.compacted}"
             )
+        live = model.live() if model.quotas else []
+        usage = {prefix: model.quotas.usage(prefix, live) for prefix in model.quotas}
+        if entry.usage != usage:
+            raise Violation(
+                f"quotas: entry {entry.index}, {request}, leaves the usage {entry.usage};"
+                f" a recount gives {usage}"
+            )
         if isinstance(entry.result, Exception) and entry.effects:
             raise Violation(f"model: entry {entry.index}, {request}, was refused, and wrote rows")
         if response is not None and not _agree(entry.result, response):

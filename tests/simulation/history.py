@@ -40,6 +40,7 @@ class Applied:
     """The event's sequence number, for ordering it relative to operations."""
     result: Any = None
     effects: int = 0
+    usage: dict[bytes, tuple[int, int]] = field(default_factory=dict)
     revision: int = 0
     compacted: int = 0
     executed: bool = False
@@ -200,8 +201,15 @@ class History:
         first = self.entries[index]
         seen = (effects, store.current_rev, store.compact_rev)
         self.journal.note("apply", member.name, index, type(result).__name__, *seen)
+        quotas = member.parts.replica.applier.prefix_quotas.all()
+        usage = {each.prefix: (each.used_bytes, each.used_keys) for each in quotas}
+        if first.executed and usage != first.usage:
+            self.violated(
+                f"quotas: after entry {index}, {member.name} has the usage {usage};"
+                f" {first.members[0]} had {first.usage}"
+            )
         if not first.executed:
-            first.executed = True
+            first.executed, first.usage = True, usage
             first.result, (first.effects, first.revision, first.compacted) = result, seen
         elif seen != (first.effects, first.revision, first.compacted) or not same(
             result, first.result

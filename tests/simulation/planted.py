@@ -27,12 +27,17 @@ from random import Random
 from types import CodeType, FunctionType
 from typing import Any, NamedTuple
 
-from tests.simulation import planted_bugs, planted_grpc, planted_rights
+from tests.simulation import planted_bugs, planted_grpc, planted_quotas, planted_rights
 from tests.simulation.planted_bugs import Bug, Change
 from tests.simulation.simulator import NoEnd, Report, run_bounded
 from tests.simulation.swarm import draw
 
-BUGS: dict[str, Bug] = {**planted_bugs.BUGS, **planted_rights.BUGS, **planted_grpc.BUGS}
+BUGS: dict[str, Bug] = {
+    **planted_bugs.BUGS,
+    **planted_rights.BUGS,
+    **planted_grpc.BUGS,
+    **planted_quotas.BUGS,
+}
 
 _BROKEN_PATCH = ("NameError(", "AttributeError(", "TypeError(", "UnboundLocalError(")
 """Errors that mean the mutated code is broken. The seed caught nothing; rewrite the bug."""

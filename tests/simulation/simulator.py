@@ -29,12 +29,13 @@ from functools import partial
 from random import Random
 
 from esker.mvcc import steps
+from esker.node.apply import prefix_quotas
 from esker.node.member.parts import Parts
 from esker.node.runtime import scheduler
 from esker.node.server.grpc import stream as grpc_stream
 from esker.node.services import auth
 from esker.raft.driver import checkpoints
-from tests.simulation import checkers
+from tests.simulation import checkers, rationing
 from tests.simulation.accounts import ROOT
 from tests.simulation.administering import USERS, Administrator
 from tests.simulation.history import History, Violation
@@ -56,11 +57,11 @@ _CALM_SECONDS = 4.0
 _LAST_EVENTS = 60
 _PROGRESS_SEEDS = 20
 """The number of seeds between progress lines when the output is not a terminal."""
-_REFUSALS = ("NoSpace", "KeyNotFound", "Compacted", "FutureRevision")
+_REFUSALS = ("NoSpace", "PrefixQuotaExceeded", "KeyNotFound", "Compacted", "FutureRevision")
 """Errors that count as valid responses."""
 _TABLES = (
     *("key", "lease", "alarm", "members", "members_removed", "cluster"),
-    *("auth", "auth_users", "auth_roles"),
+    *("auth", "auth_users", "auth_roles", "prefix_quotas"),
 )
 """All tables except the one that stores the applied index."""
 _OUTBOX_BYTES = 200
@@ -110,6 +111,8 @@ class Simulation:
         checkpoints.PAUSE_SECONDS = options.truncation_pause
         self._slice_bytes = steps.SLICE_BYTES
         steps.SLICE_BYTES = options.slice_bytes
+        self._count_keys = prefix_quotas.COUNT_KEYS
+        prefix_quotas.COUNT_KEYS = rationing.COUNT_KEYS
         self._turn_seconds = scheduler.ITERATION_SECONDS
         scheduler.ITERATION_SECONDS = options.turn_seconds
         self._outbox_bytes = grpc_stream.BACKLOG_BYTES
@@ -122,7 +125,9 @@ class Simulation:
         self.keeper = Keeper(cluster, self.history, random, options)
         self.nemesis = Nemesis(cluster, self.keeper, self.history, random, options)
         self.watchdog = Watchdog(cluster, self.history)
-        self.clients: list[KvClient | Lessee | Locker | Watcher | Administrator] = []
+        self.clients: list[
+            KvClient | Lessee | Locker | Watcher | Administrator | rationing.Rationer
+        ] = []
         self.stage = "start"
         self._rest = checkers.Rest(0, -1, [])
 
@@ -171,6 +176,7 @@ class Simulation:
         self.loop.close()
         checkpoints.PAUSE_SECONDS = self._pause_seconds
         steps.SLICE_BYTES = self._slice_bytes
+        prefix_quotas.COUNT_KEYS = self._count_keys
         scheduler.ITERATION_SECONDS = self._turn_seconds
         grpc_stream.BACKLOG_BYTES = self._outbox_bytes
         auth.new_token_secret = self._new_letters
@@ -248,6 +254,7 @@ class Simulation:
             ("x", Locker, options.lockers),
             ("a", Administrator, options.administrators),
             ("h", Listener, options.listeners),
+            ("q", rationing.Rationer, options.rationers),
         )
         for letter, kind, count in kinds:
             for number in range(1, count + 1):

@@ -67,6 +67,7 @@ class Options:
     truncation_pause: float
     administrators: int
     listeners: int
+    rationers: int
     grpc: bool
     settings: list[str] = field(default_factory=list)
 
@@ -108,6 +109,7 @@ def draw(seed: int, random: Random) -> Options:
         truncation_pause=random.choice((0.1, 0.1, 2.0, 30.0)),
         administrators=1 if accounts else 0,
         listeners=2 if accounts else 0,
+        rationers=1 if seed % 5 == 2 else 0,
         grpc=seed % 4 == 1,
         settings=_settings(random),
     )

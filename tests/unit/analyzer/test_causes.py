@@ -400,3 +400,13 @@ def test_findings_cover_every_byte_once(
     found = findings(story, alarms=["NOSPACE"] if is_full else [])
     assert sum(each.size for each in found) == story.histories().size
     assert all(each.text.isprintable() for each in found)
+
+
+def test_a_pile_gets_a_quota_command_only_where_that_can_help() -> None:
+    story = Story()
+    for number in range(3000):
+        story.put(f"/my jobs/job-{number}", "x" * 500)
+    assert causes(story)[0].remedy.endswith("`eskerctl quota set '/my jobs/' 2MB`.")
+    assert "quota" not in findings(story, is_etcd=True)[0].remedy
+    limited = causes(story, Settings(limited_prefixes=("/my",)))
+    assert limited[0].remedy.endswith("A quota limits them: see `eskerctl quota`.")

@@ -10,6 +10,7 @@ import { h, render } from "../lib/dom.js";
 import { count, duration, percent, size } from "../lib/format.js";
 import { hasHistory, readHistory } from "../lib/history.js";
 import { find } from "../lib/map.js";
+import { PrefixQuotas } from "../lib/quotas.js";
 import { compact, defragment, disarm, recover } from "../lib/recovery.js";
 import { bar, details, overview, widthOf } from "../lib/report.js";
 import { source } from "../lib/source.js";
@@ -31,6 +32,8 @@ export class SpaceView {
     this.root = root;
     this.samples = [];
     this.loading = 0;
+    this.quotas = source.kind === "member" || source.kind === "esker" ? new PrefixQuotas(() => this.show()) : null;
+    this.quotas?.load();
     this.timer = setInterval(() => this.readSamples(), SAMPLES_PAUSE);
     this.end = observe(() => this.follow());
     this.endRecovery = observeRecovery(() => (this.problem || this.samplesProblem) && this.load());
@@ -63,6 +66,7 @@ export class SpaceView {
   // For etcd it also takes a snapshot, which is left to the user.
   follow() {
     this.show();
+    if (!cluster.problem) this.quotas?.load();
     if (!this.report || cluster.problem || source.kind === "etcd") return;
     const used = Number(ownStatus().dbSizeInUse);
     const analyzed = this.report.file - this.report.free;
@@ -119,7 +123,7 @@ export class SpaceView {
     };
     const page = { width: widthOf(this.root), prefix: this.prefix, links: LINKS, pointed: this.pointed, point };
     const live = source.kind !== "file";
-    render(this.root, live ? this.status(ownStatus()) : report && overview(report), report && this.problem && this.outdated(), report ? details(report, page, live && this.actions()) : this.waiting());
+    render(this.root, live ? this.status(ownStatus()) : report && overview(report), report && this.problem && this.outdated(), report ? details(report, page, live && this.actions()) : this.waiting(), this.quotas?.section(this.prefix));
   }
 
   // What the member's status shows, without an analysis.
