@@ -21,12 +21,11 @@ rejected, but never the reverse.
 
 from __future__ import annotations
 
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right, insort
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
 
 import msgspec
-from sortedcontainers import SortedDict
 
 from esker.mvcc.backend import Backend
 from esker.mvcc.kv import KeyValue, bytes_of
@@ -266,7 +265,9 @@ def _net_effect_steps(
 
     The effect is the same as that of deleting all these ranges first and then putting these keys.
     """
-    written, deleted = SortedDict(), KeyRanges()
+    written: dict[bytes, int] = {}
+    in_order: list[bytes] = []
+    deleted = KeyRanges()
     for each in operations:
         size = 0
         if type(each) is PutRequest:
@@ -276,11 +277,14 @@ def _net_effect_steps(
             elif each.ignore_value and each.key not in deleted:
                 size = _size(view.get(each.key))
             written[each.key] = size
+            insort(in_order, each.key)
         elif type(each) is DeleteRangeRequest:
             end = end_of(each.key, each.range_end)
             deleted.add(each.key, end)
-            for key in list(written.irange(each.key, end, inclusive=(True, False))):
-                del written[key]
+            undone = slice(bisect_left(in_order, each.key), bisect_left(in_order, end))
+            for key in in_order[undone]:
+                written.pop(key, None)
+            del in_order[undone]
         yield Work(PAIR_BYTES + size)
     return written, deleted
 

@@ -151,6 +151,10 @@ async def test_without_a_quota_everyone_is_rejected(
         report = " ".join(ok("space", at=at).split())
         print(report)
         assert "eskerctl quota set /registry/events/default/ " in report
+        assert outcome(await server.call("DELETE", EVENTS)) == "ok"
+        async with asyncio.timeout(60):
+            while await flood.update_others() != ["ok", "ok"]:  # noqa: ASYNC110
+                await asyncio.sleep(0.1)
 
 
 async def test_on_etcd_everyone_is_rejected(
@@ -163,5 +167,5 @@ async def test_on_etcd_everyone_is_rejected(
             flood = Flood(server)
             await flood.run()
             assert flood.others[FULL] > 0
-            assert outcome(await server.call("DELETE", EVENTS)) in ("ok", FULL)
+            assert outcome(await server.call("DELETE", EVENTS)) == "ok"
             assert await flood.update_others() == [FULL, FULL]

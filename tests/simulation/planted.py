@@ -49,6 +49,7 @@ _INVARIANTS = (
     ("promises:", "promises to other members"),
     ("state machines", "same effects everywhere"),
     ("membership:", "membership is raft's"),
+    ("quotas:", "usage of quotas is exact"),
     ("model: entry", "answers of the model"),
     ("stale:", "linearizability"),
     ("was applied", "at most once"),

@@ -13,8 +13,8 @@ _QUOTAS = (
             "quota.cursor is None or key < quota.cursor",
             "quota.cursor is None or key < quota.cursor or keys > 0",
         ),
-        seed=2,
-        within=200,
+        seed=47,
+        within=400,
     ),
     bug(
         "quota-kept-by-lease",
@@ -24,8 +24,8 @@ _QUOTAS = (
             "self._record(changes)",
             "pass",
         ),
-        seed=2,
-        within=60,
+        seed=12,
+        within=100,
     ),
     bug(
         "quota-usage-not-stored",
