@@ -123,7 +123,10 @@ export class SpaceView {
     };
     const page = { width: widthOf(this.root), prefix: this.prefix, links: LINKS, pointed: this.pointed, point };
     const live = source.kind !== "file";
-    render(this.root, live ? this.status(ownStatus()) : report && overview(report), report && this.problem && this.outdated(), report ? details(report, page, live && this.actions()) : this.waiting(), this.quotas?.section(this.prefix));
+    // Existing quotas come before the details; the offer to set one comes last.
+    const quotas = this.quotas?.section(this.prefix);
+    const isLimited = this.quotas?.quotas.length > 0;
+    render(this.root, live ? this.status(ownStatus()) : report && overview(report), isLimited && quotas, report && this.problem && this.outdated(), report ? details(report, page, live && this.actions()) : this.waiting(), !isLimited && quotas);
   }
 
   // What the member's status shows, without an analysis.
