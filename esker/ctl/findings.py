@@ -18,6 +18,8 @@ from esker.node.runtime.quantile import quantile, since
 from esker.node.runtime.sizes import human_bytes
 
 FULL_FRACTION = 0.8
+FULL_FRACTION_BY_SPACE = 0.9
+"""Compaction by space lets history take half of the rest, so this is 80% live data."""
 FULL_SOON_SECONDS = 24 * 3600
 FREE_FRACTION = 0.5
 FREE_BYTES = 64 << 20
@@ -197,8 +199,8 @@ def _corruption(members: Members) -> Iterator[Problem]:
 def _space(members: Members, rooms: Sequence[Headroom]) -> Iterator[Problem]:
     """Report only the furthest stage on the way to a full database: they share their remedy."""
     limited = sorted((m for m in members if m.quota), key=lambda m: -m.quota_usage / m.quota)
-    crowded = [member for member in limited if member.quota_usage > FULL_FRACTION * member.quota]
-    nearly_full = [member for member in crowded if member.in_use > FULL_FRACTION * member.quota]
+    crowded = [member for member in limited if member.quota_usage > _full_bytes(member)]
+    nearly_full = [member for member in crowded if member.in_use > _full_bytes(member)]
     soon = [
         (room.seconds_until_full, room, member)
         for room, member in zip(rooms, members, strict=True)
@@ -227,6 +229,10 @@ def _space(members: Members, rooms: Sequence[Headroom]) -> Iterator[Problem]:
             _endpoints(each for _, each, _ in soon),
         )
     yield from _fragmented(members, crowded)
+
+
+def _full_bytes(member: MemberFacts) -> float:
+    return member.quota * (FULL_FRACTION_BY_SPACE if member.compacts_by_space else FULL_FRACTION)
 
 
 def _usage(member: MemberFacts) -> str:

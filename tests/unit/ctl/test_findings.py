@@ -36,7 +36,7 @@ HEALTHY = MemberFacts(
 DOWN = MemberFacts("down", error="connection refused")
 BY_SPACE = {"auto_compaction": True, "compacts_by_space": True}
 ETCD = {"is_esker": False}
-NEARLY_FULL = {"in_use": int(1.7 * GIB), "size": 2 * GIB - 1000}
+NEARLY_FULL = {"in_use": int(1.85 * GIB), "size": 2 * GIB - 1000}
 SLOW = {"fsyncs": {0.064: 0, 0.128: 100, inf: 100}}
 LONG_HISTORY = {"revision": 20_000_000}
 
@@ -186,6 +186,7 @@ def test_the_forecast_names_the_alarm_that_stops_the_growth() -> None:
         ("EskerMemberDown", "== 0", {"error": "refused"}),
         ("EskerNoLeader", "== 0", {"leader": 0}),
         ("EskerQuotaNearlyUsed", f"> {findings.FULL_FRACTION}", NEARLY_FULL),
+        ("EskerQuotaNearlyUsed", f"> {findings.FULL_FRACTION_BY_SPACE}", NEARLY_FULL | BY_SPACE),
         ("EskerQuotaUsedSoon", f", {findings.FULL_SOON_SECONDS})", {"in_use": GIB // 10 + 10**6}),
         ("EskerHistoryNotCompacted", f"> {findings.HISTORY_MAX}", LONG_HISTORY),
         ("EskerSlowDisk", f"> {findings.SLOW_FSYNC_SECONDS}", SLOW),
@@ -210,6 +211,11 @@ def test_thresholds_and_severities_are_those_of_the_alerts(
     members = HEALTHY._replace(**changed), *three()[1:]
     (found,) = examine(*members, earlier={"in_use": HEALTHY.in_use})
     assert found.severity.name.lower() == rule["labels"]["severity"]
+
+
+def test_the_history_that_compaction_by_space_allows_is_no_problem() -> None:
+    member = HEALTHY._replace(in_use=int(1.7 * GIB), size=int(1.8 * GIB), **BY_SPACE)
+    assert examine(member, *three()[1:]) == []
 
 
 def test_every_check_is_documented() -> None:
