@@ -87,6 +87,8 @@ export class PrefixQuotas {
   async change(request) {
     this.quotas = (await call(PATH, request)).prefixes ?? [];
     this.changed();
+    // The section moves when the first quota is set or the last one is removed.
+    document.querySelector(".prefix-quotas")?.scrollIntoView({ block: "center" });
   }
 }
 
