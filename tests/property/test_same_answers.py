@@ -312,6 +312,8 @@ def plain(message: Any, answer: dict[str, Any]) -> dict[str, Any]:
     """The fields of a JSON response, with numbers parsed and defaults filled in."""
 
     def item(field: Field, value: Any) -> Any:
+        if field.kind is FieldKind.JSON:
+            return json.loads(base64.b64decode(value)) if isinstance(value, str) else value
         if field.kind in (FieldKind.MESSAGE, FieldKind.CHOICE):
             return None if value is None else plain(field.of, value)
         if field.kind in (FieldKind.BYTES, FieldKind.STRING, FieldKind.BOOL):
