@@ -10,7 +10,7 @@ from typing import Any
 
 from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
 
-from esker.node.api import messages
+from esker.node.api import console_messages, messages, quota_messages
 from esker.node.api.fields import Field, FieldKind, fields_of
 
 _TYPES = {
@@ -62,7 +62,7 @@ def _all_messages(named_enums: bool) -> Any:
                     item.oneof_index = 0
         return name
 
-    for message in vars(messages).values():
+    for message in (vars(messages) | vars(console_messages) | vars(quota_messages)).values():
         if isinstance(message, type) and issubclass(message, messages.ApiMessage):
             add(message)
     pool = descriptor_pool.DescriptorPool()
@@ -71,7 +71,7 @@ def _all_messages(named_enums: bool) -> Any:
 
 
 def google(message: type, *, named_enums: bool = False) -> Any:
-    """Return the protobuf class for a message of `node.api.messages`.
+    """Return the protobuf class for a message of `node.api`.
 
     Enum fields are plain integers unless `named_enums` is set, as the JSON form requires.
     """
