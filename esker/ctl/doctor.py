@@ -16,7 +16,7 @@ from typing import Any
 import click
 
 from esker.ctl.client import CallError, Client, Unreachable
-from esker.ctl.facts import Headroom, MemberFacts
+from esker.ctl.facts import Headroom, MemberFacts, PrefixLimit
 from esker.ctl.findings import Problem, examine, headrooms
 from esker.ctl.locate import MemberNotFound, locate
 from esker.ctl.options import ERROR, Command, new_client
@@ -30,6 +30,7 @@ Member = Mapping[str, Any]
 """An entry of the member list."""
 
 _DENIED = ("permission denied", "user name is empty", "user name not found", "user not found")
+_ESCAPE = re.compile(r'\\(["\\])')
 _ALARM = re.compile(r"alarm:(\w+)")
 
 
@@ -184,17 +185,23 @@ def _with_metrics(facts: MemberFacts, page: bytes) -> MemberFacts:
 
     def series(name: str) -> dict[str, float]:
         """Return a metric's values by the value of its only label, or under "" without one."""
-        found = re.findall(rf'^{name}(?:{{\w+="([^"]*)"}})? (\S+)', text, re.MULTILINE)
-        return {label: float(value) for label, value in found}
+        found = re.findall(rf'^{name}(?:{{\w+="(.*)"}})? (\S+)', text, re.MULTILINE)
+        return {_ESCAPE.sub(r"\1", label): float(value) for label, value in found}
 
     compacts = series("esker_auto_compaction_enabled")
     fsyncs = series("etcd_disk_wal_fsync_duration_seconds_bucket")
+    used = {unit: series(f"esker_prefix_quota_used_{unit}") for unit in ("bytes", "keys")}
     return facts._replace(
         is_esker=bool(compacts),
         quota=reported_quota(facts.quota, page),
         keys=int(series("etcd_debugging_mvcc_keys_total").get("", 0)),
         puts=int(series("etcd_mvcc_put_total").get("", 0)),
         fsyncs={float(bound): count for bound, count in fsyncs.items()},
+        prefix_limits=tuple(
+            PrefixLimit(prefix, unit, int(usage[prefix]), int(limit))
+            for unit, usage in used.items()
+            for prefix, limit in series(f"esker_prefix_quota_max_{unit}").items()
+        ),
         auto_compaction=bool(compacts[""]) if compacts else None,
         compacts_by_space=bool(series("esker_auto_compaction_by_space").get("")),
         certificates=series("esker_certificate_expiry_timestamp_seconds"),

@@ -12,6 +12,15 @@ from esker.node.runtime.sizes import human_bytes
 FULL_IMMINENT_SECONDS = 3600
 
 
+class PrefixLimit(NamedTuple):
+    """One limit of a prefix's quota and its usage. `unit` is "bytes" or "keys"."""
+
+    prefix: str
+    unit: str
+    used: int
+    limit: int
+
+
 class MemberFacts(NamedTuple):
     """One member's reported state. Sizes are in bytes. `error` is set if it did not respond.
 
@@ -20,7 +29,7 @@ class MemberFacts(NamedTuple):
     - `hash`: covers `compact_revision` to `hash_revision`. `compact_revision` is None if the hash
       is unavailable.
     - `quota`: 0 if disabled or unknown.
-    - `keys`, `puts`, `fsyncs`: from /metrics; 0 or empty if unknown.
+    - `keys`, `puts`, `fsyncs`, `prefix_limits`: from /metrics; 0 or empty if unknown.
     - `auto_compaction`: None if unknown. etcd does not report it.
     - `compacts_by_space`: the member compacts whenever history takes too much of the quota.
     - `certificates`: expiry in Unix seconds, by the name of the flag that sets the file.
@@ -46,6 +55,7 @@ class MemberFacts(NamedTuple):
     keys: int = 0
     puts: int = 0
     fsyncs: Buckets = MappingProxyType({})
+    prefix_limits: tuple[PrefixLimit, ...] = ()
     alarms: tuple[str, ...] = ()
     auto_compaction: bool | None = None
     compacts_by_space: bool = False

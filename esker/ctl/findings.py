@@ -20,6 +20,7 @@ from esker.node.runtime.sizes import human_bytes
 FULL_FRACTION = 0.8
 FULL_FRACTION_BY_SPACE = 0.9
 """Compaction by space lets history take half of the rest, so this is 80% live data."""
+PREFIX_FULL_FRACTION = 0.8
 FULL_SOON_SECONDS = 24 * 3600
 FREE_FRACTION = 0.5
 FREE_BYTES = 64 << 20
@@ -62,6 +63,7 @@ class Check(Enum):
     FULL = "full"
     NEARLY_FULL = "nearly-full"
     FULL_SOON = "full-soon"
+    PREFIX_QUOTA = "prefix-quota"
     FRAGMENTED = "fragmented"
     HISTORY = "history"
     COMPACTION_OFF = "compaction-off"
@@ -104,6 +106,7 @@ def examine(
         *_availability(now),
         *_corruption(running),
         *_space(running, headrooms(before, now)),
+        *_prefix_quotas(running),
         *_history(running),
         *_replicas(running),
         *_slow_disks(samples),
@@ -305,6 +308,25 @@ def _fragmented(members: Members, crowded: Members) -> Iterator[Problem]:
         solution,
         _endpoints(sparse),
     )
+
+
+def _prefix_quotas(members: Members) -> Iterator[Problem]:
+    """Report each prefix by its tighter limit. Usage is replicated, so one member suffices."""
+    limits = max(members, key=lambda member: member.applied).prefix_limits if members else ()
+    tightest = {each.prefix: each for each in sorted(limits, key=lambda e: e.used / e.limit)}
+    for prefix, unit, used, limit in sorted(tightest.values()):
+        if used <= PREFIX_FULL_FRACTION * limit:
+            continue
+        usage = f"{used:,} of its {limit:,} keys"
+        if unit == "bytes":
+            usage = f"{human_bytes(used)} of its {human_bytes(limit)}"
+        yield Problem(
+            Check.PREFIX_QUOTA,
+            Severity.WARNING,
+            f"The prefix {prefix} uses {usage}. Writes that exceed this quota are rejected.",
+            "Find its writer with `eskerctl top`. Delete keys there, or raise the limit with"
+            " `eskerctl quota set`.",
+        )
 
 
 def _history(members: Members) -> Iterator[Problem]:

@@ -39,6 +39,12 @@ class _QuotaGroup(Group):
             if ctx.params["reset"]:
                 fail("--reset is for the database quota; use `quota remove PREFIX`", BAD_ARGUMENTS)
             return super().resolve_command(ctx, args)
+        if args[0] in ("list", "ls", "get", "show"):
+            fail("to list the quotas, run `quota` without arguments", BAD_ARGUMENTS)
+        if args[0].startswith("/") or args[0] in ("add", "rm", "del", "delete"):
+            fail(
+                "for a prefix, use `quota set PREFIX SIZE` or `quota remove PREFIX`", BAD_ARGUMENTS
+            )
         return "SIZE", _resize, ["--", *args] if args[0].startswith("-") else args
 
 

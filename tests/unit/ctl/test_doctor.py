@@ -99,6 +99,28 @@ def test_a_member_without_a_quota_is_not_full(
     assert "a: no known quota." in capsys.readouterr().out
 
 
+def test_each_full_prefix_is_reported_once_by_its_tighter_limit(
+    members: BusyMembers, monkeypatch: pytest.MonkeyPatch, capsys: Captured
+) -> None:
+    page = "".join(
+        f'esker_prefix_quota_used_{unit}{{prefix="{label}"}} {used}\n'
+        f'esker_prefix_quota_max_{unit}{{prefix="{label}"}} {limit}\n'
+        for label, unit, used, limit in [
+            ("/jobs/", "bytes", 90, 100),
+            ("/jobs/", "keys", 2, 2),
+            ("/roomy/", "bytes", 80, 100),
+            (r"/\"odd\"\\", "bytes", 990_000, "1e+06"),
+        ]
+    )
+    monkeypatch.setattr(Client, "get_page", lambda *_: page.encode())
+    assert run(DOCTOR) == 1
+    lines = capsys.readouterr().out.splitlines()
+    assert [line.split(". ")[0] for line in lines if line.endswith("[prefix-quota]")] == [
+        'warning  The prefix /"odd"\\ uses 990 kB of its 1.0 MB',
+        "warning  The prefix /jobs/ uses 2 of its 2 keys",
+    ]
+
+
 def test_a_member_behind_a_tunnel_is_checked_through_the_endpoint(
     members: BusyMembers, capsys: Captured
 ) -> None:

@@ -11,7 +11,7 @@ import pytest
 import yaml
 
 from esker.ctl import findings
-from esker.ctl.facts import MemberFacts, headroom
+from esker.ctl.facts import MemberFacts, PrefixLimit, headroom
 from esker.ctl.findings import Check, Problem, Severity
 from esker.node.net.tls_expiry import CRITICAL_SECONDS, WARNING_SECONDS
 
@@ -189,6 +189,11 @@ def test_the_forecast_names_the_alarm_that_stops_the_growth() -> None:
         ("EskerQuotaNearlyUsed", f"> {findings.FULL_FRACTION_BY_SPACE}", NEARLY_FULL | BY_SPACE),
         ("EskerQuotaUsedSoon", f", {findings.FULL_SOON_SECONDS})", {"in_use": GIB // 10 + 10**6}),
         ("EskerHistoryNotCompacted", f"> {findings.HISTORY_MAX}", LONG_HISTORY),
+        (
+            "EskerPrefixQuotaNearlyUsed",
+            f"> {findings.PREFIX_FULL_FRACTION}",
+            {"prefix_limits": (PrefixLimit("/a/", "keys", 81, 100),)},
+        ),
         ("EskerSlowDisk", f"> {findings.SLOW_FSYNC_SECONDS}", SLOW),
         (
             "EskerCertificateExpiresSoon",

@@ -102,6 +102,8 @@ def test_sizes(size: str, count: int) -> None:
         (["--", "-1"], "'-1' is not a size such as 4GiB, 500MB or 4294967296"),
         (["4GB", "--reset"], "--reset does not take a size"),
         (["--reset", "4GB"], "--reset does not take a size"),
+        (["list"], "to list the quotas, run `quota` without arguments"),
+        (["/a/", "5MB"], "for a prefix, use `quota set PREFIX SIZE` or `quota remove PREFIX`"),
         (["set", "/a/", "lots"], "'lots' is not a size such as 4GiB, 500MB or 4294967296"),
         (["set", "/a/", "500"], "'500' needs a unit, as in 500MB or 500B"),
         (["set", "/a/*", "1MB"], "a prefix is not a pattern; remove the * from '/a/*'"),
