@@ -170,6 +170,7 @@ class Consensus:
         def propose() -> None:
             nonlocal withdraw
             self._admission.delayed -= 1
+            withdraw = None  # A rejection calls `done` before `propose` returns.
             withdraw = self.propose(request, done, caller, waited=True)
 
         def give_up() -> None:

@@ -10,6 +10,7 @@ import pytest
 from esker.mvcc.backend import BackendSize
 from esker.node.api.errors import NoSpace, TooManyRequests
 from esker.node.api.messages import AlarmAction, AlarmRequest, AlarmType, PutRequest
+from esker.node.runtime.callbacks import wait_until_true
 from tests.unit.node.lone_member import MEMBER, LoneMember
 
 QUOTA = 1_000_000
@@ -94,3 +95,22 @@ async def test_only_overwrites_that_compaction_can_make_room_for_are_delayed(
     await asyncio.sleep(0.001)
     assert [isinstance(each, TooManyRequests) for each in results] == [is_delayed]
     assert rig.parts.replica.store.current_rev == (2 if is_delayed else 3)
+
+
+async def test_withdrawing_a_delayed_request_from_its_callback_is_a_no_op(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    rig = Rig(monkeypatch)
+    await rig.member.change(PutRequest(b"old"))
+    rig.free = 490_000
+    results: list[object] = []
+
+    def done(result: object) -> None:
+        results.append(result)
+        assert withdraw is not None
+        withdraw()
+
+    withdraw = rig.parts.consensus.propose(PutRequest(b"old"), done)
+    rig.free = 0
+    assert await wait_until_true(lambda: bool(results), 5)
+    assert [type(each) for each in results] == [NoSpace]
