@@ -6,12 +6,27 @@ Unlike the member's classes, these declare strings as strings, like a real clien
 from __future__ import annotations
 
 from functools import cache
+from importlib import import_module
+from pkgutil import iter_modules
 from typing import Any
 
 from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
 
-from esker.node.api import console_messages, messages, quota_messages
+from esker.node import api
+from esker.node.api import messages
 from esker.node.api.fields import Field, FieldKind, fields_of
+
+MESSAGES: list[Any] = [
+    each
+    for module in iter_modules(api.__path__, f"{api.__name__}.")
+    if not module.name.endswith(".log_messages")
+    for each in vars(import_module(module.name)).values()
+    if isinstance(each, type)
+    and issubclass(each, messages.ApiMessage)
+    and each.__module__ == module.name
+]
+"""Every message that a client can send or receive, whichever module defines it."""
+REQUESTS = [each for each in MESSAGES if "Request" in each.__name__]
 
 _TYPES = {
     FieldKind.BYTES: 12,
@@ -62,9 +77,8 @@ def _all_messages(named_enums: bool) -> Any:
                     item.oneof_index = 0
         return name
 
-    for message in (vars(messages) | vars(console_messages) | vars(quota_messages)).values():
-        if isinstance(message, type) and issubclass(message, messages.ApiMessage):
-            add(message)
+    for message in MESSAGES:
+        add(message)
     pool = descriptor_pool.DescriptorPool()
     pool.Add(file)
     return pool

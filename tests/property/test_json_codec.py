@@ -11,7 +11,6 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from esker.mvcc.kv import KeyValue
-from esker.node.api import messages
 from esker.node.api.fields import FieldKind, camel_case, fields_of
 from esker.node.api.messages import (
     AlarmRequest,
@@ -27,6 +26,7 @@ from esker.node.api.status import MalformedMessage
 from esker.node.codec import json_reader
 from esker.node.codec.json_codec import JsonCodec, decoder
 from tests.examples import examples
+from tests.protobuf_messages import REQUESTS
 
 INTS = st.one_of(
     st.integers(-3, 12),
@@ -148,7 +148,6 @@ def outcome(decode: Callable[[bytes], Any], body: bytes) -> Any:
         return MalformedMessage
 
 
-REQUESTS = [cls for name, cls in vars(messages).items() if name.endswith("Request")]
 HOT = [PutRequest, RangeRequest, TxnRequest]
 CASES = (st.sampled_from(HOT) | st.sampled_from(REQUESTS)).flatmap(
     lambda m: st.tuples(st.just(m), texts(m))

@@ -14,15 +14,7 @@ from esker.node.api.fields import Field, FieldKind, fields_of
 from esker.node.api.status import MalformedMessage
 from esker.node.codec import protobuf
 from esker.node.codec.protobuf_checks import check_fields
-from tests.protobuf_messages import google
-
-REQUESTS = [
-    each
-    for each in vars(messages).values()
-    if isinstance(each, type)
-    and issubclass(each, messages.ApiMessage)
-    and "Request" in each.__name__
-]
+from tests.protobuf_messages import REQUESTS, google
 
 
 def numbers(field: Field) -> st.SearchStrategy[int]:
