@@ -14,7 +14,16 @@ from esker.node.api.fields import Field, FieldKind, fields_of
 from esker.node.api.status import MalformedMessage
 from esker.node.codec import protobuf
 from esker.node.codec.protobuf_checks import check_fields
-from tests.protobuf_messages import REQUESTS, google
+from esker.node.codec.protobuf_codec import ProtobufCodec
+from tests import protobuf_messages
+from tests.protobuf_messages import MESSAGES, REQUESTS, google
+
+OWN_RESPONSES = [
+    each
+    for each in MESSAGES
+    if each.__module__ != messages.__name__ and each.__name__.endswith("Response")
+]
+"""The responses that etcd lacks, so that no test can compare them with etcd's."""
 
 
 def numbers(field: Field) -> st.SearchStrategy[int]:
@@ -30,7 +39,7 @@ def numbers(field: Field) -> st.SearchStrategy[int]:
 
 def values(field: Field) -> st.SearchStrategy[Any]:
     match field.kind:
-        case FieldKind.BYTES:
+        case FieldKind.BYTES | FieldKind.JSON:
             return st.binary(max_size=200)
         case FieldKind.STRING:
             return st.text(max_size=20)
@@ -53,7 +62,7 @@ def any_message(draw: st.DrawFn, message: Any, values: Any = values, depth: int 
         if field.oneof and field.name != chosen:
             continue
         nested = field.kind is FieldKind.MESSAGE and depth > 2
-        if nested or not draw(st.booleans()):
+        if nested or not (field.kind is FieldKind.HEADER or draw(st.booleans())):
             continue
         if field.kind is FieldKind.MESSAGE:
             items = any_message(field.of, values, depth + 1)
@@ -88,6 +97,14 @@ def test_requests_are_read_as_by_google(request_type: Any, data: st.DataObject) 
     same(ours, theirs)
     assert protobuf.reader(request_type)(theirs.SerializeToString()) == ours
     check_fields(text, request_type, limit=len(text))
+
+
+@pytest.mark.parametrize("response_type", OWN_RESPONSES, ids=lambda each: each.__name__)
+@given(data=st.data())
+def test_responses_are_read_back_by_google(response_type: Any, data: st.DataObject) -> None:
+    ours = data.draw(any_message(response_type))
+    text = ProtobufCodec(17, 5, lambda: 3).encoder(response_type)(ours)
+    assert protobuf_messages.read(response_type, text) == ours
 
 
 @given(st.data(), st.binary(max_size=60))
