@@ -45,6 +45,8 @@ GRANT_BYTES = 64
 
 DELAY_SECONDS_MIN, DELAY_SECONDS_MAX = 0.005, 4.0
 """Shorter delays are skipped. The longest is within the 5 s that clients usually wait."""
+CHURN_KEYS = 10
+"""With this many deleted keys awaiting compaction, new keys are taken to be short-lived too."""
 
 SCANS_MAX = 8
 REPEATED_KEYS_MAX = 10_000
@@ -114,8 +116,12 @@ class Admission:
         otherwise they would raise the alarm for everyone.
         """
         delay = 2 * self._pace_seconds * share_of_room * (self.delayed + 1)
-        if delay < DELAY_SECONDS_MIN or not overwrites(self._replica.store, request):
+        if delay < DELAY_SECONDS_MIN:
             return None
+        store = self._replica.store
+        is_churning = store.index.known_total - store.status().keys >= CHURN_KEYS
+        if not is_churning and not overwrites(store, request):
+            return None  # This is live data, and waiting would not make room for it.
         if delay > DELAY_SECONDS_MAX and self.delayed:
             return TooManyRequests()
         return min(delay, DELAY_SECONDS_MAX)

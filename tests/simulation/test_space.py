@@ -61,8 +61,11 @@ class World:
 
     async def burst(self, number: int, seconds: float) -> None:
         end, value = self.now() + seconds, bytes(self.random.choice((1_000, 5_000)))
+        is_queue = self.random.random() < 0.3
         while self.now() < end:
-            assert await self.accepts(PutRequest(b"hot/%d" % number, value))
+            key = b"hot/%d/%d" % (number, self.random.getrandbits(60) if is_queue else 0)
+            assert await self.accepts(PutRequest(key, value))
+            assert not is_queue or await self.accepts(DeleteRangeRequest(key))
             await asyncio.sleep(0.05)
 
     async def outage(self) -> float:
