@@ -39,10 +39,14 @@ from esker.node.apply.schema import (
     MEMBERS_REMOVED,
     ORIGIN,
     UINT64_MAX,
+    VERSIONS,
     id_key,
     member_id_of,
 )
 from esker.raft.core.types import ConfState
+
+PROTOCOL_VERSION = 2
+"""The newest log entries, peer calls and snapshots that this build knows; see docs/upgrades.md."""
 
 
 class ChangeKind(IntEnum):
@@ -122,6 +126,7 @@ class Members:
         self._backend = backend
         self._members: dict[int, Member] = {}
         self._removed: set[int] = set()
+        self._versions: dict[int, int] = {}
         self.cluster_id = 0
         self.origin = 0
         self.conf_state = ConfState()
@@ -147,6 +152,8 @@ class Members:
         self.cluster_id = 0 if row is None else member_id_of(row)
         row = backend.get(CLUSTER, ORIGIN)
         self.origin = 0 if row is None else member_id_of(row)
+        row = backend.get(CLUSTER, VERSIONS)
+        self._versions = {} if row is None else _DECODE_VERSIONS(row)
         row = backend.get(META, CONF_STATE)
         self.conf_state = ConfState() if row is None else _DECODE_CONF_STATE(row)
         self._changed()
@@ -183,6 +190,19 @@ class Members:
     def list(self) -> builtins.list[Member]:
         """All members, sorted by ID."""
         return [self._members[number] for number in sorted(self._members)]
+
+    @property
+    def version(self) -> int:
+        """The lowest protocol version of the members that have started.
+
+        Check it before proposing an entry, never while applying one: during an upgrade, a member
+        that applied a publication with its old build sees a lower version than the others.
+        """
+        return min(self.versions().values(), default=1)
+
+    def versions(self) -> dict[int, int]:
+        """The protocol version of each member that has started; 1 if it has published none."""
+        return {each.ID: self._versions.get(each.ID, 1) for each in self.list() if each.name}
 
     def is_removed(self, number: int) -> bool:
         return number in self._removed
@@ -242,11 +262,19 @@ class Members:
         return MembersResponse(self.list())
 
     def publish(self, request: MemberAttributesRequest) -> MembersResponse:
-        """Store a started member's name and client URLs. Raises MemberNotFound."""
+        """Store a started member's name, client URLs and version. Raises MemberNotFound.
+
+        Every member forgets the versions that the sender does not know. Their owners then publish
+        them again, after which all members have the same ones.
+        """
         current = self._require(request.ID)
         self._write(
             msgspec.structs.replace(current, name=request.name, clientURLs=request.clientURLs)
         )
+        kept = self._members.keys() - request.unknown
+        versions = {number: known for number, known in self._versions.items() if number in kept}
+        self._versions = versions | {request.ID: request.version}
+        self._backend.put(CLUSTER, VERSIONS, _ENCODE(self._versions))
         if request.origin and not self.origin:
             self.origin = request.origin
             self._backend.put(CLUSTER, ORIGIN, id_key(self.origin))
@@ -291,5 +319,6 @@ class Members:
 
 _ENCODE = msgspec.msgpack.Encoder().encode
 _DECODE_MEMBER = msgspec.msgpack.Decoder(Member).decode
+_DECODE_VERSIONS = msgspec.msgpack.Decoder(dict[int, int]).decode
 _DECODE_CHANGE = msgspec.msgpack.Decoder(MemberChange).decode
 _DECODE_CONF_STATE = msgspec.msgpack.Decoder(ConfState).decode

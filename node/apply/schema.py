@@ -9,6 +9,7 @@ This lists every row that apply writes. The backend itself adds the applied inde
     members_removed   member ID               empty; kept forever, since IDs are never reused
     cluster           clusterID               the cluster ID
     cluster           origin                  this cluster's random number; see members.py
+    cluster           versions                the published protocol versions, by member ID
     cluster           downgrade               the downgrade target, as plain text
     cluster           quota                   the cluster-wide quota, as plain text
     prefix_quotas     prefix, UTF-8           PrefixQuota: limits and usage
@@ -52,6 +53,7 @@ TABLES = (
 CONF_STATE = b"confState"
 CLUSTER_ID = b"clusterID"
 ORIGIN = b"origin"
+VERSIONS = b"versions"
 DOWNGRADE = b"downgrade"
 QUOTA = b"quota"
 AUTH_STATE = b"state"

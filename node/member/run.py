@@ -101,8 +101,8 @@ class RunningMember:
         )
 
     async def _publish(self) -> None:
-        await publish(self.parts.config, self.parts.consensus, self.parts.replica, self._jitter)
-        self._published.set()
+        parts, published = self.parts, self._published.set
+        await publish(parts.config, parts.consensus, parts.replica, self._jitter, published)
 
     async def _sweep(self) -> None:
         while True:

@@ -1,4 +1,4 @@
-"""Replicates this member's name and client URLs, so that clients can get them from any member."""
+"""Replicates this member's name, client URLs and protocol version."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from collections.abc import Callable
 
 from esker.node.api import errors
 from esker.node.api.log_messages import MemberAttributesRequest
+from esker.node.apply.members import PROTOCOL_VERSION
 from esker.node.config.settings import NodeConfig
 from esker.node.replication.consensus import Consensus
 from esker.node.replication.replica import Replica
@@ -19,31 +20,43 @@ _RETRY_SECONDS = 0.05
 
 
 async def publish(
-    config: NodeConfig, consensus: Consensus, replica: Replica, jitter: Callable[[int], int]
+    config: NodeConfig,
+    consensus: Consensus,
+    replica: Replica,
+    jitter: Callable[[int], int],
+    published: Callable[[], None],
 ) -> None:
-    """Propose this member's name and client URLs, retrying until the entry is applied locally.
+    """Propose this member's attributes whenever the applied ones differ. Never returns.
 
-    The first member to publish also sets the cluster's random origin (see
-    `node.apply.members.Members`). `jitter(n)` returns a random number below `n`.
+    That happens at startup, and when an upgrade loses the version (see `Members.publish`).
+    `published` is called whenever they match. The first member to publish also sets the cluster's
+    random origin. `jitter(n)` returns a random number below `n`.
     """
-    urls, origin = list(config.advertise_client_urls), jitter(1 << 63) + 1
-    request = MemberAttributesRequest(consensus.member_id, config.name, urls, origin)
-    members, role_changed = replica.applier.members, asyncio.Event()
-    replica.role_observers.append(lambda leads, term: role_changed.set())
+    own, urls, origin = consensus.member_id, list(config.advertise_client_urls), jitter(1 << 63) + 1
+    members, changed = replica.applier.members, asyncio.Event()
+    replica.role_observers.append(lambda leads, term: changed.set())
+    members.observe(changed.set)
 
     def is_known() -> bool:
-        member = members.get(consensus.member_id)
+        member = members.get(own)
         if member is None or not members.origin:
             return False
-        return (member.name, member.clientURLs) == (config.name, urls)
+        version = members.versions().get(own, PROTOCOL_VERSION)
+        return (member.name, member.clientURLs, version) == (config.name, urls, PROTOCOL_VERSION)
 
-    while not is_known():
-        role_changed.clear()
-        if consensus.leader == NONE:
-            await role_changed.wait()
+    while True:
+        changed.clear()
+        if is_known():
+            published()
+        elif consensus.leader != NONE:
+            unknown = [number for number, version in members.versions().items() if version == 1]
+            request = MemberAttributesRequest(
+                own, config.name, urls, origin, PROTOCOL_VERSION, unknown
+            )
+            try:
+                await consensus.ask(request)
+            except errors.ApplyError as error:
+                log.info("failed to publish this member; retrying", extra={"error": repr(error)})
+                await asyncio.sleep(_RETRY_SECONDS)
             continue
-        try:
-            await consensus.ask(request)
-        except errors.ApplyError as error:
-            log.info("failed to publish this member; retrying", extra={"error": repr(error)})
-            await asyncio.sleep(_RETRY_SECONDS)
+        await changed.wait()

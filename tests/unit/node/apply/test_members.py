@@ -224,3 +224,25 @@ def test_changes_and_back() -> None:
 def test_bytes_that_are_no_change(context: bytes) -> None:
     with pytest.raises(ValueError, match="malformed membership change"):
         decode_change(context)
+
+
+def test_the_version_is_the_lowest_of_the_started_members(
+    members: Members, backend: MemoryBackend
+) -> None:
+    a, b, c = (member.ID for member in first_members(CLUSTER, "token"))
+    for number, version in ((a, 3), (b, 2), (c, 1)):
+        members.publish(MemberAttributesRequest(number, "m", version=version))
+    assert members.version == 1
+    members.apply(change(REMOVE, Member(c)))
+    assert members.version == 2, "the learner has not started, and does not count"
+    members.publish(MemberAttributesRequest(b, "m", version=3))
+    again = Members(backend)
+    again.restore()
+    assert again.version == members.version == 3
+
+
+def test_all_forget_the_versions_that_an_upgraded_member_missed(members: Members) -> None:
+    a, b, _ = (member.ID for member in first_members(CLUSTER, "token"))
+    members.publish(MemberAttributesRequest(a, "a", version=2))
+    members.publish(MemberAttributesRequest(b, "b", version=2, unknown=[a, b]))
+    assert members.versions() == {a: 1, b: 2}
