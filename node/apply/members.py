@@ -45,9 +45,6 @@ from esker.node.apply.schema import (
 )
 from esker.raft.core.types import ConfState
 
-PROTOCOL_VERSION = 2
-"""The newest log entries, peer calls and snapshots that this build knows; see docs/upgrades.md."""
-
 
 class ChangeKind(IntEnum):
     """These numbers are stored in the log, and must never change."""

@@ -21,6 +21,7 @@ from esker.node.member.parts import Parts
 from esker.node.server.counters import ApiCounters
 from esker.node.server.grpc.request import grpc_path
 from esker.node.services.methods import Method
+from esker.raft.core.versions import PROTOCOL_VERSION
 
 _STARTED = time.time()
 
@@ -152,6 +153,12 @@ def _member(parts: Parts) -> Iterator[Metric]:
     yield _info(name + "go_version", "The Python version.", "server_go_version", runtime)
     cluster = CLUSTER_VERSION[:3]
     yield _info("etcd_cluster_version", "The cluster version.", "cluster_version", cluster)
+    yield _gauge("esker_protocol_version", "This member's protocol version.", PROTOCOL_VERSION)
+    yield _gauge(
+        "esker_cluster_protocol_version",
+        "The lowest protocol version of all members; newer features wait for it.",
+        parts.replica.applier.members.version,
+    )
     yield _gauge(
         "etcd_server_snapshot_apply_in_progress_total",
         "1 while a received snapshot is being installed.",

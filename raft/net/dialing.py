@@ -17,6 +17,7 @@ from esker.raft.net.handshake import (
     StreamKind,
     Verdict,
     explain,
+    is_too_old,
     read_hello_reply,
 )
 from esker.raft.net.sockets import PeerUrl, Sockets, enable_keepalive
@@ -86,12 +87,14 @@ async def greet(
 
 async def dial(
     sockets: Sockets, url: PeerUrl, identity: PeerIdentity, kind: StreamKind, member: int
-) -> asyncio.Transport:
+) -> tuple[asyncio.Transport, int]:
     """Open a connection of `kind` to `member`. The caller must set its protocol immediately.
 
-    Raises OSError or HandshakeRejected.
+    Return the connection and the member's protocol version. Raises OSError or HandshakeRejected.
     """
     transport, reply = await greet(sockets, url, Hello.new(identity, kind, member))
+    if is_too_old(reply):
+        reply = reply._replace(verdict=Verdict.WRONG_VERSION)
     membership = identity.membership
     if reply.verdict in CONFIRMED:
         try:
@@ -107,7 +110,7 @@ async def dial(
         raise HandshakeRejected(explain(identity, reply, reply.verdict))
     if transport.is_closing():
         raise ConnectionResetError("closed after the handshake")
-    return transport
+    return transport, reply.protocol
 
 
 def tune_socket(transport: asyncio.BaseTransport) -> None:

@@ -1,8 +1,8 @@
 """The handshake that starts every connection between members.
 
-    Hello         "ESKR" | version u16 | kind u8 | 0 | cluster u64 | sender u64 | receiver u64
-                  | challenge 16 bytes
-    HelloReply    "ESKR" | version u16 | verdict u8 | 0 | cluster u64 | member u64
+    Hello         "ESKR" | version u16 | kind u8 | protocol u8 | cluster u64 | sender u64
+                  | receiver u64 | challenge 16 bytes
+    HelloReply    "ESKR" | version u16 | verdict u8 | protocol u8 | cluster u64 | member u64
                   | response 16 bytes | challenge 16 bytes | description
     Confirmation  response 16 bytes | description
 
@@ -16,7 +16,9 @@ recording echoes an old nonce, and is rejected. Otherwise the writes forwarded o
 connection would be committed again, overwriting newer values with old ones. This does not stop an
 attacker who can read the IDs off the network and respond to the challenge; only TLS does.
 
-The first eight bytes have the same layout in every version, so a version mismatch can be logged.
+`version` is the layout of the handshake itself, and must match. `protocol` is the newest protocol
+version that the sender speaks (`raft.core.versions`); version 1 sends 0 and ignores the field. Each
+side rejects a peer that is too old for it, and accepts any newer one, which decides for itself.
 
 A description is the sender's view of the membership, encoded by the state machine. The receiver may
 need it if members were added or moved while it was down. It may also reject the description, which
@@ -30,18 +32,19 @@ import struct
 from enum import IntEnum
 from typing import NamedTuple
 
+from esker.raft.core.versions import OLDEST_PEER_VERSION, PROTOCOL_VERSION
 from esker.raft.net.transport import Membership
 
 MAGIC = b"ESKR"
 VERSION = 2
-"""The version of the handshake, frames and messages. Members reject any other version."""
+"""The handshake's layout. Members reject any other, so a change would prevent rolling upgrades."""
 CHALLENGE_BYTES = 16
 DESCRIPTION_BYTES_MAX = 64 * 1024
 """The maximum size of a description: enough for a few hundred members and their URLs."""
 
-_PREFIX = struct.Struct(">4sHBx")
-_HELLO = struct.Struct(">4sHBxQQQ16s")
-_REPLY = struct.Struct(">4sHBxQQ16s16s")
+_PREFIX = struct.Struct(">4sHB")
+_HELLO = struct.Struct(">4sHBBQQQ16s")
+_REPLY = struct.Struct(">4sHBBQQ16s16s")
 _LENGTH = struct.Struct(">I")
 HELLO_BYTES = _HELLO.size
 
@@ -94,7 +97,7 @@ class PeerIdentity(NamedTuple):
 class Hello(NamedTuple):
     """The first handshake message: the dialing side's IDs, and the member that it wants to reach.
 
-    If the sender uses another protocol version, only the first two fields are set.
+    If the sender uses another handshake version, only the first two fields are set.
     """
 
     version: int
@@ -103,6 +106,7 @@ class Hello(NamedTuple):
     sender: int = 0
     receiver: int = 0
     challenge: bytes = b""
+    protocol: int = PROTOCOL_VERSION
 
     @classmethod
     def new(cls, identity: PeerIdentity, kind: StreamKind, receiver: int) -> Hello:
@@ -117,13 +121,13 @@ class Hello(NamedTuple):
         return cls(VERSION, StreamKind.DISCOVER, challenge=challenge)
 
     def pack(self) -> bytes:
-        return _HELLO.pack(MAGIC, *self)
+        return _HELLO.pack(MAGIC, self.version, self.kind, self.protocol, *self[2:-1])
 
 
 class HelloReply(NamedTuple):
     """The second handshake message: the accepting side's verdict and IDs.
 
-    If the sender uses another protocol version, only the first two fields are set.
+    If the sender uses another handshake version, only the first two fields are set.
     """
 
     version: int
@@ -133,6 +137,7 @@ class HelloReply(NamedTuple):
     response: bytes = b""
     challenge: bytes = b""
     description: bytes = b""
+    protocol: int = PROTOCOL_VERSION
 
     @classmethod
     def new(cls, identity: PeerIdentity, hello: Hello, verdict: Verdict) -> HelloReply:
@@ -143,7 +148,8 @@ class HelloReply(NamedTuple):
         return cls(VERSION, verdict, cluster, member, hello.challenge, challenge, description)
 
     def pack(self) -> bytes:
-        return _REPLY.pack(MAGIC, *self[:-1]) + _pack_description(self.description)
+        head = _REPLY.pack(MAGIC, self.version, self.verdict, self.protocol, *self[2:-2])
+        return head + _pack_description(self.description)
 
 
 class Confirmation(NamedTuple):
@@ -161,7 +167,10 @@ def read_hello(data: bytes) -> Hello | None:
     version = _read_version(data)
     if version not in (None, VERSION):
         return Hello(*_PREFIX.unpack_from(data)[1:])
-    return Hello(*_HELLO.unpack_from(data)[1:]) if len(data) >= HELLO_BYTES else None
+    if len(data) < HELLO_BYTES:
+        return None
+    _, _, kind, protocol, *rest = _HELLO.unpack_from(data)
+    return Hello._make((VERSION, kind, *rest, protocol or 1))
 
 
 def read_hello_reply(data: bytes) -> HelloReply | None:
@@ -172,7 +181,8 @@ def read_hello_reply(data: bytes) -> HelloReply | None:
     description = _read_description(data, _REPLY.size)
     if description is None:
         return None
-    return HelloReply._make((*_REPLY.unpack_from(data)[1:], description))
+    _, _, verdict, protocol, *rest = _REPLY.unpack_from(data)
+    return HelloReply._make((VERSION, verdict, *rest, description, protocol or 1))
 
 
 def read_confirmation(data: bytes) -> tuple[Confirmation, bytes] | None:
@@ -216,6 +226,11 @@ def _read_description(data: bytes, at: int) -> bytes | None:
     return data[start : start + length] if len(data) >= start + length else None
 
 
+def is_too_old(theirs: Hello | HelloReply) -> bool:
+    """Whether this build has dropped the protocol version of the other side."""
+    return theirs.protocol < OLDEST_PEER_VERSION
+
+
 def judge(identity: PeerIdentity, hello: Hello) -> Verdict:
     """The verdict on a Hello. The cluster ID comes first: member IDs mean nothing outside it."""
     cluster, member, membership = identity
@@ -223,6 +238,8 @@ def judge(identity: PeerIdentity, hello: Hello) -> Verdict:
         return Verdict.WRONG_VERSION
     if hello.kind == StreamKind.DISCOVER:
         return Verdict.ACCEPTED
+    if is_too_old(hello):
+        return Verdict.WRONG_VERSION
     if hello.cluster != cluster:
         return Verdict.WRONG_CLUSTER
     if hello.receiver != member:
@@ -239,8 +256,13 @@ def judge(identity: PeerIdentity, hello: Hello) -> Verdict:
 def explain(identity: PeerIdentity, theirs: Hello | HelloReply, verdict: int) -> str:
     """Why a connection was rejected, as logged after "peer <address>" on receiving `theirs`."""
     own = identity.member
+    if theirs.version != VERSION:
+        return f"uses handshake version {theirs.version}, but this member uses {VERSION}"
     if verdict == Verdict.WRONG_VERSION:
-        return f"uses protocol version {theirs.version}, but this member uses {VERSION}"
+        return (
+            f"speaks protocol version {theirs.protocol} and this member {PROTOCOL_VERSION}, which"
+            " are too far apart; upgrade the cluster one release at a time"
+        )
     if verdict == Verdict.WRONG_CLUSTER:
         return f"belongs to cluster {theirs.cluster:x}, ours is {identity.cluster:x}"
     texts: dict[int, str]

@@ -11,6 +11,7 @@ from typing import Any
 
 from esker.raft.core.errors import RaftError
 from esker.raft.core.message import Message
+from esker.raft.core.versions import SNAPSHOT_VERSION
 from esker.raft.net.accepting import Acceptor, IncomingHandshake
 from esker.raft.net.dialing import HandshakeRejected, dial
 from esker.raft.net.framing import FrameError, FrameType, pack_frame
@@ -35,7 +36,8 @@ class TcpTransport:
 
     A `Peer` maintains the outgoing stream to each other member, and the `Acceptor` holds the
     incoming connections. `counters` has per-member totals, and `observe(member, seconds)` receives
-    round-trip times. `_receiver` is None before `start`.
+    round-trip times. `_receiver` is None before `start`. `_versions` has each peer's protocol
+    version, as of the last outgoing stream.
 
     Invariant: every `Peer` is a current member and uses that member's current URLs.
     """
@@ -58,6 +60,7 @@ class TcpTransport:
         self._receiver: MessageReceiver | None = None
         self._listeners: list[Listener] = []
         self._peers: dict[int, Peer] = {}
+        self._versions: dict[int, int] = {}
         self._tasks: set[asyncio.Task[None]] = set()
 
     @property
@@ -106,6 +109,9 @@ class TcpTransport:
             if peer is not None:
                 peer.send(batch)
 
+    def can_read_snapshot(self, member: int) -> bool:
+        return self._versions.get(member, SNAPSHOT_VERSION) >= SNAPSHOT_VERSION
+
     def send_snapshot(self, message: Message, source: SnapshotSource) -> None:
         self._spawn(self._send_snapshot(message, source))
 
@@ -135,6 +141,7 @@ class TcpTransport:
         for member in self._peers.keys() - membership.peers.keys():
             self._peers.pop(member).close()
             self.counters.pop(member, None)
+            self._versions.pop(member, None)
             # If the removed member was the leader, Raft must elect a new one.
             self._loop.call_soon(self._started.gone, member)
         for member, urls in membership.peers.items():
@@ -158,8 +165,10 @@ class TcpTransport:
 
         async def open_stream(url: PeerUrl) -> OutgoingStream:
             kind = StreamKind.MESSAGES
+            transport, version = await dial(self._sockets, url, self._identity, kind, member)
+            self._versions[member] = version
             stream = OutgoingStream(
-                await dial(self._sockets, url, self._identity, kind, member),
+                transport,
                 learn=partial(self._identity.membership.learn, member),
                 counters=counters,
                 observe=partial(self._observe, member),
@@ -225,7 +234,10 @@ class TcpTransport:
             if member not in self._peers:
                 raise HandshakeRejected("it is not a peer")
             url, kind = self._peers[member].url, StreamKind.SNAPSHOT
-            transport = await dial(self._sockets, url, self._identity, kind, member)
+            transport, version = await dial(self._sockets, url, self._identity, kind, member)
+            if version < SNAPSHOT_VERSION:  # It was restarted while the copy was being made.
+                transport.abort()
+                raise HandshakeRejected("it runs an older release, which cannot read it")
             await stream_snapshot(transport, message, source)
             ok = True
         except (OSError, EOFError, HandshakeRejected, FrameError, SnapshotRejected) as error:

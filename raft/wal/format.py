@@ -15,6 +15,9 @@ checksums form a chain. Each segment starts with a CRC record that holds the pre
 final checksum. A record's last byte is never zero, which shows whether it was written completely.
 The log ends at the first all-zero frame.
 
+The CRC record also holds the format version. Its layout is the same in every version, so that a
+newer segment can be told from a damaged one by its checksum.
+
 Torn or corrupt
 ---------------
 If power fails during a write, some of its 512-byte sectors keep their old contents: zeros. Such a
@@ -37,6 +40,7 @@ from collections.abc import Iterator
 from enum import IntEnum
 from typing import NamedTuple
 
+FORMAT_VERSION = 1
 SECTOR_BYTES = 512
 DURABLE = 0x01
 """Record flag: everything before this record had been synced when it was written."""
@@ -44,8 +48,8 @@ DURABLE = 0x01
 _FRAME = struct.Struct("<IHBBI")
 _CHECKED = struct.Struct("<IBBQ")
 _WORD = struct.Struct("<IHBB")
-_CRC_BODY = struct.Struct("<8sI")
-_MAGIC = b"ESKERW01"
+_CRC_BODY = struct.Struct("<6s2sI")
+_MAGIC = b"ESKERW"
 _TAILS = [bytes(zeros) + b"\xa5" for zeros in range(8)]
 _ZEROS = bytes(1 << 16)
 LENGTH_MAX = 0xFFFFFFFF
@@ -105,20 +109,25 @@ def add_record(
 
 def crc_body(seed: int) -> bytes:
     """The data of the CRC record that starts a segment."""
-    return _CRC_BODY.pack(_MAGIC, seed)
+    return _CRC_BODY.pack(_MAGIC, b"%02d" % FORMAT_VERSION, seed)
 
 
 def _check(length: int, kind: int, flags: int, offset: int) -> int:
     return zlib.crc32(_CHECKED.pack(length, kind, flags, offset)) & 0xFFFF
 
 
-def read_seed(data: bytes) -> int:
-    """The chain checksum at the start of a segment. Raises Damage if `data` is not a segment."""
-    start = _FRAME.size
-    body = data[start : start + _CRC_BODY.size]
-    if len(body) < _CRC_BODY.size or body[: len(_MAGIC)] != _MAGIC:
-        raise Damage(0, "not a WAL segment of this version", torn=False)
-    return int(_CRC_BODY.unpack(body)[1])
+def read_head(data: bytes) -> tuple[int, int]:
+    """A segment's format version, and the chain checksum at its start.
+
+    Raises Damage if `data` does not start with an intact CRC record.
+    """
+    body = data[_FRAME.size : _FRAME.size + _CRC_BODY.size]
+    if len(body) == _CRC_BODY.size:
+        magic, version, seed = _CRC_BODY.unpack(body)
+        if magic == _MAGIC and version.isdigit():
+            _read_record(memoryview(data), 0, len(data), seed)
+            return int(version), seed
+    raise Damage(0, "not a WAL segment", torn=False)
 
 
 def scan(data: bytes, seed: int) -> Iterator[Record]:

@@ -15,7 +15,7 @@ from esker.raft import codec
 from esker.raft.core.errors import RaftError
 from esker.raft.core.types import NONE, Entry, HardState, Snapshot
 from esker.raft.wal.disk import Disk
-from esker.raft.wal.format import Damage, Record, RecordKind, read_seed, scan
+from esker.raft.wal.format import FORMAT_VERSION, Damage, Record, RecordKind, read_head, scan
 
 HEAD_KINDS = (RecordKind.CRC, RecordKind.METADATA, RecordKind.HARD_STATE)
 """Every segment starts with one record of each of these kinds, in this order."""
@@ -35,6 +35,10 @@ class CorruptWal(WalError):
         super().__init__(f"{file} at offset {offset}: {why}")
         self.file = file
         self.offset = offset
+
+
+class NewerWal(WalError):
+    """The log was written by a newer release. This is not damage, and must not be repaired."""
 
 
 class WalState(NamedTuple):
@@ -99,7 +103,12 @@ class Replay:
         taken = 0
         previous_crc = self.crc
         try:
-            seed = read_seed(data)
+            version, seed = read_head(data)
+            if version > FORMAT_VERSION:
+                raise NewerWal(
+                    f"{file} has format version {version}, but this release reads only up to"
+                    f" {FORMAT_VERSION}. It is not damaged: start the newer release that wrote it"
+                )
             if self.segments and seed != previous_crc:
                 raise Damage(0, "does not continue the segment before it", torn=False)
             self.crc, self.end = seed, 0

@@ -152,6 +152,9 @@ class SimTransport:
             self._peers.setdefault(member, self._loop.time())
         self._to_describe = set(peers)
 
+    def can_read_snapshot(self, member: int) -> bool:
+        return True
+
     def active_since(self, member: int) -> float | None:
         return self._peers.get(member) if self._connected(member) else None
 

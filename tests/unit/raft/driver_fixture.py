@@ -101,6 +101,9 @@ class MemoryTransport:
         if mine is not None:
             mine.snapshot_sent(message.to, receiver is not None)
 
+    def can_read_snapshot(self, member: int) -> bool:
+        return True
+
     def active_since(self, member: int) -> float | None:
         return self.since.get(member)
 

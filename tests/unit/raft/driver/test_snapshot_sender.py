@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from types import SimpleNamespace
 
+import pytest
+
 from esker.raft.core.config import Config
 from esker.raft.core.message import Message, MessageType
 from esker.raft.core.storage import MemoryStorage
@@ -26,7 +28,7 @@ class Bench:
         self.sent: list[tuple[Message, SnapshotSource]] = []
         self.reports: list[tuple[int, bool]] = []
         self.term = 3
-        self.possible = True
+        self.possible = self.upgraded = True
         config = DriverConfig(core=Config(id=1, jitter=lambda n: 0))
         self.checkpoints = Checkpoints(MemoryStorage(), None, config, 0, lambda: 0.0)
         runner = Runner(lambda: None, lambda error: None)
@@ -38,6 +40,9 @@ class Bench:
             raise OSError(28, "No space left on device")
         self.copies.append(Copy(Snapshot(9, 3), [b"line"]))
         return self.copies[-1]
+
+    def can_read_snapshot(self, member: int) -> bool:
+        return self.upgraded
 
     def send_snapshot(self, message: Message, source: SnapshotSource) -> None:
         self.sent.append((message, source))
@@ -85,3 +90,16 @@ async def test_a_copy_for_a_past_leadership_is_closed() -> None:
     assert (bench.sent, bench.reports) == ([], [(2, False)])
     assert bench.copies[0].closed
     assert bench.checkpoints.begin_sending(2)
+
+
+async def test_no_copy_is_made_for_an_older_release(caplog: pytest.LogCaptureFixture) -> None:
+    bench = Bench()
+    bench.upgraded = False
+    bench.sender.send(NAMED)
+    bench.sender.send(NAMED)
+    await eventually(lambda: bench.reports == [(2, False)] * 2)
+    assert bench.copies == []
+    assert caplog.text.count("member 2 needs a snapshot, but runs an older release") == 1
+    bench.upgraded = True
+    bench.sender.send(NAMED)
+    await eventually(lambda: bench.sent)

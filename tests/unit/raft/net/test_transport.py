@@ -413,8 +413,18 @@ async def test_a_member_of_another_version_is_rejected(
     writer.write(b"ESKR\x00\x01\x01\x00" + bytes(24))
     answer = await ends(reader)
     assert answer[:7] == b"ESKR\x00\x02" + bytes([Verdict.WRONG_VERSION])
-    assert "uses protocol version 1, but this member uses 2" in caplog.text
+    assert "uses handshake version 1, but this member uses 2" in caplog.text
     writer.close()
+
+
+async def test_both_sides_log_that_their_releases_are_too_far_apart(
+    start_member: StartMember, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("esker.raft.net.handshake.OLDEST_PEER_VERSION", 99)
+    one, two = await start_member(1), await start_member(2)
+    one.dial(2, two.url)
+    await eventually(lambda: caplog.text.count("upgrade the cluster one release at a time") == 2)
+    assert one.transport.active_since(2) is None
 
 
 async def test_a_replayed_connection_is_rejected(

@@ -11,7 +11,7 @@ from esker.raft.wal.format import (
     RecordKind,
     add_record,
     crc_body,
-    read_seed,
+    read_head,
     record_bytes,
     scan,
 )
@@ -138,7 +138,9 @@ def test_zeros_inside_a_sector_are_damage() -> None:
 def test_the_seed_of_a_segment() -> None:
     parts: list[bytes] = []
     add_record(parts, RecordKind.CRC, crc_body(0xDEADBEEF), crc=0xDEADBEEF, offset=0)
-    assert read_seed(b"".join(parts)) == 0xDEADBEEF
+    assert read_head(b"".join(parts)) == (1, 0xDEADBEEF)
     for other in (b"", bytes(100), segment(b"something else altogether")):
         with pytest.raises(Damage):
-            read_seed(other)
+            read_head(other)
+    with pytest.raises(Damage):  # One flipped bit must not pass for a newer version.
+        read_head(b"".join(parts).replace(b"ESKERW01", b"ESKERW03"))

@@ -12,7 +12,7 @@ import pytest
 from esker.raft import codec
 from esker.raft.core.types import ConfState, Entry, HardState, Snapshot
 from esker.raft.wal.disk import OsDisk
-from esker.raft.wal.replay import CorruptWal, WalState
+from esker.raft.wal.replay import CorruptWal, NewerWal, WalState
 from esker.raft.wal.wal import Wal, WalFailed, WalJob, WalLocked
 from tests.faulty_disk import FaultyDisk
 from tests.wal_check import verify
@@ -420,3 +420,11 @@ def test_a_directory_is_used_by_one_process(tmp_path: Path) -> None:
         pass
     wal.close()
     assert verify(disk, path) == []
+
+
+def test_a_newer_format_is_not_damage(disk: FaultyDisk, monkeypatch: pytest.MonkeyPatch) -> None:
+    with monkeypatch.context() as newer_release:
+        newer_release.setattr("esker.raft.wal.format.FORMAT_VERSION", 2)
+        create(disk).close()
+    with pytest.raises(NewerWal, match="has format version 2, but this release reads only up to 1"):
+        reopen(disk)
