@@ -59,6 +59,7 @@ nav:
       - users.md
       - monitoring.md
       - doctor.md
+      - self-repair.md
       - who.md
       - backups.md
       - upgrades.md

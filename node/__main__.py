@@ -17,7 +17,7 @@ from esker.mvcc.errors import MvccError
 from esker.node.api.version import API_VERSION, VERSION
 from esker.node.config.load import ConfigError, load
 from esker.node.config.settings import NodeConfig
-from esker.node.member.build import open_member
+from esker.node.member.lifecycle import Restart, run_member
 from esker.node.member.seams import Seams
 from esker.node.member.shutdown import Shutdown
 from esker.node.runtime import logs
@@ -89,6 +89,10 @@ def run(config: NodeConfig, hit: Hit) -> int:
     try:
         with asyncio.Runner(loop_factory=_loop_factory()) as runner:
             runner.run(_serve(config, hit))
+    except Restart as damage:
+        log.critical("the data is damaged; restarting to repair it", extra={"error": str(damage)})
+        logging.shutdown()
+        os.execv(sys.executable, [sys.executable, *sys.orig_argv[1:]])
     except _EXPECTED as error:
         kind = "" if isinstance(error, OSError) else f"{type(error).__name__}: "
         log.critical("exiting on error", extra={"error": f"{kind}{logs.reason(error)}"})
@@ -99,9 +103,13 @@ def run(config: NodeConfig, hit: Hit) -> int:
 async def _serve(config: NodeConfig, hit: Hit) -> None:
     shutdown = Shutdown()
     _on_stop_signal(_exit_during_startup)
-    member = await open_member(config, Seams(hit=hit), shutdown)
-    _on_stop_signal(shutdown.stop)
-    await member.run(serving=notify_ready)
+    await run_member(
+        config,
+        Seams(hit=hit),
+        shutdown,
+        opened=lambda _: _on_stop_signal(shutdown.stop),
+        serving=notify_ready,
+    )
 
 
 def _on_stop_signal(handler: Callable[[], None]) -> None:

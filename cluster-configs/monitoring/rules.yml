@@ -107,6 +107,14 @@ groups:
           summary: "{{ $labels.instance }} has seen {{ $value | humanize }} leader changes in 15 minutes."
           solution: "Check for slow disks, CPU starvation or network latency."
 
+      - alert: EskerRepeatedRepairs
+        expr: >
+          max by (job, peer) (increase(esker_member_repairs_total{job=~".*(esker|etcd).*"}[1d])) > 1.5
+        labels: { severity: warning }
+        annotations:
+          summary: "The member at {{ $labels.peer }} has lost its data more than once in a day."
+          solution: "Check its disk and its memory. The reasons are in member/DAMAGED.damaged-* in its data directory."
+
       - alert: EskerCertificateExpiresSoon
         expr: esker_certificate_expiry_timestamp_seconds{job=~".*(esker|etcd).*"} - time() < 14 * 86400 >= 3 * 86400
         for: 10m

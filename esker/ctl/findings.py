@@ -157,8 +157,8 @@ def _absent(down: Members, *, spare: int, is_esker: bool) -> Iterator[Problem]:
     """Report the members that do not respond, in a cluster that has quorum."""
     if failed := [member for member in down if member.started]:
         what = f"{_count(failed)} unreachable ({_reasons(failed)})."
-        replace = "`eskerctl member replace`" if is_esker else "`member remove` and `member add`"
-        solution = f"Start what is down. Only a member that has lost its data needs {replace}."
+        repair = "repairs itself" if is_esker else "needs `member remove` and `member add`"
+        solution = f"Start what is down. A member that has lost its data {repair}."
         if spare < 0:
             what += " The cluster has a leader, so some of them are probably running."
             solution = "Check that their client URLs work from here, or list others in --endpoints."

@@ -260,6 +260,9 @@ class Applier:
         self.members.put_conf_state(advance(True))
         if change.kind == ChangeKind.REMOVE:
             self.alarms.deactivate(change.member.ID, AlarmType.NOSPACE)
+        if change.replaces:
+            for alarm in (AlarmType.NOSPACE, AlarmType.CORRUPT):
+                self.alarms.deactivate(change.replaces, alarm)
         return self.members.apply(change)
 
     def _put(self, request: PutRequest) -> PutResponse:

@@ -38,6 +38,7 @@ from esker.node.apply.schema import (
     MEMBERS,
     MEMBERS_REMOVED,
     ORIGIN,
+    REPAIR,
     UINT64_MAX,
     VERSIONS,
     id_key,
@@ -55,11 +56,22 @@ class ChangeKind(IntEnum):
 
 
 class MemberChange(msgspec.Struct, omit_defaults=True):
-    """A membership change as stored in the log. REMOVE and PROMOTE use only the member's ID."""
+    """A membership change as stored in the log. REMOVE and PROMOTE use only the member's ID.
+
+    An ADD of a learner may remove the damaged member `replaces` in the same step.
+    """
 
     request_id: int
     kind: ChangeKind
     member: Member
+    replaces: int = 0
+
+
+class Repair(msgspec.Struct):
+    """How often a member and its predecessors were replaced, and whether it should vote again."""
+
+    count: int = 0
+    was_voter: bool = False
 
 
 def encode_change(change: MemberChange) -> bytes:
@@ -212,6 +224,10 @@ class Members:
         member = self._members.get(number)
         return member is not None and not member.isLearner
 
+    def repair_of(self, number: int) -> Repair:
+        row = self._backend.get(CLUSTER, REPAIR + id_key(number))
+        return Repair() if row is None else _DECODE_REPAIR(row)
+
     def check(self, change: MemberChange) -> None:
         """Raise an error if `change` is invalid:
 
@@ -228,7 +244,9 @@ class Members:
                 raise InvalidArgument(f"member ID {member.ID} is not a nonzero 64-bit number")
             if member.ID in self._members or member.ID in self._removed:
                 raise MemberExists
-            self._check_urls(member.ID, member.peerURLs)
+            if change.replaces:
+                self._require(change.replaces)
+            self._check_urls(change.replaces, member.peerURLs)
             return
         current = self._require(member.ID)
         if change.kind == ChangeKind.PROMOTE:
@@ -241,6 +259,11 @@ class Members:
         """Apply a change that `check` has accepted at the same log position."""
         member = change.member
         if change.kind == ChangeKind.ADD:
+            if old := change.replaces:
+                before = self.repair_of(old)
+                repair = Repair(before.count + 1, before.was_voter or self.is_voter(old))
+                self._remove(old)
+                self._backend.put(CLUSTER, REPAIR + id_key(member.ID), _ENCODE(repair))
             self._write(member)
         elif change.kind == ChangeKind.REMOVE:
             self._remove(member.ID)
@@ -307,6 +330,8 @@ class Members:
         del self._members[number]
         self._removed.add(number)
         self._backend.delete(MEMBERS, id_key(number))
+        if self.repair_of(number).count:
+            self._backend.delete(CLUSTER, REPAIR + id_key(number))
         self._backend.put(MEMBERS_REMOVED, id_key(number), b"")
 
     def _write(self, member: Member) -> None:
@@ -317,5 +342,6 @@ class Members:
 _ENCODE = msgspec.msgpack.Encoder().encode
 _DECODE_MEMBER = msgspec.msgpack.Decoder(Member).decode
 _DECODE_VERSIONS = msgspec.msgpack.Decoder(dict[int, int]).decode
+_DECODE_REPAIR = msgspec.msgpack.Decoder(Repair).decode
 _DECODE_CHANGE = msgspec.msgpack.Decoder(MemberChange).decode
 _DECODE_CONF_STATE = msgspec.msgpack.Decoder(ConfState).decode

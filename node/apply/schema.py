@@ -52,6 +52,8 @@ TABLES = (
 
 CONF_STATE = b"confState"
 CLUSTER_ID = b"clusterID"
+REPAIR = b"repair/"
+"""Followed by a member ID, in CLUSTER: that member's `members.Repair`."""
 ORIGIN = b"origin"
 VERSIONS = b"versions"
 DOWNGRADE = b"downgrade"

@@ -110,7 +110,12 @@ OTHER_DEFAULTS: Mapping[str, str] = {
 }
 """etcd's default, with an explanation, for each flag whose default differs."""
 
-ONLY_ESKER = ("auto-compaction-quota-percent", "client-cert-allowed-cn", "client-memory-bytes")
+ONLY_ESKER = (
+    "auto-compaction-quota-percent",
+    "client-cert-allowed-cn",
+    "client-memory-bytes",
+    "self-repair",
+)
 """Flags that no etcd release has."""
 
 _ALIASES = {

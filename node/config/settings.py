@@ -130,6 +130,9 @@ class NodeConfig:
         values.boolean, True, "reject membership changes that would lose quorum"
     )
     max_learners: int = _cluster(values.integer(0), 1, "maximum number of learners in the cluster")
+    self_repair: bool = _cluster(
+        values.boolean, True, "if the data is damaged or lost, get a fresh copy from the peers"
+    )
     force_new_cluster: bool = _cluster(
         values.boolean, False, "recover from quorum loss as a one-member cluster with this data"
     )

@@ -26,7 +26,9 @@ from esker.node.member.run import RunningMember
 from esker.node.member.seams import Seams
 from esker.node.member.shutdown import Shutdown
 from esker.node.member.step_down import StepDown
+from esker.node.membership.join import find_cluster
 from esker.node.membership.peers import Peers
+from esker.node.membership.repair import Repairs
 from esker.node.net.auto_tls import with_auto_tls
 from esker.node.net.peer_rpc import PeerRpc
 from esker.node.net.peer_sockets import TlsSockets, peer_sockets
@@ -38,7 +40,7 @@ from esker.node.runtime.histograms import Histograms
 from esker.node.runtime.process import soft_limit
 from esker.node.runtime.scheduler import Scheduler
 from esker.node.runtime.sizes import NO_QUOTA_BYTES
-from esker.node.storage.bootstrap import Opened, Opener, open_data
+from esker.node.storage.bootstrap import MemberIdentity, Opened, Opener, open_data
 from esker.node.storage.compactor import Compactor
 from esker.raft.core.config import Config
 from esker.raft.driver.config import DriverConfig
@@ -61,14 +63,18 @@ _MAP_BYTES_MAX = 16 << 40
 """
 
 
-async def open_member(config: NodeConfig, seams: Seams, shutdown: Shutdown) -> RunningMember:
+async def open_member(
+    config: NodeConfig, seams: Seams, shutdown: Shutdown, joining: MemberIdentity | None = None
+) -> RunningMember:
     """Open the member that `config` describes, creating it if needed.
+
+    `joining` is its identity, if the cluster has just given it a new one.
 
     Raises OSError, BootstrapError or CorruptWal, among others.
     """
     asyncio.get_running_loop().set_exception_handler(partial(_unhandled, shutdown))
     config = with_auto_tls(config)
-    return await _Builder(config, seams, shutdown).member()
+    return await _Builder(config, seams, shutdown).member(joining)
 
 
 def _unhandled(
@@ -95,7 +101,7 @@ class _Builder:
         self._loop = asyncio.get_running_loop()
         self._first_id = seams.jitter(1 << COUNTER_BITS) // 2
 
-    async def member(self) -> RunningMember:
+    async def member(self, joining: MemberIdentity | None) -> RunningMember:
         config, seams = self._config, self._seams
         # Load the certificates first, so that a bad one fails startup before anything is written.
         tls, sockets = client_listener(config), peer_sockets(config)
@@ -107,7 +113,9 @@ class _Builder:
             hit=seams.hit,
             observe_snapshot=self._histograms.observe_snapshot,
         )
-        opened = await open_data(config, opener, joining=await seams.find_cluster(config, sockets))
+        discovery = seams.discovery(sockets)
+        joining = joining or await find_cluster(config, seams.disk, discovery)
+        opened = await open_data(config, opener, joining=joining)
         replica = await self._restore(opened)
         step_down = StepDown(config, self._shutdown)
         peers = Peers(
@@ -126,6 +134,14 @@ class _Builder:
         parts, wal = self._join_raft(opened, replica, transport)
         roles = tls, *(sockets.roles if isinstance(sockets, TlsSockets) else ())
         parts = parts._replace(certificates=CertificateExpiry([r.expiry for r in roles if r]))
+        repairs = Repairs(
+            parts.consensus,
+            replica.applier.members,
+            parts.member_changes,
+            transport=transport,
+            discovery=discovery,
+            description=peers.describe,
+        )
         seams.settle()
         return RunningMember(
             parts,
@@ -135,7 +151,7 @@ class _Builder:
             shutdown=self._shutdown,
             step_down=step_down,
             jitter=seams.jitter,
-            guard_files=partial(seams.guard_files, opened, self._shutdown.fail),
+            tasks=(partial(seams.guard_files, opened, self._shutdown.fail), repairs.run),
         )
 
     def _open_backend(self, path: str) -> LmdbBackend:

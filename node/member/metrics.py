@@ -125,6 +125,13 @@ def _member(parts: Parts) -> Iterator[Metric]:
     for error, count in changes.promotions_rejected.items():
         rejected.add_metric([status_of(error()).text], count)
     yield rejected
+    members = parts.replica.applier.members
+    repairs = CounterMetricFamily(
+        "esker_member_repairs", "Times that a damaged member was replaced.", labels=["peer"]
+    )
+    for member in members.list():
+        repairs.add_metric(member.peerURLs[:1], members.repair_of(member.ID).count)
+    yield repairs
     yield _gauge(name + "quota_backend_bytes", "Database quota in bytes.", parts.quota.bytes)
     budget = parts.budget
     yield _gauge("esker_client_memory_bytes", "Memory held for clients.", budget.used)

@@ -44,9 +44,11 @@ class RunningMember:
         shutdown: Shutdown,
         step_down: StepDown,
         jitter: Callable[[int], int],
-        guard_files: Callable[[], Coroutine[Any, Any, None]],
+        tasks: Sequence[Callable[[], Coroutine[Any, Any, None]]],
     ) -> None:
-        """`port` accepts clients, using `tls`. `jitter(n)` returns a random number below `n`."""
+        """`port` accepts clients, using `tls`. `jitter(n)` returns a random number below `n`.
+        `tasks` run beside those of the parts.
+        """
         self.parts = parts
         self._wal = wal
         self._port = port
@@ -54,7 +56,7 @@ class RunningMember:
         self._shutdown = shutdown
         self._step_down = step_down
         self._jitter = jitter
-        self._guard_files = guard_files
+        self._tasks = tasks
         self._published = asyncio.Event()
 
     async def run(self, serving: Callable[[], None] = lambda: None) -> None:
@@ -94,7 +96,7 @@ class RunningMember:
             parts.leases.clock.run(),
             parts.corruption_check.run(),
             parts.certificates.run(),
-            self._guard_files(),
+            *(task() for task in self._tasks),
             self._publish(),
             self._serve_clients(serving),
             self._sweep(),

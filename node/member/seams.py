@@ -14,12 +14,12 @@ from esker.mvcc.lmdb.backend import LmdbBackend
 from esker.mvcc.watch.watcher import Limits
 from esker.node.member.client_port import ClientPort
 from esker.node.member.parts import Parts
-from esker.node.membership.join import find_cluster
 from esker.node.runtime.interpreter import settle
 from esker.node.storage.bootstrap import check_snapshot_file
 from esker.node.storage.file_guard import guard_files
 from esker.node.storage.peer_snapshot import copy_state
 from esker.raft.core.types import Snapshot
+from esker.raft.net.discovery import Discovery
 from esker.raft.net.tcp_transport import TcpTransport
 from esker.raft.net.transport import SnapshotSource
 from esker.raft.wal.disk import Disk, OsDisk
@@ -47,7 +47,7 @@ class Seams(NamedTuple):
     wal: Any = Wal
     copy_state: Callable[[Any], SnapshotSource] = copy_state
     faults: Callable[[str, Snapshot], list[str]] = check_snapshot_file
-    find_cluster: Callable[..., Any] = find_cluster
+    discovery: Callable[..., Any] = Discovery
     guard_files: Callable[..., Any] = guard_files
     port: Callable[[Parts], Any] = ClientPort
     settle: Callable[[], None] = settle

@@ -12,6 +12,7 @@ import logging
 from esker.mvcc.errors import BackendFailed
 from esker.node.maintenance.corruption_check import CorruptMember
 from esker.node.runtime import logs
+from esker.node.storage.damage import damage_in
 from esker.raft.wal.replay import WalError
 
 log = logging.getLogger("esker.member")
@@ -38,6 +39,6 @@ class Shutdown:
         """Shut down because of a fatal error."""
         if self.error is None:
             self.error = error
-            trace = None if isinstance(error, _EXTERNAL_ERRORS) else error
+            trace = None if isinstance(error, _EXTERNAL_ERRORS) or damage_in(error) else error
             log.critical("stopping on error", exc_info=trace, extra={"error": logs.reason(error)})
         self.begun.set()

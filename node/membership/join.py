@@ -3,31 +3,33 @@
 A member that joins a running cluster learns its member ID and the cluster ID this way.
 
 A member that has lost its disk must not come back under its old ID, because it has forgotten its
-votes and the entries it acknowledged. Startup fails, and the operator has to remove the member and
-add it again under a new ID.
+votes and the entries it acknowledged. It cannot tell that from a first start, so it founds a new
+cluster only after all other initial members have said that they do not know it.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-import os
 from typing import NamedTuple
 
 from esker.node.api.messages import Member
 from esker.node.apply.members import new_id
 from esker.node.config.peer_urls import same_addresses
 from esker.node.config.settings import NodeConfig
-from esker.node.membership.peers import read_description
-from esker.node.storage.bootstrap import BootstrapError, Directories, MemberIdentity
-from esker.raft.net.discovery import discover
-from esker.raft.net.sockets import PeerUrl, Sockets, listen
+from esker.node.membership.peers import Description, describe, read_description
+from esker.node.storage.bootstrap import BootstrapError, DataLost, Directories, MemberIdentity
+from esker.raft.net.discovery import Discovery
+from esker.raft.net.handshake import HelloReply
+from esker.raft.wal.disk import Disk
 
 log = logging.getLogger("esker.joining")
 
-_TIMEOUT_SECONDS = 1.0
 _ATTEMPTS = 20
 _RETRY_SECONDS = 0.5
+_FOUNDING_RETRY_SECONDS = 0.05
+_REMINDER_SECONDS = (2.0, 30.0)
+"""When to log the first time which members are missing, and how often after that."""
 
 
 class RunningCluster(NamedTuple):
@@ -51,48 +53,81 @@ class RunningCluster(NamedTuple):
         return next((each for each in self.members if same_addresses(own, each.peerURLs)), None)
 
 
-class _AbortConnection(asyncio.Protocol):
-    """Aborts every connection. The peer will retry."""
+def other_urls(config: NodeConfig) -> list[str]:
+    """The peer URLs of the other members in `--initial-cluster`."""
+    return [
+        url for name, urls in config.initial_cluster.items() if name != config.name for url in urls
+    ]
 
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        assert isinstance(transport, asyncio.Transport)
-        transport.abort()
 
-
-async def find_cluster(config: NodeConfig, sockets: Sockets) -> MemberIdentity | None:
+async def find_cluster(
+    config: NodeConfig, disk: Disk, discovery: Discovery
+) -> MemberIdentity | None:
     """Return this member's identity in a running cluster, or None if it already has data or is
     bootstrapping a new cluster.
 
-    Raises BootstrapError if the member is not in the cluster or has lost its data, and OSError if
-    it cannot listen on its peer URLs.
+    Raises DataLost if the member has started before, BootstrapError if it is not in the cluster,
+    and OSError if it cannot listen on its peer URLs.
     """
-    if os.path.exists(Directories.of(config).wal):  # noqa: ASYNC240 - nothing is served yet
+    if disk.exists(Directories.of(config).wal):
         return None
-    for url in config.listen_peer_urls:
-        # Catch a wrong address now. The first start persists every member's peer URLs, so fixing
-        # the flag afterwards would have no effect.
-        (await listen(sockets, PeerUrl.parse(url), _AbortConnection)).close()
-    own = set(config.initial_cluster[config.name])
-    token = config.initial_cluster_token
-    others = [
-        url
-        for urls in config.initial_cluster.values()
-        for url in urls
-        if not own.intersection(urls)
-    ]
-    if config.initial_cluster_state == "new":
-        existing = await _discover(others, sockets)
-        if existing is not None:
-            _reject_lost_data(config, existing, existing.member_at(own, token))
+    # Listening also catches a wrong address in time. The first start persists every member's peer
+    # URLs, so fixing the flag afterwards would have no effect.
+    no_data = describe(Description(0, []))
+    async with discovery.answering(config.listen_peer_urls, no_data, lambda told: None):
+        if config.initial_cluster_state != "new":
+            return await _join(config, discovery)
+        await _meet_founders(config, discovery)
         return None
-    found = await _wait_for_cluster(others, sockets, own, token)
+
+
+async def _meet_founders(config: NodeConfig, discovery: Discovery) -> None:
+    """Wait until every other initial member has responded. Raises DataLost if one of them knows
+    this member from before, or is damaged and so may know it.
+    """
+    now = asyncio.get_running_loop().time
+    own, token = set(config.initial_cluster[config.name]), config.initial_cluster_token
+    missing = {name: urls for name, urls in config.initial_cluster.items() if name != config.name}
+    started = now()
+    remind_at = started + _REMINDER_SECONDS[0]
+    while missing:
+        answers = await asyncio.gather(*map(discovery.ask, missing.values()))
+        replies = [reply for answer in answers for reply in answer]
+        if found := _newest(replies):
+            member = found.member_at(own, token)
+            if member is not None and (member.name or new_id(own, token) != member.ID):
+                raise _data_lost(config, found, member)
+        if any(read_description(reply.description).new_id for reply in replies):
+            raise DataLost(
+                f"{Directories.of(config).wal} does not exist, and a peer is damaged too"
+            )
+        missing = {
+            n: urls for (n, urls), got in zip(missing.items(), answers, strict=True) if not got
+        }
+        if missing and now() >= remind_at:
+            remind_at = now() + _REMINDER_SECONDS[1]
+            log.warning(
+                "this member has no data, and waits for all initial members before it starts a new"
+                " cluster, because one of them might hold an existing one",
+                extra={"missing": ",".join(missing)},
+            )
+        if missing:
+            is_early = now() < started + _REMINDER_SECONDS[0]
+            await asyncio.sleep(_FOUNDING_RETRY_SECONDS if is_early else _RETRY_SECONDS)
+
+
+async def _join(config: NodeConfig, discovery: Discovery) -> MemberIdentity:
+    own, token = set(config.initial_cluster[config.name]), config.initial_cluster_token
+    others = other_urls(config)
+    found = await _wait_for_cluster(others, discovery, own, token)
     member = found.member_at(own, token)
     if member is None:
         raise BootstrapError(
             f"cluster {found.cluster:x} has no member with the peer URLs"
             f" {', '.join(sorted(own))}: add it first, with `eskerctl member add`"
         )
-    _reject_lost_data(config, found, member)
+    if member.name:
+        raise _data_lost(config, found, member)
     known = {url for each in found.members for url in each.peerURLs}
     unknown = sorted(
         url
@@ -110,14 +145,14 @@ async def find_cluster(config: NodeConfig, sockets: Sockets) -> MemberIdentity |
 
 
 async def _wait_for_cluster(
-    urls: list[str], sockets: Sockets, own: set[str], token: str
+    urls: list[str], discovery: Discovery, own: set[str], token: str
 ) -> RunningCluster:
     """Poll `urls` until the cluster has a member at `own`, or the attempts run out, and return the
     cluster either way. Raises BootstrapError if no member ever responded.
     """
     found = None
     for _ in range(_ATTEMPTS):
-        found = await _discover(urls, sockets) or found
+        found = _newest(await discovery.ask(urls)) or found
         if found is not None and found.member_at(own, token) is not None:
             return found
         await asyncio.sleep(_RETRY_SECONDS)
@@ -129,21 +164,15 @@ async def _wait_for_cluster(
     return found
 
 
-async def _discover(urls: list[str], sockets: Sockets) -> RunningCluster | None:
-    """Query all URLs and return the most recent description, since some members may be lagging."""
-    replies = await discover(urls, sockets, seconds=_TIMEOUT_SECONDS)
+def _newest(replies: list[HelloReply]) -> RunningCluster | None:
+    """Return the most recent description of a cluster, since some members may be lagging."""
     described = [(read_description(reply.description), reply.cluster) for reply in replies]
-    if not described:
-        return None
-    newest, cluster = max(described, key=lambda each: each[0].index)
-    return RunningCluster(cluster, newest.members)
+    newest, cluster = max(described, key=lambda each: each[0].index, default=(None, 0))
+    return RunningCluster(cluster, newest.members) if newest and newest.members else None
 
 
-def _reject_lost_data(config: NodeConfig, found: RunningCluster, member: Member | None) -> None:
-    if member is not None and member.name:
-        raise BootstrapError(
-            f"member {member.ID:x} ({member.name}) of cluster {found.cluster:x} has started"
-            f" before, but {config.data_dir} is empty. It cannot safely rejoin without its data."
-            " Remove it (`eskerctl member remove`), add it again (`eskerctl member add`),"
-            " and start it with --initial-cluster-state=existing"
-        )
+def _data_lost(config: NodeConfig, found: RunningCluster, member: Member) -> DataLost:
+    return DataLost(
+        f"member {member.ID:x} ({config.name}) of cluster {found.cluster:x} has started before, but"
+        f" {Directories.of(config).wal} does not exist"
+    )

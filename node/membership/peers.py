@@ -19,14 +19,20 @@ from esker.node.storage.bootstrap import MemberIdentity
 
 class Description(msgspec.Struct):
     """The member list as of log entry `index`. `origin` is the cluster's random identifier (see
-    `node.apply.members.Members`).
+    `node.apply.members.Members`), and `cluster` its ID.
+
+    A process that has no data lists no members. If it is waiting for a repair, `new_id` is the ID
+    that it offers (`repair.py`).
     """
 
     index: int
     members: list[Member]
     origin: int = 0
+    cluster: int = 0
+    new_id: int = 0
 
 
+describe = msgspec.msgpack.Encoder().encode
 read_description = msgspec.msgpack.Decoder(Description).decode
 
 
@@ -72,7 +78,9 @@ class Peers:
 
     def describe(self) -> bytes:
         members = self._members
-        return msgspec.msgpack.encode(Description(self._applied(), members.list(), members.origin))
+        return describe(
+            Description(self._applied(), members.list(), members.origin, members.cluster_id)
+        )
 
     def learn(self, sender: int, description: bytes) -> None:
         """Adopt `sender`'s description if it is newer than the local log.

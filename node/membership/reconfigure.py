@@ -133,6 +133,18 @@ class MemberChanges:
         """
         return await self._at_leader(ChangeRequest(ChangeKind.PROMOTE, member_id))
 
+    async def replace(self, member_id: int, new_id: int) -> None:
+        """As the leader, replace a damaged member with a learner at the same URLs.
+
+        The entry needs a quorum of the other voters, which is then a quorum of the remaining ones
+        too, so there is nothing to check. Raises MemberNotFound, MemberExists or NotLeader.
+        """
+        async with self._changing:
+            if not self._consensus.is_leader:
+                raise errors.NotLeader
+            learner = Member(new_id, peerURLs=self._existing(member_id).peerURLs, isLearner=True)
+            await self._change(ChangeKind.ADD, learner, replaces=member_id)
+
     async def update(self, member_id: int, peer_urls: Sequence[str]) -> MembersResponse:
         """Set a member's peer URLs. Raises MemberNotFound, MemberUrlsInvalid or PeerUrlExists."""
         self._existing(member_id)
@@ -273,9 +285,9 @@ class MemberChanges:
             return False
         return learner > 0 and learner >= own * _CAUGHT_UP_SHARE
 
-    async def _change(self, kind: ChangeKind, member: Member) -> MembersResponse:
+    async def _change(self, kind: ChangeKind, member: Member, replaces: int = 0) -> MembersResponse:
         def change(request_id: int) -> ConfChange:
-            return conf_change_of(MemberChange(request_id, kind, member))
+            return conf_change_of(MemberChange(request_id, kind, member, replaces))
 
         response: MembersResponse = await wait_for_result(
             lambda done: self._consensus.propose_change(change, done)
@@ -292,7 +304,7 @@ def conf_change_of(change: MemberChange) -> ConfChange:
         kind = ConfChangeType.ADD_LEARNER
     else:
         kind = ConfChangeType.ADD_VOTER
-    return ConfChange(kind, member.ID, encode_change(change))
+    return ConfChange(kind, member.ID, encode_change(change), change.replaces)
 
 
 class Voter(NamedTuple):

@@ -49,6 +49,10 @@ class BootstrapError(Exception):
     """
 
 
+class DataLost(BootstrapError):
+    """Files are missing, or do not match each other. The message names them."""
+
+
 class MemberIdentity(NamedTuple):
     """The member and cluster that a data directory belongs to, stored as the WAL's metadata.
 
@@ -146,8 +150,8 @@ async def open_data(
             " --skip-hash-check --data-dir ...`, or copy the keys from the running etcd with"
             " `eskerctl make-mirror`"
         )
-    _make_directory(disk, os.path.dirname(directories.wal))
-    _make_directory(disk, directories.backend)
+    make_directory(disk, os.path.dirname(directories.wal))
+    make_directory(disk, directories.backend)
     try:
         lock = disk.lock(os.path.dirname(directories.backend))
     except BlockingIOError as error:
@@ -160,7 +164,7 @@ async def open_data(
         lock.close()
 
 
-def _make_directory(disk: Disk, path: str) -> None:
+def make_directory(disk: Disk, path: str) -> None:
     """Create a directory and its parents durably. Otherwise a crash could lose the directory, and
     a synced WAL with it.
     """
@@ -168,7 +172,7 @@ def _make_directory(disk: Disk, path: str) -> None:
     if disk.exists(path):
         return
     parent = os.path.dirname(path)
-    _make_directory(disk, parent)
+    make_directory(disk, parent)
     with contextlib.suppress(FileExistsError):  # Another process may be creating the same member.
         disk.make_dir(path)
     disk.sync_dir(parent)
@@ -186,10 +190,9 @@ def _create(
     if backend.applied()[0] > FIRST_INDEX:
         index = backend.applied()[0]
         backend.close()
-        raise BootstrapError(
+        raise DataLost(
             f"{directories.backend} contains a database at index {index}, but there is no WAL in"
-            f" {directories.wal}. If the WAL was lost, remove the member, empty its data directory,"
-            " and add it again"
+            f" {directories.wal}"
         )
     if joining is not None:
         identity = joining
@@ -254,6 +257,7 @@ async def _reopen(config: NodeConfig, opener: Opener, directories: Directories) 
             hard_state = HardState(FIRST_TERM, 0, FIRST_INDEX)
             wal.append(hard_state, [], snapshot, sync=True)
             state = state._replace(hard_state=hard_state, snapshot=snapshot)
+        _check_log_covers(state, backend.applied(), directories)
         if config.force_new_cluster:
             if members.get(identity.member_id) is None:
                 raise BootstrapError(
@@ -266,6 +270,22 @@ async def _reopen(config: NodeConfig, opener: Opener, directories: Directories) 
             backend = opener.backend(directories.backend)
         on_error.pop_all()
     return Opened(identity, wal, state, backend, snapshotter)
+
+
+def _check_log_covers(state: WalState, applied: tuple[int, int], directories: Directories) -> None:
+    """Raise DataLost unless the log has the database's last entry.
+
+    An entry is applied only once it is durable in the log. So the log has lost entries, perhaps
+    more than the database shows, and this member must not vote with it.
+    """
+    index, term = applied
+    terms = [state.snapshot.term, *(entry.term for entry in state.entries)]
+    offset = index - state.snapshot.index
+    if offset >= len(terms) or terms[offset] != term:
+        raise DataLost(
+            f"the database is at index {index} of term {term}, but the WAL in {directories.wal}"
+            f" lacks that entry and ends at index {state.snapshot.index + len(state.entries)}"
+        )
 
 
 def _close_quietly(backend: LmdbBackend) -> None:
@@ -305,21 +325,18 @@ def _find_snapshot(
     wanted: int, index: int, directories: Directories, snapshotter: Snapshotter
 ) -> SnapshotFile:
     """Find the received snapshot at index `wanted`, for a database at `index`. Raises
-    BootstrapError if it is missing or damaged.
+    DataLost if it is missing or damaged.
     """
     files = snapshotter.files_of(wanted)
     if not files:
-        raise BootstrapError(
-            f"the WAL starts after the snapshot at index {wanted}, but the database in"
-            f" {directories.backend} is at index {index}, and that snapshot is not in"
-            f" {directories.snap}: the database is older than the WAL. Remove the member, empty its"
-            " data directory, and add it again (`eskerctl member replace`)"
+        raise DataLost(
+            f"the database in {directories.backend} is missing or older than the WAL: it is at"
+            f" index {index}, and the WAL starts after index {wanted}"
         )
     for file in files:
         if snapshotter.intact(file):
             return file
-    raise BootstrapError(
+    raise DataLost(
         f"the WAL starts after the snapshot at index {wanted}, which is damaged:"
-        f" {files[0].path} has changed since it was received. Remove the member, empty its data"
-        " directory, and add it again (`eskerctl member replace`)"
+        f" {files[0].path} has changed since it was received"
     )

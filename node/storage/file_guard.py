@@ -7,16 +7,15 @@ them, report itself healthy, and lose everything at its next restart.
 from __future__ import annotations
 
 import asyncio
-import errno
 import os
 from collections.abc import Callable
 
-from esker.node.storage.bootstrap import Opened
+from esker.node.storage.bootstrap import DataLost, Opened
 
 CHECK_SECONDS = 0.1
 
 
-async def guard_files(opened: Opened, fail: Callable[[OSError], None]) -> None:
+async def guard_files(opened: Opened, fail: Callable[[DataLost], None]) -> None:
     """Call `fail` when the path of the WAL's last segment or of the database stops leading to the
     file that is being written. Runs until then, or until it is canceled.
     """
@@ -31,9 +30,7 @@ async def guard_files(opened: Opened, fail: Callable[[OSError], None]) -> None:
             lost = identity is None or identity != known.get(path, identity)
             # The WAL's thread may have moved on to another segment in the meantime.
             if lost and path in paths():
-                advice = "restore the data directory, or run `eskerctl member replace`"
-                text = f"{path} was deleted or replaced while the member was running; {advice}"
-                fail(FileNotFoundError(errno.ENOENT, text))
+                fail(DataLost(f"{path} was deleted or replaced while the member was running"))
                 return
         known = found
         await asyncio.sleep(CHECK_SECONDS)

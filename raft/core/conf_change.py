@@ -2,14 +2,13 @@
 
     (1 2 3) ── add learner 4 ──► (1 2 3) learners (4) ── add voter 4 ──► (1 2 3 4)
 
-Each change affects one member, so any quorum of the old configuration overlaps any quorum of the
-new one. Joint consensus is not implemented.
+Each change affects one voter at most, so any quorum of the old configuration overlaps any quorum of
+the new one. Joint consensus is not implemented.
 """
 
 from __future__ import annotations
 
 from enum import IntEnum
-from typing import Literal
 
 import msgspec
 
@@ -26,37 +25,45 @@ class ConfChangeType(IntEnum):
 
 
 class ConfChange(msgspec.Struct, frozen=True):
-    """The payload of a CONF_CHANGE entry. `context` is opaque to the core."""
+    """The payload of a CONF_CHANGE entry. `context` is opaque to the core.
+
+    With ADD_LEARNER, the member `replaces` is removed in the same step. Learners are part of no
+    quorum, so that is as safe as the removal alone.
+    """
 
     type: ConfChangeType
     member: int
     context: bytes = b""
+    replaces: int = NONE
 
 
-# The stored layout is [[[type, member]], 0, context]. The list and the zero were reserved for joint
-# consensus, and remain so that existing WALs stay readable.
-_decoder = msgspec.msgpack.Decoder(tuple[tuple[tuple[ConfChangeType, int]], Literal[0], bytes])
+# The stored layout is [[[type, member]], replaces, context]. The list was reserved for joint
+# consensus, and remains so that existing WALs stay readable.
+_decoder = msgspec.msgpack.Decoder(tuple[tuple[tuple[ConfChangeType, int]], int, bytes])
 
 
 def encode_conf_change(change: ConfChange) -> bytes:
-    return msgspec.msgpack.encode(([(change.type, change.member)], 0, change.context))
+    return msgspec.msgpack.encode(([(change.type, change.member)], change.replaces, change.context))
 
 
 def decode_conf_change(data: bytes) -> ConfChange:
     """Raises ConfChangeRejected if `data` is malformed."""
     try:
-        ((kind, member),), _, context = _decoder.decode(data)
+        ((kind, member),), replaces, context = _decoder.decode(data)
     except (msgspec.DecodeError, RecursionError) as error:
         raise ConfChangeRejected(f"not a configuration change: {error}") from error
-    return ConfChange(kind, member, context)
+    if replaces and kind != ConfChangeType.ADD_LEARNER:
+        raise ConfChangeRejected("only a learner can replace a member")
+    return ConfChange(kind, member, context, replaces)
 
 
 def next_conf_state(conf: ConfState, change: ConfChange) -> ConfState:
     """The configuration after `change`. Raises ConfChangeRejected if it would be invalid."""
     if change.member == NONE:
         raise ConfChangeRejected("member ID 0 is reserved")
-    voters = [voter for voter in conf.voters if voter != change.member]
-    learners = [learner for learner in conf.learners if learner != change.member]
+    affected = (change.member, change.replaces)
+    voters = [voter for voter in conf.voters if voter not in affected]
+    learners = [learner for learner in conf.learners if learner not in affected]
     if change.type == ConfChangeType.ADD_VOTER:
         voters.append(change.member)
     elif change.type == ConfChangeType.ADD_LEARNER:

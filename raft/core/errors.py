@@ -33,3 +33,7 @@ class StepRejected(RaftError):
 
 class ConfChangeRejected(RaftError):
     """A configuration change is malformed or invalid in this configuration. Nothing changed."""
+
+
+class EntriesLost(RaftError):
+    """Entries that this member had acknowledged are gone from its log. It must stop."""

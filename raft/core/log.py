@@ -10,7 +10,7 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections import deque
 
-from esker.raft.core.errors import EntriesCompacted, Unavailable
+from esker.raft.core.errors import EntriesCompacted, EntriesLost, Unavailable
 from esker.raft.core.storage import MemoryStorage, entries_bytes, limit_bytes
 from esker.raft.core.types import Entry, HardState, Snapshot
 from esker.raft.core.unstable import Unstable
@@ -178,15 +178,16 @@ class RaftLog:
         """Advance the commit index to `index`; a lower index is ignored.
 
         The leader never sends a commit index beyond what this member has acknowledged. If `index`
-        is past the end of the log, the member has lost entries and must stop.
+        is past the end of the log, the member has lost entries, and EntriesLost is raised.
         """
         if index <= self.committed:
             return
         last = self.last_index()
-        assert index <= last, (
-            f"commit {index} is past the last index {last}: "
-            "entries that this member had acknowledged are gone from its log"
-        )
+        if index > last:
+            raise EntriesLost(
+                f"the leader has committed entry {index}, which this member had acknowledged, but"
+                f" its log now ends at {last}"
+            )
         self.committed = index
 
     def maybe_commit(self, index: int, term: int) -> bool:

@@ -1,35 +1,112 @@
-"""Asks a cluster for its ID and members before this member belongs to it.
+"""Exchanges cluster descriptions with processes that are not running Raft.
 
 A member that is joining, or has lost its disk, knows only its peers' addresses. It sends a DISCOVER
-Hello, whose reply carries the IDs and a cluster description as in any other handshake.
+Hello, whose reply carries the IDs and a cluster description as in any other handshake. Until it has
+an identity, it responds to such Hellos itself, and to no others.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable
+import secrets
+from collections.abc import AsyncIterator, Callable, Iterable
+from contextlib import ExitStack, asynccontextmanager
+from functools import partial
+from typing import Any
 
 from esker.raft.net.dialing import HANDSHAKE_SECONDS, HandshakeRejected, greet
-from esker.raft.net.handshake import Hello, HelloReply, Verdict
-from esker.raft.net.sockets import PeerUrl, Sockets
+from esker.raft.net.handshake import (
+    CHALLENGE_BYTES,
+    HELLO_BYTES,
+    VERSION,
+    Confirmation,
+    Hello,
+    HelloReply,
+    StreamKind,
+    Verdict,
+    read_confirmation,
+    read_hello,
+)
+from esker.raft.net.sockets import PeerUrl, Sockets, listen
+
+TIMEOUT_SECONDS = 1.0
 
 
-async def discover(
-    urls: Iterable[str], sockets: Sockets, *, seconds: float = HANDSHAKE_SECONDS
-) -> list[HelloReply]:
-    """Query all URLs concurrently, and return the replies that arrive in time, in URL order.
+class Discovery:
+    """Asks and responds over `sockets`."""
 
-    Members that have not started yet do not reply. Raises ValueError for an invalid URL.
-    """
-    queries = [_query(PeerUrl.parse(url), sockets, seconds) for url in urls]
-    return [reply for reply in await asyncio.gather(*queries) if reply is not None]
+    def __init__(self, sockets: Sockets) -> None:
+        self._sockets = sockets
+
+    async def ask(self, urls: Iterable[str], *, tell: bytes = b"") -> list[HelloReply]:
+        """Query all URLs concurrently, and return the replies that arrive in time, in URL order.
+
+        Those that have no member ID are sent the description `tell`. Raises ValueError for an
+        invalid URL.
+        """
+        queries = [self._query(PeerUrl.parse(url), tell) for url in urls]
+        return [reply for reply in await asyncio.gather(*queries) if reply is not None]
+
+    async def _query(self, url: PeerUrl, tell: bytes) -> HelloReply | None:
+        try:
+            async with asyncio.timeout(TIMEOUT_SECONDS):
+                transport, reply = await greet(self._sockets, url, Hello.discover())
+        except (OSError, HandshakeRejected):
+            return None
+        if tell and not reply.member and not transport.is_closing():
+            transport.write(Confirmation(reply.challenge, tell).pack())
+            transport.close()
+        else:
+            transport.abort()
+        return reply if reply.verdict == Verdict.ACCEPTED else None
+
+    @asynccontextmanager
+    async def answering(
+        self, urls: Iterable[str], description: bytes, told: Callable[[bytes], None]
+    ) -> AsyncIterator[None]:
+        """Listen at `urls`, and reply with `description`. `told` gets the description that an asker
+        sends in return, and may reject it with ValueError.
+
+        Raises OSError if a port is in use.
+        """
+        with ExitStack() as listeners:
+            for url in map(PeerUrl.parse, urls):
+                listener = await listen(self._sockets, url, partial(_Answer, description, told))
+                listeners.callback(listener.close)
+            yield
 
 
-async def _query(url: PeerUrl, sockets: Sockets, seconds: float) -> HelloReply | None:
-    try:
-        async with asyncio.timeout(seconds):
-            transport, reply = await greet(sockets, url, Hello.discover())
-    except (OSError, HandshakeRejected):
-        return None
-    transport.abort()
-    return reply if reply.verdict == Verdict.ACCEPTED else None
+class _Answer(asyncio.Protocol):
+    """Responds to one DISCOVER Hello. A peer that wants a Raft stream is cut off, and retries."""
+
+    def __init__(self, description: bytes, told: Callable[[bytes], None]) -> None:
+        self._description = description
+        self._told = told
+        self._received = self._challenge = b""
+
+    def connection_made(self, transport: Any) -> None:
+        self._transport = transport
+        self._deadline = asyncio.get_running_loop().call_later(HANDSHAKE_SECONDS, transport.abort)
+
+    def connection_lost(self, error: Exception | None) -> None:
+        self._deadline.cancel()
+
+    def data_received(self, data: bytes) -> None:
+        self._received += data
+        try:
+            if not self._challenge and (hello := read_hello(self._received)):
+                self._reply(hello)
+            elif self._challenge and (found := read_confirmation(self._received[HELLO_BYTES:])):
+                if found[0].response == self._challenge:
+                    self._told(found[0].description)
+                self._transport.abort()
+        except ValueError:  # It is not a peer.
+            self._transport.abort()
+
+    def _reply(self, hello: Hello) -> None:
+        if hello.kind != StreamKind.DISCOVER or not hello.challenge:
+            self._transport.abort()
+            return
+        self._challenge = secrets.token_bytes(CHALLENGE_BYTES)
+        fields = hello.challenge, self._challenge, self._description
+        self._transport.write(HelloReply(VERSION, Verdict.ACCEPTED, 0, 0, *fields).pack())

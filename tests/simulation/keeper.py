@@ -181,7 +181,7 @@ class Keeper:
             return
         hurt = name in self.hurt and isinstance(failure, WalError | OSError)
         damaged = name in self.broken and isinstance(failure, WalError | BootstrapError)
-        left_out = "no member of the cluster" in str(failure)
+        left_out = any(text in str(failure) for text in ("has no member", "no member responds"))
         if not (hurt or damaged or left_out):
             where = "".join(traceback.format_exception(failure))
             raise Violation(f"{name} ended: {failure!r}\n{where}")

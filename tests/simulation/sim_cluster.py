@@ -13,17 +13,17 @@ from esker.mvcc.watch.watcher import Limits
 from esker.node.apply.members import Members
 from esker.node.config.load import load
 from esker.node.config.settings import NodeConfig
-from esker.node.member.build import open_member
 from esker.node.member.client_port import ClientPort
+from esker.node.member.lifecycle import run_member
 from esker.node.member.parts import Parts
 from esker.node.member.run import RunningMember
 from esker.node.member.seams import Seams
 from esker.node.member.shutdown import Shutdown
 from esker.node.server.sniffer import Sniffer
-from esker.node.storage.bootstrap import BootstrapError, MemberIdentity
 from esker.raft.wal.wal import Wal
 from tests.simulation.journal import Journal
 from tests.simulation.sim_backend import Platter, SimBackend, SimStateCopy, faults_in
+from tests.simulation.sim_discovery import Answer, SimDiscovery
 from tests.simulation.sim_disk import SimDisk
 from tests.simulation.sim_loop import Killed, Life, SimLoop
 from tests.simulation.sim_network import Network, SimTransport
@@ -49,8 +49,6 @@ _SMALL_LIMITS = Limits(
 fragmented.
 """
 
-_JOINING_TRIES = 60
-_JOINING_PAUSE_SECONDS = 0.5
 _STALL_SECONDS_MAX = 4.0
 """The maximum duration of one write, so that it completes even while the disk stays slow."""
 
@@ -117,6 +115,8 @@ class SimMember:
         """The components of the latest process that started Raft."""
         self.failure: BaseException | None = None
         self.number = 0
+        self.answer: Answer | None = None
+        """Set while the process responds to discovery without running Raft."""
         self.calls: dict[asyncio.Task[None], None] = {}
         """In-flight client requests, each waiting for its response in a task."""
         self.server: ClientPort | None = None
@@ -153,7 +153,7 @@ class SimMember:
         self.down = False
         self.life = Life(self.name)
         self.lives += 1
-        self.member = self.state = self.failure = self.kill_at = None
+        self.member = self.state = self.failure = self.kill_at = self.answer = None
         self.shutdown = Shutdown()
         self.calls = {}
         self.server = None
@@ -164,8 +164,8 @@ class SimMember:
     async def _run(self) -> None:
         life = self.life
         try:
-            self.member = await open_member(self._config(), self._seams(), self.shutdown)
-            await self.member.run()
+            opened = partial(setattr, self, "member")
+            await run_member(self._config(), self._seams(), self.shutdown, opened=opened)
         except Exception as error:
             self.failure = error
         if not life.alive:
@@ -277,6 +277,10 @@ class SimMember:
         random, disk = cluster.random, self.disk
 
         def backend(path: str, **options: Any) -> SimBackend:
+            if not disk.exists(f"{path}/platter"):  # The directory is new, or was moved aside.
+                disk.open(f"{path}/platter", create=True).close()
+                disk.sync_dir(path)
+                self.platter = Platter()
             return SimBackend(
                 self.platter,
                 disk,
@@ -302,7 +306,7 @@ class SimMember:
             transport=transport,
             copy_state=SimStateCopy,
             faults=faults_in(disk),
-            find_cluster=self._find_cluster,
+            discovery=lambda sockets: SimDiscovery(self),
             port=partial(_Port, self),
             guard_files=lambda opened, fail: asyncio.sleep(0),
             settle=lambda: None,
@@ -324,21 +328,6 @@ class SimMember:
             self.cluster.journal.note("kill at", self.name, name)
             self._die(power=self.kill_with_power)
             raise Killed(name)
-
-    async def _find_cluster(self, config: NodeConfig, _tls: Any) -> MemberIdentity | None:
-        """Stands in for `node.membership.join`'s version, reading member lists directly."""
-        if config.initial_cluster_state != "existing" or self.disk.exists(f"/{self.name}/member"):
-            return None
-        own = sorted(config.initial_cluster[config.name])
-        for _ in range(_JOINING_TRIES):
-            for other in self.cluster.members.values():
-                known = other.members.list() if other is not self and other.serving else []
-                for each in known:
-                    if sorted(each.peerURLs) == own:
-                        peers = [(m.ID, m.peerURLs) for m in known if m.ID != each.ID]
-                        return MemberIdentity(each.ID, other.parts.cluster_id, TOKEN, peers)
-            await asyncio.sleep(_JOINING_PAUSE_SECONDS)
-        raise BootstrapError("no member of the cluster knows this one")
 
 
 class SimCluster:

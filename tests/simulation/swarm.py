@@ -146,6 +146,7 @@ def _settings(random: Random) -> list[str]:
         "auto-compaction-retention": "0",
         "auth-token-ttl": 5,
         "bcrypt-cost": 4,
+        "self-repair": "false",  # The keeper replaces damaged members.
     }
     if random.random() < 0.6:
         flags["strict-reconfig-check"] = "false"

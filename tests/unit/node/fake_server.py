@@ -46,6 +46,7 @@ from esker.node.api.messages import (
     TxnRequest,
     TxnResponse,
 )
+from esker.node.apply.members import Repair
 from esker.node.apply.responses import MembersResponse
 from esker.node.lease.renewal import TimeToLiveReply
 from esker.node.net.peer_rpc import PeerMethod
@@ -254,6 +255,7 @@ class FakeServer:
         self.store, self.lessor, self.alarms = FakeStore(), FakeLessor(), FakeAlarms()
         self.leases = FakeLeases(self.lessor)
         self.members = SimpleNamespace(
+            repair_of=lambda number: Repair(),
             list=lambda: [
                 Member(7, peerURLs=["http://b:1"], isLearner=True),
                 Member(2**63 + 5, "one", ["http://a:1"], ["http://a:2"]),

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from pathlib import Path
-from typing import Any
 
 import msgspec
 import pytest
@@ -15,9 +14,11 @@ from esker.node.config.load import load
 from esker.node.config.settings import NodeConfig
 from esker.node.membership.join import find_cluster
 from esker.node.membership.peers import Description
-from esker.node.storage.bootstrap import BootstrapError, MemberIdentity
+from esker.node.storage.bootstrap import DataLost, MemberIdentity
+from esker.raft.net.discovery import Discovery
 from esker.raft.net.handshake import VERSION, HelloReply, Verdict
 from esker.raft.net.sockets import PlainSockets
+from esker.raft.wal.disk import OsDisk
 
 CLUSTER = 7
 FIRST = new_id(["http://n3:1"], NodeConfig().initial_cluster_token)
@@ -34,12 +35,12 @@ async def place(
 ) -> MemberIdentity | None:
     """Find n3's identity. Each peer has a log of a different length, and its own record of n3."""
 
-    async def discover(_urls: Iterable[str], *_: Any, **__: Any) -> list[HelloReply]:
+    async def ask(_self: Discovery, _urls: Iterable[str]) -> list[HelloReply]:
         answer = HelloReply(VERSION, Verdict.ACCEPTED, CLUSTER)
         descriptions = [Description(index, [*OTHERS, each]) for index, each in found]
         return [answer._replace(description=msgspec.msgpack.encode(each)) for each in descriptions]
 
-    monkeypatch.setattr("esker.node.membership.join.discover", discover)
+    monkeypatch.setattr(Discovery, "ask", ask)
     flags = {
         "name": "n3",
         "data-dir": str(root / "data"),
@@ -49,7 +50,7 @@ async def place(
         "listen-peer-urls": "http://127.0.0.1:0",
     }
     settings = load([f"--{name}={text}" for name, text in flags.items()], {})
-    return await find_cluster(settings, PlainSockets())
+    return await find_cluster(settings, OsDisk(), Discovery(PlainSockets()))
 
 
 @pytest.mark.parametrize("backwards", [False, True])
@@ -69,5 +70,5 @@ async def test_a_member_that_has_started_before_is_rejected(
 ) -> None:
     """A lagging peer does not know yet that this member has started."""
     found = [(10, ours(FIRST)), (12, late)]
-    with pytest.raises(BootstrapError, match="has started before"):
+    with pytest.raises(DataLost, match="has started before"):
         await place(monkeypatch, tmp_path, found[::-1] if backwards else found)

@@ -176,7 +176,7 @@ async def test_damaged_snapshot_is_rejected_and_nothing_changes(
     with pytest.raises(BootstrapError) as refusal:
         await reopened(data)
     assert contents(data) == before
-    for told in (file.path, "damaged", "eskerctl member replace"):
+    for told in (file.path, "damaged"):
         assert told in str(refusal.value)
     flip(file)
     close(await reopened(data))

@@ -12,7 +12,7 @@ from esker.raft.core.conf_change import (
     encode_conf_change,
 )
 from esker.raft.core.config import Config
-from esker.raft.core.errors import ConfChangeRejected, ProposalDropped, StepRejected
+from esker.raft.core.errors import EntriesLost, ConfChangeRejected, ProposalDropped, StepRejected
 from esker.raft.core.message import Message, MessageType
 from esker.raft.core.types import ConfState, Entry, HardState, Role, Snapshot
 from tests.raft_status import status_of
@@ -81,7 +81,7 @@ def test_an_acknowledgement_past_the_end_is_rejected() -> None:
 def test_a_commit_past_the_last_index_stops_the_member() -> None:
     """This member has acknowledged these entries, and then lost them from its log."""
     core = Core(terms=(1,))
-    with pytest.raises(AssertionError, match="past the last index"):
+    with pytest.raises(EntriesLost, match="its log now ends at 1"):
         core.step(MessageType.HEARTBEAT, 2, 1, commit=2)
 
 
