@@ -259,7 +259,7 @@ class FakeServer:
             list=lambda: [
                 Member(7, peerURLs=["http://b:1"], isLearner=True),
                 Member(2**63 + 5, "one", ["http://a:1"], ["http://a:2"]),
-            ]
+            ],
         )
         self.backend = SimpleNamespace(
             size=lambda: SimpleNamespace(size=8192, in_use=4096),

@@ -12,7 +12,7 @@ from esker.raft.core.conf_change import (
     encode_conf_change,
 )
 from esker.raft.core.config import Config
-from esker.raft.core.errors import EntriesLost, ConfChangeRejected, ProposalDropped, StepRejected
+from esker.raft.core.errors import ConfChangeRejected, EntriesLost, ProposalDropped, StepRejected
 from esker.raft.core.message import Message, MessageType
 from esker.raft.core.types import ConfState, Entry, HardState, Role, Snapshot
 from tests.raft_status import status_of
