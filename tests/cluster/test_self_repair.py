@@ -76,7 +76,13 @@ def test_a_lone_member_without_its_log_says_how_to_save_the_database(
     (command,) = set(re.findall(r"`eskerctl (snapshot restore .*?) NEW_DIRECTORY`", member.log()))
     identity = [f"--name={member.name}", f"--initial-cluster={member.flags['initial-cluster']}"]
     saved = tmp_path / "saved"
-    ok(*command.split(), str(saved), *identity, f"--initial-advertise-peer-urls={member.peer_url}")
+    ok(
+        *command.split(),
+        str(saved),
+        *identity,
+        f"--initial-advertise-peer-urls={member.peer_url}",
+        at=member.client_url,
+    )
     member.flags["data-dir"] = str(saved)
     member.start()
     member.wait_healthy()
