@@ -23,6 +23,8 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import NamedTuple, Protocol
 
+from esker.mvcc.errors import CorruptionError
+
 KEY = "key"
 """One row per revision. Keys are 17 bytes (18 for a tombstone) and written in ascending order."""
 META = "meta"
@@ -73,6 +75,11 @@ class Backend(Protocol):
 
     def range(self, table: str, start: bytes, end: bytes, limit: int) -> list[tuple[bytes, bytes]]:
         """Return the rows with start <= key < end, ascending, at most `limit` (0: all)."""
+
+    def damaged(self, reason: str) -> CorruptionError:
+        """Report a row that is missing or cannot be decoded, which stops the member. Return the
+        error for the caller to raise. Reads report the damage that they find themselves.
+        """
 
     def begin_entries(self) -> None:
         """Keep the batch open until `end_entries`. Idempotent.

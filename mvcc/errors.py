@@ -31,7 +31,25 @@ class FutureRevision(MvccError):
 
 
 class CorruptionError(MvccError):
-    """The stored data is inconsistent. The member must stop before it sends another message."""
+    """The stored data is damaged. The member must stop before it sends another message.
+
+    `path` is the damaged file. Code that does not know it leaves it empty, for a caller to add.
+    """
+
+    def __init__(self, reason: str, path: str = "") -> None:
+        super().__init__(f"{path} is damaged: {reason}" if path else reason)
+        self.reason = reason
+        self.path = path
+
+
+class NewerFormat(MvccError):
+    """The database at `path` was written by a later release. It is not damaged."""
+
+    def __init__(self, path: str, found: int, supported: int) -> None:
+        super().__init__(
+            f"{path} has database format {found}, but this release of esker reads only formats up"
+            f" to {supported}. Use the release that wrote it, or a later one"
+        )
 
 
 class BackendFailed(MvccError):

@@ -18,8 +18,7 @@ from typing import NamedTuple
 import google_crc32c
 
 from esker.mvcc.backend import KEY, Backend, ReadSnapshot
-from esker.mvcc.errors import CorruptionError
-from esker.mvcc.record import as_protobuf, decode_head
+from esker.mvcc.record import decode_head, decode_tombstone, message_of
 from esker.mvcc.revision import first_row_key, is_tombstone
 from esker.mvcc.steps import SLICE_BYTES
 
@@ -89,11 +88,7 @@ def _hash_compacted(
 def _extend(crc: int, rows: list[tuple[bytes, bytes]]) -> int:
     parts = []
     for key, row in rows:
-        try:
-            parts += [key, as_protobuf(key, row)]
-        except CorruptionError:
-            # Hash the damaged row as it is, so that the result differs from a healthy member's.
-            parts += [key, row]
+        parts += [key, message_of(key, row)]
     return int(google_crc32c.extend(crc, b"".join(parts)))
 
 
@@ -111,18 +106,17 @@ class _Newest:
     def note(self, row_key: bytes, row: bytes) -> None:
         """Record a row. Call this in revision order."""
         key = _key_of(row_key, row)
-        if key is not None:
-            shard = self._shards[zlib.crc32(key) % SHARDS]
-            was_live = key in shard and not is_tombstone(shard[key])
-            self.live += (not is_tombstone(row_key)) - was_live
-            shard[key] = row_key
+        shard = self._shards[zlib.crc32(key) % SHARDS]
+        was_live = key in shard and not is_tombstone(shard[key])
+        self.live += (not is_tombstone(row_key)) - was_live
+        shard[key] = row_key
 
     def is_live(self, row_key: bytes, row: bytes) -> bool:
         """Return whether a row is a put that no recorded row supersedes."""
         if is_tombstone(row_key):
             return False
         key = _key_of(row_key, row)
-        return key is None or self._shards[zlib.crc32(key) % SHARDS].get(key, row_key) == row_key
+        return self._shards[zlib.crc32(key) % SHARDS].get(key, row_key) == row_key
 
     def dismantle(self) -> Iterator[None]:
         """Free the memory in slices."""
@@ -141,11 +135,6 @@ def _slices(source: Rows, start: bytes, end: bytes) -> Iterator[list[tuple[bytes
         count = max(1, min(4 * len(rows), SLICE_BYTES * len(rows) // size))
 
 
-def _key_of(row_key: bytes, row: bytes) -> bytes | None:
-    """Return the user's key in a row, or None if the row is damaged."""
-    if is_tombstone(row_key):
-        return row
-    try:
-        return decode_head(row)[3]
-    except CorruptionError:
-        return None
+def _key_of(row_key: bytes, row: bytes) -> bytes:
+    """Return the user's key in a row."""
+    return decode_tombstone(row) if is_tombstone(row_key) else decode_head(row)[3]

@@ -23,6 +23,7 @@ from collections.abc import Callable, Sequence
 from typing import Protocol
 
 from esker.mvcc.backend import KEY
+from esker.mvcc.errors import CorruptionError
 
 Row = tuple[bytes, bytes]
 
@@ -209,6 +210,9 @@ class Overlay:
                 if value is not None and not _is_deleted(key, changes):
                     found.append((key, value))
         return found
+
+    def damaged(self, reason: str) -> CorruptionError:
+        return CorruptionError(reason)
 
     def _changes(self, table: str) -> list[dict[bytes, bytes | None]]:
         """Return each batch's changes to the table, oldest first."""

@@ -2,11 +2,15 @@
 
 The row key is the revision. The user's key goes in the value, because LMDB limits key length.
 
-    put        format 1 | create_revision 8 | version 8 | lease 8 | key length 4 | key | value
-    tombstone  key
+    put        header | mvccpb.KeyValue
+    tombstone  mvccpb.KeyValue, with only the key
+    header     create_revision 8 | version 8 | lease 8 | key start 1 | key end 4 | gap 1 | tail 1
 
-Integers are signed and big-endian. Rebuilding the index at startup reads only the header and the
-key.
+The message has exactly the bytes that etcd stores and sends, so it can be hashed or copied as it
+is. The big-endian header saves parsing it: the key's offsets are from the start of the row, the
+value begins `gap` bytes after the key, and `tail` bytes follow the value.
+
+The backend adds a checksum to every row, so the decoders here only reject what they cannot slice.
 """
 
 from __future__ import annotations
@@ -18,20 +22,67 @@ from esker.mvcc.errors import CorruptionError
 from esker.mvcc.kv import Event, EventType, KeyValue
 from esker.mvcc.revision import decode_row_key, is_tombstone
 
-FORMAT = 1
-
-_HEAD = struct.Struct(">BqqqI")
+_HEAD = struct.Struct(">qqqBIBB")
 HEAD_BYTES = _HEAD.size
-unpack_summary = struct.Struct(">9xqqI").unpack_from
-"""Return a put's (version, lease, key length) unchecked. `decode_head` is too slow for restore."""
+unpack_head = _HEAD.unpack_from
+"""Return the fields of a put's header unchecked, for loops that cannot afford `decode_head`."""
+
+_ONE_BYTE = [bytes([number]) for number in range(128)]
+_TWO_BYTES = struct.Struct("BB").pack
+_THREE_BYTES = struct.Struct("BBB").pack
 
 
-def encode_put(create_revision: int, version: int, lease: int, key: bytes, value: bytes) -> bytes:
+def _varint(number: int) -> bytes:
+    """Encode a protobuf int64. Every put needs five, so the short ones avoid the loop."""
+    if number >= 0:
+        if number < 1 << 7:
+            return _ONE_BYTE[number]
+        if number < 1 << 14:
+            return _TWO_BYTES(number & 127 | 128, number >> 7)
+        if number < 1 << 21:
+            return _THREE_BYTES(number & 127 | 128, number >> 7 & 127 | 128, number >> 14)
+    number &= (1 << 64) - 1
+    low = _THREE_BYTES(number & 127 | 128, number >> 7 & 127 | 128, number >> 14 & 127 | 128)
+    return low + _varint(number >> 21)
+
+
+def encode_put(  # noqa: PLR0917 - keyword arguments would slow down every put
+    key: bytes, value: bytes, create_revision: int, mod_revision: int, version: int, lease: int
+) -> bytes:
+    """Encode a put. The arguments are in the order of `KeyValue`.
+
+    >>> encode_put(b"k", b"v", 2, 3, 1, 0)[HEAD_BYTES:].hex(" ")
+    '0a 01 6b 10 02 18 03 20 01 2a 01 76'
     """
-    >>> len(encode_put(2, 1, 0, b"key", b"value")) - len(b"key" + b"value")
-    29
+    if not key:  # The placeholder that etcd's `snapshot restore --bump-revision` writes.
+        return _HEAD.pack(create_revision, version, lease, HEAD_BYTES, HEAD_BYTES, 0, 0)
+    key_length = _varint(len(key))
+    gap = b"\x10%b\x18%b\x20%b%b" % (
+        _varint(create_revision),
+        _varint(mod_revision),
+        _varint(version),
+        b"\x2a" + _varint(len(value)) if value else b"",
+    )
+    tail = b"\x30" + _varint(lease) if lease else b""
+    start = HEAD_BYTES + 1 + len(key_length)
+    head = _HEAD.pack(create_revision, version, lease, start, start + len(key), len(gap), len(tail))
+    return b"".join((head, b"\x0a", key_length, key, gap, value, tail))
+
+
+def encode_tombstone(key: bytes) -> bytes:
     """
-    return _HEAD.pack(FORMAT, create_revision, version, lease, len(key)) + key + value
+    >>> decode_tombstone(encode_tombstone(b"key"))
+    b'key'
+    """
+    return b"\x0a%b%b" % (_varint(len(key)), key)
+
+
+def decode_tombstone(row: bytes) -> bytes:
+    """Return the deleted key. Raises CorruptionError if the row is not a tombstone."""
+    for start in range(2, min(len(row), 6) + 1):
+        if row[:start] == b"\x0a" + _varint(len(row) - start):
+            return row[start:]
+    raise _invalid("tombstone", row)
 
 
 def decode_head(row: bytes) -> tuple[int, int, int, bytes]:
@@ -39,20 +90,27 @@ def decode_head(row: bytes) -> tuple[int, int, int, bytes]:
 
     Raises CorruptionError if the row is not a put.
 
-    >>> decode_head(encode_put(2, 1, 7, b"key", b"value"))
+    >>> decode_head(encode_put(b"key", b"value", 2, 2, 1, 7))
     (2, 1, 7, b'key')
     """
-    create_revision, version, lease, end = _head(row)
-    return create_revision, version, lease, row[HEAD_BYTES:end]
+    if len(row) >= HEAD_BYTES:
+        create_revision, version, lease, start, end, gap, tail = unpack_head(row)
+        if HEAD_BYTES <= start <= end <= len(row) - gap - tail:
+            return create_revision, version, lease, row[start:end]
+    raise _invalid("put", row)
 
 
 def decode_put(mod_revision: int, row: bytes) -> KeyValue:
     """
-    >>> decode_put(3, encode_put(2, 2, 0, b"key", b"value")).value
+    >>> decode_put(3, encode_put(b"key", b"value", 2, 3, 2, 0)).value
     b'value'
     """
-    create_revision, version, lease, end = _head(row)
-    return KeyValue(row[HEAD_BYTES:end], row[end:], create_revision, mod_revision, version, lease)
+    try:
+        created, version, lease, start, end, gap, tail = unpack_head(row)
+    except struct.error:
+        raise _invalid("put", row) from None
+    value = row[end + gap : -tail or None]
+    return KeyValue(row[start:end], value, created, mod_revision, version, lease)
 
 
 def decode_puts(
@@ -63,76 +121,35 @@ def decode_puts(
     This loop dominates a range read of 100 keys, so the decoding is inlined.
     """
     kvs = []
-    unpack = _HEAD.unpack_from
     for (main, sub), row in zip(revisions, rows, strict=True):
         if row is None:
             raise CorruptionError(f"no row for revision {main}.{sub}")
-        if len(row) < HEAD_BYTES:
-            raise _not_a_put(row)
-        format_, create_revision, version, lease, key_bytes = unpack(row)
-        end = HEAD_BYTES + key_bytes
-        if format_ != FORMAT or end > len(row):
-            raise _not_a_put(row)
-        kvs.append(KeyValue(row[HEAD_BYTES:end], row[end:], create_revision, main, version, lease))
+        try:
+            created, version, lease, start, end, gap, tail = unpack_head(row)
+        except struct.error:
+            raise _invalid("put", row) from None
+        value = row[end + gap : -tail or None]
+        kvs.append(KeyValue(row[start:end], value, created, main, version, lease))
     return kvs
 
 
-def _head(row: bytes) -> tuple[int, int, int, int]:
-    """Return (create revision, version, lease, offset of the value)."""
-    if len(row) >= HEAD_BYTES:
-        format_, create_revision, version, lease, key_bytes = _HEAD.unpack_from(row)
-        end = HEAD_BYTES + key_bytes
-        if format_ == FORMAT and end <= len(row):
-            return create_revision, version, lease, end
-    raise _not_a_put(row)
+def _invalid(kind: str, row: bytes) -> CorruptionError:
+    return CorruptionError(f"invalid {kind} record: {len(row)} bytes, {row[:32].hex()}")
 
 
-def _not_a_put(row: bytes) -> CorruptionError:
-    return CorruptionError(f"invalid put record: {len(row)} bytes, {row[:32].hex()}")
-
-
-def as_protobuf(key: bytes, row: bytes) -> bytes:
-    """Encode a KEY row as etcd stores it, as an `mvccpb.KeyValue`. Raises CorruptionError if the
-    row is corrupt.
-
-    >>> from esker.mvcc.revision import row_key
-    >>> as_protobuf(row_key(3, 0), encode_put(2, 1, 0, b"k", b"v")).hex(" ")
-    '0a 01 6b 10 02 18 03 20 01 2a 01 76'
-    """
-    if is_tombstone(key):
-        return b"\x0a%b%b" % (_varint(len(row)), row)
-    create_revision, version, lease, end = _head(row)
-    if end == HEAD_BYTES:
-        return b""  # The placeholder that etcd's `snapshot restore --bump-revision` writes.
-    return b"\x0a%b%b\x10%b\x18%b\x20%b%b%b%b" % (
-        _varint(end - HEAD_BYTES),
-        row[HEAD_BYTES:end],
-        _varint(create_revision),
-        _varint(int.from_bytes(key[:8])),
-        _varint(version),
-        b"\x2a" + _varint(len(row) - end) if len(row) > end else b"",
-        row[end:],
-        b"\x30" + _varint(lease) if lease else b"",
-    )
-
-
-def _varint(number: int) -> bytes:
-    number &= (1 << 64) - 1
-    encoded = b""
-    while number > 127:
-        encoded += b"%c" % (number & 127 | 128)
-        number >>= 7
-    return encoded + b"%c" % number
+def message_of(key: bytes, row: bytes) -> bytes:
+    """Return the `mvccpb.KeyValue` in a KEY row, which is what etcd stores under the same key."""
+    return row if is_tombstone(key) else row[HEAD_BYTES:]
 
 
 def decode_event(key: bytes, row: bytes) -> Event:
     """Decode a KEY row into an event, without `prev_kv`.
 
     >>> from esker.mvcc.revision import tombstone_key
-    >>> decode_event(tombstone_key(4, 0), b"key").type
+    >>> decode_event(tombstone_key(4, 0), encode_tombstone(b"key")).type
     <EventType.DELETE: 1>
     """
     main = decode_row_key(key).main
     if is_tombstone(key):
-        return Event(EventType.DELETE, KeyValue(row, mod_revision=main))
+        return Event(EventType.DELETE, KeyValue(decode_tombstone(row), mod_revision=main))
     return Event(EventType.PUT, decode_put(main, row))

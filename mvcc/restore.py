@@ -19,7 +19,7 @@ from itertools import islice
 from esker.mvcc.errors import CorruptionError
 from esker.mvcc.key_index import KeyIndex
 from esker.mvcc.overlay import Row
-from esker.mvcc.record import HEAD_BYTES, decode_head, unpack_summary
+from esker.mvcc.record import decode_head, decode_tombstone, unpack_head
 from esker.mvcc.revision import ROW_KEY_BYTES, decode_row_key, is_tombstone
 from esker.mvcc.tree_index import TreeIndex
 
@@ -41,14 +41,14 @@ class IndexRestore:
 
     def add(self, rows: Sequence[Row]) -> None:
         """Add the next rows. Raises CorruptionError if one contradicts the rows before it."""
-        entries, leases, head_bytes = self.index.entries, self.leases, HEAD_BYTES
+        entries, leases = self.index.entries, self.leases
         row_keys: list[bytes] = []
         changed: list[KeyIndex] = []
         try:
             for row_key, row in rows:
                 if len(row_key) == ROW_KEY_BYTES:
-                    version, lease, key_bytes = unpack_summary(row)
-                    key = row[head_bytes : head_bytes + key_bytes]
+                    _, version, lease, start, end, _, _ = unpack_head(row)
+                    key = row[start:end]
                     entry = entries.get(key)
                     if version > 1 and entry is not None and entry.version:
                         past = entry.past
@@ -77,7 +77,9 @@ class IndexRestore:
         """
         main, sub = decode_row_key(row_key)
         dead = is_tombstone(row_key)
-        created, version, lease, key = (0, 0, 0, row) if dead else decode_head(row)
+        created, version, lease, key = (
+            (0, 0, 0, decode_tombstone(row)) if dead else decode_head(row)
+        )
         if lease:
             self.leases[key] = lease
         else:

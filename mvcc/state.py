@@ -69,12 +69,19 @@ class StoreState:
         main, sub = revision
         row = self.backend.get(KEY, row_key(main, sub))
         if row is None:
-            raise CorruptionError(f"no row for revision {main}.{sub}")
-        return decode_put(main, row)
+            raise self.backend.damaged(f"no row for revision {main}.{sub}")
+        try:
+            return decode_put(main, row)
+        except CorruptionError as error:
+            raise self.backend.damaged(error.reason) from None
 
     def read_many(self, revisions: Sequence[tuple[int, int]]) -> list[KeyValue]:
         """Return the pairs written at these revisions, in the same order."""
-        return decode_puts(revisions, self.backend.get_many(KEY, row_keys(revisions)))
+        rows = self.backend.get_many(KEY, row_keys(revisions))
+        try:
+            return decode_puts(revisions, rows)
+        except CorruptionError as error:
+            raise self.backend.damaged(error.reason) from None
 
     def read_parts(self, revisions: Sequence[tuple[int, int]]) -> Iterator[list[KeyValue]]:
         """Like `read_many`, but yield the pairs in chunks of about one slice."""

@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from esker.mvcc.backend import KEY, META, Backend, ReadSnapshot
 from esker.mvcc.compaction import Compaction
-from esker.mvcc.errors import Compacted, FutureRevision
+from esker.mvcc.errors import Compacted, CorruptionError, FutureRevision
 from esker.mvcc.hash_kv import HashKV, hash_rows
 from esker.mvcc.kv import Event, RangeOptions, RangeResult
 from esker.mvcc.record import decode_event
@@ -205,7 +205,10 @@ class Store(StoreState):
         restore = IndexRestore()
         start = b"\x00"
         while rows := self.backend.range(KEY, start, _ROWS_END, RESTORE_ROWS):
-            restore.add(rows)
+            try:
+                restore.add(rows)
+            except CorruptionError as error:
+                raise self.backend.damaged(error.reason) from None
             start = rows[-1][0] + b"\x00"
             yield
         yield from restore.finish()

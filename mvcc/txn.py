@@ -31,7 +31,7 @@ from esker.mvcc.kv import (
     SortTarget,
     bytes_of,
 )
-from esker.mvcc.record import encode_put
+from esker.mvcc.record import encode_put, encode_tombstone
 from esker.mvcc.revision import row_key, tombstone_key
 from esker.mvcc.state import StoreState
 from esker.mvcc.steps import PAIR_BYTES, SLICE_BYTES, Steps, T, Work, finish, keys_in_slice
@@ -244,10 +244,9 @@ class WriteTxn(ReadTxn):
         """Write one key. A lease of 0 detaches it from its lease."""
         main, sub, store = self._main, len(self._changes), self._store
         entry = store.index.put(key, main, sub)
-        store.backend.put(
-            KEY, row_key(main, sub), encode_put(entry.created, entry.version, lease, key, value)
-        )
-        self._changes.append((entry.key, value, entry.created, main, entry.version, lease))
+        change = (entry.key, value, entry.created, main, entry.version, lease)
+        store.backend.put(KEY, row_key(main, sub), encode_put(*change))
+        self._changes.append(change)
         self.revision = main
         if lease or store.leases:
             self._move_lease(entry.key, lease)
@@ -287,7 +286,7 @@ class WriteTxn(ReadTxn):
         for entry in entries:
             sub = len(changes)
             store.index.tombstone(entry, main, sub)
-            store.backend.put(KEY, tombstone_key(main, sub), entry.key)
+            store.backend.put(KEY, tombstone_key(main, sub), encode_tombstone(entry.key))
             changes.append((entry.key, b"", 0, main, 0, 0))
             if store.leases:
                 self._move_lease(entry.key, 0)

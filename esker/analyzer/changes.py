@@ -19,6 +19,9 @@ import re
 import struct
 from collections.abc import Callable, Iterable
 
+from esker.mvcc.lmdb.checksums import CHECKSUM_BYTES
+from esker.mvcc.record import decode_tombstone, unpack_head
+
 Row = tuple[bytes, bytes]
 
 Change = tuple[bytes, bytes, bytes | None, int, int]
@@ -29,9 +32,6 @@ Decode = Callable[[Iterable[Row]], list[Change]]
 
 _PUT_BYTES, _DELETE_BYTES = 17, 18
 """Lengths of the encoded revision of a put and of a delete."""
-_ESKER = struct.Struct(">B16xqI")
-"""The fields of an esker record that matter here: format, lease and key length."""
-_ESKER_FORMAT = 1
 
 VARINT = rb"[\x80-\xff]*+."
 _BEFORE_VALUE = re.compile(
@@ -139,27 +139,26 @@ _LONG_KEY = re.compile(rb"\x0a(" + VARINT + rb")", re.DOTALL).match
 
 
 def esker_changes(rows: Iterable[Row]) -> list[Change]:
-    """
+    """Decode rows whose checksums have been verified and removed. The sizes include them.
+
+    >>> from esker.mvcc.record import encode_put
     >>> row = (7).to_bytes(8, "big") + b"_" + bytes(8)
-    >>> put, delete = esker_changes([(row, _ESKER.pack(1, 5, 1) + b"kab"), (row + b"t", b"k")])
+    >>> record = encode_put(b"k", b"ab", 7, 7, 1, 5)
+    >>> put, delete = esker_changes([(row, record), (row + b"t", b"\\n\\x01k")])
     >>> main_of(put[0]), put[1:], delete[1:]
-    (7, (b'k', b'ab', 5, 49), (b'k', None, 0, 19))
+    (7, (b'k', b'ab', 5, 67), (b'k', None, 0, 25))
     """
     changes: list[Change] = []
-    head_of, head_bytes = _ESKER.unpack_from, _ESKER.size
     try:
         for revision, record in rows:
-            size = len(record)
+            size = len(revision) + len(record) + CHECKSUM_BYTES
             if len(revision) == _DELETE_BYTES:
-                changes.append((revision, record, None, 0, size + _DELETE_BYTES))
+                changes.append((revision, decode_tombstone(record), None, 0, size))
                 continue
-            record_format, lease, key_bytes = head_of(record)
-            end = head_bytes + key_bytes
-            if end > size or record_format != _ESKER_FORMAT:
-                raise _damaged(revision)
-            key = record[head_bytes:end]
-            if key:
-                changes.append((revision, key, record[end:], lease, size + _PUT_BYTES))
+            _, _, lease, start, end, gap, tail = unpack_head(record)
+            if start < end:
+                value = record[end + gap : -tail or None]
+                changes.append((revision, record[start:end], value, lease, size))
     except struct.error as error:
         raise BadRow("a record of a revision is too short") from error
     return changes

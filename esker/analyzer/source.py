@@ -25,6 +25,9 @@ from esker.analyzer.changes import (
     varint,
 )
 from esker.bbolt.reader import BboltFile, DamagedFile, FileBytes, is_bbolt
+from esker.mvcc.errors import CorruptionError, NewerFormat
+from esker.mvcc.lmdb.checksums import MANIFEST, MANIFEST_KEY, decode_manifest, unseal_all
+from esker.mvcc.lmdb.files import upgrade_revision
 from esker.mvcc.schema import FINISHED_COMPACTED_REV, decode_int
 from esker.node.storage.truncation import TruncatedFile, check_complete
 
@@ -142,15 +145,19 @@ class EskerFile:
         names |= {b"key", b"meta", b"lease"}
         self._tables = {name: environment.open_db(name, create=False) for name in names}
         with environment.begin() as txn:
-            compacted = txn.get(FINISHED_COMPACTED_REV, db=self._tables[b"meta"])
+            manifest = self._tables.get(MANIFEST.encode())
+            self._has_checksums = manifest is not None
+            if self._has_checksums:
+                decode_manifest(txn.get(MANIFEST_KEY, db=manifest), environment.path())
+            compacted = dict(self._table(txn, b"meta")).get(FINISHED_COMPACTED_REV)
             self.compact_revision = decode_int(compacted) if compacted else 0
             self.leases = {
                 int.from_bytes(key, "big", signed=True): msgspec.msgpack.decode(value)["TTL"]
-                for key, value in txn.cursor(self._tables[b"lease"])
+                for key, value in self._table(txn, b"lease")
             }
             self.other_tables = self._used(txn, names - {b"key"})
             self.lease_table = self._used(txn, [b"lease"]) - self._used(txn, [])
-            alarms = txn.cursor(self._tables[b"alarm"]) if b"alarm" in names else ()
+            alarms = self._table(txn, b"alarm") if b"alarm" in names else ()
             self.alarms = _alarms(key for key, _ in alarms)
 
     @property
@@ -179,7 +186,14 @@ class EskerFile:
     def _read(self, start: bytes) -> list[Row]:
         with self._environment.begin(db=self._tables[b"key"]) as txn:
             cursor = txn.cursor()
-            return list(islice(cursor, self._rows)) if cursor.set_range(start) else []
+            rows: list[Any] = list(islice(cursor, self._rows)) if cursor.set_range(start) else []
+        if self._has_checksums:
+            return unseal_all("key", rows)
+        return [upgrade_revision(*row) for row in rows]
+
+    def _table(self, txn: lmdb.Transaction, name: bytes) -> list[Row]:
+        rows: list[Any] = list(txn.cursor(self._tables[name]))
+        return unseal_all(name.decode(), rows) if self._has_checksums else rows
 
     def sizes(self) -> tuple[int, int]:
         with self._environment.begin() as txn:
@@ -219,9 +233,9 @@ def open_source(path: str, half: Half | None = None) -> Iterator[Source]:
             yield EskerFile(environment, half, ROWS_PER_READ)
     except OSError as error:
         raise SourceError(f"{error.filename or path}: {error.strerror}") from error
-    except TruncatedFile as error:
+    except (TruncatedFile, NewerFormat) as error:
         raise SourceError(str(error)) from error
-    except (BadRow, DamagedFile) as error:
+    except (BadRow, DamagedFile, CorruptionError) as error:
         raise SourceError(f"{path} is damaged: {error}") from error
     except lmdb.CorruptedError as error:
         raise SourceError(f"{path} is damaged: {error}") from error

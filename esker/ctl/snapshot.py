@@ -17,7 +17,6 @@ from typing import Any, NamedTuple
 
 import click
 import google_crc32c
-import lmdb
 
 from esker.bbolt.reader import BboltFile, DamagedFile, FileBytes, is_bbolt
 from esker.ctl.client import Client
@@ -196,11 +195,23 @@ def _check_pages(path: str) -> None:
 
 def read_contents(path: str) -> Contents:
     """Read and summarize all tables of an esker snapshot."""
+    # Imported lazily: most commands need none of the server's storage code.
+    from esker.mvcc.errors import MvccError
+    from esker.mvcc.lmdb.files import read_file
+
+    crc, keys, revision = 0, 0, 0
     try:
-        with lmdb.open(path, subdir=False, readonly=True, lock=False, max_dbs=32) as environment:
-            return _contents(environment, os.path.getsize(path))
-    except lmdb.Error as error:
-        fail(f"{path} is not an esker snapshot: {error}")
+        with read_file(path) as file:
+            for table in file.tables:
+                crc = zlib.crc32(table.encode(), crc)
+                for key, value in file.rows(table):
+                    crc = zlib.crc32(value, zlib.crc32(key, crc))
+                    keys += 1
+                    if table == "key":
+                        revision = _ROW_KEY.unpack_from(key)[0]
+    except MvccError as error:
+        fail(str(error))
+    return Contents(crc, revision, keys, os.path.getsize(path))
 
 
 def is_etcd_file(path: str) -> bool:
@@ -232,22 +243,6 @@ def read_etcd_contents(path: str) -> Contents:
         return Contents(crc, revision, keys, opened.page_size * opened.page_count)
 
 
-def _contents(environment: lmdb.Environment, size: int) -> Contents:
-    crc, keys, revision = 0, 0, 0
-    with environment.begin() as txn:
-        names = [bytes(name) for name in txn.cursor().iternext(keys=True, values=False)]
-    tables = {name: environment.open_db(name, create=False) for name in names}
-    with environment.begin() as txn:
-        for name, table in tables.items():
-            crc = zlib.crc32(name, crc)
-            for key, value in txn.cursor(db=table):
-                crc = zlib.crc32(value, zlib.crc32(key, crc))
-                keys += 1
-                if name == b"key":
-                    revision = _ROW_KEY.unpack_from(key)[0]
-    return Contents(crc, revision, keys, size)
-
-
 # restore
 
 
@@ -277,8 +272,8 @@ def restore(
     """Create the data directory for one member of a new cluster: snapshot restore <filename>.
 
     Run it once per member, with the same file, --initial-cluster and --initial-cluster-token. The
-    file can also be an etcd snapshot, or member/snap/db from a stopped etcd. The latter has no
-    checksum, so it needs --skip-hash-check.
+    file can also be an etcd snapshot, member/snap/db from a stopped etcd, or data.mdb from a
+    stopped member. The last two end without a SHA-256 digest, so they need --skip-hash-check.
     """
     path = single_arg(args, "snapshot restore expects one argument")
     if mark_compacted != (flags["bump_revision"] > 0):

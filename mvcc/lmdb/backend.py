@@ -15,6 +15,8 @@ This module runs on the event loop and decides when to close a batch. The others
     writer.py         the writer thread and its transactions
     rebuild.py        building a new generation, by defragmenting or from a peer's snapshot
     generations.py    the on-disk layout
+    checksums.py      each row's checksum, and the manifest that reveals missing rows
+    files.py          verifying, upgrading and creating whole files; pages.py reads them
     removal.py        deleting a replaced generation
     view.py           long reads in other threads, and copies for peers
 
@@ -30,8 +32,9 @@ from functools import partial
 from typing import NamedTuple
 
 from esker.mvcc.backend import BackendSize
-from esker.mvcc.errors import BackendFailed
-from esker.mvcc.lmdb.generations import DATA, Generation, Generations
+from esker.mvcc.errors import BackendFailed, CorruptionError, MvccError
+from esker.mvcc.lmdb.checksums import failure_of
+from esker.mvcc.lmdb.generations import Generation, Generations
 from esker.mvcc.lmdb.rebuild import Outcome, Rebuild
 from esker.mvcc.lmdb.rows import CommittedRows
 from esker.mvcc.lmdb.view import Copy, Readers, View
@@ -97,10 +100,10 @@ class LmdbBackend(Overlay):
     - `post` schedules a function on the event loop from any thread (call_soon_threadsafe).
     - `clock` returns seconds.
     - `on_commit` is called after every transaction.
-    - `on_fatal` is called once if the backend can no longer write. Nothing is reported as durable
-      after that, and the member must stop.
+    - `on_fatal` is called once if the backend can no longer write, or has found damage. Nothing is
+      reported as durable after that, and the member must stop.
 
-    Reading a corrupt page raises BackendFailed.
+    A read that finds damage raises CorruptionError, and also reports it to `on_fatal`.
 
     Invariants, in addition to those of `Overlay`:
 
@@ -126,8 +129,8 @@ class LmdbBackend(Overlay):
     ) -> None:
         """Open or create the database and clean up after interrupted work. Blocks on the disk.
 
-        Raises CorruptionError, BackendFailed or OSError, without changing anything, if the database
-        cannot be opened.
+        Raises CorruptionError, NewerFormat, BackendFailed or OSError, without changing anything, if
+        the database cannot be opened.
         """
         generations = Generations(os.fspath(path), map_size, tables)
         generation = generations.open()
@@ -141,7 +144,7 @@ class LmdbBackend(Overlay):
         self._resume: Callable[[], None] | None = None
         self._failure: Exception | None = None
         self._ended = False
-        super().__init__(CommittedRows(generation), generation.applied())
+        super().__init__(CommittedRows(generation, self._read_failed), generation.applied())
         self._record_commit(_last_commit(generation))
         self._writer = Writer(
             generations,
@@ -150,7 +153,9 @@ class LmdbBackend(Overlay):
             post=lambda report: post(partial(self._handle_report, report)),
             hit=hit,
         )
-        self._readers = Readers(generations, self._writer, clock=clock, hit=hit)
+        self._readers = Readers(
+            generations, self._writer, clock=clock, hit=hit, failed=self._read_failed
+        )
 
     # Closing batches
 
@@ -244,7 +249,7 @@ class LmdbBackend(Overlay):
             waiting_batches=len(self._batches) - 1,
             rebuilding=self._rebuilds[0].name if self._rebuilds else "",
             readers=len(self._readers),
-            path=os.path.join(self._rows.generation.directory, DATA),
+            path=self._rows.generation.path,
         )
 
     def check_invariants(self) -> None:
@@ -269,7 +274,7 @@ class LmdbBackend(Overlay):
         """Write the last commit to a compacted, fsynced file. Close the copy when done.
 
         Blocks on the disk, so call it in a pool thread. On failure, such as a full disk, removes
-        the partial file and raises BackendFailed.
+        the partial file and raises BackendFailed, or CorruptionError if the database is damaged.
         """
         return self._readers.copy()
 
@@ -328,6 +333,20 @@ class LmdbBackend(Overlay):
         if self._writer.failure is not None and self._failure is None:
             raise self._writer.failure
 
+    # Damage
+
+    def damaged(self, reason: str) -> CorruptionError:
+        error = CorruptionError(reason, self._rows.generation.path)
+        self._read_failed(error, self._rows.generation)
+        return error
+
+    def _read_failed(self, error: Exception, generation: Generation) -> MvccError:
+        """Classify a reader's error, in any thread. Damage is fatal even if the reader goes on."""
+        failure = failure_of(error, generation.path)
+        if isinstance(failure, CorruptionError):
+            self._post(partial(self._handle_report, partial(self._fail, failure)))
+        return failure
+
     # Reports from the writer
 
     def _handle_report(self, report: Callable[[], None]) -> None:
@@ -364,7 +383,7 @@ class LmdbBackend(Overlay):
         assert self._rebuilds[0] is rebuild, "rebuilds are reported in their order"
         old, superseded = self._rows, self._batches
         old.close()
-        rows, commit = CommittedRows(generation), _last_commit(generation)
+        rows, commit = CommittedRows(generation, self._read_failed), _last_commit(generation)
         if rebuild.source:
             assert len(superseded) == 1, "a batch was closed during an install"
             self._replace_rows(rows, generation.applied())

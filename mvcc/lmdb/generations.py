@@ -1,7 +1,7 @@
 """The on-disk layout, and how the database is replaced without losing data.
 
-A generation is a complete database in its own directory. Defragmenting or installing a peer's
-snapshot creates a new one. The file CURRENT names the generation in use:
+A generation is a complete database in its own directory. Defragmenting, installing a peer's
+snapshot or upgrading the format creates a new one. The file CURRENT names the generation in use:
 
     backend/CURRENT              "00000002\\n"; replaced atomically by a rename
     backend/00000002/data.mdb    the generation in use
@@ -17,47 +17,43 @@ from __future__ import annotations
 
 import errno
 import fcntl
-import importlib
+import mmap
 import os
 import re
 import shutil
-import struct
 import threading
 import time
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
-from typing import Any
 
 import lmdb
 
-from esker.mvcc.backend import KEY, META, BackendSize
+from esker.mvcc.backend import META, BackendSize
 from esker.mvcc.errors import BackendFailed, CorruptionError
+from esker.mvcc.lmdb.checksums import FORMAT, Tables, failure_of, unseal
+from esker.mvcc.lmdb.files import (
+    CONSISTENT_INDEX,
+    ENGINE,
+    TABLES_MAX,
+    decode_index,
+    rewrite,
+    verify,
+)
+from esker.mvcc.lmdb.pages import PageFile
 
-CONSISTENT_INDEX = b"consistentIndex"
-"""The META key of the last entry that the rows cover. The value is (index, term), big-endian."""
 DATA = "data.mdb"
 
 _CURRENT = "CURRENT"
 _TEMPORARY = ".tmp"
 _NUMBER = re.compile(r"\d{8}", re.ASCII)
-_INDEX = struct.Struct(">QQ")
 _META_PAGES = 2
 _READERS_MAX = 126
-_DBS_MAX = 16
 _CHUNK_BYTES_MIN, _CHUNK_BYTES_MAX = 128 << 10, 8 << 20
 _COPY_BYTES_PER_SECOND = 50 << 20
 """A copy that falls below this rate uses larger chunks. New rows stay in memory until it finishes,
 so it must not take minutes on a disk with slow fsyncs.
 """
-
-# Newer versions of the Python binding bundle two engines with different file formats. Select the
-# one that older versions also have.
-_ENGINE: dict[str, Any] = {"lib_version": 0} if hasattr(lmdb.Environment, "lib_version") else {}
-
-
-def encode_index(index: int, term: int) -> bytes:
-    return _INDEX.pack(index, term)
 
 
 @contextmanager
@@ -129,44 +125,35 @@ class Generation:
     """
 
     def __init__(self, directory: str, map_size: int, tables: Sequence[str]) -> None:
-        """Raises BackendFailed if LMDB rejects the file, and CorruptionError if it is truncated."""
+        """The file must be new, verified or a copy that LMDB has just made. Raises BackendFailed
+        or CorruptionError.
+        """
         self.directory = directory
+        self.path = os.path.join(directory, DATA)
         self.readers = 0
         self.retired = False
         self._lock = threading.Lock()
-        try:
+        with self._classified():
             self.env = lmdb.open(
                 directory,
                 mode=0o600,
                 map_size=map_size,
                 metasync=False,
                 max_readers=_READERS_MAX,
-                max_dbs=_DBS_MAX,
-                **_ENGINE,
+                max_dbs=TABLES_MAX,
+                **ENGINE,
             )
-            self._check_not_truncated()
-            with self.env.begin(write=True) as txn:
-                self.tables = {name: self.env.open_db(name.encode(), txn=txn) for name in tables}
+            self._page_bytes = int(self.env.stat()["psize"])
+            self.tables = Tables(self.env, tables)
             # After a crash, the last commit may exist only in the page cache.
             self.env.sync(True)
-        except lmdb.Error as error:
-            raise BackendFailed(directory, error) from error
 
-    def _check_not_truncated(self) -> None:
-        """Raise CorruptionError if the file is truncated.
-
-        LMDB memory-maps the file, so reading past its end would kill the process with SIGBUS.
-
-        Finding other corruption would mean reading every page (see `check`). LMDB reports a page of
-        the wrong type when it reads it.
-        """
-        self._page_bytes = int(self.env.stat()["psize"])
-        data = os.path.join(self.directory, DATA)
-        needed = (int(self.env.info()["last_pgno"]) + 1) * self._page_bytes
-        size = os.path.getsize(data)
-        if size < needed:
-            self.env.close()
-            raise CorruptionError(f"{data} has {size} bytes, its last commit needs {needed}")
+    @contextmanager
+    def _classified(self) -> Iterator[None]:
+        try:
+            yield
+        except (lmdb.Error, CorruptionError) as error:
+            raise failure_of(error, self.path) from error
 
     @property
     def number(self) -> int:
@@ -174,19 +161,16 @@ class Generation:
 
     def applied(self) -> tuple[int, int]:
         """Return (index, term) of the last commit, or (0, 0) if there was none."""
-        try:
-            with self.env.begin() as txn:
-                return applied_in(txn, self.tables[META])
-        except lmdb.Error as error:
-            raise BackendFailed(self.directory, error) from error
+        with self._classified(), self.env.begin() as txn:
+            stored = txn.get(CONSISTENT_INDEX, db=self.tables[META])
+            return (
+                (0, 0) if stored is None else decode_index(unseal(META, CONSISTENT_INDEX, stored))
+            )
 
     def size(self) -> BackendSize:
         """Return the size after the last commit. LMDB's own freelist pages count as free."""
-        try:
-            with self.env.begin() as txn:
-                stats = [txn.stat(), *(txn.stat(db) for db in self.tables.values())]
-        except lmdb.Error as error:
-            raise BackendFailed(self.directory, error) from error
+        with self._classified(), self.env.begin() as txn:
+            stats = [txn.stat(), *(txn.stat(db) for db in self.tables.values())]
         pages = _META_PAGES + sum(
             stat["branch_pages"] + stat["leaf_pages"] + stat["overflow_pages"] for stat in stats
         )
@@ -217,16 +201,6 @@ class Generation:
             return self.readers == 0
 
 
-def applied_in(txn: lmdb.Transaction[bytes], meta: Any) -> tuple[int, int]:
-    value = txn.get(CONSISTENT_INDEX, db=meta)
-    if value is None:
-        return 0, 0
-    if len(value) != _INDEX.size:
-        raise CorruptionError(f"consistentIndex has {len(value)} bytes, {_INDEX.size} expected")
-    index, term = _INDEX.unpack(value)
-    return int(index), int(term)
-
-
 class Generations:
     """Opens, creates and removes the generations in the directory `path`.
 
@@ -239,14 +213,16 @@ class Generations:
         self._tables = tables
 
     def open(self) -> Generation:
-        """Open the generation that CURRENT names, or create the first one. Remove all others.
+        """Verify and open the generation that CURRENT names, upgrading it if its format is older,
+        or create the first one. Remove all others.
 
-        Raises CorruptionError if CURRENT is unreadable, names a missing generation, or is absent
-        although a generation has data. No crash can cause these, and guessing could lose data.
+        Raises NewerFormat, or CorruptionError if the database is damaged or CURRENT is unreadable,
+        names a missing generation, or is absent although a generation has data. No crash can cause
+        these, and guessing could lose data.
         """
         os.makedirs(self.path, mode=0o700, exist_ok=True)
         sync_path(os.path.dirname(os.path.abspath(self.path)))
-        number = self._current()
+        number = _current(self.path)
         if number is None:
             self._check_no_orphans()
             number = 1
@@ -255,14 +231,28 @@ class Generations:
             self.stage(number)
             self.switch()
         else:
-            directory = self._file(f"{number:08d}")
-            if not os.path.exists(os.path.join(directory, DATA)):
-                raise CorruptionError(
-                    f"{self._file(_CURRENT)} names {directory}, which has no data"
-                )
-            generation = self.load(directory)
+            data = current_file(self.path)
+            # Every start reads the whole file before LMDB does. So if damage kills a member inside
+            # LMDB, its next start ends here.
+            if verify(data).format < FORMAT:
+                number += 1
+                self._upgrade(data, number)
+            generation = self.load(self._file(f"{number:08d}"))
         self._remove_others(number)
         return generation
+
+    def _upgrade(self, source: str, number: int) -> None:
+        """Rewrite `source` as generation `number`. A crash before the switch changes nothing."""
+        directory = self.prepare(number)
+        try:
+            rewrite(source, os.path.join(directory, DATA))
+        except lmdb.Error as error:
+            self.unstage(number)
+            reason = f"cannot write an upgraded copy of the database: {error}"
+            raise BackendFailed(directory, reason) from error
+        sync_path(directory)
+        self.stage(number)
+        self.switch()
 
     def load(self, directory: str) -> Generation:
         """Open or create the database in `directory`."""
@@ -301,27 +291,15 @@ class Generations:
         if os.path.lexists(self.temporary(_CURRENT)):
             os.unlink(self.temporary(_CURRENT))
 
-    def _current(self) -> int | None:
-        try:
-            with open(self._file(_CURRENT), encoding="ascii", errors="replace") as file:
-                text = file.read(64)
-        except FileNotFoundError:
-            return None
-        if not _NUMBER.fullmatch(text.removesuffix("\n")):
-            raise CorruptionError(f"{self._file(_CURRENT)} holds {text!r}, not a generation")
-        return int(text)
-
     def _check_no_orphans(self) -> None:
         for name in os.listdir(self.path):
-            if not os.path.exists(os.path.join(self.path, name, DATA)):
+            data = os.path.join(self.path, name, DATA)
+            if not _NUMBER.fullmatch(name) or not os.path.exists(data):
                 continue
-            orphan = self.load(self._file(name))
-            index, _ = orphan.applied()
-            orphan.env.close()
-            if index:
-                raise CorruptionError(
-                    f"{self._file(_CURRENT)} is missing, but {name} holds data up to index {index}"
-                )
+            # A first start that crashed leaves a file without tables, or with empty ones.
+            if _has_tables(data) and (index := verify(data).applied[0]):
+                reason = f"it is missing, but {name} holds data up to index {index}"
+                raise CorruptionError(reason, self._file(_CURRENT))
 
     def _remove_others(self, number: int) -> None:
         for name in os.listdir(self.path):
@@ -335,68 +313,36 @@ class Generations:
         return os.path.join(self.path, name)
 
 
-def open_file(path: str) -> lmdb.Environment:
-    """Open an immutable single-file database: a copy, or a snapshot from a peer."""
-    return lmdb.open(
-        path,
-        subdir=False,
-        readonly=True,
-        lock=False,
-        create=False,
-        max_dbs=_DBS_MAX,
-        **_ENGINE,
-    )
-
-
-def new_file(path: str, map_size: int) -> lmdb.Environment:
-    """Create a single-file database. The caller must sync it when done."""
-    return lmdb.open(
-        path,
-        map_size=map_size,
-        subdir=False,
-        mode=0o600,
-        lock=False,
-        sync=False,
-        max_dbs=_DBS_MAX,
-        **_ENGINE,
-    )
-
-
-def applied_in_file(path: str) -> tuple[int, int]:
-    """Return a database file's applied (index, term). Raises CorruptionError if it has none."""
-    try:
-        with open_file(path) as env:
-            meta = env.open_db(META.encode(), create=False)
-            with env.begin() as txn:
-                applied = applied_in(txn, meta)
-    except lmdb.Error as error:
-        raise CorruptionError(f"{path} is not an esker database: {error}") from error
-    if applied == (0, 0):
-        raise CorruptionError(f"{path} holds no consistentIndex")
-    return applied
-
-
-def check(path: str) -> list[str]:
-    """Validate a received file and return its faults. It may be installed if there are none.
-
-    Newer versions of the Python binding verify every page without LMDB, so a malicious file cannot
-    crash the process. This takes seconds per gigabyte; call it in a pool thread.
-    """
-    try:
-        verifier: Any = importlib.import_module("lmdb.verify")
-    except ImportError:  # Older versions have no such check.
-        faults = []
-    else:
+def _has_tables(path: str) -> bool:
+    if os.path.getsize(path) <= _META_PAGES * mmap.PAGESIZE:
+        return False
+    with open(path, "rb", buffering=0) as file:
         try:
-            faults = [str(fault) for fault in verifier.verify(path, subdir=False)]
-        except (verifier.VerifyError, OSError) as error:
-            return [str(error)]
-    if faults:
-        return faults
+            return bool(PageFile(file.fileno()).tables)
+        except CorruptionError as error:
+            raise failure_of(error, path) from None
+
+
+def _current(backend: str) -> int | None:
+    path = os.path.join(backend, _CURRENT)
     try:
-        applied_in_file(path)
-        with open_file(path) as env:
-            env.open_db(KEY.encode(), create=False)
-    except (CorruptionError, lmdb.Error) as error:
-        return [str(error)]
-    return []
+        with open(path, encoding="ascii", errors="replace") as file:
+            text = file.read(64)
+    except FileNotFoundError:
+        return None
+    if not _NUMBER.fullmatch(text.removesuffix("\n")):
+        raise CorruptionError(f"it holds {text!r}, not a generation", path)
+    return int(text)
+
+
+def current_file(backend: str) -> str:
+    """Return the path of the database in use in the directory `backend`. Raises CorruptionError if
+    there is none.
+    """
+    number = _current(backend)
+    if number is None:
+        raise CorruptionError("it is missing", os.path.join(backend, _CURRENT))
+    data = os.path.join(backend, f"{number:08d}", DATA)
+    if not os.path.exists(data):
+        raise CorruptionError(f"it is missing, although {_CURRENT} names its directory", data)
+    return data

@@ -8,11 +8,12 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from esker.mvcc.errors import BackendFailed, CorruptionError
+from esker.mvcc.lmdb.checksums import FORMAT
+from esker.mvcc.lmdb.files import read_file, rewrite
 from esker.mvcc.lmdb.generations import (
     DATA,
     Generation,
     Generations,
-    applied_in_file,
     copy_compact,
     free_bytes,
     sync_path,
@@ -42,14 +43,13 @@ def build(
     clean up.
     """
     number = current.number + 1
-    # Read the index before opening the file as a generation: LMDB would silently turn an empty file
-    # into a valid database.
-    expected = applied_in_file(rebuild.source) if rebuild.source else current.applied()
     directory = generations.prepare(number)
     data = os.path.join(directory, DATA)
     if rebuild.source:
-        _link_or_copy(rebuild.source, data)
+        expected = _adopt(rebuild.source, data)
     else:
+        # LMDB copies the checksums and the manifest as they are, so damage stays detectable.
+        expected = current.applied()
         _require_space(current, generations.path)
         hit("defrag.before_copy")
         copy_compact(current.env, directory)
@@ -60,13 +60,26 @@ def build(
     fresh = generations.load(directory)
     try:
         if fresh.applied() != expected:
-            raise CorruptionError(f"{directory} holds {fresh.applied()}, expected {expected}")
+            raise CorruptionError(f"it holds {fresh.applied()}, expected {expected}", data)
         generations.stage(number)
         hit(f"{rebuild.name}.before_current")
     except Exception:
         fresh.env.close()
         raise
     return fresh
+
+
+def _adopt(source: str, target: str) -> tuple[int, int]:
+    """Put a verified snapshot at `target`, in the current format. Return its (index, term)."""
+    with read_file(source) as file:
+        applied = file.applied
+        if applied == (0, 0):
+            raise CorruptionError("it holds no consistentIndex")
+    if file.format < FORMAT:
+        rewrite(source, target)
+    else:
+        _link_or_copy(source, target)
+    return applied
 
 
 def _require_space(current: Generation, path: str) -> None:

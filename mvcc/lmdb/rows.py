@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from itertools import islice
 
 import lmdb
 
-from esker.mvcc.errors import BackendFailed
+from esker.mvcc.errors import CorruptionError, MvccError
+from esker.mvcc.lmdb.checksums import unseal, unseal_all
 from esker.mvcc.lmdb.generations import Generation
 from esker.mvcc.overlay import Row
+
+Failed = Callable[[Exception, Generation], MvccError]
+"""Reports an error from reading a generation, and returns the one to raise."""
 
 
 class CommittedRows:
@@ -18,7 +22,8 @@ class CommittedRows:
     The caller must have acquired `generation`, so that it is not closed while being read.
     """
 
-    def __init__(self, generation: Generation) -> None:
+    def __init__(self, generation: Generation, failed: Failed) -> None:
+        self._failed = failed
         self.generation = generation
         self._txn = generation.env.begin()
 
@@ -32,37 +37,41 @@ class CommittedRows:
 
     def get(self, table: str, key: bytes) -> bytes | None:
         try:
-            return self._txn.get(key, None, self.generation.tables[table])
-        except lmdb.Error as error:
-            raise BackendFailed(self.generation.directory, error) from error
+            stored = self._txn.get(key, None, self.generation.tables[table])
+            return None if stored is None else unseal(table, key, stored)
+        except (lmdb.Error, CorruptionError) as error:
+            raise self._failed(error, self.generation) from error
 
     def get_many(self, table: str, keys: Sequence[bytes]) -> dict[bytes, bytes]:
         try:
             with self._txn.cursor(self.generation.tables[table]) as cursor:
-                return dict(cursor.getmulti(keys))
-        except lmdb.Error as error:
-            raise BackendFailed(self.generation.directory, error) from error
+                return dict(unseal_all(table, cursor.getmulti(keys)))
+        except (lmdb.Error, CorruptionError) as error:
+            raise self._failed(error, self.generation) from error
 
     def range(self, table: str, start: bytes, end: bytes, limit: int) -> list[Row]:
         try:
             with self._txn.cursor(self.generation.tables[table]) as cursor:
-                return read_rows(cursor, start, end, limit)
-        except lmdb.Error as error:
-            raise BackendFailed(self.generation.directory, error) from error
+                return read_rows(table, cursor, start, end, limit)
+        except (lmdb.Error, CorruptionError) as error:
+            raise self._failed(error, self.generation) from error
 
 
-def read_rows(cursor: lmdb.Cursor[bytes], start: bytes, end: bytes, limit: int) -> list[Row]:
-    """Return the rows with start <= key < end, ascending, at most `limit` (0: all)."""
+def read_rows(
+    table: str, cursor: lmdb.Cursor[bytes], start: bytes, end: bytes, limit: int
+) -> list[Row]:
+    """Return the verified rows with start <= key < end, ascending, at most `limit` (0: all)."""
     # Most ranges extend past the table's last key, so their rows need no comparison with `end`.
     open_ended = cursor.last() and cursor.key() < end
     if not cursor.set_range(start):
         return []
     found = islice(cursor, limit or None)
     if open_ended:
-        return list(found)
+        return unseal_all(table, list(found))
     rows: list[Row] = []
     for row in found:
         if row[0] >= end:
+            unseal(table, *row)  # A damaged key must not end the range early.
             break
         rows.append(row)
-    return rows
+    return unseal_all(table, rows)

@@ -13,9 +13,10 @@ from collections.abc import Callable
 
 import lmdb
 
-from esker.mvcc.errors import BackendFailed, SnapshotExpired
-from esker.mvcc.lmdb.generations import Generation, Generations, applied_in_file
-from esker.mvcc.lmdb.rows import read_rows
+from esker.mvcc.errors import BackendFailed, CorruptionError, SnapshotExpired
+from esker.mvcc.lmdb.files import verify
+from esker.mvcc.lmdb.generations import Generation, Generations
+from esker.mvcc.lmdb.rows import Failed, read_rows
 from esker.mvcc.lmdb.writer import Retired, Writer
 from esker.mvcc.overlay import Row
 
@@ -34,7 +35,12 @@ class View:
     """
 
     def __init__(
-        self, generation: Generation, owner: str, started: float, closed: Callable[[View], None]
+        self,
+        generation: Generation,
+        owner: str,
+        started: float,
+        closed: Callable[[View], None],
+        failed: Failed,
     ) -> None:
         """The caller must have acquired `generation`. `closed` is called once, in any thread."""
         self.generation = generation
@@ -42,6 +48,7 @@ class View:
         self.started = started
         self._txn = generation.env.begin()
         self._closed = closed
+        self._failed = failed
         self._open = True
         self._expired: SnapshotExpired | None = None
         self._lock = threading.Lock()
@@ -56,8 +63,11 @@ class View:
                     raise self._expired
                 assert self._open, f"the view of {self.owner} is closed"
                 wanted = min(limit - len(rows), _SLICE_ROWS) if limit > 0 else _SLICE_ROWS
-                with self._txn.cursor(self.generation.tables[table]) as cursor:
-                    part = read_rows(cursor, start, end, wanted)
+                try:
+                    with self._txn.cursor(self.generation.tables[table]) as cursor:
+                        part = read_rows(table, cursor, start, end, wanted)
+                except (lmdb.Error, CorruptionError) as error:
+                    raise self._failed(error, self.generation) from error
                 rows += part
                 if len(part) < wanted or len(rows) == limit:
                     return rows
@@ -85,9 +95,10 @@ class View:
 
 
 class Copy:
-    """A compacted, fsynced copy of one commit in the file `path`, which `close` removes.
+    """A compacted, fsynced and verified copy of one commit in `path`, which `close` removes.
 
-    `index` and `term` come from the file, and may be ahead of the last commit reported to the loop.
+    `index`, `term` and the rows in `meta` come from the file, and may be ahead of the last commit
+    reported to the loop.
     """
 
     def __init__(self, generation: Generation, path: str) -> None:
@@ -101,7 +112,12 @@ class Copy:
                 self.size = os.fstat(fd).st_size
             finally:
                 os.close(fd)
-            self.index, self.term = applied_in_file(path)
+            try:
+                file = verify(path)
+            except CorruptionError as error:
+                raise CorruptionError(f"in a copy of it, {error.reason}") from None
+            self.meta = file.meta
+            self.index, self.term = file.applied
         except BaseException:
             os.unlink(path)
             raise
@@ -129,7 +145,9 @@ class Readers:
         *,
         clock: Callable[[], float],
         hit: Callable[[str], None],
+        failed: Failed,
     ) -> None:
+        self._failed = failed
         self._generations = generations
         self._writer = writer
         self._clock = clock
@@ -142,7 +160,7 @@ class Readers:
     def view(self, owner: str) -> View:
         if len(self._views) >= VIEWS_MAX:
             raise BackendFailed(self._generations.path, f"{VIEWS_MAX} read views are open")
-        view = View(self._acquire(), owner, self._clock(), self._view_closed)
+        view = View(self._acquire(), owner, self._clock(), self._view_closed, self._failed)
         self._views.add(view)
         return view
 
@@ -154,8 +172,8 @@ class Readers:
             self._hit("snapshot.before_copy")
             copy = Copy(generation, self._generations.temporary(f"copy-{number}"))
             self._hit("snapshot.after_copy")
-        except (OSError, lmdb.Error) as error:
-            raise BackendFailed(self._generations.path, error) from error
+        except (OSError, lmdb.Error, CorruptionError) as error:
+            raise self._failed(error, generation) from error
         finally:
             self._copies.remove(number)
             self.release(generation)

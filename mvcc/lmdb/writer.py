@@ -24,9 +24,11 @@ from typing import NamedTuple
 
 import lmdb
 
-from esker.mvcc.backend import KEY, META
-from esker.mvcc.errors import BackendFailed, CorruptionError
-from esker.mvcc.lmdb.generations import CONSISTENT_INDEX, Generation, Generations, encode_index
+from esker.mvcc.backend import META
+from esker.mvcc.errors import CorruptionError, MvccError
+from esker.mvcc.lmdb.checksums import failure_of
+from esker.mvcc.lmdb.files import CONSISTENT_INDEX, encode_index
+from esker.mvcc.lmdb.generations import Generation, Generations
 from esker.mvcc.lmdb.rebuild import Rebuild, build
 from esker.mvcc.lmdb.removal import Removal
 from esker.mvcc.overlay import Batch
@@ -117,9 +119,8 @@ class Writer:
             self._work()
         except Exception as error:  # Never write again after an error.
             failure = error
-            if isinstance(error, OSError | lmdb.Error):
-                failure = BackendFailed(self.generation.directory, error)
-                failure.__cause__ = error
+            if isinstance(error, OSError | lmdb.Error | CorruptionError):
+                failure = failure_of(error, self.generation.path)
             self.failure = failure
             self._post(partial(self._reports.failed, failure))
 
@@ -163,13 +164,13 @@ class Writer:
         last = batches[-1]
         self._hit("backend.before_commit")
         if any(batch.changed for batch in batches):
-            with generation.env.begin(write=True) as txn:
+            with generation.tables.transaction() as txn:
                 for batch in batches:
-                    write_batch(txn, generation, batch)
+                    for table, rows in batch.tables.items():
+                        txn.write(table, rows)
                 # Write the index even if it is unchanged. An empty transaction writes no meta page
                 # and syncs nothing, so the previous batch would wrongly be reported as durable.
-                index = encode_index(last.index, last.term)
-                txn.put(CONSISTENT_INDEX, index, db=generation.tables[META])
+                txn.write(META, {CONSISTENT_INDEX: encode_index(last.index, last.term)})
             self._durable_index = self._committed_index
             self._committed_index = last.index
         if any(batch.sync for batch in batches):
@@ -193,8 +194,10 @@ class Writer:
         old = self.generation
         try:
             fresh = build(rebuild, old, self._generations, self._hit)
-        except (OSError, lmdb.Error, CorruptionError, BackendFailed) as error:
+        except (OSError, lmdb.Error, MvccError) as error:
             self._generations.unstage(old.number + 1)
+            if not rebuild.source and isinstance(failure_of(error, old.path), CorruptionError):
+                raise
             self._post(partial(self._reports.rebuild_failed, rebuild, error))
             return
         self._generations.switch()
@@ -208,21 +211,3 @@ class Writer:
         if rebuild.source:
             os.unlink(rebuild.source)
         self._post(partial(self._reports.switched, fresh, rebuild))
-
-
-def write_batch(txn: lmdb.Transaction[bytes], generation: Generation, batch: Batch) -> None:
-    """Write a batch. Raises CorruptionError if a new KEY row is not above the stored ones."""
-    for name, rows in batch.tables.items():
-        puts = [(key, value) for key, value in rows.items() if value is not None]
-        with txn.cursor(generation.tables[name]) as cursor:
-            # Use a single call: with one per row, the two threads would trade the GIL every time.
-            _, added = cursor.putmulti(puts, append=name == KEY)
-            if name == KEY and added != len(puts):
-                raise CorruptionError(
-                    f"{len(puts) - added} of {len(puts)} revisions from {puts[0][0].hex()} on"
-                    f" (index {batch.index}) are not above the stored ones"
-                )
-            if len(puts) < len(rows):
-                for key, value in rows.items():
-                    if value is None:
-                        txn.delete(key, db=generation.tables[name])

@@ -13,7 +13,7 @@ import logging
 from collections.abc import Callable, Coroutine, Sequence
 from typing import Any
 
-from esker.mvcc.errors import BackendFailed
+from esker.mvcc.errors import BackendFailed, CorruptionError
 from esker.node.maintenance.corruption_check import CorruptMember
 from esker.node.member.client_port import ClientPort
 from esker.node.member.parts import Parts
@@ -154,6 +154,6 @@ class RunningMember:
         await self._wal.stop()
         try:
             parts.replica.backend.close()
-        except BackendFailed as error:
+        except (BackendFailed, CorruptionError) as error:
             self._shutdown.fail(error)
         log.info("stopped")

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 
-from esker.mvcc.errors import BackendFailed
+from esker.mvcc.errors import BackendFailed, CorruptionError
 from esker.node.maintenance.corruption_check import CorruptMember
 from esker.node.runtime import logs
 from esker.node.storage.damage import damage_in
@@ -17,7 +17,7 @@ from esker.raft.wal.replay import WalError
 
 log = logging.getLogger("esker.member")
 
-_EXTERNAL_ERRORS = (OSError, WalError, BackendFailed, CorruptMember)
+_EXTERNAL_ERRORS = (OSError, WalError, BackendFailed, CorruptionError, CorruptMember)
 """Disk, network and data errors. They are logged without a traceback, which would not help."""
 
 

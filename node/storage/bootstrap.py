@@ -22,9 +22,9 @@ from typing import Any, NamedTuple
 
 import msgpack
 
-from esker.mvcc.errors import BackendFailed
+from esker.mvcc.errors import BackendFailed, CorruptionError, NewerFormat
 from esker.mvcc.lmdb.backend import LmdbBackend
-from esker.mvcc.lmdb.generations import applied_in_file, check
+from esker.mvcc.lmdb.files import verify
 from esker.node.apply.members import Members, first_members
 from esker.node.config.settings import NodeConfig
 from esker.node.runtime.callbacks import wait_for_result
@@ -295,11 +295,13 @@ def _close_quietly(backend: LmdbBackend) -> None:
 
 def check_snapshot_file(path: str, snapshot: Snapshot) -> list[str]:
     """Return the problems with a received database, or an empty list."""
-    faults = check(path)
-    if not faults and applied_in_file(path) != (snapshot.index, snapshot.term):
-        index, term = applied_in_file(path)
-        faults = [f"it contains the state at index {index}, term {term}, not at {snapshot.index}"]
-    return faults
+    try:
+        index, term = verify(path).applied
+    except (CorruptionError, NewerFormat) as error:
+        return [str(error)]
+    if (index, term) != (snapshot.index, snapshot.term):
+        return [f"it contains the state at index {index}, term {term}, not at {snapshot.index}"]
+    return []
 
 
 async def _adopt_snapshot(

@@ -16,8 +16,9 @@ from itertools import count
 import msgspec
 
 from esker.mvcc.errors import CorruptionError
-from esker.mvcc.lmdb.generations import DATA, check
+from esker.mvcc.lmdb.generations import DATA
 from esker.node.storage.bootstrap import DataLost, Directories, make_directory
+from esker.node.storage.verification import database_faults
 from esker.raft.core.errors import EntriesLost
 from esker.raft.wal.disk import Disk
 from esker.raft.wal.replay import CorruptWal
@@ -89,7 +90,7 @@ def salvage_advice(disk: Disk, directories: Directories) -> str:
     try:
         generation = disk.read(os.path.join(directories.backend, "CURRENT")).decode().strip()
         path = os.path.join(directories.backend, generation, DATA)
-        is_intact = disk.exists(path) and not check(path)
+        is_intact = disk.exists(path) and not database_faults(path)
     except (OSError, ValueError):
         is_intact = False
     if not is_intact:

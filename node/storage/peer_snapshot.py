@@ -4,10 +4,8 @@ from __future__ import annotations
 
 import msgspec
 
-from esker.mvcc.backend import META
-from esker.mvcc.errors import BackendFailed
+from esker.mvcc.errors import BackendFailed, CorruptionError
 from esker.mvcc.lmdb.backend import LmdbBackend
-from esker.mvcc.lmdb.generations import open_file
 from esker.mvcc.lmdb.view import Copy
 from esker.node.apply.schema import CONF_STATE
 from esker.raft.core.types import ConfState, Snapshot
@@ -23,7 +21,10 @@ class StateCopy:
         self._copy = copy
         self._file = open(copy.path, "rb")  # noqa: SIM115 - closed by close()
         self.size = copy.size
-        self.snapshot = Snapshot(copy.index, copy.term, _conf_state_in(copy.path))
+        # This may be newer than the configuration that the driver had when it requested the copy.
+        row = copy.meta.get(CONF_STATE)
+        conf_state = msgspec.msgpack.decode(row, type=ConfState) if row else ConfState()
+        self.snapshot = Snapshot(copy.index, copy.term, conf_state)
 
     def read(self, limit: int) -> bytes:
         """Read up to `limit` bytes. Return b"" at the end of the file."""
@@ -40,14 +41,5 @@ def copy_state(backend: LmdbBackend) -> StateCopy:
     """
     try:
         return StateCopy(backend.open_copy())
-    except BackendFailed as error:
+    except (BackendFailed, CorruptionError) as error:  # The backend itself reports damage.
         raise OSError(str(error)) from error
-
-
-def _conf_state_in(path: str) -> ConfState:
-    """Return the Raft configuration as of the copy. It may be newer than the one that the driver
-    had when it requested the copy.
-    """
-    with open_file(path) as env, env.begin() as txn:
-        row = txn.get(CONF_STATE, db=env.open_db(META.encode(), txn=txn, create=False))
-    return msgspec.msgpack.decode(row, type=ConfState) if row else ConfState()

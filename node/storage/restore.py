@@ -22,7 +22,10 @@ import lmdb
 from esker.mvcc.backend import KEY, META
 from esker.mvcc.errors import MvccError
 from esker.mvcc.lmdb.backend import LmdbBackend
-from esker.mvcc.lmdb.generations import CONSISTENT_INDEX, sync_path
+from esker.mvcc.lmdb.checksums import Tables, unseal
+from esker.mvcc.lmdb.files import CONSISTENT_INDEX, ENGINE, SPARE_BYTES, TABLES_MAX, rewrite
+from esker.mvcc.lmdb.generations import sync_path
+from esker.mvcc.lmdb.rows import read_rows
 from esker.mvcc.revision import decode_row_key
 from esker.mvcc.schema import (
     FINISHED_COMPACTED_REV,
@@ -31,7 +34,16 @@ from esker.mvcc.schema import (
     encode_int,
 )
 from esker.mvcc.state import FIRST_REV
-from esker.node.apply.schema import ALARM, CLUSTER, CONF_STATE, MEMBERS, MEMBERS_REMOVED, TABLES
+from esker.node.apply.schema import (
+    ALARM,
+    CLUSTER,
+    CONF_STATE,
+    END,
+    FIRST,
+    MEMBERS,
+    MEMBERS_REMOVED,
+    TABLES,
+)
 from esker.node.config.load import ConfigError, load
 from esker.node.config.settings import NodeConfig
 from esker.node.storage.bootstrap import (
@@ -48,10 +60,6 @@ from esker.raft.wal.wal import Wal
 GENERATION = "00000001"
 BUILDING = "restoring"
 """The temporary subdirectory of the data directory."""
-PAGE_BYTES = 512
-"""A database's size is a multiple of this. Any remainder in a snapshot file is its digest."""
-SPARE_BYTES = 1 << 30
-TABLES_MAX = 32
 
 
 class RestoreError(Exception):
@@ -114,7 +122,7 @@ def restore_snapshot(
 def copy_database(path: str, backend: str, bump_revision: int, advance: Advance) -> None:
     """Copy the database into `backend` as its first generation, without the old cluster's state.
 
-    Raises RestoreError, ConversionError, lmdb.Error or OSError.
+    Raises ConversionError, CorruptionError, NewerFormat, lmdb.Error or OSError.
     """
     directory = os.path.join(backend, GENERATION)
     os.makedirs(directory, mode=0o700)
@@ -122,16 +130,15 @@ def copy_database(path: str, backend: str, bump_revision: int, advance: Advance)
     if is_etcd_file(path):
         to_esker(path, data, advance)
     else:
-        shutil.copyfile(path, data)
-    os.chmod(data, 0o600)
-    size = os.path.getsize(data)
-    os.truncate(data, size - size % PAGE_BYTES)
+        rewrite(path, data)
+    map_size = 2 * os.path.getsize(data) + SPARE_BYTES
     with lmdb.open(
-        directory, mode=0o600, map_size=2 * size + SPARE_BYTES, max_dbs=TABLES_MAX
+        directory, mode=0o600, map_size=map_size, max_dbs=TABLES_MAX, **ENGINE
     ) as environment:
-        _drop_cluster_state(environment, path)
+        tables = Tables(environment, TABLES)
+        _drop_cluster_state(environment, tables)
         if bump_revision:
-            _bump_revision(environment, bump_revision)
+            _bump_revision(environment, tables, bump_revision)
         environment.sync(True)
     current = os.path.join(backend, "CURRENT")
     with open(os.open(current, os.O_WRONLY | os.O_CREAT, 0o600), "w") as file:
@@ -152,36 +159,35 @@ def open_copy(backend: str) -> LmdbBackend:
     )
 
 
-def _drop_cluster_state(environment: lmdb.Environment, path: str) -> None:
-    with environment.begin(write=True) as txn:
-        names = {bytes(name).decode() for name in txn.cursor().iternext(values=False)}
-        needed = {META, ALARM, CLUSTER, MEMBERS, MEMBERS_REMOVED}
-        if not needed <= names:
-            raise RestoreError(f"{path} is not an esker snapshot")
-        for name in needed - {META}:
-            txn.drop(environment.open_db(name.encode(), txn=txn), delete=False)
-        meta = environment.open_db(META.encode(), txn=txn)
-        for key in (CONSISTENT_INDEX, CONF_STATE):
-            txn.delete(key, db=meta)
+def _drop_cluster_state(environment: lmdb.Environment, tables: Tables) -> None:
+    with environment.begin() as txn:
+        dropped = {
+            name: [key for key, _ in read_rows(name, txn.cursor(tables[name]), FIRST, END, 0)]
+            for name in (ALARM, CLUSTER, MEMBERS, MEMBERS_REMOVED)
+        }
+    dropped[META] = [CONSISTENT_INDEX, CONF_STATE]
+    with tables.transaction() as writes:
+        for name, keys in dropped.items():
+            writes.write(name, dict.fromkeys(keys))
 
 
-def _bump_revision(environment: lmdb.Environment, bump: int) -> None:
+def _bump_revision(environment: lmdb.Environment, tables: Tables, bump: int) -> None:
     """Raise the current revision, and schedule a compaction at the new one.
 
     The old cluster may have acknowledged writes after the snapshot. Clients that saw those
     revisions would miss the new cluster's first events, or mistake stale data for current. After
     the bump their watches fail with `compacted`, and they reload everything.
     """
-    with environment.begin(write=True) as txn:
-        meta = environment.open_db(META.encode(), txn=txn)
-        newest = txn.cursor(environment.open_db(KEY.encode(), txn=txn))
+    with environment.begin() as txn:
+        newest = txn.cursor(tables[KEY])
         revisions = [FIRST_REV]
         if newest.last():
             revisions.append(decode_row_key(newest.key()).main)
         for name in (SCHEDULED_COMPACTED_REV, FINISHED_COMPACTED_REV):
-            if row := txn.get(name, db=meta):
-                revisions.append(decode_int(row))
-        txn.put(SCHEDULED_COMPACTED_REV, encode_int(max(revisions) + bump), db=meta)
+            if stored := txn.get(name, db=tables[META]):
+                revisions.append(decode_int(unseal(META, name, stored)))
+    with tables.transaction() as writes:
+        writes.write(META, {SCHEDULED_COMPACTED_REV: encode_int(max(revisions) + bump)})
 
 
 def _digest(path: str, bump_revision: int) -> str:

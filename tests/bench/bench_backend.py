@@ -61,8 +61,9 @@ import lmdb
 from esker.mvcc.backend import KEY, META
 from esker.mvcc.lmdb import backend as lmdb_backend
 from esker.mvcc.lmdb.backend import LmdbBackend
-from esker.mvcc.lmdb.generations import CONSISTENT_INDEX, Generation, Generations, encode_index
-from esker.mvcc.lmdb.writer import CommitStats, Job, Reports, Writer, write_batch
+from esker.mvcc.lmdb.files import CONSISTENT_INDEX, encode_index
+from esker.mvcc.lmdb.generations import Generation, Generations
+from esker.mvcc.lmdb.writer import CommitStats, Job, Reports, Writer
 from esker.mvcc.overlay import Batch
 
 MAP_BYTES = 8 << 30
@@ -82,9 +83,10 @@ def serve(path: str, connection: Connection) -> None:
         index, term, sync, tables = marshal.loads(message)
         batch = Batch()
         batch.tables = tables
-        with generation.env.begin(write=True) as txn:
-            write_batch(txn, generation, batch)
-            txn.put(CONSISTENT_INDEX, encode_index(index, term), db=generation.tables[META])
+        with generation.tables.transaction() as txn:
+            for table, rows in batch.tables.items():
+                txn.write(table, rows)
+            txn.write(META, {CONSISTENT_INDEX: encode_index(index, term)})
         if sync:
             generation.env.sync(True)
         connection.send_bytes(marshal.dumps((*generation.size(), time.perf_counter() - started)))

@@ -5,9 +5,11 @@ from __future__ import annotations
 import time
 from pathlib import Path
 
-import lmdb
 import pytest
 
+from esker.mvcc.backend import KEY
+from esker.mvcc.lmdb.files import read_file, write_file
+from esker.mvcc.lmdb.generations import current_file
 from tests.cluster.client import ApiError
 from tests.cluster.conftest import NewCluster
 from tests.cluster.harness import Cluster, Member, wait_until
@@ -18,19 +20,15 @@ pytestmark = pytest.mark.slow
 def corrupt(member: Member) -> None:
     """Alter the latest put in a stopped member's database.
 
-    The page stays valid, but the row differs from the other members'.
+    The checksums are valid, as after a bug, but the row differs from the other members'.
     """
-    backend = Path(member.data_dir) / "member" / "backend"
-    generation = backend / (backend / "CURRENT").read_text().strip()
-    with lmdb.open(str(generation), max_dbs=32) as environment:
-        table = environment.open_db(b"key", create=False)
-        with environment.begin(write=True) as txn:
-            cursor = txn.cursor(table)
-            for key, row in cursor.iterprev():
-                if row.endswith(b"value"):
-                    assert txn.put(key, row[:-5] + b"VALUE", db=table)
-                    return
-    raise AssertionError("nothing to corrupt")
+    data = current_file(str(Path(member.data_dir) / "member" / "backend"))
+    with read_file(data) as file:
+        tables = {name: dict(file.rows(name)) for name in file.tables}
+    key = max(key for key, row in tables[KEY].items() if row.endswith(b"value"))
+    tables[KEY][key] = tables[KEY][key][:-5] + b"VALUE"
+    Path(data).unlink()
+    write_file(data, 0, list(tables), lambda name: tables[name].items())
 
 
 def loaded(cluster: Cluster) -> Cluster:

@@ -11,7 +11,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from esker.mvcc import steps
-from esker.mvcc.lmdb.generations import new_file, open_file
+from esker.mvcc.lmdb.files import read_file, write_file
 from esker.node.api.log_messages import LeaseExpireRequest, PrefixCountRequest
 from esker.node.api.messages import (
     Compare,
@@ -106,17 +106,13 @@ def test_decisions_and_usage_match_a_recount(
 
 def through_etcds_format(machine: Machine, folder: Path) -> Machine:
     ours, theirs, back = (str(folder / name) for name in ("ours", "theirs", "back"))
-    with new_file(ours, 1 << 24) as file:
-        for table in TABLES:
-            with file.begin(write=True) as txn:
-                rows = machine.backend.range(table, b"", b"\xff" * 40, 0)
-                txn.cursor(file.open_db(table.encode(), txn=txn)).putmulti(rows)
+    write_file(ours, 0, TABLES, lambda table: machine.backend.range(table, b"", b"\xff" * 40, 0))
     to_etcd(ours, theirs, lambda done, left: None)
     to_esker(theirs, back, lambda done, left: None)
     backend = MemoryBackend()
-    with open_file(back) as file, file.begin() as txn:
+    with read_file(back) as file:
         for table in TABLES:
-            for key, row in txn.cursor(file.open_db(table.encode(), txn=txn, create=False)):
+            for key, row in file.rows(table):
                 backend.put(table, key, row)
     return Machine(backend)
 

@@ -15,6 +15,7 @@ ATTRIBUTES_MAX = 15
 LARGE = {
     "AuthStore": "a method for each request of the auth service",
     "Connection": "HTTP/2: the state of a connection and of its flow control",
+    "LmdbBackend": "the backend protocol, maintenance, and a handler for each report of its writer",
     "Raft": "the fields of the protocol, which all roles share",
     "Replica": "the lists of observers",
     "Stream": "the calls of its connection, of its session and of its subclasses",

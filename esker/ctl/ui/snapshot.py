@@ -19,7 +19,7 @@ from esker.ctl.progress import counting, waiting
 from esker.ctl.snapshot import check_digest
 from esker.ctl.transport import OpenCall
 from esker.ctl.ui.source import About, Handler, Message, Reports, decoded
-from esker.mvcc.errors import Compacted, FutureRevision, MvccError
+from esker.mvcc.errors import Compacted, CorruptionError, FutureRevision, MvccError
 from esker.mvcc.steps import Steps, finish
 from esker.mvcc.store import Store
 from esker.node.api.messages import RangeRequest, RangeResponse, TxnRequest, TxnResponse
@@ -27,7 +27,7 @@ from esker.node.api.status import status_of
 from esker.node.apply.txn import is_read_only, range_steps, read_txn_steps
 from esker.node.codec.json_codec import JsonCodec
 from esker.node.storage.etcd_files.convert import ConversionError
-from esker.node.storage.restore import RestoreError, copy_database, open_copy
+from esker.node.storage.restore import copy_database, open_copy
 
 _CODEC = JsonCodec(cluster_id=0, member_id=0, term=lambda: 0)
 
@@ -52,7 +52,7 @@ class SnapshotSource:
             with waiting("Indexing the keys"):
                 for _ in store.restore():
                     pass
-        except (SourceError, ConversionError, RestoreError) as error:
+        except (SourceError, ConversionError, CorruptionError) as error:
             fail(str(error))
         except (MvccError, lmdb.Error, OSError) as error:
             fail(f"cannot open a copy of {path} in {scratch}: {error}")

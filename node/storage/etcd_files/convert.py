@@ -9,7 +9,7 @@ from __future__ import annotations
 import hashlib
 import os
 import struct
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
 import lmdb
@@ -17,14 +17,11 @@ import msgspec
 
 from esker.bbolt.reader import BboltFile, DamagedFile, FileBytes, Leaf, is_bbolt
 from esker.bbolt.writer import BboltWriter
-from esker.mvcc.errors import CorruptionError
-from esker.mvcc.lmdb.generations import new_file, open_file
-from esker.node.apply.schema import PREFIX_QUOTAS, TABLES
+from esker.mvcc.errors import CorruptionError, NewerFormat
+from esker.mvcc.lmdb.files import batches, read_file, write_file
+from esker.node.apply.schema import TABLES
 from esker.node.storage.etcd_files.rows import BUCKETS, EMPTY_BUCKETS, FROM_ETCD, TO_ETCD, Row
 
-SPARE_BYTES = 1 << 30
-BATCH_BYTES = 16 << 20
-"""Bytes per LMDB transaction. LMDB holds them in memory until the commit."""
 HEAD_BYTES = 512
 
 Advance = Callable[[int, int], None]
@@ -47,20 +44,17 @@ def to_esker(source: str, target: str, advance: Advance) -> None:
     Raises ConversionError if `source` is damaged.
     """
     left = os.path.getsize(source)
-    with (
-        _opened(source) as opened,
-        new_file(target, 4 * left + SPARE_BYTES) as environment,
-    ):
-        for table in TABLES:
-            rows = environment.open_db(table.encode())
-            if table not in BUCKETS:
-                continue
-            for batch, done in _batches(_translated(opened, table)):
-                with environment.begin(write=True, db=rows) as txn:
-                    txn.cursor().putmulti(batch, append=True)
-                left = max(left - done, 0)
-                advance(done, left)
-        environment.sync(True)
+
+    def written(done: int) -> None:
+        nonlocal left
+        left = max(left - done, 0)
+        advance(done, left)
+
+    def rows(table: str) -> Iterator[Row]:
+        return _translated(opened, table) if table in BUCKETS else iter(())
+
+    with _opened(source) as opened:
+        write_file(target, left, TABLES, rows, written)
 
 
 def check_etcd_file(path: str) -> None:
@@ -99,19 +93,6 @@ def _translated(opened: BboltFile, table: str) -> Iterator[Row]:
         raise DamagedFile(reason) from error
 
 
-def _batches(rows: Iterable[Row]) -> Iterator[tuple[list[Row], int]]:
-    """Yield (batch of rows, its size in bytes)."""
-    batch: list[Row] = []
-    size = 0
-    for row in rows:
-        batch.append(row)
-        size += len(row[0]) + len(row[1])
-        if size > BATCH_BYTES:
-            yield batch, size
-            batch, size = [], 0
-    yield batch, size
-
-
 def to_etcd(source: str, target: str, advance: Advance) -> None:
     """Convert the esker snapshot `source` into a new, synced file in etcd's format.
 
@@ -121,34 +102,22 @@ def to_etcd(source: str, target: str, advance: Advance) -> None:
 
     def stored(table: str) -> Iterator[Row]:
         nonlocal left
-        start, more = b"", True
-        while more:
-            # Reopen the file for each batch, so that the mapped pages are released.
-            with open_file(source) as environment:
-                try:
-                    rows = environment.open_db(table.encode(), create=False)
-                except lmdb.NotFoundError:
-                    if table == PREFIX_QUOTAS:
-                        return  # The snapshot is from a release without prefix quotas.
-                    raise
-                with environment.begin(db=rows) as txn:
-                    cursor = txn.cursor()
-                    batch, done = next(_batches(cursor)) if cursor.set_range(start) else ([], 0)
+        for batch, done in batches(database.rows(table)):
             yield from batch
             left = max(left - done, 0)
             advance(done, left)
-            more = bool(batch)
-            if more:
-                start = batch[-1][0] + b"\0"
 
     tables = {bucket: table for table, bucket in BUCKETS.items()}
     with open(os.open(target, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
         writer = BboltWriter(file)
         try:
-            for bucket in sorted((*tables, *EMPTY_BUCKETS)):
-                table = tables.get(bucket)
-                writer.add_bucket(bucket, TO_ETCD[table](stored(table)) if table else ())
-        except (lmdb.Error, CorruptionError, msgspec.DecodeError) as error:
+            with read_file(source) as database:
+                for bucket in sorted((*tables, *EMPTY_BUCKETS)):
+                    table = tables.get(bucket)
+                    writer.add_bucket(bucket, TO_ETCD[table](stored(table)) if table else ())
+        except (CorruptionError, NewerFormat) as error:
+            raise ConversionError(str(error)) from error
+        except msgspec.DecodeError as error:
             raise ConversionError(f"{source} is damaged: {error}") from error
         writer.finish()
         file.flush()

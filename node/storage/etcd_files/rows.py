@@ -28,7 +28,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 import msgspec
 
 from esker.mvcc.backend import KEY, META
-from esker.mvcc.record import as_protobuf, encode_put
+from esker.mvcc.record import encode_put, encode_tombstone, message_of
 from esker.mvcc.revision import decode_row_key, is_tombstone, row_key
 from esker.mvcc.schema import (
     FINISHED_COMPACTED_REV,
@@ -133,12 +133,12 @@ def _keys_from_etcd(rows: Iterable[Row]) -> Iterator[Row]:
         main = decode_row_key(key).main
         kv = _read_kv(record)
         if is_tombstone(key):
-            yield key, kv.key
+            yield key, encode_tombstone(kv.key)
         elif record:
-            yield key, encode_put(kv.create_revision, kv.version, kv.lease, kv.key, kv.value)
+            yield key, encode_put(kv.key, kv.value, kv.create_revision, main, kv.version, kv.lease)
         else:
             # `etcdutl snapshot restore --bump-revision` writes an empty row to raise the revision.
-            yield key, encode_put(main, 1, 0, b"", b"")
+            yield key, encode_put(b"", b"", main, main, 1, 0)
 
 
 def _meta_from_etcd(rows: Iterable[Row]) -> Iterator[Row]:
@@ -208,7 +208,7 @@ one.
 def _keys_to_etcd(rows: Iterable[Row]) -> Iterator[Row]:
     for key, row in rows:
         decode_row_key(key)  # Raises CorruptionError for a damaged key.
-        yield key, as_protobuf(key, row)
+        yield key, message_of(key, row)
 
 
 def _meta_to_etcd(rows: Iterable[Row]) -> Iterator[Row]:

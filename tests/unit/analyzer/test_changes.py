@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from esker.analyzer.changes import BadRow, Decode, esker_changes, etcd_changes, main_of
-from esker.mvcc.record import encode_put
+from esker.mvcc.record import encode_put, encode_tombstone
 from esker.mvcc.revision import row_key, tombstone_key
 from tests.unit.analyzer.story import etcd_put
 
@@ -23,11 +23,11 @@ INT64 = st.integers(0, 2**63 - 1)
 def test_both_formats(numbers: tuple[int, int, int], key: bytes, value: bytes, lease: int) -> None:
     create, main, version = numbers
     revision, deleted = row_key(main, 3), tombstone_key(main, 4)
-    ours = encode_put(create, version, lease, key, value)
+    ours = encode_put(key, value, create, main, version, lease)
     theirs = etcd_put(numbers, key, value, lease)
-    assert esker_changes([(revision, ours), (deleted, key)]) == [
-        (revision, key, value, lease, 17 + len(ours)),
-        (deleted, key, None, 0, 18 + len(key)),
+    assert esker_changes([(revision, ours), (deleted, encode_tombstone(key))]) == [
+        (revision, key, value, lease, 17 + len(ours) + 4),
+        (deleted, key, None, 0, 18 + len(encode_tombstone(key)) + 4),
     ]
     assert etcd_changes([(revision, theirs), (deleted, etcd_put((0, 0, 0), key, b"", 0))]) == [
         (revision, key, value, lease, 17 + len(theirs)),

@@ -20,15 +20,15 @@ from tests.unit.analyzer.story import Story
 
 WRITE = """
 import sys, lmdb
+from esker.mvcc.lmdb.checksums import Tables
 from esker.mvcc.record import encode_put
 from esker.mvcc.revision import row_key
 
 first, last = map(int, sys.argv[2:])
 with lmdb.open(sys.argv[1], map_size=64 << 20, max_dbs=8) as member:
-    rows, *_ = (member.open_db(name) for name in (b"key", b"meta", b"lease"))
-    with member.begin(write=True, db=rows) as txn:
-        for revision in range(first, last):
-            txn.put(row_key(revision, 0), encode_put(2, revision - 1, 0, b"k", bytes(1 << 20)))
+    with Tables(member, ("key", "meta", "lease")).transaction() as txn:
+        for main in range(first, last):
+            txn.write("key", {row_key(main, 0): encode_put(b"k", bytes(1 << 20), 2, main, 1, 0)})
 """
 """LMDB can open a database only once per process, so the writer runs in a subprocess."""
 

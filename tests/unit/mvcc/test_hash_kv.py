@@ -10,6 +10,7 @@ import pytest
 from esker.mvcc.backend import KEY
 from esker.mvcc.errors import Compacted, FutureRevision
 from esker.mvcc.hash_kv import HashKV, hash_rows
+from esker.mvcc.record import HEAD_BYTES
 from esker.mvcc.revision import row_key, tombstone_key
 from esker.mvcc.store import Store
 from tests.memory_backend import MemoryBackend
@@ -111,7 +112,7 @@ class Rows:
     def close(self) -> None: ...
 
 
-@pytest.mark.parametrize("offset", [0, 1, 9, 30])
+@pytest.mark.parametrize("offset", [HEAD_BYTES, HEAD_BYTES + 2, HEAD_BYTES + 4, -1])
 def test_a_damaged_row_changes_the_hash_even_during_a_compaction(offset):
     rows = filled().backend.range(KEY, b"\0", b"\xff", 10)
     *_, right = hash_rows(Rows(rows), 5, 3, compacting=True)

@@ -1,4 +1,4 @@
-"""KEY rows round-trip, and a truncated or unknown row is corruption."""
+"""KEY rows round-trip, and a truncated row is corruption."""
 
 from __future__ import annotations
 
@@ -8,41 +8,59 @@ from hypothesis import strategies as st
 
 from esker.mvcc.errors import CorruptionError
 from esker.mvcc.kv import Event, EventType, KeyValue
-from esker.mvcc.record import FORMAT, decode_event, decode_head, decode_put, encode_put
+from esker.mvcc.record import (
+    decode_event,
+    decode_head,
+    decode_put,
+    decode_tombstone,
+    encode_put,
+    encode_tombstone,
+    message_of,
+)
 from esker.mvcc.revision import row_key, tombstone_key
+from esker.node.codec.protobuf import writer
+from esker.node.storage.etcd_files.rows import EtcdKeyValue
 
 INT64 = st.integers(-(2**63), 2**63 - 1)
 
 
-@given(INT64, INT64, INT64, st.binary(max_size=40), st.binary(max_size=40))
-def test_a_put_round_trips(create, version, lease, key, value):
-    row = encode_put(create, version, lease, key, value)
-    assert decode_put(9, row) == KeyValue(key, value, create, 9, version, lease)
+@given(
+    st.tuples(*[INT64.filter(bool)] * 3),
+    INT64,
+    st.binary(min_size=1, max_size=200),
+    st.binary(max_size=200),
+)
+def test_a_put_round_trips_and_contains_its_message(numbers, lease, key, value):
+    create, main, version = numbers
+    row = encode_put(key, value, create, main, version, lease)
+    assert decode_put(main, row) == KeyValue(key, value, create, main, version, lease)
     assert decode_head(row) == (create, version, lease, key)
+    message = writer(EtcdKeyValue)(EtcdKeyValue(key, create, main, version, value, lease))
+    assert message_of(row_key(2, 0), row) == message
 
 
-def test_bytes_of_a_put():
-    row = encode_put(2, 3, 4, b"kk", b"v")
-    assert row == bytes([FORMAT]) + b"".join(n.to_bytes(8, "big") for n in (2, 3, 4)) + (
-        b"\0\0\0\2kkv"
-    )
+@pytest.mark.parametrize("size", [1, 126, 127, 128, 129, 16383, 16384, 1 << 21])
+def test_a_tombstone_round_trips(size):
+    key = b"\x81" * size
+    assert encode_tombstone(key) == writer(EtcdKeyValue)(EtcdKeyValue(key))
+    assert decode_tombstone(encode_tombstone(key)) == key
 
 
 def test_events():
-    put = decode_event(row_key(7, 1), encode_put(5, 2, 0, b"k", b"v"))
+    put = decode_event(row_key(7, 1), encode_put(b"k", b"v", 5, 7, 2, 0))
     assert put == Event(EventType.PUT, KeyValue(b"k", b"v", 5, 7, 2, 0))
-    delete = decode_event(tombstone_key(8, 0), b"k")
+    delete = decode_event(tombstone_key(8, 0), encode_tombstone(b"k"))
     assert delete == Event(EventType.DELETE, KeyValue(b"k", mod_revision=8))
 
 
-@pytest.mark.parametrize("cut", range(31))
+@pytest.mark.parametrize("cut", range(41))
 def test_a_row_truncated_in_the_header_or_key_is_corruption(cut):
-    row = encode_put(2, 1, 0, b"kk", b"")
+    row = encode_put(b"kk", b"", 2, 2, 1, 0)
     with pytest.raises(CorruptionError):
         decode_head(row[:cut])
 
 
-def test_an_unknown_format_is_corruption():
-    row = encode_put(2, 1, 0, b"k", b"v")
+@pytest.mark.parametrize("row", [b"", b"\x0a", b"\x0a\x02k", b"key"])
+def test_an_invalid_tombstone_is_corruption(row):
     with pytest.raises(CorruptionError):
-        decode_put(2, bytes([FORMAT + 1]) + row[1:])
+        decode_tombstone(row)

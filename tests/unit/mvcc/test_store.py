@@ -11,7 +11,7 @@ import pytest
 from esker.mvcc.backend import KEY
 from esker.mvcc.errors import CorruptionError
 from esker.mvcc.kv import KeyValue, RangeOptions
-from esker.mvcc.record import encode_put
+from esker.mvcc.record import encode_put, encode_tombstone
 from esker.mvcc.revision import first_row_key, row_key, tombstone_key
 from esker.mvcc.store import Store, StoreStatus
 from tests.memory_backend import MemoryBackend
@@ -91,12 +91,18 @@ def test_version_and_create_revision_come_from_the_first_surviving_row():
     [
         [(b"not a revision", b"")],
         [(row_key(2, 0), b"cut")],
-        [(row_key(2, 0), encode_put(2, 1, 0, b"k", b"")), (tombstone_key(2, 0), b"k")],
-        [(tombstone_key(2, 0), b"k"), (tombstone_key(3, 0), b"k")],
-        [(tombstone_key(2, 0), b"k"), (row_key(3, 0), encode_put(2, 2, 0, b"k", b""))],
         [
-            (row_key(2, 0), encode_put(2, 1, 0, b"k", b"")),
-            (row_key(3, 0), encode_put(3, 1, 0, b"k", b"")),
+            (row_key(2, 0), encode_put(b"k", b"", 2, 2, 1, 0)),
+            (tombstone_key(2, 0), encode_tombstone(b"k")),
+        ],
+        [(tombstone_key(2, 0), encode_tombstone(b"k")), (tombstone_key(3, 0), b"k")],
+        [
+            (tombstone_key(2, 0), encode_tombstone(b"k")),
+            (row_key(3, 0), encode_put(b"k", b"", 2, 3, 2, 0)),
+        ],
+        [
+            (row_key(2, 0), encode_put(b"k", b"", 2, 2, 1, 0)),
+            (row_key(3, 0), encode_put(b"k", b"", 3, 3, 1, 0)),
         ],
     ],
     ids=["key", "record", "twice", "double delete", "version after delete", "create revision"],

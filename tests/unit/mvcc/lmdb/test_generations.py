@@ -10,8 +10,9 @@ from pathlib import Path
 import pytest
 
 from esker.mvcc.backend import KEY, META
-from esker.mvcc.errors import BackendFailed, CorruptionError
-from esker.mvcc.lmdb.generations import Generations, applied_in_file, check, encode_index, sync_path
+from esker.mvcc.errors import CorruptionError
+from esker.mvcc.lmdb.files import CONSISTENT_INDEX, encode_index
+from esker.mvcc.lmdb.generations import Generations, sync_path
 
 MAP_BYTES = 16 << 20
 
@@ -31,8 +32,8 @@ def start(path: Path) -> tuple[int, tuple[int, int]]:
 def make(path: Path, index: int) -> None:
     """A database in its first generation that applied entries up to `index`."""
     generation = generations(path).open()
-    with generation.env.begin(write=True) as txn:
-        txn.put(b"consistentIndex", encode_index(index, 2), db=generation.tables["meta"])
+    with generation.tables.transaction() as txn:
+        txn.write(META, {CONSISTENT_INDEX: encode_index(index, 2)})
     generation.env.close()
 
 
@@ -98,7 +99,7 @@ def test_damaged_current_is_rejected(tmp_path: Path, text: str) -> None:
 def test_current_naming_a_missing_generation_is_rejected(tmp_path: Path) -> None:
     make(tmp_path, 7)
     (tmp_path / "CURRENT").write_text("00000002\n")
-    with pytest.raises(CorruptionError, match="has no data"):
+    with pytest.raises(CorruptionError, match=r"00000002/data\.mdb is damaged: it is missing"):
         start(tmp_path)
     assert "00000001" in names(tmp_path)
 
@@ -107,7 +108,7 @@ def test_a_file_that_lmdb_rejects_is_an_error_and_is_kept(tmp_path: Path) -> Non
     make(tmp_path, 7)
     (tmp_path / "00000001" / "data.mdb").write_bytes(b"not a database" * 1000)
     (tmp_path / "00000002").mkdir()
-    with pytest.raises(BackendFailed, match="00000001"):
+    with pytest.raises(CorruptionError, match="00000001"):
         start(tmp_path)
     assert names(tmp_path) == {"CURRENT", "00000001", "00000002"}
 
@@ -122,30 +123,3 @@ def test_failed_sync_names_the_file(tmp_path: Path, monkeypatch: pytest.MonkeyPa
         sync_path(str(tmp_path))
     with pytest.raises(OSError, match=re.escape(str(tmp_path / "CURRENT.tmp"))):
         generations(tmp_path).stage(2)
-
-
-def test_check_finds_the_faults_of_a_file(tmp_path: Path) -> None:
-    make(tmp_path, 7)
-    data = tmp_path / "00000001" / "data.mdb"
-    assert check(str(data)) == []
-    assert applied_in_file(str(data)) == (7, 2)
-
-    torn = tmp_path / "torn"
-    torn.write_bytes(data.read_bytes()[:-4096])
-    assert check(str(torn))
-
-    damaged = tmp_path / "damaged"
-    content = bytearray(data.read_bytes())
-    content[3 * 4096 + 12] ^= 0xFF
-    damaged.write_bytes(content)
-    assert check(str(damaged))
-
-    assert check(str(tmp_path / "missing"))
-    (tmp_path / "empty").write_bytes(b"")
-    assert check(str(tmp_path / "empty"))
-
-
-def test_check_requires_an_applied_index(tmp_path: Path) -> None:
-    start(tmp_path)
-    (fault,) = check(str(tmp_path / "00000001" / "data.mdb"))
-    assert "consistentIndex" in fault

@@ -17,7 +17,8 @@ from esker.mvcc.lmdb import backend as lmdb_backend
 from esker.mvcc.lmdb import generations
 from esker.mvcc.lmdb import rebuild as lmdb_rebuild
 from esker.mvcc.lmdb.backend import BatchLimits, LmdbBackend
-from esker.mvcc.lmdb.generations import Generations, check
+from esker.mvcc.lmdb.files import verify
+from esker.mvcc.lmdb.generations import Generations
 from tests.unit.mvcc.backends import END, LmdbRig, quick_folder
 
 LEASE = "lease"
@@ -328,7 +329,7 @@ def received(tmp_path: Path) -> Path:
     path = tmp_path / "900.snap.db"
     os.rename(copy.path, path)
     donor.close()
-    assert check(str(path)) == []
+    verify(str(path))
     return path
 
 
@@ -438,11 +439,11 @@ def test_copy_has_its_own_index(rig: LmdbRig) -> None:
     copy = rig.backend.open_copy()
     assert (copy.index, copy.term) == (201, 1)
     assert os.path.getsize(copy.path) == copy.size < rig.backend.size().size
-    assert check(copy.path) == []
+    verify(copy.path)
     rig.backend.put(KEY, row(202), b"later")
     rig.backend.end_entries(202, 1)
     rig.flush()
-    assert check(copy.path) == []
+    verify(copy.path)
     second = rig.backend.open_copy()
     assert (second.index, copy.index) == (202, 201)
     copy.close()

@@ -15,7 +15,7 @@ import pytest
 from esker.mvcc.backend import KEY, META
 from esker.mvcc.errors import SnapshotExpired
 from esker.mvcc.lmdb.backend import BatchLimits, LmdbBackend
-from esker.mvcc.lmdb.generations import check
+from esker.mvcc.lmdb.files import verify
 from tests.unit.mvcc.backends import TABLES
 
 SECONDS = 4.0
@@ -45,7 +45,7 @@ def read_view(backend: LmdbBackend, view: object) -> int:
 
 def take_copy(backend: LmdbBackend) -> int:
     copy = backend.open_copy()
-    assert check(copy.path) == []
+    verify(copy.path)
     copy.close()
     return copy.index
 

@@ -1,0 +1,236 @@
+"""Reads an LMDB file without LMDB, checking every page on the way.
+
+LMDB trusts its memory-mapped file, so a damaged page can kill the process with SIGSEGV, SIGBUS or
+SIGABRT. This reader raises CorruptionError instead. It knows the part of LMDB 0.9's 64-bit format
+that esker uses:
+
+    pages 0, 1    meta pages. The one with the higher transaction ID has the roots of two B+trees:
+                  the free list, and the directory, whose rows are the roots of the tables.
+    branch, leaf  header | offsets of the nodes | unused | nodes
+    node          value size or child page 6 bytes (the last 2 are flags in a leaf) | key size 2 |
+                  key | value, or the number of its first overflow page
+    overflow      header | a value, continued on the following pages
+
+Nothing may write to the file meanwhile.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import struct
+from collections import Counter
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from esker.mvcc.errors import CorruptionError
+from esker.mvcc.overlay import Row
+
+_MAGIC, _VERSION = 0xBEEFC0DE, 1
+_BRANCH, _LEAF, _OVERFLOW, _META = 1, 2, 4, 8
+_BIG_VALUE, _TABLE = 1, 2
+_INTEGER_KEYS, _SINGLE_FILE = 0x8, 0x4000
+_NO_PAGE = (1 << 64) - 1
+_META_PAGES = 2
+_DEPTH_MAX = 32
+_PAGE_SIZES = [1 << bits for bits in range(9, 17)]
+
+_HEADER = struct.Struct("=Q2xHHH")
+_OVERFLOW_HEADER = struct.Struct("=Q2xHI")
+_NODE = struct.Struct("=IHH")
+_TREE = struct.Struct("=IHHQQQQQ")
+_META_PAGE = struct.Struct("=Q2xH4xII16x48s48sQQ")
+_NUMBER = struct.Struct("=Q")
+
+_READ_BYTES = 64 << 10
+"""Each read releases the GIL. With one read per page, a busy event loop would starve this thread;
+with much larger ones, this thread would delay the loop.
+"""
+_UNREADABLE = (errno.EIO, errno.EBADMSG)
+"""How a disk reports a bad sector, and a file system a failed checksum."""
+
+
+class _Tree(NamedTuple):
+    """LMDB's record of one B+tree. `page_bytes` is set only in the free list's."""
+
+    page_bytes: int
+    flags: int
+    depth: int
+    branch_pages: int
+    leaf_pages: int
+    overflow_pages: int
+    rows: int
+    root: int
+
+
+class _Meta(NamedTuple):
+    transaction: int
+    free_list: _Tree
+    directory: _Tree
+    pages: int
+
+
+class PageFile:
+    """The last commit in the open file `fd`. Everything raises CorruptionError or OSError.
+
+    - `tables`: each table's tree, by name.
+    - `size`: the bytes that the commit needs. The file may be longer.
+    - `_used`: one byte per page, set once something has referred to the page.
+    """
+
+    def __init__(self, fd: int) -> None:
+        self._fd = fd
+        self._buffer, self._buffer_start = b"", 0
+        self._meta = meta = self._newest_meta()
+        self._page_bytes = meta.free_list.page_bytes
+        self.size = meta.pages * self._page_bytes
+        if (actual := os.fstat(fd).st_size) < self.size:
+            raise CorruptionError(f"it has {actual} bytes, but its last commit needs {self.size}")
+        self._used = bytearray(b"\1" * _META_PAGES).ljust(meta.pages, b"\0")
+        self.tables: dict[str, _Tree] = {}
+        for name, record in self._rows(meta.directory, _TABLE):
+            if len(record) != _TREE.size or not name.isascii():
+                raise CorruptionError(f"the directory has an invalid entry for {name[:32]!r}")
+            self.tables[name.decode()] = _Tree(*_TREE.unpack(record))
+
+    def rows(self, table: str) -> Iterator[Row]:
+        """Yield a table's rows as they are stored, in key order."""
+        return self._rows(self.tables[table], 0)
+
+    def check_free_list(self) -> None:
+        """Check that every page is either used or free, once. Read each table once before this.
+
+        LMDB would overwrite a used page that is listed as free.
+        """
+        for key, row in self._rows(self._meta.free_list, 0, _INTEGER_KEYS):
+            count = int.from_bytes(row[:8], "little")
+            if len(key) != 8 or int.from_bytes(key) > self._meta.transaction:
+                raise CorruptionError("the free list has an entry for an unknown transaction")
+            if len(row) < 8 * (count + 1):
+                raise CorruptionError("the free list has an incomplete entry")
+            for page in struct.unpack_from(f"={count}Q", row, 8):
+                if page >= len(self._used) or self._used[page]:
+                    raise CorruptionError(f"the free list has page {page}, which is not free")
+                self._used[page] = 1
+        if (page := self._used.find(0)) >= 0:
+            raise CorruptionError(f"page {page} is neither used nor free")
+
+    def _newest_meta(self) -> _Meta:
+        first = self._read_meta(0, 0)
+        second = self._read_meta(1, first.free_list.page_bytes)
+        # Commits alternate between the two. A wrong ID would silently select the older one.
+        even, odd = first.transaction, second.transaction
+        if even % 2 or (abs(even - odd) != 1 and (even, odd) != (0, 0)):
+            raise CorruptionError(f"the meta pages are of transactions {even} and {odd}")
+        if first.free_list.page_bytes != second.free_list.page_bytes:
+            raise CorruptionError("the meta pages disagree on the page size")
+        return second if odd > even else first
+
+    def _read_meta(self, page: int, offset: int) -> _Meta:
+        fields = _META_PAGE.unpack(self._read(offset, _META_PAGE.size))
+        free_list, directory = (_Tree(*_TREE.unpack(record)) for record in fields[4:6])
+        last_page, transaction = fields[6:]
+        if fields[:4] != (page, _META, _MAGIC, _VERSION) or free_list.page_bytes not in _PAGE_SIZES:
+            raise CorruptionError(f"page {page} is not an LMDB meta page")
+        free_list = free_list._replace(flags=free_list.flags & ~_SINGLE_FILE)
+        return _Meta(transaction, free_list, directory, last_page + 1)
+
+    def _rows(self, tree: _Tree, node_flags: int, tree_flags: int = 0) -> Iterator[Row]:
+        """Yield a tree's rows. Integer keys are made big-endian, so that they compare as bytes."""
+        if tree.flags != tree_flags or tree.depth > _DEPTH_MAX:
+            raise CorruptionError(f"the tree at page {tree.root} has an invalid record")
+        counts: Counter[int] = Counter()
+        rows, last, floor = 0, b"", b""
+        # A stack of (page, its height above the leaves, the lowest key that it may have).
+        pending = [] if tree.root == _NO_PAGE else [(tree.root, tree.depth - 1, b"")]
+        while pending:
+            number, height, bound = pending.pop()
+            kind = _BRANCH if height > 0 else _LEAF
+            page, offsets = self._page(number, kind)
+            counts[kind] += 1
+            if bound:
+                floor = bound[::-1] if tree_flags else bound
+                if floor <= last:
+                    raise CorruptionError(f"the keys before page {number} are out of order")
+            if kind == _BRANCH:
+                children = _children(page, offsets)
+                pending += [(child, height - 1, key) for child, key in reversed(children)]
+                continue
+            rows += len(offsets)
+            for offset in offsets:
+                size, flags, key_size = _NODE.unpack_from(page, offset)
+                start = offset + 8 + key_size
+                key = page[offset + 8 : start]
+                if flags == node_flags and start + size <= len(page):
+                    value = page[start : start + size]
+                elif flags == _BIG_VALUE and start + 8 <= len(page):
+                    value = self._big_value(_NUMBER.unpack_from(page, start)[0], size, counts)
+                else:
+                    raise CorruptionError(f"page {number} has an invalid row")
+                if tree_flags:
+                    key = key[::-1]
+                if key <= last or key < floor:
+                    raise CorruptionError(f"the keys in page {number} are out of order")
+                last = key
+                yield key, value
+        found = (counts[_BRANCH], counts[_LEAF], counts[_OVERFLOW], rows)
+        if found != tree[3:7] or bool(rows) != bool(tree.depth):
+            raise CorruptionError(f"the tree at page {tree.root} does not match its record")
+
+    def _page(self, number: int, kind: int) -> tuple[bytes, tuple[int, ...]]:
+        """Return a branch or leaf page, and the offsets of its nodes."""
+        self._claim(number, 1)
+        page = self._read(number * self._page_bytes, self._page_bytes)
+        own_number, flags, lower, upper = _HEADER.unpack_from(page)
+        count, odd = divmod(lower - _HEADER.size, 2)
+        if (own_number, flags) == (number, kind) and count > 0 and not odd and lower <= upper:
+            offsets = struct.unpack_from(f"={count}H", page, 16) if upper < len(page) else (0,)
+            # LMDB puts the next node just below `upper`.
+            if min(offsets) == upper and max(offsets) + _NODE.size <= len(page):
+                return page, offsets
+        raise CorruptionError(f"page {number} has an invalid header")
+
+    def _big_value(self, number: int, size: int, counts: Counter[int]) -> bytes:
+        self._claim(number, 1)
+        offset = number * self._page_bytes
+        own_number, flags, pages = _OVERFLOW_HEADER.unpack(self._read(offset, _HEADER.size))
+        fits = _HEADER.size + size <= pages * self._page_bytes
+        if (own_number, flags) != (number, _OVERFLOW) or not fits:
+            raise CorruptionError(f"page {number} has an invalid header")
+        self._claim(number + 1, pages - 1)
+        counts[_OVERFLOW] += pages
+        return self._read(offset + _HEADER.size, size)
+
+    def _claim(self, first: int, count: int) -> None:
+        end = first + count
+        if end > len(self._used):
+            raise CorruptionError(f"page {end - 1} is beyond the end of the database")
+        if self._used.find(1, first, end) >= 0:
+            raise CorruptionError(f"page {first} is used twice")
+        self._used[first:end] = b"\1" * count
+
+    def _read(self, offset: int, size: int) -> bytes:
+        start = offset - self._buffer_start
+        if start < 0 or start + size > len(self._buffer):
+            try:
+                self._buffer = os.pread(self._fd, max(size, _READ_BYTES), offset)
+            except OSError as error:
+                if error.errno not in _UNREADABLE:
+                    raise
+                raise CorruptionError(f"cannot read at offset {offset}: {error}") from error
+            self._buffer_start, start = offset, 0
+            if len(self._buffer) < size:
+                raise CorruptionError(f"it ends before offset {offset + size}")
+        return self._buffer[start : start + size]
+
+
+def _children(page: bytes, offsets: tuple[int, ...]) -> list[tuple[int, bytes]]:
+    """Return a branch's (child page, lowest key). The first child has its parent's bound."""
+    children: list[tuple[int, bytes]] = []
+    for offset in offsets:
+        low, high, key_size = _NODE.unpack_from(page, offset)
+        key = page[offset + 8 : offset + 8 + key_size]
+        if len(key) != key_size or (children and not key):
+            raise CorruptionError(f"page {_NUMBER.unpack_from(page)[0]} has an invalid key")
+        children.append((low | high << 32, key if children else b""))
+    return children
