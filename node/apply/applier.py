@@ -71,6 +71,7 @@ from esker.node.apply.auth_store import AuthStore
 from esker.node.apply.cluster_quota import ClusterQuota
 from esker.node.apply.downgrade import Downgrade
 from esker.node.apply.lessor import NO_LEASE, Lessor
+from esker.node.apply.lineage import Lineage
 from esker.node.apply.members import ChangeKind, MemberChange, Members
 from esker.node.apply.prefix_quotas import PrefixQuotas
 from esker.node.apply.requests import CLUSTER, AuthRequest, Request, decode, identity_of
@@ -149,6 +150,7 @@ class Applier:
         self.alarms = alarms
         self.members = members
         self.auth = auth
+        self.lineage = Lineage(backend)
         self.downgrade = Downgrade(backend)
         self.quota = ClusterQuota(backend, hit)
         self.prefix_quotas = PrefixQuotas(backend)
@@ -183,6 +185,7 @@ class Applier:
     def restore(self, store: Store) -> None:
         """Adopt `store` after a restart or a snapshot, and reload the other tables."""
         store.counts, self.store = self.store.counts, store
+        self.lineage.restore()
         self.alarms.restore()
         self.members.restore()
         self.downgrade.restore()
@@ -206,7 +209,7 @@ class Applier:
         - `needs_result`: a local client is waiting for the result. If not, data that is needed only
           for the result is not read.
 
-        Returns None for an empty entry, such as a new leader's first.
+        Returns None for an empty entry.
 
         Raises ValueError if this version cannot decode the entry, rather than guess how the other
         members applied it.

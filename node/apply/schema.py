@@ -10,6 +10,7 @@ This lists every row that apply writes. The backend itself adds the applied inde
     cluster           clusterID               the cluster ID
     cluster           origin                  this cluster's random number; see members.py
     cluster           versions                the published protocol versions, by member ID
+    cluster           lineage                 the marks of the latest terms; see lineage.py
     cluster           downgrade               the downgrade target, as plain text
     cluster           quota                   the cluster-wide quota, as plain text
     prefix_quotas     prefix, UTF-8           PrefixQuota: limits and usage
@@ -56,6 +57,7 @@ REPAIR = b"repair/"
 """Followed by a member ID, in CLUSTER: that member's `members.Repair`."""
 ORIGIN = b"origin"
 VERSIONS = b"versions"
+LINEAGE = b"lineage"
 DOWNGRADE = b"downgrade"
 QUOTA = b"quota"
 AUTH_STATE = b"state"

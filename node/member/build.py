@@ -17,6 +17,7 @@ from esker.node.apply.alarm import Alarms
 from esker.node.apply.applier import Applier
 from esker.node.apply.auth_store import AuthStore
 from esker.node.apply.lessor import Lessor
+from esker.node.apply.lineage import first_entry
 from esker.node.apply.members import Members
 from esker.node.apply.schema import TABLES
 from esker.node.config.settings import NodeConfig
@@ -42,7 +43,9 @@ from esker.node.runtime.scheduler import Scheduler
 from esker.node.runtime.sizes import NO_QUOTA_BYTES
 from esker.node.storage.bootstrap import MemberIdentity, Opened, Opener, open_data
 from esker.node.storage.compactor import Compactor
+from esker.node.storage.divergence import record_divergence
 from esker.raft.core.config import Config
+from esker.raft.core.errors import Diverged
 from esker.raft.driver.config import DriverConfig
 from esker.raft.driver.driver import RaftDriver
 from esker.raft.net.handshake import PeerIdentity
@@ -122,6 +125,8 @@ class _Builder:
             replica.applier.members,
             opened.identity,
             lambda: replica.applied_index,
+            lineage=replica.applier.lineage,
+            diverged=self._fail,
             removed_by_log=step_down.removed_by_log,
             removed_by_peer=step_down.removed_by_peer,
         )
@@ -153,6 +158,11 @@ class _Builder:
             jitter=seams.jitter,
             tasks=(partial(seams.guard_files, opened, self._shutdown.fail), repairs.run),
         )
+
+    def _fail(self, error: BaseException) -> None:
+        if isinstance(error, Diverged):
+            error = record_divergence(self._seams.disk, self._config, error)
+        self._shutdown.fail(error)
 
     def _open_backend(self, path: str) -> LmdbBackend:
         config, loop = self._config, self._loop
@@ -234,7 +244,7 @@ class _Builder:
         )
         peer_rpc = PeerRpc(transport)
         driver = RaftDriver(
-            self._driver_config(identity.member_id),
+            self._driver_config(identity.member_id, replica.proposals),
             state=opened.wal_state,
             applied=replica.applied_index,
             conf_state=replica.applier.members.conf_state,
@@ -242,7 +252,7 @@ class _Builder:
             transport=transport,
             snapshots=opened.snapshotter,
             state_machine=replica,
-            on_fatal=self._shutdown.fail,
+            on_fatal=self._fail,
             serve=peer_rpc.serve,
             clients_watch=lambda: watches.store.watched,
             hit=seams.hit,
@@ -263,13 +273,14 @@ class _Builder:
         )
         return parts, wal
 
-    def _driver_config(self, member_id: int) -> DriverConfig:
+    def _driver_config(self, member_id: int, proposals: Proposals) -> DriverConfig:
         config, heartbeat = self._config, self._config.heartbeat_interval
         core = Config(
             id=member_id,
             election_ticks=max(2, config.election_timeout // heartbeat),
             heartbeat_ticks=1,
             jitter=self._seams.jitter,
+            first_entry=lambda: first_entry(proposals.next_id()),
         )
         return DriverConfig(
             core=core,

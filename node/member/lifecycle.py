@@ -24,6 +24,7 @@ from esker.node.net.auto_tls import with_auto_tls
 from esker.node.net.peer_sockets import peer_sockets
 from esker.node.storage.bootstrap import BootstrapError, Directories, MemberIdentity
 from esker.node.storage.damage import Damage, Marker, damage_in, salvage_advice
+from esker.node.storage.divergence import reject_if_diverged
 
 log = logging.getLogger("esker.repair")
 
@@ -50,6 +51,7 @@ async def run_member(
     Raises Restart, BootstrapError if the data is damaged and cannot be repaired, or whatever else
     stopped the member.
     """
+    reject_if_diverged(seams.disk, config)
     marker, member = Marker(seams.disk, Directories.of(config)), None
     try:
         member = await _open(config, seams, shutdown, marker)

@@ -13,11 +13,12 @@ from esker.mvcc.errors import BackendFailed, CorruptionError
 from esker.node.maintenance.corruption_check import CorruptMember
 from esker.node.runtime import logs
 from esker.node.storage.damage import damage_in
+from esker.raft.core.errors import Diverged
 from esker.raft.wal.replay import WalError
 
 log = logging.getLogger("esker.member")
 
-_EXTERNAL_ERRORS = (OSError, WalError, BackendFailed, CorruptionError, CorruptMember)
+_EXTERNAL_ERRORS = (OSError, WalError, BackendFailed, CorruptionError, CorruptMember, Diverged)
 """Disk, network and data errors. They are logged without a traceback, which would not help."""
 
 

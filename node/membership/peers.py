@@ -4,6 +4,10 @@ The member list normally comes from the log, but after downtime the local log is
 members that can send the missing entries may be new, or have new URLs. Members therefore exchange a
 `Description`: their member list and the log index it reflects. A member uses a received description
 until its own log reaches that index.
+
+A description also summarizes the sender's log (`node.apply.lineage`). Members whose logs conflict
+reject each other, so neither can depose the other or overwrite it with a snapshot. A member that
+conflicts with a quorum stops.
 """
 
 from __future__ import annotations
@@ -13,8 +17,10 @@ from collections.abc import Callable
 import msgspec
 
 from esker.node.api.messages import Member
+from esker.node.apply.lineage import Lineage, Summary, conflict
 from esker.node.apply.members import Members
 from esker.node.storage.bootstrap import MemberIdentity
+from esker.raft.core.errors import Diverged
 
 
 class Description(msgspec.Struct):
@@ -30,6 +36,7 @@ class Description(msgspec.Struct):
     origin: int = 0
     cluster: int = 0
     new_id: int = 0
+    lineage: Summary = Summary()
 
 
 describe = msgspec.msgpack.Encoder().encode
@@ -41,6 +48,7 @@ class Peers:
 
     - `_newer`: the most recent description, kept until the local log reaches its index. A joining
       member starts with the members that it discovered.
+    - `_heard`: each peer's latest description.
     - `applied()`: the index of the last entry reflected in `members`.
     """
 
@@ -50,11 +58,14 @@ class Peers:
         identity: MemberIdentity,
         applied: Callable[[], int],
         *,
+        lineage: Lineage,
+        diverged: Callable[[Diverged], None],
         removed_by_log: Callable[[], None],
         removed_by_peer: Callable[[], None],
     ) -> None:
         """`removed_by_log` is called when this member applies its own removal, and
-        `removed_by_peer` when a peer reports that removal.
+        `removed_by_peer` when a peer reports that removal. `diverged` is called when descriptions
+        show that this member must stop.
         """
         self.peers: dict[int, list[str]] = {}
         self.was_removed = removed_by_peer
@@ -64,6 +75,10 @@ class Peers:
         self._removed_by_log = removed_by_log
         self._newer = Description(0, [Member(ID, peerURLs=urls) for ID, urls in identity.peers])
         self._observers: list[Callable[[], None]] = []
+        self._lineage = lineage
+        self._diverged = diverged
+        self._heard: dict[int, Description] = {}
+        lineage.observers.append(self._term_begins)
         members.observe(self._update)
         self._update()
 
@@ -78,9 +93,9 @@ class Peers:
 
     def describe(self) -> bytes:
         members = self._members
-        return describe(
-            Description(self._applied(), members.list(), members.origin, members.cluster_id)
-        )
+        own = Description(self._applied(), members.list(), members.origin, members.cluster_id)
+        own.lineage = self._lineage.summary()
+        return describe(own)
 
     def learn(self, sender: int, description: bytes) -> None:
         """Adopt `sender`'s description if it is newer than the local log.
@@ -88,6 +103,7 @@ class Peers:
         Raises ValueError, and the connection must be closed, if the sender has a different origin:
         it belongs to an earlier cluster with the same flags. A new cluster has no origin at first
         and cannot detect such senders, so until then it ignores descriptions from unknown members.
+        Also raises ValueError if the sender's log conflicts with ours.
         """
         if not description:
             return
@@ -98,9 +114,49 @@ class Peers:
             )
         if not own and self._members.list() and sender not in self.peers:
             return
+        if newer.origin == own:
+            self._compare(sender, newer)
         if newer.index > max(self._applied(), self._newer.index):
             self._newer = newer
             self._update()
+
+    def _compare(self, sender: int, theirs: Description) -> None:
+        self._heard[sender] = theirs
+        if index := conflict(self._lineage.summary(), theirs.lineage):
+            if error := self._outvoted():
+                self._diverged(error)
+            raise ValueError(
+                f"has a log that conflicts with this member's at or before entry {index}:"
+                " the cluster has lost writes"
+            )
+
+    def _term_begins(self) -> None:
+        """Raise Diverged rather than apply an entry that contradicts a quorum. Otherwise send the
+        new description, which makes a conflicting peer disconnect.
+        """
+        if error := self._outvoted():
+            raise error
+        for changed in self._observers:
+            changed()
+
+    def _outvoted(self) -> Diverged | None:
+        """The error to stop with if a quorum conflicts with this member.
+
+        The voters may have changed since the logs diverged, so the other side's member list counts
+        too, if this member is on it.
+        """
+        own, heard = self._lineage.summary(), self._heard
+        against = {peer: at for peer in heard if (at := conflict(own, heard[peer].lineage))}
+        for members in (self._members.list(), *(heard[peer].members for peer in against)):
+            voters = {each.ID for each in members if not each.isLearner}
+            quorum = sorted(voters & against.keys())
+            if len(quorum) > len(voters) // 2 and any(self._own == each.ID for each in members):
+                return Diverged(
+                    "this member's log conflicts with that of a quorum (members"
+                    f" {', '.join(f'{peer:x}' for peer in quorum)}) at or before entry"
+                    f" {min(against[peer] for peer in quorum)}"
+                )
+        return None
 
     def _update(self) -> None:
         """Recompute the peers after the member list or the description has changed."""
@@ -114,6 +170,7 @@ class Peers:
                 urls += [url for url in each.peerURLs if url not in urls]
         peers.pop(self._own, None)
         self.peers = peers
+        self._heard = {peer: heard for peer, heard in self._heard.items() if peer in peers}
         for changed in self._observers:
             changed()
         if members.is_removed(self._own):

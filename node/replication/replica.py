@@ -132,10 +132,13 @@ class Replica:
     def _execute(self, entries: Sequence[CommittedEntry], started: float) -> int:
         began, until, self._resumed = self._resumed or started, started + ITERATION_SECONDS, None
         proposals, execute, now = self.proposals, self.applier.apply_normal, self._loop.time
+        lineage = self.applier.lineage
         for done, entry in enumerate(entries):
             data = entry.data
+            if entry.term != lineage.term:
+                lineage.begin_term(entry.index, entry.term, data)
             if not data:
-                continue  # A new leader's first entry is empty.
+                continue
             request_id = request_id_of(data)
             own = proposals.request(request_id)
             request, needs_result = own or entry.request, own is not None
@@ -154,7 +157,7 @@ class Replica:
 
     def _applied(self, last: CommittedEntry) -> None:
         """Advance the applied index to `last`, and notify the observers."""
-        self.applied_index = last.index
+        self.applied_index = self.applier.lineage.index = last.index
         if last.term != self._applied_term:
             self._applied_term = last.term
             if last.term > self._lost_term:

@@ -22,6 +22,11 @@ class Config:
     jitter: Callable[[int], int]
     """Returns a random x with 0 <= x < n. This is the core's only source of randomness."""
 
+    first_entry: Callable[[], bytes] = bytes
+    """Returns the data for a new leader's first entry. If it is unique, followers notice when lost
+    votes have given a term two leaders (see `RaftLog.find_divergence`).
+    """
+
     election_ticks: int = 10
     """A follower campaigns after election_ticks + jitter(election_ticks) ticks without a leader."""
 

@@ -27,6 +27,12 @@ class SnapshotTemporarilyUnavailable(RaftError):
     """There is no snapshot yet; retry later."""
 
 
+class Diverged(RaftError):
+    """This member's log conflicts with entries that its cluster has committed. That is possible
+    only if a quorum has forgotten entries or votes. The member must stop and keep its data.
+    """
+
+
 class StepRejected(RaftError):
     """The message was ignored, because no correct peer would send it to this member."""
 

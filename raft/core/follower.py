@@ -6,7 +6,7 @@ snapshot, and forwards proposals and reads to the leader.
 
 from __future__ import annotations
 
-from esker.raft.core.errors import ProposalDropped
+from esker.raft.core.errors import Diverged, ProposalDropped
 from esker.raft.core.message import Message, MessageType
 from esker.raft.core.raft import Raft
 from esker.raft.core.types import NONE, Entry, Snapshot
@@ -54,6 +54,13 @@ def _acknowledge(raft: Raft, to: int, index: int) -> None:
     )
 
 
+def _diverged(raft: Raft, index: int) -> Diverged:
+    return Diverged(
+        f"this member's log conflicts with that of the leader, member {raft.leader:x}, at or before"
+        f" entry {index}"
+    )
+
+
 def _restore(raft: Raft, snapshot: Snapshot) -> None:
     """Replace the log with `snapshot`, unless the log already covers it.
 
@@ -61,6 +68,8 @@ def _restore(raft: Raft, snapshot: Snapshot) -> None:
     after the snapshot.
     """
     log = raft.log
+    if log.contradicts(snapshot.index, snapshot.term):
+        raise _diverged(raft, snapshot.index)
     if snapshot.index <= log.committed:
         return
     if log.match_term(snapshot.index, snapshot.term):
@@ -80,9 +89,20 @@ def on_propose(raft: Raft, message: Message) -> None:
 
 
 def on_append(raft: Raft, message: Message) -> None:
-    """Append the leader's entries, or reject them with a hint of where the logs may match."""
+    """Append the leader's entries, or reject them with a hint of where the logs may match.
+
+    Raises Diverged if the leader has committed an entry that contradicts this log.
+    """
     raft.follow(message.sender)
     log = raft.log
+    if index := log.find_divergence(message.index, message.log_term, message.entries):
+        if index <= message.commit:
+            raise _diverged(raft, index)
+        # The sender may only be a deposed leader: we can apply entries that a later leader has
+        # committed, and crash before its term is on disk. Until we know, we neither help the
+        # sender commit nor trust its read indexes.
+        raft.disputed_term = raft.term
+        return
     if message.index < log.committed:
         # A stale append: entries after `message.index` are already committed here.
         _acknowledge(raft, message.sender, log.committed)

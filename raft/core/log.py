@@ -129,6 +129,32 @@ class RaftLog:
         found = low - 1 + bisect_right(range(low, high + 1), term, key=self.term)
         return found, (self.term(found) if found >= low else 0)
 
+    def contradicts(self, index: int, term: int) -> bool:
+        """Whether a log with `term` at `index` cannot contain all entries committed here.
+
+        Terms never decrease along a log, so the nearest committed entry decides, even if `index`
+        is compacted or not committed yet.
+        """
+        nearest = min(max(index, self.first_index() - 1), self.committed)
+        own = self.term(nearest)
+        return (term > own and index <= nearest) or (term < own and index >= nearest)
+
+    def find_divergence(self, previous: int, previous_term: int, entries: list[Entry]) -> int:
+        """The first index at which an append contradicts this log in a way that Raft rules out, or
+        0: it would replace a committed entry, or has other data for the same index and term.
+        """
+        if self.contradicts(previous, previous_term):
+            return previous
+        last = self.last_index()
+        for entry in entries[: max(0, last - previous)]:
+            index = entry.index
+            if self.contradicts(index, entry.term):
+                return index
+            comparable = index >= self.first_index() and self.term(index) == entry.term
+            if comparable and self.entries(index, index + 1, 0)[0].data != entry.data:
+                return index
+        return 0
+
     # --- writing
 
     def append(self, entries: list[Entry]) -> None:

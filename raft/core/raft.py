@@ -51,6 +51,7 @@ class Raft:
                         to send
     pending_conf_index  leader only: no configuration change is accepted until this index is applied
     uncommitted_bytes   leader only: the size of its own uncommitted entries
+    disputed_term       the last term whose leader sent entries that conflict with committed ones
     restoring           snapshots that have replaced the log but are not applied yet, ascending
     messages            messages to send immediately
     after_append        messages to send once everything accepted before them is durable
@@ -78,6 +79,7 @@ class Raft:
         self.append_due = False
         self.uncommitted_bytes = 0
         self._uncommitted_first = 0
+        self.disputed_term = 0
         self.heartbeat_elapsed = 0
         self.become_follower(self.term, NONE)
 
@@ -129,7 +131,7 @@ class Raft:
         self.note("is a candidate")
 
     def become_leader(self) -> None:
-        """Become leader and append an empty entry, which commits all earlier ones (§5.4.2)."""
+        """Become leader and append a first entry, which commits all earlier ones (§5.4.2)."""
         assert self.role == Role.CANDIDATE, f"a {self.role.name} cannot be elected"
         self._reset(self.term)
         self.role = Role.LEADER
@@ -143,9 +145,9 @@ class Raft:
         # until all are applied before accepting another change.
         self.pending_conf_index = last
         self.uncommitted_bytes = 0
-        self._uncommitted_first = last + 1
+        self._uncommitted_first = last + 2
         self.note(f"is the leader, from {last + 1}")
-        self.log.append([Entry(self.term, last + 1)])
+        self.log.append([Entry(self.term, last + 1, data=self.config.first_entry())])
         self.append_due = True
 
     def follow(self, leader: int) -> None:

@@ -77,4 +77,5 @@ def on_leader(raft: Raft, message: Message) -> None:
 
 def on_response(raft: Raft, message: Message) -> None:
     """Hand out a ReadState: the leader has confirmed one of this follower's reads."""
-    raft.read_states.append(ReadState(message.index, message.context))
+    if raft.disputed_term != raft.term:
+        raft.read_states.append(ReadState(message.index, message.context))

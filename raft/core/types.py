@@ -28,7 +28,7 @@ class Role(IntEnum):
 
 
 class Entry(msgspec.Struct, array_like=True, gc=False):
-    """One log entry. A new leader's first entry has no `data`.
+    """One log entry. By default, a new leader's first entry has no `data`.
 
     `gc=False` because a log holds very many entries, and none can be part of a reference cycle.
     """

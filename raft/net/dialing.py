@@ -97,12 +97,13 @@ async def dial(
         reply = reply._replace(verdict=Verdict.WRONG_VERSION)
     membership = identity.membership
     if reply.verdict in CONFIRMED:
+        # Confirm first: a peer that we reject may be unable to dial us, and must find out why.
+        transport.write(Confirmation(reply.challenge, membership.describe()).pack())
         try:
             membership.learn(member, reply.description)
         except ValueError as error:
-            transport.abort()
+            transport.close()
             raise HandshakeRejected(str(error)) from error
-        transport.write(Confirmation(reply.challenge, membership.describe()).pack())
     if reply.verdict == Verdict.REMOVED_SENDER:
         membership.was_removed()
     if reply.verdict != Verdict.ACCEPTED:

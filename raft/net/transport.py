@@ -119,7 +119,7 @@ class Membership(Protocol):
         """Take in a description from `sender`, which need not be among `peers`.
 
         Raises ValueError, which closes the connection, if the description is malformed or is that
-        of another cluster.
+        of another cluster or of a conflicting log.
         """
 
     def was_removed(self) -> None:

@@ -119,6 +119,8 @@ class SimTransport:
         self._peers: dict[int, float] = {}
         self._to_describe: set[int] = set()
         """The peers that have not received the current membership description."""
+        self._accepted: dict[SimTransport, bool] = {}
+        """Whether the last exchange of descriptions with each peer's process succeeded."""
         self.arrival: dict[int, float] = {}
         """The latest arrival time per receiver. Later messages must not arrive before it."""
         self._told_unreachable: dict[int, float] = {}
@@ -205,14 +207,11 @@ class SimTransport:
 
     def take(self, sender: SimTransport, data: bytes, description: bytes = b"") -> None:
         """Deliver bytes from the network to this member, inside its own process."""
-        cluster, member, membership = self._identity
+        cluster, member, _ = self._identity
         hello = Hello(VERSION, StreamKind.MESSAGES, cluster, sender._member, member)
         verdict = judge(self._identity, hello)
         if verdict == Verdict.ACCEPTED:
-            if description:
-                learn = partial(membership.learn, sender._member, description)
-                self._loop.call_soon(learn, context=self._context)
-            self._loop.call_soon(self._receive, data, context=self._context)
+            self._loop.call_soon(self._receive, sender, data, description, context=self._context)
         elif self._network.endpoints.get(sender._member) is sender:
             sender.refused_by(self, verdict)
 
@@ -231,10 +230,32 @@ class SimTransport:
             later(self.membership.was_removed, context=self._context)
         elif verdict == Verdict.UNKNOWN_SENDER:
             description = self.membership.describe()
-            later(peer.membership.learn, self._member, description, context=peer._context)
+            later(peer._learn, self, description, context=peer._context)
 
-    def _receive(self, data: bytes) -> None:
-        self._receiver.receive(decode_message(data))
+    def _receive(self, sender: SimTransport, data: bytes, description: bytes) -> None:
+        if self._accepted.get(sender):
+            accepted = not description or self._learn(sender, description)
+        else:
+            accepted = self.shake_hands(sender)
+        if accepted:
+            self._receiver.receive(decode_message(data))
+
+    def shake_hands(self, sender: SimTransport) -> bool:
+        """Exchange descriptions, as on a new connection. Return whether `sender` is accepted."""
+        self._loop.call_soon(
+            sender._learn, self, self.membership.describe(), context=sender._context
+        )
+        return self._learn(sender, sender.membership.describe())
+
+    def _learn(self, sender: SimTransport, description: bytes) -> bool:
+        try:
+            self.membership.learn(sender._member, description)
+        except ValueError:
+            self._network.journal.note("refused", sender.name, self.name, "description")
+            self._accepted[sender] = sender._accepted[self] = False
+        else:
+            self._accepted[sender] = True
+        return self._accepted[sender]
 
     def _lost(self, to: int) -> None:
         """The connection may have broken, so the next one starts with a description."""
@@ -282,6 +303,8 @@ class SimTransport:
                 await asyncio.sleep(_FROZEN_POLL_SECONDS)
                 continue
             try:
+                if sink is None and not peer.inside(peer.shake_hands, self):
+                    return False
                 sink = sink or peer.inside(peer.begin_snapshot, decode_message(data), source.size)
                 chunk = source.read(SNAPSHOT_CHUNK)
                 if not chunk:

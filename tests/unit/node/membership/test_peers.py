@@ -7,9 +7,11 @@ import pytest
 
 from esker.node.api.log_messages import MemberAttributesRequest
 from esker.node.api.messages import Member, MemberUpdateRequest
+from esker.node.apply.lineage import Lineage, Summary
 from esker.node.apply.members import ChangeKind, MemberChange, Members
 from esker.node.membership.peers import Description, Peers, read_description
 from esker.node.storage.bootstrap import MemberIdentity
+from esker.raft.core.errors import Diverged
 from tests.memory_backend import MemoryBackend
 
 ORIGIN = 77
@@ -28,6 +30,8 @@ class Stage:
 
     def __init__(self, *, origin: int = ORIGIN, joins: bool = False) -> None:
         self.members = Members(MemoryBackend())
+        self.lineage = Lineage(MemoryBackend())
+        self.diverged: list[Exception] = []
         self.applied = 0
         self.removed: list[str] = []
         found = [(number, [f"http://n{number}:1"]) for number in (1, 2, 3)]
@@ -39,6 +43,8 @@ class Stage:
             self.members,
             MemberIdentity(1, 5, "token", found if joins else []),
             lambda: self.applied,
+            lineage=self.lineage,
+            diverged=self.diverged.append,
             removed_by_log=lambda: self.removed.append("log"),
             removed_by_peer=lambda: self.removed.append("peer"),
         )
@@ -146,3 +152,35 @@ def test_malformed_descriptions() -> None:
     for data in (b"\x80", b"\xc1", describe(20, member(2))[:-1]):
         with pytest.raises(ValueError):
             stage.peers.learn(2, data)
+
+
+def conflicting(*members: Member) -> bytes:
+    """The description of a member that is still in term 2 at index 20."""
+    return msgspec.msgpack.encode(Description(20, list(members), ORIGIN, lineage=Summary(20, 2)))
+
+
+def test_a_conflicting_member_is_rejected_and_a_conflicting_quorum_is_fatal() -> None:
+    stage = Stage()
+    stage.lineage.begin_term(10, 3, b"")
+    for sender, fatal in ((2, 0), (2, 0), (3, 1)):
+        with pytest.raises(ValueError, match="conflicts"):
+            stage.peers.learn(sender, conflicting(*ALL))
+        assert len(stage.diverged) == fatal
+    assert stage.known == {2, 3}
+
+
+def test_the_conflicting_quorum_may_be_one_of_new_members() -> None:
+    stage = Stage()
+    stage.lineage.begin_term(10, 3, b"")
+    for sender, listed, fatal in ((4, (4,), 0), (5, (1, 4, 5), 1)):
+        with pytest.raises(ValueError, match="conflicts"):
+            stage.peers.learn(sender, conflicting(*map(member, listed)))
+        assert len(stage.diverged) == fatal
+
+
+def test_an_entry_that_contradicts_a_quorum_is_not_applied() -> None:
+    stage = Stage()
+    for sender in (2, 3):
+        stage.peers.learn(sender, conflicting(*ALL))
+    with pytest.raises(Diverged):
+        stage.lineage.begin_term(11, 3, b"")

@@ -1,0 +1,108 @@
+"""Lineage: a summary of the applied log, by which two members can tell that they have diverged.
+
+Raft never lets that happen, unless a quorum has forgotten what it acknowledged, for example because
+a member was reset to an older copy of its disk. Such a member has also forgotten its votes, so two
+leaders can even have the same term. Each leader therefore begins with an entry that is unique
+(`first_entry`), and the lineage keeps a mark for that entry:
+
+    index   1   2   3   4   5   6   7
+    term    1   2   2   2   3   3   3       marks at 2 and 5; the tip is 7
+    term    1   2   2   2   2   2           conflict: entry 6 has an older term than entry 5
+    term    1   2   2   2   3'  3           conflict: another entry 5
+
+Everything in a summary is a fact about a committed entry, and nothing is inferred from a missing
+mark. Marks may be missing because they are old, or because an earlier version applied the entry.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Callable
+from itertools import pairwise
+
+import msgspec
+
+from esker.mvcc.backend import Backend
+from esker.node.api.log_messages import LeaseCheckpointRequest
+from esker.node.apply.requests import CLUSTER as INTERNAL
+from esker.node.apply.requests import encode
+from esker.node.apply.schema import CLUSTER, LINEAGE
+
+MARKS_MAX = 256
+"""The number of terms to remember. Their marks take about 6 kB of each handshake's 64 KiB."""
+
+
+class Mark(msgspec.Struct, array_like=True, frozen=True):
+    """The first entry of a term: its position, its hash, and the term of the entry before it."""
+
+    index: int
+    term: int
+    previous_term: int
+    digest: bytes
+
+
+class Summary(msgspec.Struct, frozen=True):
+    """The last applied entry and the latest marks, oldest first. The default claims nothing."""
+
+    index: int = 0
+    term: int = 0
+    marks: tuple[Mark, ...] = ()
+
+    def positions(self) -> list[tuple[int, int]]:
+        """Every (index, term) that is known to be in the log."""
+        found = [(self.index, self.term)]
+        for mark in self.marks:
+            found += [(mark.index - 1, mark.previous_term), (mark.index, mark.term)]
+        return found
+
+
+def conflict(one: Summary, other: Summary) -> int:
+    """An index by which the two logs have diverged, or 0 if both can be prefixes of one log."""
+    digests = {mark.index: mark.digest for mark in one.marks}
+    found = [m.index for m in other.marks if digests.get(m.index, m.digest) != m.digest]
+    positions = sorted({*one.positions(), *other.positions()})
+    for (index, term), (next_index, next_term) in pairwise(positions):
+        if next_index == index or next_term < term:
+            found.append(index)
+    return min(found, default=0)
+
+
+def first_entry(request_id: int) -> bytes:
+    """A new leader's first entry, which its request ID makes unique. It checkpoints no leases, so
+    every version can apply it and nothing changes.
+    """
+    return encode(request_id, LeaseCheckpointRequest(), INTERNAL)
+
+
+class Lineage:
+    """The summary of this member's log.
+
+    - `index`, `term`: an applied entry, normally the last. The caller advances `index` in a term.
+    - `observers`: called before the first entry of a term is applied. They may raise to prevent it.
+    """
+
+    def __init__(self, backend: Backend) -> None:
+        self.index = self.term = 0
+        self.observers: list[Callable[[], None]] = []
+        self._backend = backend
+        self._marks: tuple[Mark, ...] = ()
+
+    def restore(self) -> None:
+        row = self._backend.get(CLUSTER, LINEAGE)
+        self._marks = () if row is None else _DECODE_MARKS(row)
+        self.index, self.term = self._backend.applied()
+
+    def begin_term(self, index: int, term: int, data: bytes) -> None:
+        """Record the first entry of `term`, which is committed and about to be applied."""
+        mark = Mark(index, term, self.term, hashlib.blake2b(data, digest_size=8).digest())
+        self._marks = (*self._marks, mark)[-MARKS_MAX:]
+        self.index, self.term = index, term
+        for changed in self.observers:
+            changed()
+        self._backend.put(CLUSTER, LINEAGE, msgspec.msgpack.encode(self._marks))
+
+    def summary(self) -> Summary:
+        return Summary(self.index, self.term, self._marks)
+
+
+_DECODE_MARKS = msgspec.msgpack.Decoder(tuple[Mark, ...]).decode

@@ -1,0 +1,60 @@
+"""Summaries conflict if and only if the logs do."""
+
+from __future__ import annotations
+
+from hypothesis import given
+from hypothesis import strategies as st
+
+from esker.node.apply.lineage import MARKS_MAX, Lineage, Summary, conflict
+from tests.memory_backend import MemoryBackend
+
+Log = list[tuple[int, bytes]]
+"""Each entry's term and the name of its leader, from index 1 on."""
+
+STEPS = st.lists(st.tuples(st.integers(0, 2), st.sampled_from([b"a", b"b"])), max_size=8)
+
+
+def log_of(steps: list[tuple[int, bytes]]) -> Log:
+    """Each step adds an entry: of the same leader, or of a new one that many terms later."""
+    log = [(1, b"founder")]
+    for terms, leader in steps:
+        log.append((log[-1][0] + terms, leader) if terms else log[-1])
+    return log
+
+
+def summary_of(log: Log) -> Summary:
+    """Apply the log, with a restart after every entry."""
+    backend = MemoryBackend()
+    lineage = Lineage(backend)
+    for index, (term, leader) in enumerate(log, 1):
+        if term != lineage.term:
+            lineage.begin_term(index, term, leader)
+        backend.end_entries(index, term)
+        lineage = Lineage(backend)
+        lineage.restore()
+    return lineage.summary()
+
+
+@given(STEPS, STEPS, STEPS)
+def test_every_divergence_is_found(shared: Log, left: Log, right: Log) -> None:
+    one, other = log_of(shared + left), log_of(shared + right)
+    diverged = any(a != b for a, b in zip(one, other, strict=False))
+    assert bool(conflict(summary_of(one), summary_of(other))) == diverged
+
+
+@given(STEPS, STEPS, st.sets(st.integers(1, 17)), st.sets(st.integers(1, 17)))
+def test_missing_marks_are_no_conflict(shared: Log, more: Log, a: set[int], b: set[int]) -> None:
+    def without(indexes: set[int], whole: Summary) -> Summary:
+        marks = tuple(mark for mark in whole.marks if mark.index not in indexes)
+        return Summary(whole.index, whole.term, marks)
+
+    longer = without(a, summary_of(log_of(shared + more)))
+    assert not conflict(longer, without(b, summary_of(log_of(shared))))
+    assert not conflict(longer, Summary())
+
+
+def test_only_the_latest_marks_are_kept() -> None:
+    lineage = Lineage(MemoryBackend())
+    for term in range(1, MARKS_MAX + 3):
+        lineage.begin_term(term, term, b"")
+    assert [mark.term for mark in lineage.summary().marks] == list(range(3, MARKS_MAX + 3))
