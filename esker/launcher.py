@@ -146,7 +146,8 @@ def _exit_with_parent(lifeline: int) -> None:
 def _main() -> None:
     from esker.node.__main__ import main
 
-    if lifeline := os.environ.pop(LIFELINE_VARIABLE, ""):
+    # The variable stays set, because a member that repairs itself executes this again.
+    if lifeline := os.environ.get(LIFELINE_VARIABLE):
         threading.Thread(target=_exit_with_parent, args=(int(lifeline),), daemon=True).start()
     main()
 

@@ -1,4 +1,7 @@
-"""Flipped bits on disk are detected at startup or by the hash check, and the member is rebuilt."""
+"""Flipped bits on disk are detected, and the member is rebuilt by hand.
+
+Self-repair is off here. tests/cluster/test_storage_faults.py has it on.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +21,7 @@ MARK = b"a value that is easy to find in a file: "
 
 @pytest.fixture
 def cluster(tmp_path: Path):
-    flags = {"corrupt-check-time": "500ms", "backend-batch-interval": "20ms"}
+    flags = {"corrupt-check-time": "500ms", "backend-batch-interval": "20ms", "self-repair": "false"}
     with Cluster(tmp_path, 3, flags) as cluster:
         cluster.start()
         for number in range(40):

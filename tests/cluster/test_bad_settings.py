@@ -190,7 +190,7 @@ def test_two_processes_bootstrap_one_data_directory(tmp_path: Path) -> None:
 
 def lose_log(member: Member) -> list[object]:
     shutil.rmtree(wal_of(member))
-    return [wal_of(member), backend_of(member), "If the WAL was lost"]
+    return [wal_of(member), backend_of(member), "The database is intact"]
 
 
 def lose_database(member: Member) -> list[object]:

@@ -12,9 +12,9 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(120)]
 KEYS = 300
 
 
-def short_log(new_cluster) -> Cluster:
+def short_log(new_cluster, **flags: str) -> Cluster:
     """Three members with a very short log, so that even a brief outage requires a snapshot."""
-    return new_cluster(3, snapshot_count=40, snapshot_catchup_entries=5).start()
+    return new_cluster(3, snapshot_count=40, snapshot_catchup_entries=5, **flags).start()
 
 
 def write(cluster: Cluster, text: str) -> None:
@@ -69,15 +69,15 @@ def remove(cluster: Cluster, member: Member) -> None:
     )
 
 
-def test_a_wiped_member_logs_the_fix_and_rejoins_from_a_snapshot(new_cluster) -> None:
-    cluster = short_log(new_cluster)
+def test_a_wiped_member_is_replaced_by_hand_and_rejoins_from_a_snapshot(new_cluster) -> None:
+    cluster = short_log(new_cluster, self_repair="false")
     write(cluster, "before")
     wiped = cluster.followers()[0]
     wiped.kill()
     wiped.wipe()
     wiped.start()
     assert wiped.wait_exit() == 1
-    assert "cannot safely rejoin without its data" in wiped.log()
+    assert "has started before" in wiped.log() and "eskerctl member replace" in wiped.log()
     write(cluster, "meanwhile")
 
     remove(cluster, wiped)

@@ -304,21 +304,26 @@ def test_a_cluster_is_created_beside_a_member_of_an_older_one(tmp_path: Path) ->
         old.client.put(b"old", b"1")
         for member in cluster:
             member.kill()
+        kept = old.data_dir.rename(old.directory / "kept")
+        # Founding needs all three, so an empty member stands in for the old one.
         old.flags |= PATIENT
+        for member in (one, two):
+            member.wipe()
+            member.flags |= {"election-timeout": "5000", "initial-election-tick-advance": "false"}
+        for member in cluster:
+            member.start()
+        for member in (one, two):
+            wait_until("it has founded", (member.data_dir / "member" / "wal").exists)
+        for member in (one, two):
+            member.pause()
+        old.kill()
+        old.wipe()
+        kept.rename(old.data_dir)
         start = len(old.log())
         old.start()
         wait_until("it connects to others", lambda: "esker.peer" in old.log()[start:])
-        # While it is paused, the new members probe for an existing cluster and get no response.
-        old.pause()
-        starts = {}
         for member in (one, two):
-            member.wipe()
-            starts[member.name] = len(member.log())
-            member.flags |= {"election-timeout": "5000", "initial-election-tick-advance": "false"}
-            member.start()
-        for member in (one, two):
-            wait_until("it connects", lambda m=member: "esker.peer" in m.log()[starts[m.name] :])
-        old.resume()
+            member.resume()
         wait_until("it is accepted", lambda: old.log()[start:].count(": connected") >= 2)
         # If the new members requested its vote, it would see that its log is longer and become
         # their leader.

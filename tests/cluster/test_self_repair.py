@@ -54,15 +54,6 @@ def test_two_wiped_members_do_not_found_a_cluster(cluster: Cluster) -> None:
     wait_until("the data is served", lambda: bool(third.client.get(b"k", serializable=True)))
 
 
-def test_without_self_repair_the_member_exits(new_cluster: NewCluster) -> None:
-    member = new_cluster(self_repair="false").start()[0]
-    member.stop()
-    member.wipe()
-    member.start()
-    assert member.wait_exit() == 1
-    assert "eskerctl member replace" in member.log()
-
-
 def test_a_lone_member_without_its_log_says_how_to_save_the_database(
     new_cluster: NewCluster, tmp_path: Path
 ) -> None:
