@@ -106,10 +106,12 @@ async def _meet_founders(config: NodeConfig, discovery: Discovery) -> None:
         }
         if missing and now() >= remind_at:
             remind_at = now() + _REMINDER_SECONDS[1]
+            silent = (url for urls in missing.values() for url in urls)
+            why = "; ".join(f"{url}: {discovery.failures.get(url, 'no reply')}" for url in silent)
             log.warning(
                 "this member has no data, and waits for all initial members before it starts a new"
                 " cluster, because one of them might hold an existing one",
-                extra={"missing": ",".join(missing)},
+                extra={"missing": ",".join(missing), "reason": why},
             )
         if missing:
             is_early = now() < started + _REMINDER_SECONDS[0]

@@ -33,10 +33,11 @@ TIMEOUT_SECONDS = 1.0
 
 
 class Discovery:
-    """Asks and responds over `sockets`."""
+    """Asks and responds over `sockets`. `failures` says why each URL last failed to reply."""
 
     def __init__(self, sockets: Sockets) -> None:
         self._sockets = sockets
+        self.failures: dict[str, str] = {}
 
     async def ask(self, urls: Iterable[str], *, tell: bytes = b"") -> list[HelloReply]:
         """Query all URLs concurrently, and return the replies that arrive in time, in URL order.
@@ -44,14 +45,16 @@ class Discovery:
         Those that have no member ID are sent the description `tell`. Raises ValueError for an
         invalid URL.
         """
-        queries = [self._query(PeerUrl.parse(url), tell) for url in urls]
+        queries = [self._query(url, tell) for url in urls]
         return [reply for reply in await asyncio.gather(*queries) if reply is not None]
 
-    async def _query(self, url: PeerUrl, tell: bytes) -> HelloReply | None:
+    async def _query(self, url: str, tell: bytes) -> HelloReply | None:
+        address = PeerUrl.parse(url)
         try:
             async with asyncio.timeout(TIMEOUT_SECONDS):
-                transport, reply = await greet(self._sockets, url, Hello.discover())
-        except (OSError, HandshakeRejected):
+                transport, reply = await greet(self._sockets, address, Hello.discover())
+        except (OSError, HandshakeRejected) as error:
+            self.failures[url] = str(error) or type(error).__name__
             return None
         if tell and not reply.member and not transport.is_closing():
             transport.write(Confirmation(reply.challenge, tell).pack())

@@ -29,6 +29,7 @@ class SimDiscovery:
     def __init__(self, member: SimMember) -> None:
         self._member = member
         self._network = member.cluster.network
+        self.failures: dict[str, str] = {}
 
     async def ask(self, urls: Iterable[str], *, tell: bytes = b"") -> list[HelloReply]:
         names = (url.removeprefix("http://").removesuffix(":2380") for url in urls)
