@@ -1,4 +1,4 @@
-"""`snapshot save|status|restore|convert`: backups, and migration from and to etcd.
+"""`snapshot save|status|verify|restore|convert`: backups, and migration from and to etcd.
 
 A snapshot is a member's LMDB data file followed by its SHA-256 digest. etcd's snapshots are a bbolt
 file followed by the same kind of digest. Every command that reads a file accepts both.
@@ -24,17 +24,20 @@ from esker.ctl.options import ARGS, BAD_ARGUMENTS, IO_ERROR, Group, fail, new_cl
 from esker.ctl.output import emit
 from esker.ctl.progress import counting
 from esker.node.runtime.sizes import human_bytes
-from esker.node.storage.truncation import DIGEST_BYTES, TruncatedFile, check_complete
-
-PAGE_BYTES = 512
-"""Data files are a multiple of this size, so a remainder of DIGEST_BYTES indicates a digest."""
+from esker.node.storage.truncation import (
+    DIGEST_BYTES,
+    PAGE_BYTES,
+    TruncatedFile,
+    check_complete,
+    digests,
+)
 
 _ROW_KEY = struct.Struct(">qcq")
 
 
 @click.group("snapshot", cls=Group)
 def snapshot() -> None:
-    """Save, inspect, restore and convert snapshots."""
+    """Save, inspect, verify, restore and convert snapshots."""
 
 
 # save
@@ -163,24 +166,16 @@ def _require_complete(path: str) -> None:
 def check_digest(path: str, *, required: bool) -> None:
     """Verify the file's trailing digest. A missing digest is an error only if `required`."""
     try:
-        size = os.path.getsize(path)
-        with open(path, "rb") as file:
-            if size % PAGE_BYTES != DIGEST_BYTES:
-                if required:
-                    fail("snapshot missing hash but --skip-hash-check=false")
-                return
-            digest, remaining = hashlib.sha256(), size - DIGEST_BYTES
-            while remaining:
-                chunk = file.read(min(remaining, 1 << 20))
-                digest.update(chunk)
-                remaining -= len(chunk)
-            expected = file.read()
+        found = digests(path)
     except OSError as error:
         fail(f"stat {path}: {(error.strerror or str(error)).lower()}")
-    if digest.digest() != expected:
+    if found is None:
+        if required:
+            fail("snapshot missing hash but --skip-hash-check=false")
+    elif found[0] != found[1]:
         if is_etcd_file(path):
             _check_pages(path)
-        fail(f"{path} is damaged: expected sha256 {expected.hex()}, got {digest.hexdigest()}")
+        fail(f"{path} is damaged: expected sha256 {found[0].hex()}, got {found[1].hex()}")
 
 
 def _check_pages(path: str) -> None:
@@ -241,6 +236,52 @@ def read_etcd_contents(path: str) -> Contents:
         except (DamagedFile, struct.error) as error:
             fail(f"{path} is damaged: {error}")
         return Contents(crc, revision, keys, opened.page_size * opened.page_count)
+
+
+# verify
+
+
+@snapshot.command("verify")
+@ARGS
+@click.option("--wal-dir", default="", help="the member's --wal-dir, if it has one")
+def verify(args: Sequence[str], wal_dir: str) -> None:
+    """Check a backup or a stopped member completely: snapshot verify <filename or data directory>.
+
+    Says which parts are intact, and exits with status 1 unless all are. Changes nothing.
+    """
+    path = single_arg(args, "snapshot verify expects one argument")
+    # Imported lazily: most commands need none of the server's storage code.
+    from esker.mvcc.errors import NewerFormat
+    from esker.node.storage.bootstrap import ETCD_DATABASE, Directories
+    from esker.node.storage.verification import verify_backup, verify_member
+    from esker.raft.wal.replay import NewerWal
+
+    directories = Directories.under(path, wal_dir)
+    try:
+        if not os.path.isdir(path):
+            _require_complete(path)
+            verdicts = verify_backup(path)
+        elif os.path.exists(etcd := os.path.join(directories.snap, ETCD_DATABASE)):
+            fail(f"{path} belongs to etcd. Stop etcd and verify the file {etcd}")
+        elif not any(map(os.path.exists, directories)):
+            fail(f"{path} is not the data directory of a member")
+        else:
+            verdicts = verify_member(directories)
+    except BlockingIOError:
+        fail(f"{path} is in use. Stop the member, or verify a backup from `snapshot save`")
+    except (NewerFormat, NewerWal, OSError) as error:
+        fail(str(error))
+    rows = [(each.part, "ok" if each.intact else "FAILED", each.detail) for each in verdicts]
+    emit(
+        simple=[f"{part}: {result}: {detail}" for part, result, detail in rows],
+        json=lambda: [each._asdict() for each in verdicts],
+        fields=[(each.part, each.intact) for each in verdicts],
+        table=(("PART", "RESULT", "DETAIL"), rows),
+    )
+    if not all(each.intact for each in verdicts):
+        if any(each.part == "database" and each.intact for each in verdicts):
+            fail("`snapshot restore --skip-hash-check` can still save the database named above")
+        fail("the database cannot be used; recover from another member or another backup")
 
 
 # restore

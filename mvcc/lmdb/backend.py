@@ -17,6 +17,7 @@ This module runs on the event loop and decides when to close a batch. The others
     generations.py    the on-disk layout
     checksums.py      each row's checksum, and the manifest that reveals missing rows
     files.py          verifying, upgrading and creating whole files; pages.py reads them
+    scrub.py          verifying the database while it is in use
     removal.py        deleting a replaced generation
     view.py           long reads in other threads, and copies for peers
 
@@ -37,6 +38,7 @@ from esker.mvcc.lmdb.checksums import failure_of
 from esker.mvcc.lmdb.generations import Generation, Generations
 from esker.mvcc.lmdb.rebuild import Outcome, Rebuild
 from esker.mvcc.lmdb.rows import CommittedRows
+from esker.mvcc.lmdb.scrub import ScrubStep
 from esker.mvcc.lmdb.view import Copy, Readers, View
 from esker.mvcc.lmdb.writer import CommitStats, Reports, Writer
 from esker.mvcc.overlay import Batch, Overlay
@@ -334,6 +336,10 @@ class LmdbBackend(Overlay):
             raise self._writer.failure
 
     # Damage
+
+    def scrub(self, done: Callable[[float], None]) -> None:
+        """Verify the next few rows; see ScrubStep. Damage goes to `on_fatal` instead of `done`."""
+        self._writer.submit(ScrubStep(done))
 
     def damaged(self, reason: str) -> CorruptionError:
         error = CorruptionError(reason, self._rows.generation.path)

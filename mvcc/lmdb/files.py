@@ -149,11 +149,18 @@ def read_file(path: str) -> Iterator[DatabaseFile]:
             raise failure_of(error, path) from None
 
 
-def verify(path: str) -> DatabaseFile:
-    """Check every page and row of a file, and return it closed. Raises what `read_file` raises."""
+def verify(
+    path: str, inspect: Callable[[str, Iterator[Row]], None] = lambda table, rows: None
+) -> DatabaseFile:
+    """Check every page and row of a file, and return it closed. Raises what `read_file` raises.
+
+    `inspect` is offered the rows of each table.
+    """
     with read_file(path) as file:
         for table in file.tables:
-            deque(file.rows(table), maxlen=0)
+            rows = file.rows(table)
+            inspect(table, rows)
+            deque(rows, maxlen=0)
         file.check_free_list()
         decode_index(file.meta.get(CONSISTENT_INDEX))
         return file

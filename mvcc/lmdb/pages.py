@@ -33,6 +33,7 @@ _INTEGER_KEYS, _SINGLE_FILE = 0x8, 0x4000
 _NO_PAGE = (1 << 64) - 1
 _META_PAGES = 2
 _DEPTH_MAX = 32
+_UNWRITTEN_BYTES_MAX = 1 << 30
 _PAGE_SIZES = [1 << bits for bits in range(9, 17)]
 
 _HEADER = struct.Struct("=Q2xHHH")
@@ -74,18 +75,19 @@ class PageFile:
     """The last commit in the open file `fd`. Everything raises CorruptionError or OSError.
 
     - `tables`: each table's tree, by name.
-    - `size`: the bytes that the commit needs. The file may be longer.
     - `_used`: one byte per page, set once something has referred to the page.
     """
 
     def __init__(self, fd: int) -> None:
         self._fd = fd
         self._buffer, self._buffer_start = b"", 0
-        self._meta = meta = self._newest_meta()
+        self._meta = meta = _newest_meta(fd)
         self._page_bytes = meta.free_list.page_bytes
-        self.size = meta.pages * self._page_bytes
-        if (actual := os.fstat(fd).st_size) < self.size:
-            raise CorruptionError(f"it has {actual} bytes, but its last commit needs {self.size}")
+        size = meta.pages * self._page_bytes
+        # LMDB never writes a page that one transaction both allocates and frees, so an intact file
+        # may lack some free pages at its end.
+        if size > os.fstat(fd).st_size + _UNWRITTEN_BYTES_MAX:
+            raise _truncated(fd, size)
         self._used = bytearray(b"\1" * _META_PAGES).ljust(meta.pages, b"\0")
         self.tables: dict[str, _Tree] = {}
         for name, record in self._rows(meta.directory, _TABLE):
@@ -114,26 +116,6 @@ class PageFile:
                 self._used[page] = 1
         if (page := self._used.find(0)) >= 0:
             raise CorruptionError(f"page {page} is neither used nor free")
-
-    def _newest_meta(self) -> _Meta:
-        first = self._read_meta(0, 0)
-        second = self._read_meta(1, first.free_list.page_bytes)
-        # Commits alternate between the two. A wrong ID would silently select the older one.
-        even, odd = first.transaction, second.transaction
-        if even % 2 or (abs(even - odd) != 1 and (even, odd) != (0, 0)):
-            raise CorruptionError(f"the meta pages are of transactions {even} and {odd}")
-        if first.free_list.page_bytes != second.free_list.page_bytes:
-            raise CorruptionError("the meta pages disagree on the page size")
-        return second if odd > even else first
-
-    def _read_meta(self, page: int, offset: int) -> _Meta:
-        fields = _META_PAGE.unpack(self._read(offset, _META_PAGE.size))
-        free_list, directory = (_Tree(*_TREE.unpack(record)) for record in fields[4:6])
-        last_page, transaction = fields[6:]
-        if fields[:4] != (page, _META, _MAGIC, _VERSION) or free_list.page_bytes not in _PAGE_SIZES:
-            raise CorruptionError(f"page {page} is not an LMDB meta page")
-        free_list = free_list._replace(flags=free_list.flags & ~_SINGLE_FILE)
-        return _Meta(transaction, free_list, directory, last_page + 1)
 
     def _rows(self, tree: _Tree, node_flags: int, tree_flags: int = 0) -> Iterator[Row]:
         """Yield a tree's rows. Integer keys are made big-endian, so that they compare as bytes."""
@@ -212,16 +194,54 @@ class PageFile:
     def _read(self, offset: int, size: int) -> bytes:
         start = offset - self._buffer_start
         if start < 0 or start + size > len(self._buffer):
-            try:
-                self._buffer = os.pread(self._fd, max(size, _READ_BYTES), offset)
-            except OSError as error:
-                if error.errno not in _UNREADABLE:
-                    raise
-                raise CorruptionError(f"cannot read at offset {offset}: {error}") from error
+            self._buffer = _read_at(self._fd, offset, size, max(size, _READ_BYTES))
             self._buffer_start, start = offset, 0
-            if len(self._buffer) < size:
-                raise CorruptionError(f"it ends before offset {offset + size}")
         return self._buffer[start : start + size]
+
+
+def committed_bytes(fd: int) -> int:
+    """Return a file's size according to its meta pages. Raises CorruptionError or OSError."""
+    meta = _newest_meta(fd)
+    return meta.pages * meta.free_list.page_bytes
+
+
+def _newest_meta(fd: int) -> _Meta:
+    first = _read_meta(fd, 0, 0)
+    second = _read_meta(fd, 1, first.free_list.page_bytes)
+    # Commits alternate between the two. A wrong ID would silently select the older one.
+    even, odd = first.transaction, second.transaction
+    if even % 2 or (abs(even - odd) != 1 and (even, odd) != (0, 0)):
+        raise CorruptionError(f"the meta pages are of transactions {even} and {odd}")
+    if first.free_list.page_bytes != second.free_list.page_bytes:
+        raise CorruptionError("the meta pages disagree on the page size")
+    return second if odd > even else first
+
+
+def _read_meta(fd: int, page: int, offset: int) -> _Meta:
+    fields = _META_PAGE.unpack(_read_at(fd, offset, _META_PAGE.size, _META_PAGE.size))
+    free_list, directory = (_Tree(*_TREE.unpack(record)) for record in fields[4:6])
+    last_page, transaction = fields[6:]
+    if fields[:4] != (page, _META, _MAGIC, _VERSION) or free_list.page_bytes not in _PAGE_SIZES:
+        raise CorruptionError(f"page {page} is not an LMDB meta page")
+    free_list = free_list._replace(flags=free_list.flags & ~_SINGLE_FILE)
+    return _Meta(transaction, free_list, directory, last_page + 1)
+
+
+def _read_at(fd: int, offset: int, needed: int, wanted: int) -> bytes:
+    try:
+        data = os.pread(fd, wanted, offset)
+    except OSError as error:
+        if error.errno not in _UNREADABLE:
+            raise
+        raise CorruptionError(f"cannot read at offset {offset}: {error}") from error
+    if len(data) < needed:
+        raise _truncated(fd, offset + needed)
+    return data
+
+
+def _truncated(fd: int, needed: int) -> CorruptionError:
+    size = os.fstat(fd).st_size
+    return CorruptionError(f"it has {size} bytes, but its last commit needs at least {needed}")
 
 
 def _children(page: bytes, offsets: tuple[int, ...]) -> list[tuple[int, bytes]]:

@@ -63,6 +63,15 @@ def read_rows(
     """Return the verified rows with start <= key < end, ascending, at most `limit` (0: all)."""
     # Most ranges extend past the table's last key, so their rows need no comparison with `end`.
     open_ended = cursor.last() and cursor.key() < end
+    # A damaged key can mislead LMDB's search, which would skip rows. The position is right if it
+    # is between two intact rows that are on either side of `start`.
+    any_rows = cursor.set_range(start)
+    misplaced = any_rows and cursor.key() < start
+    if cursor.prev() if any_rows else cursor.last():
+        unseal(table, *cursor.item())
+        misplaced = misplaced or cursor.key() >= start
+    if misplaced:
+        raise CorruptionError(f"the keys of table {table!r} are out of order at {start[:32].hex()}")
     if not cursor.set_range(start):
         return []
     found = islice(cursor, limit or None)

@@ -31,6 +31,7 @@ from esker.mvcc.lmdb.files import CONSISTENT_INDEX, encode_index
 from esker.mvcc.lmdb.generations import Generation, Generations
 from esker.mvcc.lmdb.rebuild import Rebuild, build
 from esker.mvcc.lmdb.removal import Removal
+from esker.mvcc.lmdb.scrub import Scrub, ScrubStep
 from esker.mvcc.overlay import Batch
 
 
@@ -57,7 +58,7 @@ class Retired(NamedTuple):
     generation: Generation
 
 
-Job = Batch | Rebuild | Retired
+Job = Batch | Rebuild | Retired | ScrubStep
 
 
 class Reports(NamedTuple):
@@ -96,6 +97,7 @@ class Writer:
         self._jobs: SimpleQueue[Job | None] = SimpleQueue()
         self._lookahead: list[Job | None] = []
         self._removals: list[Removal] = []
+        self._scrub = Scrub()
         self._committed_index = self._durable_index = generation.applied()[0]
         self._thread = threading.Thread(target=self._run, name="backend", daemon=True)
         self._thread.start()
@@ -131,6 +133,8 @@ class Writer:
             elif isinstance(job, Rebuild):
                 self._finish_removals()  # The new generation may need the space.
                 self._rebuild(job)
+            elif isinstance(job, ScrubStep):
+                self._post(partial(job.done, self._scrub.step(self.generation)))
             else:
                 self._removals.append(Removal(job.generation))
 
@@ -167,10 +171,11 @@ class Writer:
             with generation.tables.transaction() as txn:
                 for batch in batches:
                     for table, rows in batch.tables.items():
-                        txn.write(table, rows)
+                        self._scrub.note(table, *txn.write(table, rows))
                 # Write the index even if it is unchanged. An empty transaction writes no meta page
                 # and syncs nothing, so the previous batch would wrongly be reported as durable.
-                txn.write(META, {CONSISTENT_INDEX: encode_index(last.index, last.term)})
+                index = encode_index(last.index, last.term)
+                self._scrub.note(META, *txn.write(META, {CONSISTENT_INDEX: index}))
             self._durable_index = self._committed_index
             self._committed_index = last.index
         if any(batch.sync for batch in batches):
@@ -209,5 +214,6 @@ class Writer:
         fresh.acquire()
         assert not old.retire(), f"generation {old.number} lost its reader before it was replaced"
         if rebuild.source:
+            self._scrub = Scrub()
             os.unlink(rebuild.source)
         self._post(partial(self._reports.switched, fresh, rebuild))

@@ -76,6 +76,7 @@ from esker.node.apply.members import ChangeKind, MemberChange, Members
 from esker.node.apply.prefix_quotas import PrefixQuotas
 from esker.node.apply.requests import CLUSTER, AuthRequest, Request, decode, identity_of
 from esker.node.apply.responses import AuthTokenResponse, MembersResponse
+from esker.node.apply.schema import decoding_rows
 from esker.node.apply.txn import (
     check_kept,
     check_lease,
@@ -185,14 +186,15 @@ class Applier:
     def restore(self, store: Store) -> None:
         """Adopt `store` after a restart or a snapshot, and reload the other tables."""
         store.counts, self.store = self.store.counts, store
-        self.lineage.restore()
-        self.alarms.restore()
-        self.members.restore()
-        self.downgrade.restore()
-        self.quota.restore()
-        self.prefix_quotas.restore()
-        self.auth.restore()
-        self.lessor.restore(store.leases.items())
+        with decoding_rows(store.backend):
+            self.lineage.restore()
+            self.alarms.restore()
+            self.members.restore()
+            self.downgrade.restore()
+            self.quota.restore()
+            self.prefix_quotas.restore()
+            self.auth.restore()
+            self.lessor.restore(store.leases.items())
 
     def apply_normal(
         self,

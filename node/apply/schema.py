@@ -23,8 +23,12 @@ This lists every row that apply writes. The backend itself adds the applied inde
 from __future__ import annotations
 
 import struct
+from collections.abc import Iterator
+from contextlib import contextmanager
 
-from esker.mvcc.backend import KEY, META
+import msgspec
+
+from esker.mvcc.backend import KEY, META, Backend
 
 LEASE = "lease"
 ALARM = "alarm"
@@ -74,6 +78,17 @@ UINT64_MAX = 2**64 - 1
 
 _ID = struct.Struct(">Q")
 _ALARM = struct.Struct(">QI")
+
+
+@contextmanager
+def decoding_rows(backend: Backend) -> Iterator[None]:
+    """Report a row that the `with` block cannot decode as damage. Its checksum does not rule that
+    out: it may have been damaged before the database was upgraded to a format with checksums.
+    """
+    try:
+        yield
+    except (msgspec.DecodeError, struct.error, ValueError) as error:
+        raise backend.damaged(f"a row cannot be decoded: {error}") from error
 
 
 def id_key(number: int) -> bytes:

@@ -106,11 +106,13 @@ OTHER_DEFAULTS: Mapping[str, str] = {
     " full TTL",
     "experimental-enable-lease-checkpoint-persist": "`false`: remaining TTLs are lost when the"
     " cluster restarts",
+    "corrupt-check-time": "`0s`: members that diverge go unnoticed",
     "log-format": "`json`; `console` is easier to read in a terminal",
 }
 """etcd's default, with an explanation, for each flag whose default differs."""
 
 ONLY_ESKER = (
+    "scrub-interval",
     "auto-compaction-quota-percent",
     "client-cert-allowed-cn",
     "client-memory-bytes",

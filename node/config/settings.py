@@ -276,7 +276,14 @@ class NodeConfig:
         values.boolean, False, "compare data hashes with peers before serving clients"
     )
     corrupt_check_time: int = _check(
-        values.duration_ms, 0, "interval between comparisons of all members' data; 0: disabled"
+        values.duration_ms,
+        3_600_000,
+        "interval between comparisons of all members' data; 0: disabled",
+    )
+    scrub_interval: int = _check(
+        values.duration_ms,
+        12 * 3_600_000,
+        "time over which a member verifies all its rows; 0: disabled",
     )
     compact_hash_check_enabled: bool = _check(
         values.boolean, False, "hash the data at each compaction and compare the hashes"

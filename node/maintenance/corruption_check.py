@@ -1,8 +1,8 @@
-"""Detects members whose data has silently diverged because of a bad disk or a bug.
+"""Detects members whose data has diverged although its checksums are valid, as after a bug.
 
 Each member hashes its rows up to a given revision (`mvcc.hash_kv`), and one member compares the
-results. Hashes are comparable only if both the revision and the compact revision match. All three
-checks are off by default, because a hash reads every row:
+results. Hashes are comparable only if both the revision and the compact revision match. A hash
+reads every row, so only the periodic check is on by default, once an hour:
 
     initial       run by each member before it serves clients; it exits on a mismatch
     periodic      run by the leader, on the current state

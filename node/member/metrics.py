@@ -188,6 +188,16 @@ def _store(parts: Parts) -> Iterator[Metric]:
         "1 while the database is being defragmented.",
         info.rebuilding == "defrag",
     )
+    yield _gauge(
+        "esker_scrub_progress_ratio",
+        "Share of the database's rows that the current scrub has verified.",
+        parts.scrubber.progress,
+    )
+    yield _gauge(
+        "esker_scrubs_total",
+        "Complete scrubs of the database, without damage.",
+        parts.scrubber.passes,
+    )
     yield _gauge("etcd_disk_wal_write_bytes_total", "Bytes written to the WAL.", parts.log_bytes())
     name = "etcd_debugging_mvcc_"
     yield _gauge(name + "keys_total", "Number of keys.", store.keys)

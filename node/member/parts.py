@@ -20,6 +20,7 @@ from esker.node.kv.watches import Watches
 from esker.node.lease.renewal import Leases
 from esker.node.maintenance.corruption_check import CorruptionCheck
 from esker.node.maintenance.operations import MaintenanceOperations
+from esker.node.maintenance.scrubber import Scrubber
 from esker.node.membership.forward import MemberForwarder
 from esker.node.membership.reconfigure import MemberChanges
 from esker.node.net.peer_rpc import PeerRpc
@@ -69,6 +70,7 @@ class Parts(NamedTuple):
     member_changes: MemberChanges
     database: MaintenanceOperations
     corruption_check: CorruptionCheck
+    scrubber: Scrubber
     auto_compactor: AutoCompactor
     auto_defrag: AutoDefrag
     space_alarm: SpaceAlarm
@@ -153,6 +155,7 @@ def compose(
         ),
         database=database,
         corruption_check=CorruptionCheck(config, consensus, replica, database, peer_rpc),
+        scrubber=Scrubber(replica.backend, config.scrub_interval),
         auto_compactor=AutoCompactor(_policy(config, replica, quota), consensus, replica),
         auto_defrag=AutoDefrag(config, consensus, database),
         space_alarm=SpaceAlarm(quota, consensus, applier.alarms, admission, peer_rpc),

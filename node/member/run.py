@@ -95,6 +95,7 @@ class RunningMember:
             parts.watches.run(),
             parts.leases.clock.run(),
             parts.corruption_check.run(),
+            parts.scrubber.run(),
             parts.certificates.run(),
             *(task() for task in self._tasks),
             self._publish(),

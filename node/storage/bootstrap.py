@@ -26,6 +26,7 @@ from esker.mvcc.errors import BackendFailed, CorruptionError, NewerFormat
 from esker.mvcc.lmdb.backend import LmdbBackend
 from esker.mvcc.lmdb.files import verify
 from esker.node.apply.members import Members, first_members
+from esker.node.apply.schema import decoding_rows
 from esker.node.config.settings import NodeConfig
 from esker.node.runtime.callbacks import wait_for_result
 from esker.node.storage.force_new_cluster import force_new_cluster
@@ -101,9 +102,13 @@ class Directories(NamedTuple):
 
     @classmethod
     def of(cls, config: NodeConfig) -> Directories:
-        member = os.path.join(config.data_dir, "member")
+        return cls.under(config.data_dir, config.wal_dir)
+
+    @classmethod
+    def under(cls, data_dir: str, wal_dir: str) -> Directories:
+        member = os.path.join(data_dir, "member")
         return cls(
-            os.path.join(config.wal_dir or member, "wal"),
+            os.path.join(wal_dir or member, "wal"),
             os.path.join(member, "snap"),
             os.path.join(member, "backend"),
         )
@@ -245,7 +250,8 @@ async def _reopen(config: NodeConfig, opener: Opener, directories: Directories) 
         snapshotter = opener.snapshotter(directories)
         await _adopt_snapshot(state, directories, backend, snapshotter)
         members = Members(backend)
-        members.restore()
+        with decoding_rows(backend):
+            members.restore()
         if members.cluster_id not in (0, identity.cluster_id):
             raise BootstrapError(
                 f"{directories.backend} belongs to cluster {members.cluster_id:x}, but the WAL in"
@@ -257,7 +263,7 @@ async def _reopen(config: NodeConfig, opener: Opener, directories: Directories) 
             hard_state = HardState(FIRST_TERM, 0, FIRST_INDEX)
             wal.append(hard_state, [], snapshot, sync=True)
             state = state._replace(hard_state=hard_state, snapshot=snapshot)
-        _check_log_covers(state, backend.applied(), directories)
+        check_log_covers(state, backend.applied(), directories)
         if config.force_new_cluster:
             if members.get(identity.member_id) is None:
                 raise BootstrapError(
@@ -272,7 +278,7 @@ async def _reopen(config: NodeConfig, opener: Opener, directories: Directories) 
     return Opened(identity, wal, state, backend, snapshotter)
 
 
-def _check_log_covers(state: WalState, applied: tuple[int, int], directories: Directories) -> None:
+def check_log_covers(state: WalState, applied: tuple[int, int], directories: Directories) -> None:
     """Raise DataLost unless the log has the database's last entry.
 
     An entry is applied only once it is durable in the log. So the log has lost entries, perhaps

@@ -6,13 +6,16 @@ end would kill the process with SIGBUS.
 
 from __future__ import annotations
 
+import hashlib
 import os
 
-import lmdb
-
 from esker.bbolt.reader import FileBytes, is_bbolt, newest_meta
+from esker.mvcc.errors import CorruptionError
+from esker.mvcc.lmdb.pages import committed_bytes
 
 DIGEST_BYTES = 32
+PAGE_BYTES = 512
+"""A database's size is a multiple of this, so a remainder of DIGEST_BYTES indicates a digest."""
 _HEAD_BYTES = 32
 """Both formats have their magic number within this many bytes."""
 _LMDB_MAGIC = (0xBEEFC0DE).to_bytes(4, "little")
@@ -35,7 +38,7 @@ def check_complete(path: str) -> None:
             meta = newest_meta(FileBytes(file))
             needed = meta.page_size * meta.page_count if meta else 0
         elif _LMDB_MAGIC in head:
-            needed = _lmdb_bytes(path)
+            needed = _lmdb_bytes(file.fileno())
         elif len(head) < _HEAD_BYTES and not any(head[:8]):  # Both start with page number 0.
             needed = 0
         else:
@@ -53,10 +56,24 @@ def check_complete(path: str) -> None:
         )
 
 
-def _lmdb_bytes(path: str) -> int:
+def digests(path: str) -> tuple[bytes, bytes] | None:
+    """Return the SHA-256 digest at the end of a backup and that of the rest of the file, or None
+    if it ends without one. Raises OSError.
+    """
+    size = os.path.getsize(path)
+    if size % PAGE_BYTES != DIGEST_BYTES:
+        return None
+    with open(path, "rb") as file:
+        digest, remaining = hashlib.sha256(), size - DIGEST_BYTES
+        while chunk := file.read(min(remaining, 1 << 20)):
+            digest.update(chunk)
+            remaining -= len(chunk)
+        return file.read(), digest.digest()
+
+
+def _lmdb_bytes(fd: int) -> int:
     """Return the size that the meta pages imply, or 0 if they cannot be read."""
     try:
-        with lmdb.open(path, subdir=False, readonly=True, lock=False, map_size=0) as environment:
-            return int((environment.info()["last_pgno"] + 1) * environment.stat()["psize"])
-    except lmdb.Error:
+        return committed_bytes(fd)
+    except CorruptionError:
         return 0

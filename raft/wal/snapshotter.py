@@ -8,9 +8,9 @@ A file gets its final name only once it is complete, durable and verified. From 
 on it, and a bad file would make every later start fail. The receiver checks the sender's digest
 before it calls `finish`. Temporary files found at startup are leftovers of interrupted transfers.
 
-The database has no checksums of its own, so the file name carries one. After a restart, a member
-uses a file only if it is `intact`, and deletes the others. A running member has just verified its
-files, so it installs them without rereading them.
+This package cannot read the database, so the file name carries a checksum. After a restart, a
+member uses a file only if it is `intact`, and deletes the others. A running member has just
+verified its files, so it installs them without rereading them.
 
 Another leader may send the same state with different bytes, resulting in two files. The first one
 stays, because its installation may have started; both are deleted once it completes.

@@ -21,7 +21,11 @@ MARK = b"a value that is easy to find in a file: "
 
 @pytest.fixture
 def cluster(tmp_path: Path):
-    flags = {"corrupt-check-time": "500ms", "backend-batch-interval": "20ms", "self-repair": "false"}
+    flags = {
+        "corrupt-check-time": "500ms",
+        "backend-batch-interval": "20ms",
+        "self-repair": "false",
+    }
     with Cluster(tmp_path, 3, flags) as cluster:
         cluster.start()
         for number in range(40):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import time
 from pathlib import Path
 
@@ -10,6 +11,7 @@ import pytest
 from esker.mvcc.backend import KEY
 from esker.mvcc.lmdb.files import read_file, write_file
 from esker.mvcc.lmdb.generations import current_file
+from tests.chaos import disks
 from tests.cluster.client import ApiError
 from tests.cluster.conftest import NewCluster
 from tests.cluster.harness import Cluster, Member, wait_until
@@ -165,3 +167,17 @@ def test_a_member_that_diverges_at_startup_does_not_serve(new_cluster: NewCluste
     assert bad.wait_exit() == 1
     assert "this member's data at revision" in bad.log()
     assert cluster.wait_leader().client.put(b"the others", b"go on")
+
+
+def test_the_scrub_finds_damage_in_a_row_that_nobody_reads(new_cluster: NewCluster) -> None:
+    (member,) = loaded(new_cluster(1, scrub_interval="200ms"))
+    path = disks.database(member.data_dir)
+    wait_until(
+        "a scrub", lambda: b"\nesker_scrubs_total 0" not in member.client.send("GET", "/metrics")[1]
+    )
+    wait_until("the rows are on disk", lambda: b"key 9" in path.read_bytes())
+    for found in re.finditer(b"key 9", path.read_bytes()):
+        disks.flip(path, found.start())
+    assert member.wait_exit() == 1
+    assert f"{path} is damaged: row" in member.log()
+    assert "Traceback" not in member.log()

@@ -203,6 +203,9 @@ class SimBackend(MemoryBackend):
     def info(self) -> _Info:
         return _Info(self._rebuilding, 0)
 
+    def scrub(self, done: Callable[[float], None]) -> None:
+        self._loop.call_soon(done, 1.0)
+
     def defragment(self, done: Callable[[Exception | None], None]) -> None:
         if self._rebuilding:
             error = BackendFailed("memory", f"{self._rebuilding} is under way")

@@ -166,7 +166,7 @@ def test_every_error_is_in_the_table_above() -> None:
         "CopyFailed",
         "AnalysisFailed",
     }
-    end_the_member = {"CorruptionError", "BackendFailed", "SnapshotExpired"}
+    end_the_member = {"CorruptionError", "NewerFormat", "BackendFailed", "SnapshotExpired"}
     assert missing == bases | with_own_text | end_the_member
 
 
