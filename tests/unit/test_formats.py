@@ -11,14 +11,16 @@ from typing import Any, get_args
 
 import msgspec
 
+from esker.mvcc.lmdb.checksums import FORMAT
 from esker.node.apply.requests import KINDS
 from esker.node.apply.schema import TABLES
 from esker.raft.core.versions import OLDEST_PEER_VERSION, PROTOCOL_VERSION, SNAPSHOT_VERSION
+from esker.raft.wal.format import FORMAT_VERSION
 
 MODULES = """
     raft.codec raft.core.conf_change raft.core.message raft.core.types raft.net.framing
     raft.net.handshake raft.net.outgoing_stream raft.net.snapshot_stream raft.wal.format
-    mvcc.lmdb.generations mvcc.record mvcc.revision mvcc.schema
+    mvcc.lmdb.checksums mvcc.lmdb.generations mvcc.record mvcc.revision mvcc.schema
     node.apply.auth_store node.apply.lessor node.apply.members node.apply.prefix_quotas
     node.apply.requests node.apply.schema node.lease.renewal node.maintenance.corruption_check
     node.membership.peers node.membership.reconfigure node.net.peer_rpc
@@ -67,6 +69,7 @@ def with_nested(roots: list[Any]) -> set[Any]:
 def current_formats() -> set[str]:
     lines = {f"entry {kind}: {request.__name__}" for kind, request in KINDS.items()}
     lines.add(f"tables: {' '.join(TABLES)}")
+    lines |= {f"database format: {FORMAT}", f"WAL format: {FORMAT_VERSION}"}
     roots = list(KINDS.values())
     for name in MODULES.split():
         module = importlib.import_module(f"esker.{name}")
