@@ -55,6 +55,7 @@ nav:
       - space.md
       - moving-from-etcd.md
       - installation.md
+      - helm.md
       - tls.md
       - users.md
       - monitoring.md

@@ -113,3 +113,15 @@ install_kube_apiserver() {
     fi
     export KUBE_APISERVER="$prefix/bin/kube-apiserver"
 }
+
+# Nor does Debian package helm.
+install_helm() {
+    local prefix="$PWD/build/helm"
+    ! command -v helm >/dev/null || return 0
+    if [ ! -x "$prefix/bin/helm" ]; then
+        command -v micromamba >/dev/null || return 0
+        micromamba create --yes --quiet --prefix "$prefix" --channel conda-forge --no-deps \
+            kubernetes-helm >/dev/null || return
+    fi
+    export PATH="$PATH:$prefix/bin"
+}

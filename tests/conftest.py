@@ -29,6 +29,7 @@ FOLDER_MARKERS = {
     TESTS / "browser": "extended",
     TESTS / "docker": "extended",
     TESTS / "fuzz": "extended",
+    TESTS / "helm": "extended",
 }
 """Folders without fast tests, and the marker that all their tests get."""
 

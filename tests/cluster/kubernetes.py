@@ -113,9 +113,8 @@ class ApiServer:
         except aiohttp.ClientError:
             return False
 
-    @asynccontextmanager
-    async def controller_manager(self, *flags: str) -> AsyncIterator[None]:
-        """Run the kube-controller-manager that is installed next to the API server."""
+    def kubeconfig(self) -> Path:
+        """Write a file with which other programs connect as the administrator."""
         server = {"server": self._url, "certificate-authority": str(self._authority)}
         settings = {
             "clusters": [{"name": "test", "cluster": server}],
@@ -125,9 +124,14 @@ class ApiServer:
         }
         kubeconfig = self._log.with_name("kubeconfig")
         kubeconfig.write_text(json.dumps(settings))
+        return kubeconfig
+
+    @asynccontextmanager
+    async def controller_manager(self, *flags: str) -> AsyncIterator[None]:
+        """Run the kube-controller-manager that is installed next to the API server."""
         command = [
             Path(self._command[0]).with_name("kube-controller-manager"),
-            f"--kubeconfig={kubeconfig}",
+            f"--kubeconfig={self.kubeconfig()}",
             "--secure-port=0",
             "--kube-api-qps=500",
             "--kube-api-burst=500",

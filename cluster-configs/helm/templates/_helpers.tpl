@@ -1,0 +1,23 @@
+{{/* The name of all objects. It becomes the scrape job's name, in which the alerts expect "esker". */}}
+{{- define "esker.name" -}}
+{{ .Release.Name }}{{ if not (contains "esker" .Release.Name) }}-esker{{ end }}
+{{- end }}
+
+{{- define "esker.labels" -}}
+app.kubernetes.io/name: esker
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
+{{- end }}
+
+{{- define "esker.scheme" -}}
+{{ if .Values.tls.secretName }}https{{ else }}http{{ end }}
+{{- end }}
+
+{{/* The DNS domain of the pods. */}}
+{{- define "esker.domain" -}}
+{{ include "esker.name" . }}-peers.{{ .Release.Namespace }}.svc
+{{- end }}
+
+{{/* A flag's value. YAML numbers arrive as floats, which would be printed as 4.294967296e+09. */}}
+{{- define "esker.value" -}}
+{{ if kindIs "float64" . }}{{ toJson . | quote }}{{ else }}{{ quote . }}{{ end }}
+{{- end }}

@@ -1,0 +1,23 @@
+{{- $labels := merge (include "esker.labels" . | fromYaml) .Values.monitoring.labels }}
+{{- if .Values.monitoring.serviceMonitor }}
+apiVersion: monitoring.coreos.com/v1
+kind: ServiceMonitor
+metadata:
+  name: {{ include "esker.name" . }}
+  labels: {{ toJson $labels }}
+spec:
+  selector:
+    matchLabels: {{- include "esker.labels" . | nindent 6 }}
+  endpoints:
+    - port: metrics
+{{- end }}
+{{- if .Values.monitoring.alerts }}
+---
+apiVersion: monitoring.coreos.com/v1
+kind: PrometheusRule
+metadata:
+  name: {{ include "esker.name" . }}
+  labels: {{ toJson $labels }}
+# rules.yml is a link to ../monitoring/rules.yml.
+spec: {{- .Files.Get "rules.yml" | nindent 2 }}
+{{- end }}

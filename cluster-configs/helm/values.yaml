@@ -1,0 +1,45 @@
+# docs/helm.md explains how to install and operate this chart.
+
+# Required: an image built from the repository's Dockerfile, such as registry.example.com/esker:0.1.0.
+image: ""
+imagePullSecrets: []
+
+# The number of members: 1, 3, 5 or 7. It cannot be changed after the installation.
+replicas: 3
+
+# Any flag from docs/settings.md, without its dashes. For example, `quota-backend-bytes: 4294967296`.
+settings: {}
+
+storage:
+  # Leave room for the log, a second copy of the database, and the files that a repair moves aside.
+  size: 10Gi
+  # The cluster's default if empty.
+  className: ""
+
+# There is no CPU limit, because throttling delays heartbeats and causes elections.
+resources:
+  requests:
+    cpu: 500m
+    memory: 1Gi
+
+tls:
+  # A Secret with tls.crt, tls.key and ca.crt, for clients and peers. No TLS if empty.
+  # TLS cannot be turned on or off after the installation.
+  secretName: ""
+  # Whether clients need a certificate from that CA. Peers always do.
+  clientCertAuth: true
+
+antiAffinity:
+  # If false, members may share a node when there are too few, as on a laptop.
+  required: true
+  topologyKey: kubernetes.io/hostname
+
+nodeSelector: {}
+tolerations: []
+priorityClassName: ""
+
+# Objects for the Prometheus Operator, and the labels by which your Prometheus selects them.
+monitoring:
+  serviceMonitor: false
+  alerts: false
+  labels: {}

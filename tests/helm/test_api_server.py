@@ -1,0 +1,73 @@
+"""The chart, installed with helm into a real control plane. There is no kubelet to run the pods."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import shlex
+from pathlib import Path
+from typing import Any
+
+import pytest
+import yaml
+
+from tests.cluster.harness import ROOT, Cluster
+from tests.cluster.kubernetes import ApiServer
+from tests.docs.pages import steps
+from tests.helm.chart import CHART, needs_helm, output, render
+
+PROGRAM = os.environ.get("KUBE_APISERVER", "")
+NAMESPACE = "/api/v1/namespaces/default"
+
+pytestmark = [needs_helm, pytest.mark.timeout(600)]
+
+
+async def wait_items(api: ApiServer, path: str, count: int) -> list[Any]:
+    async with asyncio.timeout(120):
+        while len(items := (await api.decide("GET", path)).body["items"]) != count:  # noqa: ASYNC110
+            await asyncio.sleep(0.2)
+    return items
+
+
+@pytest.mark.skipif(not PROGRAM, reason="KUBE_APISERVER does not name an API server")
+async def test_the_documented_commands(tmp_path: Path) -> None:
+    page = steps(ROOT / "docs/helm.md", "tests/helm/test_api_server.py")
+    install, upgrade = (shlex.split(step.text) for step in page)
+    with Cluster(tmp_path, 1) as store:
+        async with (
+            ApiServer(PROGRAM, tmp_path / "api", [store.start()[0].client_url]) as api,
+            api.controller_manager("--controllers=statefulset,serviceaccount,disruption"),
+        ):
+
+            async def helm(*command: str) -> str:
+                return await asyncio.to_thread(output, *command, f"--kubeconfig={api.kubeconfig()}")
+
+            restricted = {"labels": {"pod-security.kubernetes.io/enforce": "restricted"}}
+            assert (await api.decide("PATCH", NAMESPACE, {"metadata": restricted})).status == 200
+            await helm(*install)
+            pods = await wait_items(api, f"{NAMESPACE}/pods", 3)
+            names = [f"{pod['spec']['hostname']}.{pod['spec']['subdomain']}" for pod in pods]
+            assert names == [f"esker-{number}.esker-peers" for number in range(3)]
+            await wait_items(api, f"{NAMESPACE}/persistentvolumeclaims", 3)
+
+            await helm(*upgrade)
+            assert 'value: "4294967296"' in await helm("helm", "get", "manifest", "esker")
+            for change in ("replicas=5", "tls.secretName=tls"):
+                with pytest.raises(AssertionError, match="replicas cannot be changed, nor TLS"):
+                    await helm(*upgrade, f"--set={change}")
+
+            options = "--set=image=esker,tls.secretName=tls,antiAffinity.required=false"
+            await helm("helm", "install", "other", str(CHART), options)
+            await wait_items(api, f"{NAMESPACE}/pods", 6)
+
+
+def test_a_packaged_chart_has_the_alerts(tmp_path: Path) -> None:
+    output("helm", "lint", "--strict", CHART, "--set=image=esker")
+    output("helm", "package", CHART, "--destination", tmp_path)
+    values = ("image=esker", "monitoring.alerts=true", "monitoring.serviceMonitor=true")
+    objects = render(*values, chart=next(tmp_path.glob("*.tgz")))
+    rules = yaml.safe_load((ROOT / "cluster-configs/monitoring/rules.yml").read_text())
+    assert objects["PrometheusRule", "esker"]["spec"] == rules
+    monitor, service = objects["ServiceMonitor", "esker"]["spec"], objects["Service", "esker-peers"]
+    assert monitor["selector"]["matchLabels"] == service["metadata"]["labels"]
+    assert monitor["endpoints"][0]["port"] in {port["name"] for port in service["spec"]["ports"]}

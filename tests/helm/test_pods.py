@@ -1,0 +1,158 @@
+"""The rendered pod spec, run as three Docker containers. `Pods` does the kubelet's part."""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+import subprocess
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.cluster.certificates import Authority
+from tests.cluster.client import Client
+from tests.cluster.harness import ROOT, wait_until
+from tests.helm.chart import needs_helm, output, render
+
+pytestmark = [needs_helm, pytest.mark.timeout(900), pytest.mark.xdist_group("pods")]
+
+PREFIX = f"esker-test-pods-{os.getpid()}"
+NAMES = ("esker-0", "esker-1", "esker-2")
+DOMAIN = "esker-peers.default.svc"
+
+
+@pytest.fixture(scope="module")
+def image() -> Iterator[str]:
+    base = output(ROOT / "tests/docker/base.sh")
+    if base.startswith("skipped: "):
+        pytest.skip(base.removeprefix("skipped: "))
+    output("docker", "build", "--network=host", f"--build-arg=BASE_IMAGE={base}", "-t", PREFIX, ".")
+    yield PREFIX
+    output("docker", "image", "rm", "--force", PREFIX)
+
+
+class Pods:
+    """The pods of a StatefulSet. Their volumes are directories under `root`; `tls` is shared."""
+
+    def __init__(self, stateful_set: Any, root: Path) -> None:
+        self._domain = f"{stateful_set['spec']['serviceName']}.default.svc"
+        self._pod = stateful_set["spec"]["template"]["spec"]
+        (self._container,) = self._pod["containers"]
+        self._root = root
+
+    def start(self, name: str) -> None:
+        pod, container = self._pod["securityContext"], self._container["securityContext"]
+        options = [
+            f"--name={PREFIX}-{name}",
+            f"--network={PREFIX}",
+            f"--network-alias={name}.{self._domain}",
+            f"--hostname={name}",
+            f"--user={pod['runAsUser']}:{pod['runAsGroup']}",
+            f"--read-only={container['readOnlyRootFilesystem']}",
+            f"--security-opt=no-new-privileges={not container['allowPrivilegeEscalation']}",
+            *(f"--cap-drop={each}" for each in container["capabilities"]["drop"]),
+            "--no-healthcheck",
+        ]
+        for variable in self._container["env"]:
+            value = variable.get("value", name).replace("$(ETCD_NAME)", name)
+            options.append(f"--env={variable['name']}={value}")
+        for mount in self._container["volumeMounts"]:
+            path = self._root / ("tls" if mount["name"] == "tls" else f"{mount['name']}-{name}")
+            path.mkdir(exist_ok=True)
+            for each in (path, *path.iterdir()):
+                os.chown(each, -1, pod["fsGroup"])
+            path.chmod(0o2770)
+            options.append(f"--volume={path}:{mount['mountPath']}{':ro' * ('readOnly' in mount)}")
+        output("docker", "run", "--detach", *options, self._container["image"])
+
+    def delete(self, name: str, *, wipe: bool = False) -> None:
+        subprocess.run(["docker", "rm", "-f", f"{PREFIX}-{name}"], capture_output=True, check=False)
+        if wipe:
+            shutil.rmtree(self._root / f"data-{name}")
+
+    def is_ready(self, name: str) -> bool:
+        probe = self._container["readinessProbe"]["httpGet"]
+        port = next(p for p in self._container["ports"] if p["name"] == probe["port"])
+        template = "--format={{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}"
+        address = output("docker", "inspect", template, f"{PREFIX}-{name}")
+        assert address, f"{name} has exited"
+        with closing(Client(f"http://{address}:{port['containerPort']}")) as client:
+            try:
+                return client.send("GET", probe["path"])[0] == 200
+            except ConnectionRefusedError:
+                return False
+
+    def is_alive(self, name: str) -> bool:
+        probe = self._container["livenessProbe"]["exec"]["command"]
+        command = ["docker", "exec", f"{PREFIX}-{name}", *probe]
+        return subprocess.run(command, capture_output=True, check=False).returncode == 0
+
+    def wait_ready(self) -> None:
+        wait_until("all pods are ready", lambda: all(map(self.is_ready, NAMES)), 120)
+
+    def ctl(self, name: str, *arguments: str) -> str:
+        return output("docker", "exec", f"{PREFIX}-{name}", "eskerctl", *arguments)
+
+    def voters(self) -> set[int]:
+        members = json.loads(self.ctl(NAMES[0], "member", "list", "-w", "json"))["members"]
+        return {member["ID"] for member in members if not member.get("isLearner")}
+
+    def log(self, name: str) -> str:
+        command = ["docker", "logs", f"{PREFIX}-{name}"]
+        return subprocess.run(command, capture_output=True, text=True, check=False).stderr
+
+
+@pytest.fixture(params=["", "tls"], ids=["plaintext", "tls"])
+def pods(request: pytest.FixtureRequest, image: str, tmp_path: Path) -> Iterator[Pods]:
+    if os.geteuid() != 0:
+        pytest.skip("only root can hand volumes to the pods' group")
+    objects = render(f"image={image}", f"tls.secretName={request.param}")
+    authority = Authority(tmp_path / "authority")
+    files = (authority.certificate, *authority.issue("esker", host=f"*.{DOMAIN}"))
+    (tmp_path / "tls").mkdir()
+    for file, name in zip(files, ("ca.crt", "tls.crt", "tls.key"), strict=True):
+        file.rename(tmp_path / "tls" / name).chmod(0o440)
+    pods = Pods(objects["StatefulSet", "esker"], tmp_path)
+    output("docker", "network", "create", PREFIX)
+    yield pods
+    for name in NAMES:
+        print(f"--- {name}\n{pods.log(name)}")  # pytest shows this only after a failure.
+        pods.delete(name)
+    output("docker", "network", "rm", PREFIX)
+
+
+def test_pods_form_a_cluster_and_survive_lost_volumes(pods: Pods) -> None:
+    first, second, third = NAMES
+    for name in NAMES:
+        pods.start(name)
+    pods.wait_ready()
+    assert pods.ctl(first, "put", "color", "red") == "OK"
+    pods.ctl(first, "doctor")
+    voters = pods.voters()
+
+    output("docker", "kill", "--signal=STOP", f"{PREFIX}-{third}")
+    assert [pods.is_alive(name) for name in NAMES] == [True, True, False]
+    pods.delete(third)
+    pods.start(third)
+    pods.wait_ready()
+    assert pods.voters() == voters
+
+    pods.delete(first, wipe=True)
+    pods.start(first)
+    pods.wait_ready()
+    assert (len(pods.voters()), len(pods.voters() - voters)) == (3, 1)
+    assert pods.ctl(first, "get", "color", "--print-value-only", "--consistency=s") == "red"
+
+    for name in (first, second):
+        pods.delete(name, wipe=True)
+    for name in (first, second):
+        pods.start(name)
+    for name in (first, second):
+        wait_until(
+            f"{name} waits", lambda name=name: "no leader has replaced" in pods.log(name), 60
+        )
+        assert (pods.is_alive(name), pods.is_ready(name)) == (True, False)
