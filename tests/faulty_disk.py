@@ -79,7 +79,7 @@ def _resize(data: bytearray, size: int) -> None:
     data.extend(bytes(size - len(data)))
 
 
-class _Directory:
+class Directory:
     """`names` is what reads see, `durable` what survives a crash, and `unsynced` the changes that
     separate the two.
     """
@@ -89,6 +89,18 @@ class _Directory:
         self.durable: dict[str, _Node] = {}
         self.unsynced: list[Callable[[dict[str, _Node]], None]] = []
         self.locked = False
+
+    def copy(self) -> Directory:
+        """A durable copy of what reads see."""
+        copy = Directory()
+        for name, node in self.names.items():
+            if isinstance(node, Directory):
+                copy.names[name] = node.copy()
+            else:
+                file = copy.names[name] = _File()
+                file.data, file.durable = bytearray(node.data), bytearray(node.data)
+        copy.sync()
+        return copy
 
     def change(self, change: Callable[[dict[str, _Node]], None]) -> None:
         change(self.names)
@@ -109,13 +121,13 @@ class _Directory:
             node.forget(random)
 
 
-_Node = _File | _Directory
+_Node = _File | Directory
 
 
-def _unlock(directory: _Directory) -> None:
+def _unlock(directory: Directory) -> None:
     directory.locked = False
     for node in directory.names.values():
-        if isinstance(node, _Directory):
+        if isinstance(node, Directory):
             _unlock(node)
 
 
@@ -127,7 +139,7 @@ class FaultyDisk:
     """
 
     def __init__(self) -> None:
-        self.root = _Directory()
+        self.root = Directory()
         self.operations = 0
         self.cut_at: int | None = None
         self.free = 1 << 40
@@ -239,21 +251,21 @@ class FaultyDisk:
 
     # -- the tree --------------------------------------------------------------------------------
 
-    def _parent(self, path: str) -> tuple[_Directory, str]:
+    def _parent(self, path: str) -> tuple[Directory, str]:
         folder, _, name = path.rpartition("/")
         return self._directory(folder), name
 
     def _node(self, path: str) -> _Node:
         node: _Node = self.root
         for name in filter(None, path.split("/")):
-            if not isinstance(node, _Directory) or name not in node.names:
+            if not isinstance(node, Directory) or name not in node.names:
                 raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), path)
             node = node.names[name]
         return node
 
-    def _directory(self, path: str) -> _Directory:
+    def _directory(self, path: str) -> Directory:
         node = self._node(path)
-        if not isinstance(node, _Directory):
+        if not isinstance(node, Directory):
             raise NotADirectoryError(errno.ENOTDIR, "not a directory", path)
         return node
 
@@ -284,7 +296,7 @@ def _create(name: str) -> Callable[[dict[str, _Node]], None]:
 
 
 def _make_dir(name: str) -> Callable[[dict[str, _Node]], None]:
-    node = _Directory()
+    node = Directory()
     return lambda names: names.update({name: node})
 
 
@@ -298,7 +310,7 @@ def _remove(name: str) -> Callable[[dict[str, _Node]], None]:
 class FaultyLock:
     """A directory lock, which `crash` also releases."""
 
-    def __init__(self, directory: _Directory) -> None:
+    def __init__(self, directory: Directory) -> None:
         self._directory = directory
         directory.locked = True
 

@@ -89,7 +89,7 @@ class History:
         self.now: Callable[[], float] = lambda: 0.0
         self.stop: Callable[[], None] = lambda: None
         self.violation: Violation | None = None
-        self._promises = Promises(self.violated)
+        self.promises = Promises(self.violated)
 
     def violated(self, what: str) -> NoReturn:
         """Fail the run, even if the member catches the error."""
@@ -108,7 +108,7 @@ class History:
 
     def opened(self, member: SimMember, parts: Parts) -> None:
         """Observe a new process."""
-        self._promises.opened(member, parts)
+        self.promises.opened(member, parts)
         replica = parts.replica
         apply, normal, change = (
             replica.apply,

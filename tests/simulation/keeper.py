@@ -13,8 +13,9 @@ from esker.node.api.errors import RequestError, Retryable
 from esker.node.api.messages import AlarmAction, AlarmRequest, AlarmType
 from esker.node.apply.requests import CLUSTER
 from esker.node.member.parts import Parts
-from esker.node.storage.bootstrap import BootstrapError
+from esker.node.member.lifecycle import Restart
 from esker.raft.wal.replay import WalError
+from tests.simulation.evidence import Evidence
 from tests.simulation.history import History, Violation
 from tests.simulation.sim_cluster import SimCluster, SimMember, peer_url
 from tests.simulation.sim_network import LinkFaults
@@ -22,6 +23,7 @@ from tests.simulation.swarm import Options
 from tests.simulation.workload import LOST, Client
 
 _KEEPER_SECONDS = 0.1
+_EXISTING = "--initial-cluster-state=existing"
 ROOM = 1 << 40
 
 
@@ -29,8 +31,11 @@ class Keeper:
     """Plays an operator who never sleeps. `done` counts its actions.
 
     - `hurt`: members whose disk rejects some operation.
-    - `broken`: members whose disk lost or changed data. They may never start again, and are then
-      replaced.
+    - `broken`: members whose disk lost or changed data, each with the last index at that time. They
+      must recover without the keeper, which only restarts them.
+    - `held`: members that stay down until a condition holds.
+    - `evidence`: the files that each member has reported as damaged.
+    - `unmounted`: whether most members are running on the wrong, empty directories.
     - `to_be_removed`: members that may be removed at any time.
     - `asked_to_stop`: members that are expected to exit.
     """
@@ -45,7 +50,10 @@ class Keeper:
         self.done: Counter[str] = Counter()
         self.healing = False
         self.hurt: dict[str, str] = {}
-        self.broken: dict[str, None] = {}
+        self.broken: dict[str, int] = {}
+        self.held: dict[str, Callable[[], bool]] = {}
+        self.evidence: dict[str, list[Evidence]] = {}
+        self.unmounted = False
         self.to_be_removed: dict[str, None] = {}
         self.asked_to_stop: dict[str, None] = {}
         self._admin = Client(cluster, history, random, "admin")
@@ -99,6 +107,8 @@ class Keeper:
             await asyncio.sleep(_KEEPER_SECONDS)
             now = self.cluster.loop.time()
             for member in list(self.cluster.members.values()):
+                for each in self.evidence.get(member.name, []):
+                    each.check(self.history)
                 if member.down and member.name not in self._retired:
                     self._keep_one(member, now)
             if now >= self._churn_at:
@@ -106,14 +116,52 @@ class Keeper:
                 await self._follow_membership()
 
     def _keep_one(self, member: SimMember, now: float) -> None:
-        if isinstance(member.failure, WalError | BootstrapError) and member.name in self.broken:
-            # The member correctly fails to start. The next membership check replaces it.
+        if member.name in self.held and not self.held[member.name]():
             return
+        self.held.pop(member.name, None)
         due = self._restart_at.setdefault(member.name, now + self._downtime())
-        if now >= due or self.healing:
+        if now >= due or self.healing or isinstance(member.failure, Restart):
             del self._restart_at[member.name]
             self._repair(member)
+            if self.options.rejoins and member.number and _EXISTING not in member.settings:
+                member.settings.append(_EXISTING)
             member.start()
+
+    def damaged(self, member: SimMember) -> None:
+        self.broken[member.name] = self.history.last_index
+
+    def forgot(self, member: SimMember) -> None:
+        """`member` has lost promises and cannot tell. Keep it down until the other intact members
+        have a leader and all of its entries.
+        """
+        self.history.promises.forgive(member.name)
+        goals: dict[int, int] = {}
+
+        def others_agree() -> bool:
+            leader = self.cluster.leader
+            if leader is None:
+                return False
+            raft = leader.parts.driver._node.raft
+            goal = goals.setdefault(raft.term, raft.log.last_index())
+            return all(
+                each.serving
+                and each.parts.consensus.term == raft.term
+                and each.parts.consensus.applied_index >= goal
+                for each in self.cluster.members.values()
+                if each.name not in self.broken and leader.members.is_voter(each.number)
+            )
+
+        self.held[member.name] = others_agree
+
+    def _is_whole(self, member: SimMember, leader: SimMember) -> bool:
+        """Whether a broken member votes again, with all entries from before the fault."""
+        return (
+            member.serving
+            and not member.shutdown.begun.is_set()
+            and not member.disk.size(f"/{member.name}/member/backend/platter")
+            and all(each.members.is_voter(member.number) for each in (member, leader))
+            and member.parts.consensus.applied_index >= self.broken[member.name]
+        )
 
     def _downtime(self) -> float:
         return self.random.choice((0.0, 0.1, 0.5, 3.0))
@@ -127,7 +175,7 @@ class Keeper:
         self.asked_to_stop.pop(member.name, None)
 
     async def _follow_membership(self) -> None:
-        """Start added members, retire removed ones, promote learners, and replace broken ones."""
+        """Start added members, retire removed ones, and promote the learners that it added."""
         # There may be no leader until the new member starts, so ask the most up-to-date member.
         living = self.cluster.living()
         leader = self.cluster.leader or max(
@@ -142,21 +190,15 @@ class Keeper:
             if name not in self.cluster.members and name not in self._retired:
                 self.cluster.joining(name, self.options.settings).start()
         for member in list(self.cluster.members.values()):
-            if leader.members.is_removed(member.number) or (
-                member.lives and not member.number and peer_url(member.name) not in urls
+            is_removed = leader.members.is_removed(member.number)
+            if peer_url(member.name) not in urls and (
+                is_removed or (member.lives and not member.number)
             ):
                 self._retire(member)
-        for name in list(self.broken):
-            broken = self.cluster.members.get(name)
-            if broken is None:
-                del self.broken[name]
-                await self.add()
-            elif broken.down and isinstance(broken.failure, WalError | BootstrapError):
-                if await self.remove(name) is not False:
-                    self.done["refused to start"] += 1
-            elif broken.serving and self.healing:
-                del self.broken[name]
-        learners = [each for each in present if each.isLearner]
+            elif member.name in self.broken and self._is_whole(member, leader):
+                del self.broken[member.name]
+        repair_of = leader.members.repair_of
+        learners = [each for each in present if each.isLearner and not repair_of(each.ID).count]
         if learners and self.random.random() < 0.5:
             number = learners[0].ID
             await self.at(leader, "promote", lambda parts: parts.member_changes.promote(number))
@@ -167,6 +209,7 @@ class Keeper:
         self._retired[member.name] = None
         member.crash(power=False)
         del self.cluster.members[member.name]
+        self.broken.pop(member.name, None)
 
     def explains(self, member: SimMember) -> None:
         """Raise Violation if a process exited and no injected fault explains it."""
@@ -176,11 +219,13 @@ class Keeper:
             removed = any(each.members.is_removed(number) for each in self.cluster.living()) or (
                 member.state is not None and member.state.replica.applier.members.is_removed(number)
             )
-            if name not in self.asked_to_stop and not removed:
+            if name not in self.asked_to_stop and name not in self.broken and not removed:
                 raise Violation(f"{name} ended by itself")
             return
         hurt = name in self.hurt and isinstance(failure, WalError | OSError)
-        damaged = name in self.broken and isinstance(failure, WalError | BootstrapError)
+        damaged = name in self.broken and isinstance(failure, Restart)
+        if damaged:
+            self.evidence.setdefault(name, []).append(Evidence(member))
         left_out = any(text in str(failure) for text in ("has no member", "no member responds"))
         if not (hurt or damaged or left_out):
             where = "".join(traceback.format_exception(failure))

@@ -1,7 +1,6 @@
 """Decides which faults happen, when, and for how long.
 
-Faults stay within what a cluster promises to survive: only a minority of disks is damaged, and a
-member that will not start on a damaged disk is replaced.
+Faults stay within what a cluster promises to survive. Those that damage data are in `sabotage.py`.
 """
 
 from __future__ import annotations
@@ -17,6 +16,7 @@ from esker.node.api.messages import RangeRequest
 from esker.node.runtime.failpoint import FAILPOINTS
 from tests.simulation.history import History
 from tests.simulation.keeper import ROOM, Keeper
+from tests.simulation.sabotage import Saboteur
 from tests.simulation.sim_cluster import SimCluster, SimMember
 from tests.simulation.swarm import Options
 from tests.simulation.workload import KvClient, Lessee
@@ -44,6 +44,7 @@ class Nemesis:
         self._client = KvClient(cluster, history, random, "nemesis", options)
         self._lessee = Lessee(cluster, history, random, "nl", options)
         self._clients = 0
+        self._saboteur = Saboteur(keeper, random)
 
     async def run(self) -> None:
         """Keep injecting faults, occasionally two at a time, until cancelled."""
@@ -53,6 +54,8 @@ class Nemesis:
             while kinds:
                 await asyncio.sleep(self.options.pause * 2 * self.random.random())
                 (kind,) = self.random.choices(kinds, weights)
+                if "damage" in kinds:
+                    self._saboteur.back_up()
                 tasks.create_task(self._do(kind))
 
     async def _do(self, kind: str) -> None:
@@ -98,6 +101,7 @@ class Nemesis:
         if member is None:
             return False
         member.disk.cut_at = member.disk.operations + self.random.randint(0, 40)
+        member.kill_with_power = True
         return None
 
     async def _pause(self) -> Any:
@@ -128,7 +132,7 @@ class Nemesis:
             await asyncio.sleep(seconds)
         finally:
             for link in links:
-                network.cut.discard(link)
+                network.cut.discard(network.link(*link))
 
     def _seconds(self) -> float:
         return self.random.choice((0.1, 0.5, 1.0, 4.0))
@@ -266,59 +270,65 @@ class Nemesis:
         member.disk.free = ROOM
         return None
 
-    def _expendable(self) -> SimMember | None:
-        """Pick a follower that can lose its disk. All voters must be healthy, to keep quorum."""
-        listed = self.cluster.leader.members.list() if self.cluster.leader else []
-        voters = [each.ID for each in listed if not each.isLearner]
-        followers = [
-            each
-            for each in self.cluster.living()
-            if each.number in voters and not each.parts.consensus.is_leader
-        ]
-        if self.keeper.broken or len(voters) < 3 or len(followers) < len(voters) - 1:
-            return None
-        if any(name in self.cluster.members for name in self.keeper.to_be_removed):
-            # Another member is about to be removed, so losing this one would break quorum.
-            return None
-        return self.cluster.some(followers)
-
     async def _damage(self) -> Any:
-        """Flip bits in the log or in the received snapshots of a stopped member."""
-        member = self._expendable()
-        if member is None:
+        """Damage a member's data, and often disturb the repair."""
+        member = self.cluster.some(self._saboteur.expendable())
+        if member is None or not await self._saboteur.damage(member):
             return False
-        self.keeper.broken[member.name] = None
-        member.crash(power=self.random.random() < 0.5)
-        await asyncio.sleep(0.01)
-        if not member.down:
-            return False
-        return self._flip(member, f"/{member.name}/member", self.random.choice((1, 1, 3)))
+        for _ in range(self.random.choice((0, 1, 1, 2, 3))):
+            await asyncio.sleep(self.random.uniform(0.0, 1.5))
+            if member.name in self.keeper.broken and not self.keeper.unmounted:
+                await self._disturb(member)
+        return None
+
+    async def _disturb(self, member: SimMember) -> None:
+        """Inject a fault into the repair of `member`."""
+        kind = self.random.choice(("damage", "crash", "crash in a write", "leader", "partition"))
+        self.history.journal.note("disturb", member.name, kind)
+        self.done[f"during a repair: {kind}"] += 1
+        power, leader = self.random.random() < 0.5, self.cluster.leader
+        if kind == "damage":
+            await self._saboteur.damage(member)
+        elif kind == "crash":
+            member.crash(power=power)
+        elif kind == "crash in a write":
+            member.disk.cut_at = member.disk.operations + self.random.randint(0, 40)
+            member.kill_with_power = power
+        elif kind == "leader" and leader is not None:
+            leader.crash(power=power)
+        else:
+            await self._partition()
+
+    def _unmount(self) -> Awaitable[Any]:
+        return self._saboteur.unmount()
 
     async def _damage_snapshot(self) -> Any:
         """Corrupt a received snapshot that the log already depends on.
 
         The member is killed after it logs the snapshot, but before it installs it in the database.
         """
-        member, leader = self._expendable(), self.cluster.leader
+        leader = self.cluster.leader
+        member = self.cluster.some(m for m in self._saboteur.expendable() if m is not leader)
         if member is None or leader is None:
             return False
-        self.keeper.broken[member.name] = None
         await self._outrun(member, leader)
+        if member not in self._saboteur.expendable():
+            return False
         received = f"/{member.name}/member/snap"
         for _ in range(500):
-            if member.down and self._flip(member, received, 1):
+            self.keeper.damaged(member)
+            if member.down and self._flip(member, received):
                 return None
             if member.alive:
                 member.kill_at = ("install.before_current", 1)
             await asyncio.sleep(0.01)
-        self.keeper.broken.pop(member.name, None)
         return False
 
-    def _flip(self, member: SimMember, folder: str, bits: int) -> bool:
-        """Flip bits in a stopped member's files. Return False if the directory has no data."""
+    def _flip(self, member: SimMember, folder: str) -> bool:
+        """Flip a bit in a stopped member's files. Return False if the directory has no data."""
         disk = member.disk
-        files = [path for path in disk.files_below(folder) if disk.size(path)]
-        for _ in range(bits if files else 0):
+        paths = disk.files_below(folder) if disk.exists(folder) else []
+        if files := [path for path in paths if disk.size(path)]:
             path = self.random.choice(files)
             offset = self.random.randrange(disk.size(path))
             self.history.journal.note("flip", member.name, path, offset)

@@ -12,14 +12,16 @@ from esker.node.member.parts import Parts
 from esker.raft.core.message import Message, MessageType
 from esker.raft.core.raft import Raft
 from esker.raft.core.types import Role
+from tests.faulty_disk import Directory
 from tests.simulation.sim_cluster import SimMember
 
 _GIVEN = (MessageType.VOTE, MessageType.VOTE_RESPONSE, MessageType.APPEND_RESPONSE)
 
 
 class Promises:
-    """What each member has told its peers, across restarts. Members with bit rot are exempt.
+    """What each member has told its peers, across restarts. Keys are member IDs.
 
+    - `_logs`: the name of the process that used an ID, and its WAL directory.
     - `_terms`: the last term in which a member sent a message.
     - `_votes`: its vote, by member and term.
     - `_held`: (term, index) of its highest acknowledgement in the last term that has one.
@@ -30,25 +32,35 @@ class Promises:
 
     def __init__(self, violated: Callable[[str], object]) -> None:
         self._violated = violated
-        self._terms: dict[str, int] = {}
-        self._votes: dict[tuple[str, int], int] = {}
-        self._held: dict[str, tuple[int, int]] = {}
-        self._acknowledged: dict[tuple[str, int], int] = {}
-        self._bases: dict[tuple[str, int], int] = {}
-        self._counted: dict[tuple[str, int], tuple[int, frozenset[int]]] = {}
-        self._names: dict[int, str] = {}
+        self._terms: dict[int, int] = {}
+        self._votes: dict[tuple[int, int], int] = {}
+        self._held: dict[int, tuple[int, int]] = {}
+        self._acknowledged: dict[tuple[int, int], int] = {}
+        self._bases: dict[tuple[int, int], int] = {}
+        self._counted: dict[tuple[int, int], tuple[int, frozenset[int]]] = {}
+        self._logs: dict[int, tuple[str, Directory]] = {}
+
+    def forgive(self, name: str) -> None:
+        """A fault has made a member forget its promises, in a way that it cannot notice."""
+        for number in [number for number, (user, _) in self._logs.items() if user == name]:
+            del self._logs[number]
+            self._terms.pop(number, None)
+            self._held.pop(number, None)
+            self._votes = {key: vote for key, vote in self._votes.items() if key[0] != number}
 
     def opened(self, member: SimMember, parts: Parts) -> None:
         """Check that a restarted member's disk contains everything it promised earlier."""
         raft, name = parts.driver._node.raft, member.name
-        self._names[parts.consensus.member_id] = name
-        if raft.term < self._terms.get(name, 0) and not member.disk.flipped:
+        log = member.disk.directory(f"/{name}/member/wal")
+        if self._logs.setdefault(raft.id, (name, log)) != (name, log):
+            self._violated(f"promises: {name} uses the ID {raft.id:x} with another log than before")
+        if raft.term < self._terms.get(raft.id, 0):
             self._violated(
                 f"promises: {name} starts in term {raft.term},"
-                f" and has spoken in term {self._terms[name]}"
+                f" and has spoken in term {self._terms[raft.id]}"
             )
-        vote = self._votes.get((name, raft.term), raft.vote)
-        if raft.vote != vote and not member.disk.flipped:
+        vote = self._votes.get((raft.id, raft.term), raft.vote)
+        if raft.vote != vote:
             self._violated(
                 f"promises: {name} starts in term {raft.term} with its vote for {raft.vote:x},"
                 f" and has voted for {vote:x}"
@@ -57,9 +69,9 @@ class Promises:
         self._listen(member, parts)
 
     def _check_held(self, member: SimMember, raft: Raft) -> None:
-        term, held = self._held.get(member.name, (0, 0))
+        term, held = self._held.get(raft.id, (0, 0))
         last = raft.log.last_index()
-        if raft.term == term and last < held and not member.disk.flipped:
+        if raft.term == term and last < held:
             self._violated(
                 f"promises: {member.name} has a log up to {last},"
                 f" and has acknowledged {held} in the same term {term}"
@@ -82,14 +94,14 @@ class Promises:
 
     def _given(self, name: str, own: int, message: Message) -> None:
         term = message.term
-        self._terms[name] = max(term, self._terms.get(name, 0))
+        self._terms[own] = max(term, self._terms.get(own, 0))
         if message.type == MessageType.APPEND_RESPONSE:
-            self._held[name] = max(self._held.get(name, (0, 0)), (term, message.index))
-            before = self._acknowledged.get((name, term), 0)
-            self._acknowledged[name, term] = max(before, message.index)
+            self._held[own] = max(self._held.get(own, (0, 0)), (term, message.index))
+            before = self._acknowledged.get((own, term), 0)
+            self._acknowledged[own, term] = max(before, message.index)
             return
         candidate = own if message.type == MessageType.VOTE else message.to
-        vote = self._votes.setdefault((name, term), candidate)
+        vote = self._votes.setdefault((own, term), candidate)
         if vote != candidate:
             self._violated(
                 f"promises: {name} votes for {candidate:x} in term {term}, as it did for {vote:x}"
@@ -100,7 +112,7 @@ class Promises:
         itself once they are on its disk.
         """
         log, committed = raft.log, raft.log.committed
-        base = self._bases.setdefault((name, raft.term), committed)
+        base = self._bases.setdefault((raft.id, raft.term), committed)
         if committed > base and log.term(committed) != raft.term:
             self._violated(
                 f"promises: {name}, elected at {base}, commits {committed} of term"
@@ -117,14 +129,14 @@ class Promises:
     def _check_quorum(self, name: str, raft: Raft) -> None:
         """Newly committed entries are durable on a quorum. Skipped when the voter set changes."""
         committed, voters = raft.log.committed, frozenset(raft.tracker.conf.voters)
-        before = self._counted.get((name, raft.term))
-        self._counted[name, raft.term] = committed, voters
+        before = self._counted.get((raft.id, raft.term))
+        self._counted[raft.id, raft.term] = committed, voters
         if before is None or committed == before[0] or voters != before[1]:
             return
         held = [
             voter
             for voter in sorted(voters)
-            if self._acknowledged.get((self._names.get(voter, ""), raft.term), 0) >= committed
+            if self._acknowledged.get((voter, raft.term), 0) >= committed
             or (voter == raft.id and raft.log.stable_index() >= committed)
         ]
         if len(held) <= len(voters) // 2:

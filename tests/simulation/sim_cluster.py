@@ -7,8 +7,9 @@ from collections.abc import Callable, Coroutine, Iterable
 from functools import partial
 from random import Random
 from types import SimpleNamespace
-from typing import Any, Protocol
+from typing import Any, NamedTuple, Protocol
 
+from esker.mvcc.errors import CorruptionError
 from esker.mvcc.watch.watcher import Limits
 from esker.node.apply.members import Members
 from esker.node.config.load import load
@@ -21,6 +22,7 @@ from esker.node.member.seams import Seams
 from esker.node.member.shutdown import Shutdown
 from esker.node.server.sniffer import Sniffer
 from esker.raft.wal.wal import Wal
+from tests.faulty_disk import Directory
 from tests.simulation.journal import Journal
 from tests.simulation.sim_backend import Platter, SimBackend, SimStateCopy, faults_in
 from tests.simulation.sim_discovery import Answer, SimDiscovery
@@ -66,6 +68,17 @@ class Observer(Protocol):
         """
 
 
+class Volume(NamedTuple):
+    """Everything that a member stores."""
+
+    root: Directory
+    platter: Platter
+
+    @classmethod
+    def empty(cls) -> Volume:
+        return cls(Directory(), Platter())
+
+
 class _Port:
     """Stands in for the listening sockets. Clients can call the member only while it is open."""
 
@@ -93,8 +106,8 @@ class _Port:
 class SimMember:
     """One member across restarts. Only its disk and its platter survive a crash.
 
-    `kill_at` is a failpoint name and a hit count at which the process dies; with `kill_with_power`,
-    the machine loses power too. `slowness` multiplies disk latency.
+    `kill_at` is a failpoint name and a hit count at which the process dies. With `kill_with_power`,
+    the machine loses power then, and at `disk.cut_at`. `slowness` multiplies disk latency.
     """
 
     def __init__(self, cluster: SimCluster, name: str, settings: list[str]) -> None:
@@ -103,7 +116,7 @@ class SimMember:
         self.settings = settings
         self.disk = SimDisk()
         self.disk.on_change = lambda number: cluster.journal.note("disk", name, number) and None
-        self.disk.on_cut = lambda: self._die(power=True)
+        self.disk.on_cut = lambda: self._die(power=self.kill_with_power)
         self.platter = Platter()
         self.life = Life(name)
         self.life.alive = False
@@ -123,7 +136,7 @@ class SimMember:
         """Serves gRPC clients. Created when the first one connects."""
         self.hits: dict[str, int] = {}
         self.kill_at: tuple[str, int] | None = None
-        self.kill_with_power = False
+        self.kill_with_power = True
         self.slowness = 1.0
         self.lives = 0
 
@@ -146,6 +159,21 @@ class SimMember:
     def serving(self) -> bool:
         """Whether the process has started raft."""
         return self.alive and self.state is not None
+
+    @property
+    def volume(self) -> Volume:
+        return Volume(self.disk.root, self.platter)
+
+    @volume.setter
+    def volume(self, volume: Volume) -> None:
+        assert self.down, f"{self.name} runs"
+        self.disk.root, self.platter = volume
+
+    def copy_volume(self) -> Volume:
+        """What a kill at this instant would leave."""
+        platter = Platter()
+        platter.replace(self.platter.state())
+        return Volume(self.disk.root.copy(), platter)
 
     def start(self) -> None:
         """Start a process from whatever is currently on the disk."""
@@ -264,7 +292,9 @@ class SimMember:
 
     def opened(self, parts: Parts) -> None:
         self.state = parts
-        self.number = parts.consensus.member_id
+        number, hosts = parts.consensus.member_id, self.cluster.network.hosts
+        hosts[number] = hosts.get(self.number, number)
+        self.number = number
         self.cluster.observer.opened(self, parts)
 
     # -- the seams
@@ -281,6 +311,8 @@ class SimMember:
                 disk.open(f"{path}/platter", create=True).close()
                 disk.sync_dir(path)
                 self.platter = Platter()
+            if disk.size(f"{path}/platter"):
+                raise CorruptionError(f"{path} is damaged")
             return SimBackend(
                 self.platter,
                 disk,

@@ -45,7 +45,8 @@ class SimDiscovery:
             return None
         latency = min(network.latency(own, other.number), TIMEOUT_SECONDS)
         await asyncio.sleep(latency)
-        is_cut = not network.cut.isdisjoint([(own, other.number), (other.number, own)])
+        link = network.link(own, other.number)
+        is_cut = not network.cut.isdisjoint([link, link[::-1]])
         if is_cut or not other.alive or network.random.random() < network.faults.loss:
             return None
         if answer := other.answer:

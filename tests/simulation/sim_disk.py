@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from tests.faulty_disk import FaultyDisk, PowerCut
+from tests.faulty_disk import Directory, FaultyDisk, PowerCut
 
 
 class SimDisk(FaultyDisk):
@@ -16,8 +16,6 @@ class SimDisk(FaultyDisk):
     def __init__(self) -> None:
         super().__init__()
         self.off = False
-        self.flipped = False
-        """Whether a fault has flipped any bit."""
         self.on_change: Callable[[int], None] = lambda number: None
         self.on_cut: Callable[[], None] = lambda: None
 
@@ -31,9 +29,18 @@ class SimDisk(FaultyDisk):
             self.on_cut()
         return halved
 
-    def flip(self, path: str, offset: int, bit: int) -> None:
-        super().flip(path, offset, bit)
-        self.flipped = True
+    def erase(self, path: str) -> bool:
+        """Durably delete a directory behind the member's back. Return False if there is none."""
+        if not self.exists(path):
+            return False
+        parent, name = self._parent(path)
+        del parent.names[name]
+        parent.sync()
+        return True
+
+    def directory(self, path: str) -> Directory:
+        """The directory at `path`. It keeps its identity when it is renamed."""
+        return self._directory(path)
 
     def files_below(self, path: str) -> list[str]:
         """All file paths, sorted."""

@@ -61,6 +61,8 @@ class Network:
     cut: set[tuple[int, int]] = field(default_factory=set)
     clogged: dict[tuple[int, int], float] = field(default_factory=dict)
     endpoints: dict[int, SimTransport] = field(default_factory=dict)
+    hosts: dict[int, int] = field(default_factory=dict)
+    """Each member's first ID. Links are cut by it, so that a partition outlasts a repair."""
     context: contextvars.Context = field(default_factory=contextvars.copy_context)
     """The context for in-flight messages. It belongs to no process, so a message arrives even if
     its sender has died.
@@ -68,7 +70,10 @@ class Network:
 
     def cut_link(self, sender: int, receiver: int) -> None:
         """Cut the link in one direction. A full partition cuts both."""
-        self.cut.add((sender, receiver))
+        self.cut.add(self.link(sender, receiver))
+
+    def link(self, sender: int, receiver: int) -> tuple[int, int]:
+        return self.hosts.get(sender, sender), self.hosts.get(receiver, receiver)
 
     def heal(self) -> None:
         """Heal all links. Delayed messages stay delayed, but no longer hold up later ones."""
@@ -89,7 +94,7 @@ class Network:
             peer.refused(member)
 
     def reaches(self, sender: int, receiver: int) -> bool:
-        return (sender, receiver) not in self.cut and receiver in self.endpoints
+        return self.link(sender, receiver) not in self.cut and receiver in self.endpoints
 
     def latency(self, sender: int, receiver: int) -> float:
         faults, random = self.faults, self.random

@@ -31,6 +31,7 @@ from random import Random
 from esker.mvcc import steps
 from esker.node.apply import prefix_quotas
 from esker.node.member.parts import Parts
+from esker.node.membership import repair
 from esker.node.runtime import scheduler
 from esker.node.server.grpc import stream as grpc_stream
 from esker.node.services import auth
@@ -54,6 +55,8 @@ SECONDS = 8.0
 _HEALING_SECONDS = 40.0
 _CALM_SECONDS = 4.0
 """How long after the last write watchers may take to receive its events."""
+_BACKOFF_SECONDS = 2
+"""The longest wait between two repairs of one member."""
 _LAST_EVENTS = 60
 _PROGRESS_SEEDS = 20
 """The number of seeds between progress lines when the output is not a terminal."""
@@ -117,6 +120,8 @@ class Simulation:
         scheduler.ITERATION_SECONDS = options.turn_seconds
         self._outbox_bytes = grpc_stream.BACKLOG_BYTES
         grpc_stream.BACKLOG_BYTES = _OUTBOX_BYTES
+        self._backoff_seconds = repair.BACKOFF_SECONDS_MAX
+        repair.BACKOFF_SECONDS_MAX = _BACKOFF_SECONDS
         self._new_letters = auth.new_token_secret
         auth.new_token_secret = lambda: "".join(random.choices(string.ascii_letters, k=16))
         cluster.sync_seconds = lambda: random.uniform(*options.sync_seconds)
@@ -134,6 +139,8 @@ class Simulation:
     # -- sim_cluster.Observer
 
     def opened(self, member: SimMember, parts: Parts) -> None:
+        if self.keeper.unmounted and member.name in self.keeper.broken:
+            self.history.violated(f"founding: {member.name} starts without the cluster's data")
         self.history.opened(member, parts)
         if member not in self.everybody:
             self.everybody.append(member)
@@ -179,6 +186,7 @@ class Simulation:
         prefix_quotas.COUNT_KEYS = self._count_keys
         scheduler.ITERATION_SECONDS = self._turn_seconds
         grpc_stream.BACKLOG_BYTES = self._outbox_bytes
+        repair.BACKOFF_SECONDS_MAX = self._backoff_seconds
         auth.new_token_secret = self._new_letters
 
     async def _main(self) -> None:
@@ -218,7 +226,7 @@ class Simulation:
         for each in self.clients:
             if isinstance(each, Watcher):
                 each.calm = True
-        await asyncio.sleep(_CALM_SECONDS)
+        await asyncio.sleep(_CALM_SECONDS if options.watchers or options.listeners else 0)
         for each in self.clients:
             each.running = False
         await self._joined(working)
@@ -287,7 +295,7 @@ class Simulation:
         if leader is None or not all(m.serving and m.listening for m in members):
             return False
         present = {each.ID for each in leader.members.list()}
-        if present != {m.number for m in members}:
+        if self.keeper.broken or present != {m.number for m in members}:
             return False
         applied = {m.parts.consensus.applied_index for m in members}
         close = max(applied) - min(applied) <= (0 if self.stage == "last words" else 20)

@@ -6,7 +6,7 @@ together can mask each other.
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from random import Random
 
 from tests.simulation.sim_network import LinkFaults
@@ -39,13 +39,17 @@ FAULTS = (
 )
 """The kinds of faults that the nemesis can inject."""
 
+REPAIR_SEEDS = 1_000_000_000
+"""Seeds from here on are light runs about self-repair: few requests, slow ticks, much damage."""
+
 
 @dataclass
 class Options:
     """The options of one run.
 
     `faults` maps each kind to its weight, and `pause` is the mean number of seconds between faults.
-    Runs with an administrator use authentication.
+    Runs with an administrator use authentication. With `rejoins`, members that have served are
+    restarted with `--initial-cluster-state=existing`.
     """
 
     members: int
@@ -69,6 +73,7 @@ class Options:
     listeners: int
     rationers: int
     grpc: bool
+    rejoins: bool = False
     settings: list[str] = field(default_factory=list)
 
     def speaks_grpc(self, client: str) -> bool:
@@ -81,6 +86,44 @@ class Options:
 
 
 def draw(seed: int, random: Random) -> Options:
+    options = _draw(seed, random)
+    return _for_repairs(options, random) if seed >= REPAIR_SEEDS else options
+
+
+def _for_repairs(options: Options, random: Random) -> Options:
+    others = ("kill", "power cut", "blackout", "die in a write", "partition", "one way", "transfer")
+    faults = dict.fromkeys(random.sample((*others, "pause", "unmount"), random.randint(0, 4)), 1)
+    flags = {
+        "heartbeat-interval": 200,
+        "election-timeout": 1000,
+        "snapshot-count": random.choice((5, 10_000)),
+        "snapshot-catchup-entries": random.choice((0, 5)),
+        "backend-batch-interval": random.choice(("1ms", "100ms", "1s")),
+        "strict-reconfig-check": random.choice(("true", "false", "false")),
+    }
+    return replace(
+        options,
+        members=random.choice((3, 3, 3, 3, 3, 5)),
+        clients=1,
+        watchers=0,
+        lessees=0,
+        lockers=0,
+        administrators=0,
+        listeners=0,
+        rationers=0,
+        grpc=False,
+        keys=3,
+        think=0.3,
+        client_timeout=0.5,
+        faults={**faults, "damage": 4},
+        pause=0.7,
+        segment_bytes=4 << 10,
+        rejoins=random.random() < 0.5,
+        settings=[f"--{name}={value}" for name, value in flags.items()],
+    )
+
+
+def _draw(seed: int, random: Random) -> Options:
     # Derived from the seed rather than drawn, so that other seeds still produce the same runs.
     accounts = seed % 4 == 3
     kinds = random.sample(FAULTS, random.randint(3, len(FAULTS)))
@@ -146,7 +189,6 @@ def _settings(random: Random) -> list[str]:
         "auto-compaction-retention": "0",
         "auth-token-ttl": 5,
         "bcrypt-cost": 4,
-        "self-repair": "false",  # The keeper replaces damaged members.
     }
     if random.random() < 0.6:
         flags["strict-reconfig-check"] = "false"

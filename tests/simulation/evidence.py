@@ -1,0 +1,41 @@
+"""Checks that damaged files are never deleted, and stay in place until the member is replaced."""
+
+from __future__ import annotations
+
+from esker.raft.core.conf_change import decode_conf_change
+from esker.raft.core.types import EntryType
+from tests.simulation.history import History, Violation
+from tests.simulation.sim_cluster import SimMember
+
+
+class Evidence:
+    """The directories of a member that has just reported damage, and the files in them."""
+
+    def __init__(self, member: SimMember) -> None:
+        self._name = member.name
+        self._parent = member.disk.directory(f"/{member.name}/member")
+        self._number = member.number
+        self._files = {
+            name: (directory := member.disk.directory(path), dict(directory.names))
+            for name in ("wal", "snap", "backend")
+            if member.disk.exists(path := f"/{member.name}/member/{name}")
+        }
+        self._is_replaced = False
+
+    def check(self, history: History) -> None:
+        """Raises Violation."""
+        for name, (directory, files) in self._files.items():
+            # A power cut may undo changes that were not synced, so look at both states.
+            kept = [*directory.names.values(), *directory.durable.values()]
+            if directory not in self._parent.names.values() or (files and not kept):
+                raise Violation(f"evidence: {self._name} has deleted its damaged {name}")
+            if self._parent.names.get(name) is not directory and not self._was_replaced(history):
+                raise Violation(f"evidence: {self._name} moved its {name} before it was replaced")
+
+    def _was_replaced(self, history: History) -> bool:
+        self._is_replaced = self._is_replaced or any(
+            entry.type == EntryType.CONF_CHANGE
+            and decode_conf_change(entry.data).replaces == self._number
+            for entry in history.entries.values()
+        )
+        return self._is_replaced
