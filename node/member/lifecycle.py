@@ -18,13 +18,14 @@ from esker.node.member.build import open_member
 from esker.node.member.run import RunningMember
 from esker.node.member.seams import Seams
 from esker.node.member.shutdown import Shutdown
-from esker.node.membership.join import other_urls
+from esker.node.membership.join import check_superseded, other_urls
 from esker.node.membership.repair import wait_for_replacement
 from esker.node.net.auto_tls import with_auto_tls
 from esker.node.net.peer_sockets import peer_sockets
 from esker.node.storage.bootstrap import BootstrapError, Directories, MemberIdentity
 from esker.node.storage.damage import Damage, Marker, damage_in, salvage_advice
 from esker.node.storage.divergence import reject_if_diverged
+from esker.raft.net.discovery import Discovery
 
 log = logging.getLogger("esker.repair")
 
@@ -57,6 +58,10 @@ async def run_member(
         member = await _open(config, seams, shutdown, marker)
         opened(member)
         await member.run(serving)
+        if member.was_removed:
+            parts = member.parts
+            own, known = parts.consensus.member_id, parts.replica.applier.members.list()
+            await check_superseded(config, _discovery(config, seams), parts.cluster_id, own, known)
     except Exception as error:
         damage = damage_in(error)
         if damage is None:
@@ -97,7 +102,7 @@ async def _new_identity(
 ) -> MemberIdentity:
     """Wait until the cluster has replaced this member, and give advice if that takes long."""
     log.warning("waiting for the cluster to replace this member", extra={"reason": damage.reason})
-    discovery = seams.discovery(peer_sockets(with_auto_tls(config)))
+    discovery = _discovery(config, seams)
     new_id = seams.jitter((1 << 64) - 1) + 1
     waiting = asyncio.ensure_future(wait_for_replacement(config, discovery, new_id))
     try:
@@ -118,6 +123,10 @@ async def _new_identity(
     finally:
         waiting.cancel()
         await asyncio.wait([waiting])
+
+
+def _discovery(config: NodeConfig, seams: Seams) -> Discovery:
+    return seams.discovery(peer_sockets(with_auto_tls(config)))
 
 
 def _not_repaired(reason: str, config: NodeConfig, seams: Seams) -> BootstrapError:

@@ -59,6 +59,10 @@ class RunningMember:
         self._tasks = tasks
         self._published = asyncio.Event()
 
+    @property
+    def was_removed(self) -> bool:
+        return self._step_down.is_confirmed
+
     async def run(self, serving: Callable[[], None] = lambda: None) -> None:
         """Run until shutdown. Call `serving` once the member accepts clients."""
         parts, shutdown = self.parts, self._shutdown

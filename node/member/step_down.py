@@ -49,6 +49,11 @@ class StepDown:
         """Whether this member has applied its own removal, and so no longer serves clients."""
         return self._timer is not None
 
+    @property
+    def is_confirmed(self) -> bool:
+        """Whether this member stops because it was removed."""
+        return self._confirmed
+
     def removed_by_log(self) -> None:
         """This member has applied its own removal: start the timeout."""
         if self._timer is None:

@@ -37,6 +37,13 @@ class RunningCluster(NamedTuple):
 
     cluster: int
     members: list[Member]
+    repaired: list[int]
+
+    def has_started(self, member: Member) -> bool:
+        """Whether a process may have used this member's ID. A repair's ID belongs to the process
+        that drew it, even if the responder has not seen it publish its name yet.
+        """
+        return bool(member.name) or member.ID in self.repaired
 
     def member_at(self, urls: set[str], token: str) -> Member | None:
         """Return the member that has one of these peer URLs, or None.
@@ -79,6 +86,28 @@ async def find_cluster(
             return await _join(config, discovery)
         await _meet_founders(config, discovery)
         return None
+
+
+async def check_superseded(
+    config: NodeConfig, discovery: Discovery, cluster: int, own: int, known: list[Member]
+) -> None:
+    """Raise DataLost if the removed member `own` has had a successor at its peer URLs. Its
+    directory is then a copy from before a repair, and the successor's files are gone.
+
+    `known` is the member list in that directory.
+    """
+    urls = {url for each in known if own == each.ID for url in each.peerURLs}
+    urls.update(config.initial_cluster.get(config.name, ()))
+    peers = {*other_urls(config), *(url for each in known for url in each.peerURLs)} - urls
+    found = _newest([r for r in await discovery.ask(sorted(peers)) if r.cluster == cluster])
+    if found is None:
+        return
+    for member in found.members:
+        if own != member.ID and urls & {*member.peerURLs} and found.has_started(member):
+            raise DataLost(
+                f"{config.data_dir} is an older copy: it belongs to member {own:x}, which member"
+                f" {member.ID:x} has replaced"
+            )
 
 
 async def _meet_founders(config: NodeConfig, discovery: Discovery) -> None:
@@ -128,7 +157,7 @@ async def _join(config: NodeConfig, discovery: Discovery) -> MemberIdentity:
             f"cluster {found.cluster:x} has no member with the peer URLs"
             f" {', '.join(sorted(own))}: add it first, with `eskerctl member add`"
         )
-    if member.name:
+    if found.has_started(member):
         raise _data_lost(config, found, member)
     known = {url for each in found.members for url in each.peerURLs}
     unknown = sorted(
@@ -170,7 +199,9 @@ def _newest(replies: list[HelloReply]) -> RunningCluster | None:
     """Return the most recent description of a cluster, since some members may be lagging."""
     described = [(read_description(reply.description), reply.cluster) for reply in replies]
     newest, cluster = max(described, key=lambda each: each[0].index, default=(None, 0))
-    return RunningCluster(cluster, newest.members) if newest and newest.members else None
+    if newest is None or not newest.members:
+        return None
+    return RunningCluster(cluster, newest.members, newest.repaired)
 
 
 def _data_lost(config: NodeConfig, found: RunningCluster, member: Member) -> DataLost:

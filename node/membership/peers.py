@@ -28,7 +28,7 @@ class Description(msgspec.Struct):
     `node.apply.members.Members`), and `cluster` its ID.
 
     A process that has no data lists no members. If it is waiting for a repair, `new_id` is the ID
-    that it offers (`repair.py`).
+    that it offers (`repair.py`). `repaired` lists the IDs that were made that way.
     """
 
     index: int
@@ -36,6 +36,7 @@ class Description(msgspec.Struct):
     origin: int = 0
     cluster: int = 0
     new_id: int = 0
+    repaired: list[int] = []
     lineage: Summary = Summary()
 
 
@@ -94,6 +95,7 @@ class Peers:
     def describe(self) -> bytes:
         members = self._members
         own = Description(self._applied(), members.list(), members.origin, members.cluster_id)
+        own.repaired = [each.ID for each in own.members if members.repair_of(each.ID).count]
         own.lineage = self._lineage.summary()
         return describe(own)
 

@@ -6,7 +6,7 @@ snapshot, and forwards proposals and reads to the leader.
 
 from __future__ import annotations
 
-from esker.raft.core.errors import Diverged, ProposalDropped
+from esker.raft.core.errors import Diverged, EntriesLost, ProposalDropped
 from esker.raft.core.message import Message, MessageType
 from esker.raft.core.raft import Raft
 from esker.raft.core.types import NONE, Entry, Snapshot
@@ -131,9 +131,19 @@ def on_append(raft: Raft, message: Message) -> None:
 
 
 def on_heartbeat(raft: Raft, message: Message) -> None:
-    """Advance the commit index and echo the heartbeat's read position (see `read_queue`)."""
+    """Advance the commit index and echo the heartbeat's read position (see `read_queue`).
+
+    Raises EntriesLost if the log no longer has the entry that the leader knows it to have.
+    """
     raft.follow(message.sender)
-    raft.log.commit_to(message.commit)
+    log, commit, term = raft.log, message.commit, message.log_term
+    # Earlier releases send no term.
+    if term and log.committed < commit <= log.last_index() and log.term(commit) != term:
+        raise EntriesLost(
+            f"this member had acknowledged entry {commit} of term {term}, but its log now has one"
+            f" of term {log.term(commit)} there"
+        )
+    log.commit_to(commit)
     raft.send(
         Message(
             type=MessageType.HEARTBEAT_RESPONSE,

@@ -200,14 +200,18 @@ def _send_heartbeat(raft: Raft, peer: int, progress: Progress) -> None:
     """Send a heartbeat carrying the latest read position (see `read_queue`).
 
     Its commit index is capped at the peer's match index. Otherwise the peer could commit an entry
-    that differs from the leader's.
+    that differs from the leader's. It could still do so if its disk has gone back to an older copy,
+    so the entry's term is included. If that is compacted, the peer needs a snapshot anyway.
     """
     commit = min(progress.match, raft.log.committed)
+    if commit < raft.log.first_index() - 1:
+        commit = 0
     raft.send(
         Message(
             type=MessageType.HEARTBEAT,
             to=peer,
             term=raft.term,
+            log_term=raft.log.term(commit) if commit else 0,
             commit=commit,
             context=raft.reads.position if raft.reads.pending else 0,
         )

@@ -52,7 +52,7 @@ class Message(msgspec.Struct, array_like=True, kw_only=True):
                  On PRE_VOTE and its grant: the next term, which has not started yet.
     log_term,    APPEND: the entry preceding `entries`.  VOTE: the candidate's last entry.
     index        APPEND_RESPONSE: the index up to which the logs match, or the rejected index.
-                 READ_INDEX_RESPONSE: the read index.
+                 READ_INDEX_RESPONSE: the read index.  HEARTBEAT: `log_term` is that of `commit`.
     commit       APPEND, HEARTBEAT: the leader's commit index.
                  APPEND_RESPONSE, HEARTBEAT_RESPONSE: the responder's commit index.
                  A vote or pre-vote rejection: the responder's commit index; `log_term` is its term.

@@ -27,16 +27,17 @@ from random import Random
 from types import CodeType, FunctionType
 from typing import Any, NamedTuple
 
-from tests.simulation import planted_bugs, planted_grpc, planted_quotas, planted_rights
+from tests.simulation import planted_bugs, planted_grpc, planted_quotas, planted_repairs, planted_rights
 from tests.simulation.planted_bugs import Bug, Change
 from tests.simulation.simulator import NoEnd, Report, run_bounded
-from tests.simulation.swarm import draw
+from tests.simulation.swarm import REPAIR_SEEDS, draw
 
 BUGS: dict[str, Bug] = {
     **planted_bugs.BUGS,
     **planted_rights.BUGS,
     **planted_grpc.BUGS,
     **planted_quotas.BUGS,
+    **planted_repairs.BUGS,
 }
 
 _BROKEN_PATCH = ("NameError(", "AttributeError(", "TypeError(", "UnboundLocalError(")
@@ -70,6 +71,8 @@ _INVARIANTS = (
     ("no job works on", "compactions are finished"),
     ("rows: ", "compactions keep what they must"),
     ("request ids:", "an id names one request"),
+    ("evidence:", "damaged files are kept"),
+    ("founding:", "one cluster"),
     ("liveness:", "liveness"),
     (" ended: ", "members' own assertions"),
     (" ended by itself", "members' own assertions"),
@@ -175,7 +178,9 @@ def seeds_of(bug: Bug, *, known: bool) -> list[int]:
     With `known`, the seed that last caught it comes first.
     """
     seeds = list(range(bug.within))
-    if bug.needs:
+    if bug.needs == "repairs":
+        seeds = [REPAIR_SEEDS + seed for seed in seeds]
+    elif bug.needs:
         seeds = [seed for seed in seeds if getattr(draw(seed, Random(seed)), bug.needs)]
     if not known:
         return seeds
@@ -192,7 +197,7 @@ def record_seed(name: str, seed: int) -> None:
     """Rewrite the `seed=` argument of a bug in the file that defines it."""
     pattern = re.compile(rf'(bug\(\s*"{re.escape(name)}",.*?\bseed=)[\d_]+', re.DOTALL)
     for path in Path(__file__).parent.glob("planted_*.py"):
-        source, found = pattern.subn(rf"\g<1>{seed}", path.read_text(), count=1)
+        source, found = pattern.subn(rf"\g<1>{seed:_}", path.read_text(), count=1)
         if found:
             # Replace the file atomically, because new workers may be importing it.
             path.with_suffix(".new").write_text(source)
@@ -211,7 +216,7 @@ def main() -> int:
     parser.add_argument("--why", action="store_true", help="print what was seen")
     arguments = parser.parse_args()
     missed = 0
-    print(f"{'bug':27} {'caught by':27} {'seed':>5} {'tried':>5} {'seconds':>8}")
+    print(f"{'bug':27} {'caught by':27} {'seed':>10} {'tried':>5} {'seconds':>8}")
     with ProcessPoolExecutor(arguments.jobs, max_tasks_per_child=1) as pool:
         jobs = {}
         for name in arguments.names or BUGS:
@@ -230,7 +235,7 @@ def main() -> int:
             seed = str(catch.seed) if catch.seed >= 0 else "-"
             by = catch.by or "NOT CAUGHT"
             print(
-                f"{catch.name:27} {by:27} {seed:>5} {catch.tried:>5} {catch.seconds:>8.1f}",
+                f"{catch.name:27} {by:27} {seed:>10} {catch.tried:>5} {catch.seconds:>8.1f}",
                 flush=True,
             )
             if arguments.refresh and catch.seed not in (-1, BUGS[catch.name].seed):

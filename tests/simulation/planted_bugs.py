@@ -25,7 +25,7 @@ class Bug(NamedTuple):
     """A planted bug.
 
     `like` points to a similar bug reported in another system. `needs` names a field of
-    `swarm.Options` that a run needs in order to expose the bug.
+    `swarm.Options` that a run needs in order to expose the bug, or is "repairs" for the light runs.
     """
 
     name: str

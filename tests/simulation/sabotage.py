@@ -7,7 +7,6 @@ member that cannot see that it has lost entries stays down until the others agre
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
 from random import Random
 
 from esker.mvcc.errors import CorruptionError
@@ -126,7 +125,7 @@ class Saboteur:
         others = [each for each in self._cluster.members.values() if each is not member]
         flags = " ".join(member.settings)
         return any(peer_url(each.name) in flags for each in others) and all(
-            each.name in self._keeper.broken or member.name in _durable_names(each)
+            each.name in self._keeper.broken or peer_url(member.name) in _started(each)
             for each in others
         )
 
@@ -143,7 +142,6 @@ class Saboteur:
         self._random.shuffle(members)
         empty, rest = members[: len(members) // 2 + 1], members[len(members) // 2 + 1 :]
         volumes = [member.volume for member in empty]
-        stay: Callable[[], bool] = lambda: False  # noqa: E731
 
         def mount(mounted: list[Volume]) -> None:
             for member, volume in zip(empty, mounted, strict=True):
@@ -157,7 +155,7 @@ class Saboteur:
 
         for member in rest:
             member.crash(power=False)
-            keeper.held[member.name] = stay
+            keeper.held[member.name] = lambda: False
         swap([Volume.empty() for _ in empty])
         keeper.unmounted = True
         try:
@@ -171,8 +169,12 @@ class Saboteur:
         return True
 
 
-def _durable_names(member: SimMember) -> list[str]:
-    """The members that `member` would know to have started, even after a power cut."""
-    members = Members(MemoryBackend(member.platter.synced))
+def _started(member: SimMember) -> list[str]:
+    """The peer URLs of those that `member` knows to have started.
+
+    Its database is synced, as the kernel may do at any time, so that a power cut cannot undo that.
+    """
+    member.platter.sync()
+    members = Members(MemoryBackend(member.platter.rows()))
     members.restore()
-    return [each.name for each in members.list()]
+    return [m.peerURLs[0] for m in members.list() if m.name or members.repair_of(m.ID).count]

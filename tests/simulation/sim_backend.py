@@ -40,7 +40,7 @@ class Platter:
     """A member's on-disk database. Power loss may drop commits in `unsynced`, newest first."""
 
     def __init__(self) -> None:
-        self.synced = MemoryRows()
+        self._synced = MemoryRows()
         self._applied = (0, 0)
         self.unsynced: list[Batch] = []
 
@@ -50,7 +50,7 @@ class Platter:
     def sync(self, count: int | None = None) -> None:
         """Make the oldest `count` commits durable (default: all)."""
         for batch in self.unsynced[:count]:
-            self.synced.write(batch)
+            self._synced.write(batch)
             self._applied = (batch.index, batch.term)
         self.unsynced = self.unsynced[count:] if count is not None else []
 
@@ -63,7 +63,7 @@ class Platter:
         batch = Batch()
         batch.tables = {name: dict(rows) for name, rows in state.tables.items()}
         batch.index, batch.term = state.index, state.term
-        self.synced, self.unsynced = MemoryRows(), [batch]
+        self._synced, self.unsynced = MemoryRows(), [batch]
         self.sync()
 
     @property
@@ -73,7 +73,7 @@ class Platter:
 
     def rows(self) -> MemoryRows:
         """A copy of the last commit, synced or not."""
-        rows = self.synced.copy()
+        rows = self._synced.copy()
         for batch in self.unsynced:
             rows.write(batch)
         return rows

@@ -24,12 +24,15 @@ import time
 import traceback
 from collections import Counter
 from collections.abc import Callable
+from contextlib import ExitStack
 from dataclasses import dataclass, field
 from functools import partial
 from random import Random
+from unittest.mock import patch
 
 from esker.mvcc import steps
 from esker.node.apply import prefix_quotas
+from esker.node.member import run as member_run
 from esker.node.member.parts import Parts
 from esker.node.membership import repair
 from esker.node.runtime import scheduler
@@ -96,7 +99,7 @@ class Simulation:
     def __init__(self, seed: int, seconds: float, tell: Callable[[str], None] | None) -> None:
         random = Random(seed)
         self.options: Options = draw(seed, random)
-        self.seconds = seconds
+        self.seconds = seconds * self.options.duration
         self.random = random
         self.loop = SimLoop()
         self.life = Life("clients")
@@ -110,20 +113,18 @@ class Simulation:
             self.loop, random, self.journal, self, segment_bytes=options.segment_bytes
         )
         cluster.network.faults = options.links
-        self._pause_seconds = checkpoints.PAUSE_SECONDS
-        checkpoints.PAUSE_SECONDS = options.truncation_pause
-        self._slice_bytes = steps.SLICE_BYTES
-        steps.SLICE_BYTES = options.slice_bytes
-        self._count_keys = prefix_quotas.COUNT_KEYS
-        prefix_quotas.COUNT_KEYS = rationing.COUNT_KEYS
-        self._turn_seconds = scheduler.ITERATION_SECONDS
-        scheduler.ITERATION_SECONDS = options.turn_seconds
-        self._outbox_bytes = grpc_stream.BACKLOG_BYTES
-        grpc_stream.BACKLOG_BYTES = _OUTBOX_BYTES
-        self._backoff_seconds = repair.BACKOFF_SECONDS_MAX
-        repair.BACKOFF_SECONDS_MAX = _BACKOFF_SECONDS
-        self._new_letters = auth.new_token_secret
-        auth.new_token_secret = lambda: "".join(random.choices(string.ascii_letters, k=16))
+        self._patches = ExitStack()
+        for module, name, value in (
+            (checkpoints, "PAUSE_SECONDS", options.truncation_pause),
+            (steps, "SLICE_BYTES", options.slice_bytes),
+            (prefix_quotas, "COUNT_KEYS", rationing.COUNT_KEYS),
+            (scheduler, "ITERATION_SECONDS", options.turn_seconds),
+            (grpc_stream, "BACKLOG_BYTES", _OUTBOX_BYTES),
+            (repair, "BACKOFF_SECONDS_MAX", _BACKOFF_SECONDS),
+            (member_run, "_SWEEP_SECONDS", options.sweep_seconds),
+            (auth, "new_token_secret", lambda: "".join(random.choices(string.ascii_letters, k=16))),
+        ):
+            self._patches.enter_context(patch.object(module, name, value))
         cluster.sync_seconds = lambda: random.uniform(*options.sync_seconds)
         cluster.commit_seconds = lambda: random.uniform(*options.commit_seconds)
         self.cluster = cluster
@@ -181,13 +182,7 @@ class Simulation:
             life.bury()
         asyncio.set_event_loop(None)
         self.loop.close()
-        checkpoints.PAUSE_SECONDS = self._pause_seconds
-        steps.SLICE_BYTES = self._slice_bytes
-        prefix_quotas.COUNT_KEYS = self._count_keys
-        scheduler.ITERATION_SECONDS = self._turn_seconds
-        grpc_stream.BACKLOG_BYTES = self._outbox_bytes
-        repair.BACKOFF_SECONDS_MAX = self._backoff_seconds
-        auth.new_token_secret = self._new_letters
+        self._patches.close()
 
     async def _main(self) -> None:
         cluster, options, loop = self.cluster, self.options, self.loop
@@ -196,7 +191,7 @@ class Simulation:
             member.start()
         background = [
             loop.create_task(self._watched(self.keeper.keep())),
-            loop.create_task(self._watched(self.watchdog.run())),
+            loop.create_task(self._watched(self.watchdog.run(5 * options.sweep_seconds))),
         ]
         self._make_clients()
         working = [loop.create_task(self._watched(each.run())) for each in self.clients]

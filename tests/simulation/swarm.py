@@ -49,7 +49,8 @@ class Options:
 
     `faults` maps each kind to its weight, and `pause` is the mean number of seconds between faults.
     Runs with an administrator use authentication. With `rejoins`, members that have served are
-    restarted with `--initial-cluster-state=existing`.
+    restarted with `--initial-cluster-state=existing`. `duration` scales the time of the faults, and
+    `sweep_seconds` is the period of the members' housekeeping.
     """
 
     members: int
@@ -74,6 +75,8 @@ class Options:
     rationers: int
     grpc: bool
     rejoins: bool = False
+    duration: float = 1.0
+    sweep_seconds: float = 0.05
     settings: list[str] = field(default_factory=list)
 
     def speaks_grpc(self, client: str) -> bool:
@@ -116,7 +119,9 @@ def _for_repairs(options: Options, random: Random) -> Options:
         think=0.3,
         client_timeout=0.5,
         faults={**faults, "damage": 4},
-        pause=0.7,
+        pause=0.5,
+        duration=0.7,
+        sweep_seconds=0.4,
         segment_bytes=4 << 10,
         rejoins=random.random() < 0.5,
         settings=[f"--{name}={value}" for name, value in flags.items()],

@@ -1,4 +1,4 @@
-"""Checks, several times per simulated second, the invariants that must always hold."""
+"""Checks, periodically, the invariants that must always hold."""
 
 from __future__ import annotations
 
@@ -10,8 +10,6 @@ from esker.node.api.messages import AlarmType
 from tests.simulation.history import History, Violation, check_membership
 from tests.simulation.sim_cluster import SimCluster, SimMember
 
-PERIOD_SECONDS = 0.25
-
 
 class Watchdog:
     """Inspects the live members. `_seen` holds each process's values that must never decrease."""
@@ -22,10 +20,10 @@ class Watchdog:
         self._seen: dict[tuple[str, int, str], int] = {}
         self._finished: dict[str, tuple[Store, int]] = {}
 
-    async def run(self) -> None:
+    async def run(self, period_seconds: float) -> None:
         """Check until cancelled. A Violation ends the run."""
         while True:
-            await asyncio.sleep(PERIOD_SECONDS)
+            await asyncio.sleep(period_seconds)
             self.look()
 
     def look(self) -> None:

@@ -85,6 +85,14 @@ def test_a_commit_past_the_last_index_stops_the_member() -> None:
         core.step(MessageType.HEARTBEAT, 2, 1, commit=2)
 
 
+def test_a_heartbeat_does_not_commit_the_stale_entries_of_an_older_copy() -> None:
+    """The member had replaced entry 2 and acknowledged that. Then its disk went back in time."""
+    core = Core(terms=(1, 1))
+    with pytest.raises(EntriesLost, match="entry 2 of term 2"):
+        core.step(MessageType.HEARTBEAT, 2, 2, commit=2, log_term=2)
+    assert status_of(core.node).commit == 0
+
+
 def test_a_state_machine_ahead_of_the_saved_commit_is_believed() -> None:
     """A commit index alone is not synced. So the state machine may have more on its disk."""
     core = Core(terms=(1, 1, 1))
