@@ -4,31 +4,35 @@ from __future__ import annotations
 
 from esker.raft.core.conf_change import decode_conf_change
 from esker.raft.core.types import EntryType
+from tests.faulty_disk import Directory
 from tests.simulation.history import History, Violation
 from tests.simulation.sim_cluster import SimMember
 
 
 class Evidence:
-    """The directories of a member that has just reported damage, and the files in them."""
+    """The directories of a member that has just reported damage, and their durable files."""
 
     def __init__(self, member: SimMember) -> None:
         self._name = member.name
         self._parent = member.disk.directory(f"/{member.name}/member")
         self._number = member.number
         self._files = {
-            name: (directory := member.disk.directory(path), dict(directory.names))
-            for name in ("wal", "snap", "backend")
-            if member.disk.exists(path := f"/{member.name}/member/{name}")
+            name: (directory, directory.names.items() & directory.durable.items())
+            for name, directory in self._parent.names.items()
+            if name in ("wal", "snap", "backend") and isinstance(directory, Directory)
         }
         self._is_replaced = False
+
+    def excuse(self, name: str) -> None:
+        """A fault is about to delete the directory that is now called `name`."""
+        if name in self._files and self._files[name][0] is self._parent.names.get(name):
+            del self._files[name]
 
     def check(self, history: History) -> None:
         """Raises Violation."""
         for name, (directory, files) in self._files.items():
-            # A power cut may undo changes that were not synced, so look at both states.
-            kept = [*directory.names.values(), *directory.durable.values()]
-            if directory not in self._parent.names.values() or (files and not kept):
-                raise Violation(f"evidence: {self._name} has deleted its damaged {name}")
+            if directory not in self._parent.names.values() or files - directory.names.items():
+                raise Violation(f"evidence: {self._name} has deleted files of its damaged {name}")
             if self._parent.names.get(name) is not directory and not self._was_replaced(history):
                 raise Violation(f"evidence: {self._name} moved its {name} before it was replaced")
 

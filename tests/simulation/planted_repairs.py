@@ -56,7 +56,7 @@ _REPAIRS = (
             "seams.jitter((1 << 64) - 1) + 1",
             "int.from_bytes(config.name.encode())",
         ),
-        seed=1_000_000_000,
+        seed=1_000_000_006,
         within=100,
     ),
     bug(

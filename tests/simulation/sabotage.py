@@ -68,7 +68,6 @@ class Saboteur:
 
     def _damage_files(self, member: SimMember, kind: str) -> bool:
         folder = f"/{member.name}/member"
-        self._keeper.evidence.pop(member.name, None)
         if kind == "wipe":
             member.volume = Volume.empty()
         elif kind == "older copy" and member.name in self._copies:
@@ -78,7 +77,10 @@ class Saboteur:
                 del self._copies[member.name]
             self._keeper.forgot(member)
         elif kind in ("delete log", "delete database"):
-            return member.disk.erase(f"{folder}/{'wal' if kind == 'delete log' else 'backend'}")
+            name = "wal" if kind == "delete log" else "backend"
+            for each in self._keeper.evidence.get(member.name, []):
+                each.excuse(name)
+            return member.disk.erase(f"{folder}/{name}")
         elif "log" in kind:
             return self._damage_log(member, f"{folder}/wal", kind)
         else:
