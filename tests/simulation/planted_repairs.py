@@ -9,14 +9,14 @@ _REPAIRS = (
         "wiped-keeps-id",
         "a wiped founder starts again under its old ID",
         ("node.membership.join:_meet_founders", "raise _data_lost(config, found, member)", "pass"),
-        seed=1_000_000_025,
+        seed=1_000_000_001,
         within=200,
     ),
     bug(
         "wiped-joins-again",
         "a wiped member with --initial-cluster-state=existing joins again under its old ID",
         ("node.membership.join:_join", "if found.has_started(member):", "if False:"),
-        seed=1_000_000_000,
+        seed=1_000_000_027,
         within=200,
     ),
     bug(
@@ -92,7 +92,7 @@ _REPAIRS = (
         "evidence-overwritten",
         "a second repair overwrites the files that the first one moved aside",
         ("node.storage.damage:Marker.move_data_aside", "for s in suffixes if", "for s in suffixes if s or"),
-        seed=1_000_000_000,
+        seed=1_000_000_001,
         within=200,
     ),
     bug(
