@@ -126,7 +126,8 @@ async def _new_identity(
 
 
 def _discovery(config: NodeConfig, seams: Seams) -> Discovery:
-    return seams.discovery(peer_sockets(with_auto_tls(config)))
+    discovery: Discovery = seams.discovery(peer_sockets(with_auto_tls(config)))
+    return discovery
 
 
 def _not_repaired(reason: str, config: NodeConfig, seams: Seams) -> BootstrapError:

@@ -12,8 +12,8 @@ from typing import Any
 from esker.node.api.errors import RequestError, Retryable
 from esker.node.api.messages import AlarmAction, AlarmRequest, AlarmType
 from esker.node.apply.requests import CLUSTER
-from esker.node.member.parts import Parts
 from esker.node.member.lifecycle import Restart
+from esker.node.member.parts import Parts
 from esker.raft.wal.replay import WalError
 from tests.simulation.evidence import Evidence
 from tests.simulation.history import History, Violation
@@ -24,6 +24,7 @@ from tests.simulation.workload import LOST, Client
 
 _KEEPER_SECONDS = 0.1
 _EXISTING = "--initial-cluster-state=existing"
+_STALE_FLAG = "no such peer URL"
 ROOM = 1 << 40
 
 
@@ -123,6 +124,8 @@ class Keeper:
         if now >= due or self.healing or isinstance(member.failure, Restart):
             del self._restart_at[member.name]
             self._repair(member)
+            if _STALE_FLAG in str(member.failure):  # A member was removed before this one joined.
+                member.settings = self.cluster.joining_flags(member.name, self.options.settings)
             if self.options.rejoins and member.number and _EXISTING not in member.settings:
                 member.settings.append(_EXISTING)
             member.start()
@@ -226,7 +229,8 @@ class Keeper:
         damaged = name in self.broken and isinstance(failure, Restart)
         if damaged:
             self.evidence.setdefault(name, []).append(Evidence(member))
-        left_out = any(text in str(failure) for text in ("has no member", "no member responds"))
+        reasons = ("has no member", "no member responds", _STALE_FLAG)
+        left_out = any(text in str(failure) for text in reasons)
         if not (hurt or damaged or left_out):
             where = "".join(traceback.format_exception(failure))
             raise Violation(f"{name} ended: {failure!r}\n{where}")

@@ -27,7 +27,13 @@ from random import Random
 from types import CodeType, FunctionType
 from typing import Any, NamedTuple
 
-from tests.simulation import planted_bugs, planted_grpc, planted_quotas, planted_repairs, planted_rights
+from tests.simulation import (
+    planted_bugs,
+    planted_grpc,
+    planted_quotas,
+    planted_repairs,
+    planted_rights,
+)
 from tests.simulation.planted_bugs import Bug, Change
 from tests.simulation.simulator import NoEnd, Report, run_bounded
 from tests.simulation.swarm import REPAIR_SEEDS, draw

@@ -34,7 +34,7 @@ _REPAIRS = (
         "short-log-votes",
         "a member starts although its database is ahead of its log",
         (
-            "node.storage.bootstrap:_check_log_covers",
+            "node.storage.bootstrap:check_log_covers",
             "if offset >= len(terms) or terms[offset] != term:",
             "if False:",
         ),
@@ -44,7 +44,11 @@ _REPAIRS = (
     bug(
         "lost-entries-ignored",
         "a member carries on when the leader commits entries that it has acknowledged and lost",
-        ("raft.core.log:RaftLog.commit_to", "if index > last:", "if index > last: return\n    if 0:"),
+        (
+            "raft.core.log:RaftLog.commit_to",
+            "if index > last:",
+            "if index > last: return\n    if 0:",
+        ),
         seed=1_000_000_000,
         within=400,
     ),
@@ -91,7 +95,11 @@ _REPAIRS = (
     bug(
         "evidence-overwritten",
         "a second repair overwrites the files that the first one moved aside",
-        ("node.storage.damage:Marker.move_data_aside", "for s in suffixes if", "for s in suffixes if s or"),
+        (
+            "node.storage.damage:Marker.move_data_aside",
+            "for s in suffixes if",
+            "for s in suffixes if s or",
+        ),
         seed=1_000_000_001,
         within=200,
     ),

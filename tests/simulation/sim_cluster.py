@@ -398,11 +398,13 @@ class SimCluster:
 
     def joining(self, name: str, settings: list[str]) -> SimMember:
         """Add a member whose peer URL the cluster already knows, without starting it."""
-        others = [member.name for member in self.members.values()]
-        known = ",".join(f"{each}={peer_url(each)}" for each in (*others, name))
-        place = [f"--initial-cluster={known}", "--initial-cluster-state=existing"]
-        member = self.members[name] = SimMember(self, name, [*_own(name), *place, *settings])
+        member = self.members[name] = SimMember(self, name, self.joining_flags(name, settings))
         return member
+
+    def joining_flags(self, name: str, settings: list[str]) -> list[str]:
+        known = ",".join(f"{each}={peer_url(each)}" for each in {**self.members, name: None})
+        place = [f"--initial-cluster={known}", "--initial-cluster-state=existing"]
+        return [*_own(name), *place, *settings]
 
     def later(self, method: Callable[..., Any], *args: Any) -> None:
         """Call a method in the next loop iteration, outside any member's process."""
