@@ -27,23 +27,39 @@ HEAD_BYTES = _HEAD.size
 unpack_head = _HEAD.unpack_from
 """Return the fields of a put's header unchecked, for loops that cannot afford `decode_head`."""
 
-_ONE_BYTE = [bytes([number]) for number in range(128)]
-_TWO_BYTES = struct.Struct("BB").pack
-_THREE_BYTES = struct.Struct("BBB").pack
+_CACHED_MAX = 4096
 
 
 def _varint(number: int) -> bytes:
-    """Encode a protobuf int64. Every put needs five, so the short ones avoid the loop."""
-    if number >= 0:
-        if number < 1 << 7:
-            return _ONE_BYTE[number]
-        if number < 1 << 14:
-            return _TWO_BYTES(number & 127 | 128, number >> 7)
-        if number < 1 << 21:
-            return _THREE_BYTES(number & 127 | 128, number >> 7 & 127 | 128, number >> 14)
+    """Encode a protobuf int64."""
     number &= (1 << 64) - 1
-    low = _THREE_BYTES(number & 127 | 128, number >> 7 & 127 | 128, number >> 14 & 127 | 128)
-    return low + _varint(number >> 21)
+    encoded = bytearray()
+    while number > 127:
+        encoded.append(number & 127 | 128)
+        number >>= 7
+    encoded.append(number)
+    return bytes(encoded)
+
+
+class _Varints(dict[int, bytes]):
+    """A cache: number -> `tag` and varint. Encoding a put's numbers afresh would add 5% to its
+    cost, and most of them recur.
+    """
+
+    def __init__(self, tag: bytes) -> None:
+        self._tag = tag
+
+    def __missing__(self, number: int) -> bytes:
+        if len(self) >= _CACHED_MAX:
+            self.clear()
+        self[number] = encoded = self._tag + _varint(number)
+        return encoded
+
+
+_KEY, _VERSION, _VALUE, _LEASE, _BARE = map(_Varints, (b"\x0a", b"\x20", b"\x2a", b"\x30", b""))
+# Revisions do not recur, but what remains without their low seven bits does.
+_CREATE_LOW = [bytes([0x10, low | 128]) for low in range(128)]
+_MOD_LOW = [bytes([0x18, low | 128]) for low in range(128)]
 
 
 def encode_put(  # noqa: PLR0917 - keyword arguments would slow down every put
@@ -56,17 +72,16 @@ def encode_put(  # noqa: PLR0917 - keyword arguments would slow down every put
     """
     if not key:  # The placeholder that etcd's `snapshot restore --bump-revision` writes.
         return _HEAD.pack(create_revision, version, lease, HEAD_BYTES, HEAD_BYTES, 0, 0)
-    key_length = _varint(len(key))
-    gap = b"\x10%b\x18%b\x20%b%b" % (
-        _varint(create_revision),
-        _varint(mod_revision),
-        _varint(version),
-        b"\x2a" + _varint(len(value)) if value else b"",
-    )
-    tail = b"\x30" + _varint(lease) if lease else b""
-    start = HEAD_BYTES + 1 + len(key_length)
+    if create_revision > 127 and mod_revision > 127:
+        gap = _CREATE_LOW[create_revision & 127] + _BARE[create_revision >> 7]
+        gap += _MOD_LOW[mod_revision & 127] + _BARE[mod_revision >> 7]
+    else:
+        gap = b"\x10" + _BARE[create_revision] + b"\x18" + _BARE[mod_revision]
+    gap += _VERSION[version] + _VALUE[len(value)] if value else _VERSION[version]
+    before, tail = _KEY[len(key)], _LEASE[lease] if lease else b""
+    start = HEAD_BYTES + len(before)
     head = _HEAD.pack(create_revision, version, lease, start, start + len(key), len(gap), len(tail))
-    return b"".join((head, b"\x0a", key_length, key, gap, value, tail))
+    return b"".join((head, before, key, gap, value, tail))
 
 
 def encode_tombstone(key: bytes) -> bytes:
@@ -74,13 +89,13 @@ def encode_tombstone(key: bytes) -> bytes:
     >>> decode_tombstone(encode_tombstone(b"key"))
     b'key'
     """
-    return b"\x0a%b%b" % (_varint(len(key)), key)
+    return _KEY[len(key)] + key
 
 
 def decode_tombstone(row: bytes) -> bytes:
     """Return the deleted key. Raises CorruptionError if the row is not a tombstone."""
     for start in range(2, min(len(row), 6) + 1):
-        if row[:start] == b"\x0a" + _varint(len(row) - start):
+        if row[:start] == _KEY[len(row) - start]:
             return row[start:]
     raise _invalid("tombstone", row)
 

@@ -61,10 +61,10 @@ def failure_of(error: Exception, path: str) -> MvccError:
     return error if isinstance(error, MvccError) else BackendFailed(path, error)
 
 
-def seal(rows: Iterable[Row]) -> list[Row]:
-    """Append each row's checksum to its value."""
+def seal(rows: Iterable[tuple[bytes, bytes | None]]) -> list[Row]:
+    """Append each row's checksum to its value, and leave out the rows without a value."""
     pack = _CRC.pack
-    return [(key, value + pack(crc32c(key + value))) for key, value in rows]
+    return [(key, value + pack(crc32c(key + value))) for key, value in rows if value is not None]
 
 
 def unseal(table: str, key: bytes, stored: bytes) -> bytes:
@@ -171,7 +171,7 @@ class Transaction:
         Raises CorruptionError if an old row is damaged, or a new KEY row is not above all others.
         """
         txn, db = self._txn, self._tables[table]
-        added = seal([(key, value) for key, value in changes.items() if value is not None])
+        added = seal(changes.items())
         removed: list[Row] = []
         with txn.cursor(db) as cursor:
             if table != KEY:

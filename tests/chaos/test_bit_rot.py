@@ -22,7 +22,7 @@ MARK = b"a value that is easy to find in a file: "
 @pytest.fixture
 def cluster(tmp_path: Path):
     flags = {
-        "corrupt-check-time": "500ms",
+        "scrub-interval": "500ms",
         "backend-batch-interval": "20ms",
         "self-repair": "false",
     }
@@ -83,21 +83,14 @@ def marks(path: Path) -> list[int]:
 
 
 def test_a_flipped_bit_in_the_database_of_a_running_member(cluster: Cluster) -> None:
-    """The periodic hash check identifies the corrupt member online, even for old revisions."""
+    """The scrub finds it although nobody reads the rows."""
     damaged = cluster.followers()[0]
-    number = damaged.id
     path = disks.database(damaged.data_dir)
     wait_until("the rows are on disk", lambda: len(marks(path)) >= 40)
     for place in marks(path):
         disks.flip(path, place + 3)
-    good = next(member for member in cluster if member is not damaged)
-    wait_until(
-        "the alarm names it",
-        lambda: (
-            [(int(each["memberID"]), each["alarm"]) for each in good.client.alarms()]
-            == [(number, "CORRUPT")]
-        ),
-    )
+    assert damaged.wait_exit() == 1
+    assert f"{path} is damaged" in damaged.log()
     rebuild(cluster, damaged)
 
 
@@ -108,11 +101,9 @@ def test_a_flipped_bit_in_the_database_of_a_stopped_member(cluster: Cluster) -> 
     # Corrupt every copy, because some are in pages that have since been freed.
     for place in marks(path):
         disks.flip(path, place + 3)
-    damaged.flags["initial-corrupt-check"] = "true"
     damaged.start()
     assert damaged.wait_exit() == 1
-    assert "this member's data at revision" in damaged.log()
-    del damaged.flags["initial-corrupt-check"]
+    assert f"{path} is damaged" in damaged.log()
     nobody = eskerctl.run("member", "replace", "n9", at=eskerctl.all_of(cluster))
     assert nobody.code != 0
     assert "0 members have the name n9" in nobody.err
@@ -120,24 +111,14 @@ def test_a_flipped_bit_in_the_database_of_a_stopped_member(cluster: Cluster) -> 
 
 
 def test_flipped_bits_anywhere_in_the_database(cluster: Cluster) -> None:
-    """Corrupt any page, not just values.
-
-    The member fails to start, exits, or is caught by the hash check. It never returns wrong data,
-    and its exit does not affect the others.
-    """
+    """Corrupt any page, not just values."""
     damaged = cluster.followers()[0]
-    number = damaged.id
     assert damaged.stop() == 0
     path = disks.database(damaged.data_dir)
     size = path.stat().st_size
     for place in range(0, size, 512):
         disks.flip(path, place, bit=place // 512 % 8)
     damaged.start()
-    good = next(member for member in cluster if member is not damaged)
-
-    def found() -> bool:
-        alarms = good.client.alarms()
-        return not damaged.running or [int(each["memberID"]) for each in alarms] == [number]
-
-    wait_until("the damage is found", found)
+    assert damaged.wait_exit() == 1
+    assert f"{path} is damaged" in damaged.log()
     rebuild(cluster, damaged)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from esker.mvcc.errors import CorruptionError
@@ -24,6 +24,8 @@ from esker.node.storage.etcd_files.rows import EtcdKeyValue
 INT64 = st.integers(-(2**63), 2**63 - 1)
 
 
+@example((128, 1 << 21, 300), 1, b"k", b"")
+@example((127, 128, 1), 0, b"k", b"v")
 @given(
     st.tuples(*[INT64.filter(bool)] * 3),
     INT64,
