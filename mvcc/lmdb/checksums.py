@@ -46,6 +46,7 @@ _DAMAGE = (
     lmdb.IncompatibleError,
     lmdb.CursorFullError,
     lmdb.PageFullError,
+    lmdb.BadTxnError,  # Follows an error that a cursor did not report.
 )
 """The errors that LMDB returns only if its pages contradict each other."""
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from itertools import islice
+from operator import ge
 
 import lmdb
 
@@ -61,8 +62,7 @@ def read_rows(
     table: str, cursor: lmdb.Cursor[bytes], start: bytes, end: bytes, limit: int
 ) -> list[Row]:
     """Return the verified rows with start <= key < end, ascending, at most `limit` (0: all)."""
-    # Most ranges extend past the table's last key, so their rows need no comparison with `end`.
-    open_ended = cursor.last() and cursor.key() < end
+    last = cursor.key() if cursor.last() else b""
     # A damaged key can mislead LMDB's search, which would skip rows. The position is right if it
     # is between two intact rows that are on either side of `start`.
     any_rows = cursor.set_range(start)
@@ -75,12 +75,25 @@ def read_rows(
     if not cursor.set_range(start):
         return []
     found = islice(cursor, limit or None)
-    if open_ended:
-        return unseal_all(table, list(found))
-    rows: list[Row] = []
-    for row in found:
-        if row[0] >= end:
-            unseal(table, *row)  # A damaged key must not end the range early.
-            break
-        rows.append(row)
+    # Most ranges extend past the table's last key, so their rows need no comparison with `end`.
+    if last < end:
+        rows = list(found)
+    else:
+        rows = []
+        for row in found:
+            if row[0] >= end:
+                unseal(table, *row)  # A damaged key must not end the range early.
+                return _verified(table, rows)
+            rows.append(row)
+    # A cursor that reaches a damaged page can stop as if the table ended there.
+    if not rows or (len(rows) != limit and rows[-1][0] != last):
+        raise CorruptionError(f"table {table!r} cannot be read to its end from {start[:32].hex()}")
+    return _verified(table, rows)
+
+
+def _verified(table: str, rows: list[Row]) -> list[Row]:
+    """Check the order too: a page that was written to the wrong place has intact rows."""
+    keys = [key for key, _ in rows]
+    if any(map(ge, keys, keys[1:])):
+        raise CorruptionError(f"the keys of table {table!r} are out of order after {keys[0].hex()}")
     return unseal_all(table, rows)

@@ -140,6 +140,20 @@ def test_a_range_does_not_skip_a_row_whose_key_is_damaged(rig: LmdbRig) -> None:
         rig.backend.range(KEY, row_key(1, 0), END, 0)
 
 
+def test_a_range_does_not_pass_over_a_misplaced_page(rig: LmdbRig) -> None:
+    rig.rebuild(rig.backend.defragment)
+    path = Path(rig.backend.info().path)
+    data = path.read_bytes()
+    rows = rig.backend.range(KEY, row_key(5, 0), END, 0)
+    key, value = next(row for row in rows if len(row[1]) == 300)
+    source, target = (data.index(text) // PAGE * PAGE for text in (MARK, key + value))
+    with path.open("r+b") as file:
+        file.seek(target)
+        file.write(data[source : source + PAGE])
+    with pytest.raises(CorruptionError):
+        rig.backend.range(KEY, b"", END, 0)
+
+
 def test_deleting_a_damaged_row_is_fatal(rig: LmdbRig) -> None:
     overwrite(rig.backend.info().path, MARK, b"BALANCE=9000")
     rig.backend.delete(KEY, row_key(1, 0))
