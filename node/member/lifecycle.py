@@ -67,11 +67,14 @@ async def run_member(
         if damage is None:
             raise
         members = member.parts.replica.applier.members.list() if member else []
-        if len(members) == 1:
-            raise BootstrapError(f"{damage}. {_salvage(config, seams)}") from damage
+        # With --force-new-cluster, a restart would use the same data again, forever.
+        if len(members) == 1 or config.force_new_cluster:
+            raise BootstrapError(f"{damage}. {salvage_advice(seams.disk, config)}") from damage
         if not config.self_repair:
             raise _not_repaired(str(damage), config, seams) from damage
         marker.write(Damage(str(damage), has_peers=bool(members or other_urls(config))))
+        if shutdown.is_requested:
+            raise BootstrapError(f"{damage}. The next start repairs this member") from damage
         raise Restart(str(damage)) from damage
 
 
@@ -107,7 +110,9 @@ async def _new_identity(
     waiting = asyncio.ensure_future(wait_for_replacement(config, discovery, new_id))
     try:
         await asyncio.wait([waiting], timeout=PATIENCE_SECONDS)
-        advice = "" if waiting.done() else await asyncio.to_thread(_salvage, config, seams)
+        advice = ""
+        if not waiting.done():
+            advice = await asyncio.to_thread(salvage_advice, seams.disk, config)
         if not waiting.done() and not damage.has_peers:
             marker.remove()
             raise BootstrapError(f"{damage.reason}. {advice}")
@@ -115,7 +120,8 @@ async def _new_identity(
             log.error(
                 f"this member is damaged, and no leader has replaced it yet: {damage.reason}. Its"
                 " files are untouched. A repair needs a quorum of the other members, so start them."
-                " If only one is intact, restart it with --force-new-cluster. If none is: "
+                " If only one is intact, restart it with --force-new-cluster, and add the others"
+                " again with empty data directories. If none is: "
                 f"{advice}. If you repair the files yourself, delete {marker.path}"
             )
             await asyncio.wait([waiting], timeout=REMINDER_SECONDS)
@@ -133,9 +139,6 @@ def _discovery(config: NodeConfig, seams: Seams) -> Discovery:
 def _not_repaired(reason: str, config: NodeConfig, seams: Seams) -> BootstrapError:
     return BootstrapError(
         f"{reason}. Self-repair is off. If the other members have a quorum, turn it on, or move the"
-        f" data directory away and run `eskerctl member replace`. If not: {_salvage(config, seams)}"
+        f" data directory away and run `eskerctl member replace`. If not:"
+        f" {salvage_advice(seams.disk, config)}"
     )
-
-
-def _salvage(config: NodeConfig, seams: Seams) -> str:
-    return salvage_advice(seams.disk, Directories.of(config))

@@ -26,14 +26,17 @@ class Shutdown:
     """Whether the member must stop, and why.
 
     `begun` is set when shutdown starts. `error` is the first fatal error, or None if there is none.
+    `is_requested` says that `stop` was called, before or after that error.
     """
 
     def __init__(self) -> None:
         self.error: BaseException | None = None
         self.begun = asyncio.Event()
+        self.is_requested = False
 
     def stop(self) -> None:
         """Request a graceful shutdown."""
+        self.is_requested = True
         self.begun.set()
 
     def fail(self, error: BaseException) -> None:

@@ -10,6 +10,7 @@ docs/self-repair.md has the procedure and why it is safe.
 from __future__ import annotations
 
 import os
+import shlex
 from contextlib import closing
 from itertools import count
 
@@ -17,6 +18,7 @@ import msgspec
 
 from esker.mvcc.errors import CorruptionError
 from esker.mvcc.lmdb.generations import DATA
+from esker.node.config.settings import NodeConfig
 from esker.node.storage.bootstrap import DataLost, Directories, make_directory
 from esker.node.storage.verification import database_faults
 from esker.raft.core.errors import EntriesLost
@@ -85,22 +87,36 @@ class Marker:
         self._disk.sync_dir(self._parent)
 
 
-def salvage_advice(disk: Disk, directories: Directories) -> str:
+def salvage_advice(disk: Disk, config: NodeConfig) -> str:
     """Say what is intact, and how to continue without any peer. Reads the whole database."""
+    backend = Directories.of(config).backend
     try:
-        generation = disk.read(os.path.join(directories.backend, "CURRENT")).decode().strip()
-        path = os.path.join(directories.backend, generation, DATA)
+        generation = disk.read(os.path.join(backend, "CURRENT")).decode().strip()
+        path = os.path.join(backend, generation, DATA)
         is_intact = disk.exists(path) and not database_faults(path)
     except (OSError, ValueError):
         is_intact = False
     if not is_intact:
         return (
-            f"The database in {directories.backend} is missing or damaged, and the log alone cannot"
-            " rebuild it. Keep these files, and restore a backup with"
-            " `eskerctl snapshot restore BACKUP --data-dir NEW_DIRECTORY`"
+            f"The database in {backend} is missing or damaged, and the log alone cannot rebuild it."
+            f" Keep these files, and restore a backup with {_restore(config, 'BACKUP')}"
         )
     return (
         "The database is intact, but may lack the latest writes. Do not empty the directory. Save"
-        f" its data with `eskerctl snapshot restore {path} --skip-hash-check"
-        " --data-dir NEW_DIRECTORY`"
+        f" its data with {_restore(config, path, '--skip-hash-check')}"
+    )
+
+
+def _restore(config: NodeConfig, *source: str) -> str:
+    """The steps that turn `source` into a cluster whose only member is this one."""
+    urls = config.initial_advertise_peer_urls
+    identity = [
+        f"--name={config.name}",
+        f"--initial-cluster={','.join(f'{config.name}={url}' for url in urls)}",
+        f"--initial-advertise-peer-urls={','.join(urls)}",
+    ]
+    target = "--data-dir NEW_DIRECTORY" + " --wal-dir NEW_WAL_DIRECTORY" * bool(config.wal_dir)
+    return (
+        f"`eskerctl snapshot restore {shlex.join([*source, *identity])} {target}`, then start this"
+        f" member with {target}"
     )

@@ -189,6 +189,27 @@ def test_one_alert_is_raised_before_a_certificate_expires(
     check_rules(tmp_path, test)
 
 
+def test_an_alert_is_raised_for_the_second_repair_in_a_day(tmp_path: Path) -> None:
+    """All members report every peer's count, and a member has no samples while it is repaired."""
+    counts = {"once": "0x60 1x120", "twice": "0x60 1x60 2x60", "long ago": "5x180"}
+    series = [
+        {"series": f'esker_member_repairs_total{{job="esker",instance="{name}",peer="{peer}"}}'}
+        | {"values": values.replace(" ", " _x2 ") if name == "n1" else values}
+        for name in ("n1", "n2")
+        for peer, values in counts.items()
+    ]
+    firing = {'{alertname="EskerRepeatedRepairs",peer="twice"}': 1}
+    checks = [
+        {
+            "expr": "count by (alertname, peer) (ALERTS)",
+            "eval_time": time,
+            "exp_samples": [{"labels": labels, "value": value} for labels, value in alerts.items()],
+        }
+        for time, alerts in (("100m", {}), ("170m", firing))
+    ]
+    check_rules(tmp_path, {"interval": "1m", "input_series": series, "promql_expr_test": checks})
+
+
 def test_a_full_prefix_warns_once_and_pages_nobody(tmp_path: Path) -> None:
     """Two members of the job `esker` have a full prefix. The job `etcd` has a full database."""
     quota, rejections = "esker_prefix_quota_", "0+60x20"
