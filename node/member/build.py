@@ -41,7 +41,13 @@ from esker.node.runtime.histograms import Histograms
 from esker.node.runtime.process import soft_limit
 from esker.node.runtime.scheduler import Scheduler
 from esker.node.runtime.sizes import NO_QUOTA_BYTES
-from esker.node.storage.bootstrap import MemberIdentity, Opened, Opener, open_data
+from esker.node.storage.bootstrap import (
+    MemberIdentity,
+    Opened,
+    Opener,
+    check_wal_not_lost,
+    open_data,
+)
 from esker.node.storage.compactor import Compactor
 from esker.node.storage.divergence import record_divergence
 from esker.raft.core.config import Config
@@ -117,6 +123,7 @@ class _Builder:
             observe_snapshot=self._histograms.observe_snapshot,
         )
         discovery = seams.discovery(sockets)
+        check_wal_not_lost(config, opener)
         joining = joining or await find_cluster(config, seams.disk, discovery)
         opened = await open_data(config, opener, joining=joining)
         replica = await self._restore(opened)

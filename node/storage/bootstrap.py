@@ -17,7 +17,7 @@ from __future__ import annotations
 import contextlib
 import logging
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple
 
 import msgpack
@@ -157,16 +157,45 @@ async def open_data(
         )
     make_directory(disk, os.path.dirname(directories.wal))
     make_directory(disk, directories.backend)
-    try:
-        lock = disk.lock(os.path.dirname(directories.backend))
-    except BlockingIOError as error:
-        raise BootstrapError(f"{config.data_dir} is in use by another process") from error
-    try:
+    with _locked(config, disk):
         if disk.exists(directories.wal):
             return await _reopen(config, opener, directories)
         return _create(config, opener, directories, joining, source)
-    finally:
-        lock.close()
+
+
+def check_wal_not_lost(config: NodeConfig, opener: Opener) -> None:
+    """Raise DataLost if there is a used database but no WAL.
+
+    Call this before talking to peers. Such a member must not tell them that it has no data, or they
+    could found an empty cluster.
+    """
+    disk, directories = opener.disk, Directories.of(config)
+    if disk.exists(directories.backend) and not disk.exists(directories.wal):
+        with _locked(config, disk):
+            if not disk.exists(directories.wal):  # Another process may just have created it.
+                _open_unused(opener, directories).close()
+
+
+@contextlib.contextmanager
+def _locked(config: NodeConfig, disk: Disk) -> Iterator[None]:
+    try:
+        lock = disk.lock(os.path.dirname(Directories.of(config).backend))
+    except BlockingIOError as error:
+        raise BootstrapError(f"{config.data_dir} is in use by another process") from error
+    with contextlib.closing(lock):
+        yield
+
+
+def _open_unused(opener: Opener, directories: Directories) -> LmdbBackend:
+    """Open the database of a member without a WAL. Raises DataLost if it has applied entries."""
+    backend = opener.backend(directories.backend)
+    if (index := backend.applied()[0]) > FIRST_INDEX:
+        backend.close()
+        raise DataLost(
+            f"{directories.backend} contains a database at index {index}, but there is no WAL in"
+            f" {directories.wal}"
+        )
+    return backend
 
 
 def make_directory(disk: Disk, path: str) -> None:
@@ -191,14 +220,7 @@ def _create(
     source: str,
 ) -> Opened:
     disk = opener.disk
-    backend = opener.backend(directories.backend)
-    if backend.applied()[0] > FIRST_INDEX:
-        index = backend.applied()[0]
-        backend.close()
-        raise DataLost(
-            f"{directories.backend} contains a database at index {index}, but there is no WAL in"
-            f" {directories.wal}"
-        )
+    backend = _open_unused(opener, directories)
     if joining is not None:
         identity = joining
         wal = opener.wal.create(disk, directories.wal, identity.pack(), hit=opener.hit)

@@ -7,9 +7,6 @@ import logging
 from collections.abc import Callable, Coroutine
 from typing import Any
 
-from esker.raft.core.errors import Diverged
-from esker.raft.wal.replay import WalError
-
 log = logging.getLogger("esker.raft")
 
 
@@ -53,9 +50,8 @@ class Runner:
             return
         self.failed = True
         self.running = False
-        # A traceback helps with a failed assertion, but not with a disk error.
-        disk_error = isinstance(error, OSError | WalError | Diverged)
-        log.critical("raft stops: %s", error, exc_info=None if disk_error else error)
+        # Only the owner knows whether its own errors are bugs, so it logs the traceback.
+        log.critical("raft stops: %s", error)
         self._on_fatal(error)
 
     def wake(self) -> None:

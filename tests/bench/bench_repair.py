@@ -74,7 +74,8 @@ def main() -> None:
     with tempfile.TemporaryDirectory() as root, Cluster(Path(root)) as cluster:
         snapshot = Path(root, "snapshot.db")
         fill(cluster, snapshot, keys)
-        print(json.dumps(environment() | {"keys": keys, "bytes": snapshot.stat().st_size}))
+        sizes = {"keys": keys, "value_bytes": len(VALUE), "bytes": snapshot.stat().st_size}
+        print(json.dumps(environment() | sizes))
         leader, victim = cluster.wait_leader(), cluster.followers()[0]
 
         def repair() -> None:

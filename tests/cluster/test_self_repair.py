@@ -38,3 +38,19 @@ def test_two_wiped_members_do_not_found_a_cluster(cluster: Cluster) -> None:
     wait_until("they ask for help", lambda: all("--force-new-cluster" in m.log() for m in wiped))
     assert not any((member.data_dir / "member" / "wal").exists() for member in wiped)
     wait_until("the data is served", lambda: bool(third.client.get(b"k", serializable=True)))
+
+
+@pytest.mark.extended
+def test_a_member_without_its_log_does_not_help_to_found_a_cluster(cluster: Cluster) -> None:
+    *wiped, third = cluster
+    third.client.put(b"k", b"v")
+    for member in cluster:
+        member.stop()
+    shutil.rmtree(third.data_dir / "member" / "wal")
+    for member in wiped:
+        member.wipe()
+    for member in cluster:
+        member.start()
+    wait_until("they ask for help", lambda: all("--force-new-cluster" in m.log() for m in cluster))
+    assert "The database is intact" in third.log()
+    assert not any((member.data_dir / "member" / "wal").exists() for member in cluster)
