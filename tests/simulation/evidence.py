@@ -33,7 +33,10 @@ class Evidence:
         for name, (directory, files) in self._files.items():
             if directory not in self._parent.names.values() or files - directory.names.items():
                 raise Violation(f"evidence: {self._name} has deleted files of its damaged {name}")
-            if self._parent.names.get(name) is not directory and not self._was_replaced(history):
+            is_in_place = self._parent.names.get(name) is directory
+            if is_in_place and "DAMAGED" not in self._parent.names:
+                raise Violation(f"evidence: {self._name} has no marker for its damaged {name}")
+            if not is_in_place and not self._was_replaced(history):
                 raise Violation(f"evidence: {self._name} moved its {name} before it was replaced")
 
     def _was_replaced(self, history: History) -> bool:

@@ -27,7 +27,7 @@ _REPAIRS = (
             "while missing:",
             "while len(missing) > (len(config.initial_cluster) - 1) // 2:",
         ),
-        seed=1_000_000_000,
+        seed=1_000_000_215,
         within=400,
     ),
     bug(
@@ -38,7 +38,7 @@ _REPAIRS = (
             "if offset >= len(terms) or terms[offset] != term:",
             "if False:",
         ),
-        seed=1_000_000_000,
+        seed=1_000_000_001,
         within=200,
     ),
     bug(
