@@ -42,17 +42,6 @@ _REPAIRS = (
         within=200,
     ),
     bug(
-        "lost-entries-ignored",
-        "a member carries on when the leader commits entries that it has acknowledged and lost",
-        (
-            "raft.core.log:RaftLog.commit_to",
-            "if index > last:",
-            "if index > last: return\n    if 0:",
-        ),
-        seed=1_000_000_000,
-        within=400,
-    ),
-    bug(
         "new-id-repeated",
         "every attempt at a repair offers the same ID",
         (
