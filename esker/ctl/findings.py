@@ -132,7 +132,8 @@ def _availability(members: Members) -> Iterator[Problem]:
             _endpoints(down),
         )
         return
-    yield from _absent(down, spare=up - quorum, is_esker=any(each.is_esker for each in members))
+    is_esker = any(member.is_esker for member in members)
+    yield from _absent(down, spare=up - quorum, is_esker=is_esker)
     if leaderless := [member for member in members if not member.error and not member.leader]:
         yield Problem(
             Check.NO_LEADER,
@@ -143,11 +144,12 @@ def _availability(members: Members) -> Iterator[Problem]:
             _endpoints(leaderless),
         )
     if len(voters) == 2:
+        unless = " One that is repairing itself is promoted automatically." if is_esker else ""
         yield Problem(
             Check.TWO_MEMBERS,
             Severity.WARNING,
             "A cluster with two voting members loses quorum if either fails.",
-            "Promote a learner: `eskerctl member promote`."
+            f"Promote a learner: `eskerctl member promote`.{unless}"
             if len(members) > 2
             else "Add a third member: `eskerctl member add`.",
         )
@@ -166,12 +168,20 @@ def _absent(down: Members, *, spare: int, is_esker: bool) -> Iterator[Problem]:
             what += " One more failure will stop all writes."
         yield Problem(Check.MEMBER_DOWN, Severity.WARNING, what, solution, _endpoints(failed))
     if unstarted := [member for member in down if not member.started]:
+        solution = (
+            "Start it with the settings that `member add` printed, or undo that with"
+            " `eskerctl member remove`. Unless it is a learner, it counts as a failed member."
+        )
+        if is_esker and any(member.is_learner for member in unstarted):
+            solution = (
+                "If its log says that it is repairing itself, wait: it is getting a fresh copy of"
+                f" the data. If not: {solution}"
+            )
         yield Problem(
             Check.MEMBER_NOT_STARTED,
             Severity.ADVICE if all(each.is_learner for each in unstarted) else Severity.WARNING,
             f"{_count(unstarted)} in the member list without ever having started.",
-            "Start it with the settings that `member add` printed, or undo that with"
-            " `eskerctl member remove`. Unless it is a learner, it counts as a failed member.",
+            solution,
             _endpoints(unstarted),
         )
 

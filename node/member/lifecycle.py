@@ -120,8 +120,8 @@ async def _new_identity(
             log.error(
                 f"this member is damaged, and no leader has replaced it yet: {damage.reason}. Its"
                 " files are untouched. A repair needs a quorum of the other members, so start them."
-                " If only one is intact, restart it with --force-new-cluster, and add the others"
-                " again with empty data directories. If none is: "
+                " If only one is intact, restart it with --force-new-cluster, add this one with"
+                " `eskerctl member add --learner`, and promote it once it serves. If none is: "
                 f"{advice}. If you repair the files yourself, delete {marker.path}"
             )
             await asyncio.wait([waiting], timeout=REMINDER_SECONDS)

@@ -6,6 +6,7 @@ import shutil
 
 import pytest
 
+from tests.cluster.eskerctl import ok
 from tests.cluster.harness import Cluster, wait_until
 from tests.cluster.storage_faults import all_vote
 
@@ -38,6 +39,17 @@ def test_two_wiped_members_do_not_found_a_cluster(cluster: Cluster) -> None:
     wait_until("they ask for help", lambda: all("--force-new-cluster" in m.log() for m in wiped))
     assert not any((member.data_dir / "member" / "wal").exists() for member in wiped)
     wait_until("the data is served", lambda: bool(third.client.get(b"k", serializable=True)))
+
+    # Follow the advice. The waiting member keeps running.
+    waiting = wiped[0]
+    assert "member add --learner" in waiting.log()
+    third.stop()
+    third.flags["force-new-cluster"] = "true"
+    third.start()
+    third.wait_healthy()
+    urls = f"--peer-urls={waiting.peer_url}"
+    ok("member", "add", waiting.name, urls, "--learner", at=third.client_url)
+    wait_until("it has a copy", lambda: bool(waiting.client.get(b"k", serializable=True)), 60)
 
 
 @pytest.mark.extended

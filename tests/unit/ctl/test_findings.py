@@ -95,6 +95,12 @@ def test_a_problem_of_one_member(
     assert words in found.what + found.solution
 
 
+def test_the_advice_allows_for_a_repair_in_progress() -> None:
+    found = problems(error="never", started=False, is_learner=True)
+    assert [each.check.value for each in found] == ["two-members", "member-not-started"]
+    assert all("repairing itself" in each.solution for each in found)
+
+
 @pytest.mark.parametrize(
     ("changed", "check", "words"),
     [
