@@ -13,6 +13,7 @@ conflicts with a quorum stops.
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import Annotated
 
 import msgspec
 
@@ -28,20 +29,29 @@ class Description(msgspec.Struct):
     `node.apply.members.Members`), and `cluster` its ID.
 
     A process that has no data lists no members. If it is waiting for a repair, `new_id` is the ID
-    that it offers (`repair.py`). `repaired` lists the IDs that were made that way.
+    that it offers (`repair.py`), and `name` its own. `repaired` lists the IDs made that way.
     """
 
     index: int
     members: list[Member]
     origin: int = 0
     cluster: int = 0
-    new_id: int = 0
+    new_id: Annotated[int, msgspec.Meta(ge=0)] = 0
+    name: str = ""
     repaired: list[int] = []
     lineage: Summary = Summary()
 
 
 describe = msgspec.msgpack.Encoder().encode
-read_description = msgspec.msgpack.Decoder(Description).decode
+_DECODE = msgspec.msgpack.Decoder(Description).decode
+
+
+def read_description(data: bytes) -> Description:
+    """Raises ValueError if `data` is not a description."""
+    try:
+        return _DECODE(data)
+    except RecursionError as error:
+        raise ValueError("sent a description that is nested too deeply") from error
 
 
 class Peers:

@@ -54,7 +54,7 @@ async def wait_for_replacement(
         if not adopted.done() and any(new_id == member.ID for member in cluster.members):
             adopted.set_result(cluster)
 
-    offer = describe(Description(0, [], new_id=new_id))
+    offer = describe(Description(0, [], new_id=new_id, name=config.name))
     async with discovery.answering(config.listen_peer_urls, offer, told):
         cluster = await adopted
     peers = [(member.ID, member.peerURLs) for member in cluster.members]
@@ -123,10 +123,16 @@ class Repairs:
                 log.info("repaired a member: it votes again", extra={"member": f"{member.ID:x}"})
 
     async def _probe(self, member: Member) -> int:
-        """Tell a member the member list. Return the new ID that it offers, or 0."""
+        """Tell a member the member list. Return the new ID that it offers, or 0.
+
+        Another member may respond, if it has taken over the address that a stale DNS record has.
+        """
+        others = {each.name for each in self._members.list() if each.name} - {member.name}
         for reply in await self._discovery.ask(member.peerURLs, tell=self._description()):
             with suppress(ValueError):  # Whatever listens there is not waiting for a repair.
-                return read_description(reply.description).new_id
+                offer = read_description(reply.description)
+                if not member.name or offer.name not in others:
+                    return offer.new_id
         return 0
 
     def _is_due(self, member: Member) -> bool:
