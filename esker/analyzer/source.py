@@ -5,9 +5,11 @@ from __future__ import annotations
 import os
 import re
 import struct
+from collections import deque
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from enum import Enum
+from functools import lru_cache
 from itertools import islice
 from typing import Any, Protocol
 
@@ -28,8 +30,9 @@ from esker.bbolt.reader import BboltFile, DamagedFile, FileBytes, is_bbolt
 from esker.mvcc.errors import CorruptionError, NewerFormat
 from esker.mvcc.lmdb.checksums import MANIFEST, MANIFEST_KEY, decode_manifest, unseal_all
 from esker.mvcc.lmdb.files import upgrade_revision
+from esker.mvcc.lmdb.pages import PageFile
 from esker.mvcc.schema import FINISHED_COMPACTED_REV, decode_int
-from esker.node.storage.truncation import TruncatedFile, check_complete
+from esker.node.storage.truncation import TruncatedFile, check_complete, digests, is_lmdb
 
 ROWS_PER_READ = 100
 """Rows per batch. A small batch stays in the CPU cache until it is analyzed, and bounds memory when
@@ -226,9 +229,11 @@ def open_source(path: str, half: Half | None = None) -> Iterator[Source]:
             return
         check_complete(path)
         with open(path, "rb", buffering=0) as file:
-            if is_bbolt(file.read(_HEAD_BYTES)):
+            if is_bbolt(head := file.read(_HEAD_BYTES)):
                 yield EtcdFile(FileBytes(file), half)
                 return
+        if is_lmdb(head):
+            _check_pages(path, os.stat(path).st_ctime_ns)
         with lmdb.open(path, subdir=False, lock=False, **_READ) as environment:
             yield EskerFile(environment, half, ROWS_PER_READ)
     except OSError as error:
@@ -246,6 +251,20 @@ def open_source(path: str, half: Half | None = None) -> Iterator[Source]:
         ) from error
     except lmdb.Error as error:
         raise SourceError(f"{path} is neither an etcd nor an esker database: {error}") from error
+
+
+@lru_cache(maxsize=1)
+def _check_pages(path: str, _changed: int) -> None:
+    """Raise CorruptionError if a page could crash LMDB. An analysis opens its file several times,
+    so the result is kept until the file changes.
+    """
+    found = digests(path)
+    if found and found[0] == found[1]:  # A backup is verified before it gets its digest.
+        return
+    with open(path, "rb", buffering=0) as file:
+        pages = PageFile(file.fileno())
+        for table in pages.tables:
+            deque(pages.rows(table), maxlen=0)
 
 
 def _open_member(data_dir: str) -> lmdb.Environment:

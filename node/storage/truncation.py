@@ -27,6 +27,11 @@ class TruncatedFile(Exception):
     """A file ends too early. The message names it and says what to do."""
 
 
+def is_lmdb(head: bytes) -> bool:
+    """Whether a file that starts with these bytes has LMDB's magic number."""
+    return _LMDB_MAGIC in head[:_HEAD_BYTES]
+
+
 def check_complete(path: str) -> None:
     """Raise TruncatedFile if the file ends within its database or its digest, or OSError.
 
@@ -37,7 +42,7 @@ def check_complete(path: str) -> None:
         if is_bbolt(head):
             meta = newest_meta(FileBytes(file))
             needed = meta.page_size * meta.page_count if meta else 0
-        elif _LMDB_MAGIC in head:
+        elif is_lmdb(head):
             needed = _lmdb_bytes(file.fileno())
         elif len(head) < _HEAD_BYTES and not any(head[:8]):  # Both start with page number 0.
             needed = 0

@@ -13,6 +13,8 @@ from esker.analyzer import analysis
 from esker.analyzer.analysis import analyze
 from esker.analyzer.source import SourceError, open_source
 from esker.bbolt.writer import BboltWriter
+from esker.mvcc.lmdb.files import write_file
+from esker.mvcc.record import encode_put
 from esker.mvcc.revision import row_key
 from esker.node.storage.etcd_files.convert import to_esker
 from tests.etcd_snapshots import unpack
@@ -106,3 +108,16 @@ def test_defragmentation_never_reclaims_the_whole_file(tmp_path: Path) -> None:
         story.delete(f"key{number}")
     report = analyze(story.file(tmp_path / "full"), b"", lambda done, total: None)
     assert abs(report.sums.file - report.defragmentation_frees - empty.sums.file) <= 4096
+
+
+@pytest.mark.parametrize("digest", [b"", bytes(32)])
+def test_a_damaged_page_is_reported_before_lmdb_reads_it(tmp_path: Path, digest: bytes) -> None:
+    """The size of this row reaches far beyond the file, so reading it would kill the process."""
+    path, key = tmp_path / "db", row_key(2, 0)
+    rows = {"key": [(key, encode_put(b"k", b"v", 2, 2, 1, 0))], "lease": [], "meta": []}
+    write_file(str(path), 0, list(rows), rows.__getitem__)
+    data = bytearray(path.read_bytes())
+    data[data.index(key) - 5] = 0x10
+    path.write_bytes(data + digest)
+    with pytest.raises(SourceError, match="is damaged: page"), open_source(str(path)):
+        pass
