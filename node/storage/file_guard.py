@@ -15,7 +15,7 @@ from esker.node.storage.bootstrap import DataLost, Opened
 CHECK_SECONDS = 0.1
 
 
-async def guard_files(opened: Opened, fail: Callable[[DataLost], None]) -> None:
+async def guard_files(opened: Opened, fail: Callable[[Exception], None]) -> None:
     """Call `fail` when the path of the WAL's last segment or of the database stops leading to the
     file that is being written. Runs until then, or until it is canceled.
     """
@@ -25,7 +25,11 @@ async def guard_files(opened: Opened, fail: Callable[[DataLost], None]) -> None:
 
     known: dict[str, tuple[int, int] | None] = {}
     while True:
-        found = {path: _identity(path) for path in paths()}
+        try:
+            found = {path: _identity(path) for path in paths()}
+        except OSError as error:  # A wrong permission, for example, is no reason for a repair.
+            fail(error)
+            return
         for path, identity in found.items():
             lost = identity is None or identity != known.get(path, identity)
             # The WAL's thread may have moved on to another segment in the meantime.
@@ -37,9 +41,9 @@ async def guard_files(opened: Opened, fail: Callable[[DataLost], None]) -> None:
 
 
 def _identity(path: str) -> tuple[int, int] | None:
-    """Return (device, inode), or None if the path cannot be reached."""
+    """Return (device, inode), or None if there is no such file. Raises OSError."""
     try:
         status = os.stat(path)
-    except OSError:
+    except (FileNotFoundError, NotADirectoryError):
         return None
     return status.st_dev, status.st_ino
