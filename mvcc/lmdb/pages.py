@@ -21,6 +21,7 @@ import os
 import struct
 from collections import Counter
 from collections.abc import Iterator
+from contextlib import suppress
 from typing import NamedTuple
 
 from esker.mvcc.errors import CorruptionError
@@ -104,18 +105,28 @@ class PageFile:
 
         LMDB would overwrite a used page that is listed as free.
         """
+        for page in self._free_pages():
+            if page >= len(self._used) or self._used[page]:
+                raise CorruptionError(f"the free list has page {page}, which is not free")
+            self._used[page] = 1
+        if (page := self._used.find(0)) >= 0:
+            raise CorruptionError(f"page {page} is neither used nor free")
+
+    def needed_bytes(self) -> int:
+        """Return where the last page that is not free ends. Use instead of `check_free_list`."""
+        free, pages = set(self._free_pages()), self._meta.pages
+        while pages - 1 in free:
+            pages -= 1
+        return pages * self._page_bytes
+
+    def _free_pages(self) -> Iterator[int]:
         for key, row in self._rows(self._meta.free_list, 0, _INTEGER_KEYS):
             count = int.from_bytes(row[:8], "little")
             if len(key) != 8 or int.from_bytes(key) > self._meta.transaction:
                 raise CorruptionError("the free list has an entry for an unknown transaction")
             if len(row) < 8 * (count + 1):
                 raise CorruptionError("the free list has an incomplete entry")
-            for page in struct.unpack_from(f"={count}Q", row, 8):
-                if page >= len(self._used) or self._used[page]:
-                    raise CorruptionError(f"the free list has page {page}, which is not free")
-                self._used[page] = 1
-        if (page := self._used.find(0)) >= 0:
-            raise CorruptionError(f"page {page} is neither used nor free")
+            yield from struct.unpack_from(f"={count}Q", row, 8)
 
     def _rows(self, tree: _Tree, node_flags: int, tree_flags: int = 0) -> Iterator[Row]:
         """Yield a tree's rows. Integer keys are made big-endian, so that they compare as bytes."""
@@ -200,9 +211,15 @@ class PageFile:
 
 
 def committed_bytes(fd: int) -> int:
-    """Return a file's size according to its meta pages. Raises CorruptionError or OSError."""
+    """Return a file's size according to its meta pages, less any free pages that it lacks at its
+    end. Raises CorruptionError or OSError.
+    """
     meta = _newest_meta(fd)
-    return meta.pages * meta.free_list.page_bytes
+    size = meta.pages * meta.free_list.page_bytes
+    if os.fstat(fd).st_size < size:
+        with suppress(CorruptionError):  # It lacks more than free pages.
+            return PageFile(fd).needed_bytes()
+    return size
 
 
 def _newest_meta(fd: int) -> _Meta:

@@ -13,7 +13,8 @@ from esker.analyzer import analysis
 from esker.analyzer.analysis import analyze
 from esker.analyzer.source import SourceError, open_source
 from esker.bbolt.writer import BboltWriter
-from esker.mvcc.lmdb.files import write_file
+from esker.mvcc.lmdb.checksums import Tables
+from esker.mvcc.lmdb.files import ENGINE, write_file
 from esker.mvcc.record import encode_put
 from esker.mvcc.revision import row_key
 from esker.node.storage.etcd_files.convert import to_esker
@@ -121,3 +122,17 @@ def test_a_damaged_page_is_reported_before_lmdb_reads_it(tmp_path: Path, digest:
     path.write_bytes(data + digest)
     with pytest.raises(SourceError, match="is damaged: page"), open_source(str(path)):
         pass
+
+
+def test_a_file_may_lack_free_pages_at_its_end(tmp_path: Path) -> None:
+    """LMDB does not write the pages that one transaction both allocates and frees."""
+    path = tmp_path / "db"
+    with lmdb.open(str(path), subdir=False, max_dbs=8, sync=False, **ENGINE) as env:
+        tables = Tables(env, ("key", "meta", "lease"))
+        for size in (1, 50_000, 1, 1, 1, 200_000):
+            with tables.transaction() as txn:
+                txn.write("meta", {b"row": bytes(size)})
+                txn.write("meta", {b"row": None})
+        assert path.stat().st_size < env.info()["last_pgno"] * env.stat()["psize"]
+    with open_source(str(path)) as source:
+        assert list(source.changes()) == [[]]
