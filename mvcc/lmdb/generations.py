@@ -343,6 +343,9 @@ def current_file(backend: str) -> str:
     if number is None:
         raise CorruptionError("it is missing", os.path.join(backend, _CURRENT))
     data = os.path.join(backend, f"{number:08d}", DATA)
-    if not os.path.exists(data):
-        raise CorruptionError(f"it is missing, although {_CURRENT} names its directory", data)
+    try:
+        os.stat(data)  # Other errors, such as a wrong permission, are not damage.
+    except (FileNotFoundError, NotADirectoryError):
+        reason = f"it is missing, although {_CURRENT} names its directory"
+        raise CorruptionError(reason, data) from None
     return data

@@ -199,7 +199,12 @@ class OsDisk:
         return sorted(os.listdir(path))
 
     def exists(self, path: str) -> bool:
-        return os.path.exists(path)
+        # `os.path.exists` would hide a wrong permission, which must not pass for lost data.
+        try:
+            os.stat(path)
+        except (FileNotFoundError, NotADirectoryError):
+            return False
+        return True
 
     def rename(self, source: str, target: str) -> None:
         os.rename(source, target)

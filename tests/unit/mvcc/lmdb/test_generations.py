@@ -123,3 +123,12 @@ def test_failed_sync_names_the_file(tmp_path: Path, monkeypatch: pytest.MonkeyPa
         sync_path(str(tmp_path))
     with pytest.raises(OSError, match=re.escape(str(tmp_path / "CURRENT.tmp"))):
         generations(tmp_path).stage(2)
+
+
+def test_a_database_that_cannot_be_reached_is_not_taken_for_missing(tmp_path: Path) -> None:
+    """A link to itself stands in for a wrong permission, which root would not notice."""
+    make(tmp_path, 7)
+    (tmp_path / "CURRENT").write_text("00000002\n")
+    (tmp_path / "00000002").symlink_to("00000002")
+    with pytest.raises(OSError, match="symbolic links"):
+        start(tmp_path)

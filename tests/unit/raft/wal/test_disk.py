@@ -175,3 +175,11 @@ def test_faulty_disk_fills_up() -> None:
     with pytest.raises(OSError, match="No space"):
         file.write_at(0, b"abcd")
     assert disk.read("/a") == b"abc"
+
+
+def test_a_path_that_cannot_be_reached_is_not_taken_for_missing(tmp_path: Path) -> None:
+    """A link to itself stands in for a wrong permission, which root would not notice."""
+    assert not OsDisk().exists(str(tmp_path / "volume" / "wal"))
+    (tmp_path / "volume").symlink_to("volume")
+    with pytest.raises(OSError, match="symbolic links"):
+        OsDisk().exists(str(tmp_path / "volume" / "wal"))
