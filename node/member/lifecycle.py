@@ -69,9 +69,9 @@ async def run_member(
         members = member.parts.replica.applier.members.list() if member else []
         # With --force-new-cluster, a restart would use the same data again, forever.
         if len(members) == 1 or config.force_new_cluster:
-            raise BootstrapError(f"{damage}. {salvage_advice(seams.disk, config)}") from damage
+            raise BootstrapError(f"{damage}. {salvage_advice(config)}") from damage
         if not config.self_repair:
-            raise _not_repaired(str(damage), config, seams) from damage
+            raise _not_repaired(str(damage), config) from damage
         marker.write(Damage(str(damage), has_peers=bool(members or other_urls(config))))
         if shutdown.is_requested:
             raise BootstrapError(f"{damage}. The next start repairs this member") from damage
@@ -88,7 +88,7 @@ async def _open(
     if damage is None:
         return await open_member(config, seams, shutdown)
     if not config.self_repair:
-        raise _not_repaired(f"{damage.reason} (recorded in {marker.path})", config, seams)
+        raise _not_repaired(f"{damage.reason} (recorded in {marker.path})", config)
     identity = await _new_identity(config, seams, marker, damage)
     suffix = marker.move_data_aside()
     log.warning(
@@ -112,7 +112,7 @@ async def _new_identity(
         await asyncio.wait([waiting], timeout=PATIENCE_SECONDS)
         advice = ""
         if not waiting.done():
-            advice = await asyncio.to_thread(salvage_advice, seams.disk, config)
+            advice = await asyncio.to_thread(salvage_advice, config)
         if not waiting.done() and not damage.has_peers:
             marker.remove()
             raise BootstrapError(f"{damage.reason}. {advice}")
@@ -136,9 +136,9 @@ def _discovery(config: NodeConfig, seams: Seams) -> Discovery:
     return discovery
 
 
-def _not_repaired(reason: str, config: NodeConfig, seams: Seams) -> BootstrapError:
+def _not_repaired(reason: str, config: NodeConfig) -> BootstrapError:
     return BootstrapError(
         f"{reason}. Self-repair is off. If the other members have a quorum, turn it on, or move the"
         f" data directory away and run `eskerctl member replace`. If not:"
-        f" {salvage_advice(seams.disk, config)}"
+        f" {salvage_advice(config)}"
     )

@@ -17,10 +17,9 @@ from itertools import count
 import msgspec
 
 from esker.mvcc.errors import CorruptionError
-from esker.mvcc.lmdb.generations import DATA
 from esker.node.config.settings import NodeConfig
 from esker.node.storage.bootstrap import DataLost, Directories, make_directory
-from esker.node.storage.verification import database_faults
+from esker.node.storage.verification import salvageable_database
 from esker.raft.core.errors import EntriesLost
 from esker.raft.wal.disk import Disk
 from esker.raft.wal.replay import CorruptWal
@@ -87,16 +86,11 @@ class Marker:
         self._disk.sync_dir(self._parent)
 
 
-def salvage_advice(disk: Disk, config: NodeConfig) -> str:
+def salvage_advice(config: NodeConfig) -> str:
     """Say what is intact, and how to continue without any peer. Reads the whole database."""
     backend = Directories.of(config).backend
-    try:
-        generation = disk.read(os.path.join(backend, "CURRENT")).decode().strip()
-        path = os.path.join(backend, generation, DATA)
-        is_intact = disk.exists(path) and not database_faults(path)
-    except (OSError, ValueError):
-        is_intact = False
-    if not is_intact:
+    path = salvageable_database(backend)
+    if path is None:
         return (
             f"The database in {backend} is missing or damaged, and the log alone cannot rebuild it."
             f" Keep these files, and restore a backup with {_restore(config, 'BACKUP')}"

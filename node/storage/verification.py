@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
+from pathlib import Path
 from typing import NamedTuple
 
 from esker.mvcc.backend import KEY
 from esker.mvcc.errors import CorruptionError, MvccError
 from esker.mvcc.lmdb.files import batches, verify
-from esker.mvcc.lmdb.generations import current_file
+from esker.mvcc.lmdb.generations import DATA, current_file
 from esker.mvcc.overlay import Row
 from esker.mvcc.restore import IndexRestore
 from esker.node.apply.schema import CLUSTER, CLUSTER_ID
@@ -45,16 +46,17 @@ class _Database(NamedTuple):
     cluster_id: int = 0
 
 
-def database_faults(path: str) -> list[str]:
-    """Return what keeps a database from being used, or an empty list. Reads all of it.
+def salvageable_database(backend: str) -> str | None:
+    """Return the newest file in a `backend` directory that is intact and has data, or None.
 
-    `path` is a database file or a member's `backend` directory. Each fault names the file.
+    CURRENT may be what is damaged, so it is ignored. A start creates an empty database where it
+    finds none, and that must not pass for the member's data.
     """
-    try:
-        verdict = _check_database(path).verdict
-    except (MvccError, OSError) as error:
-        return [str(error)]
-    return [] if verdict.intact else [verdict.detail]
+    for path in sorted(Path(backend).glob(f"*/{DATA}"), reverse=True):
+        with suppress(MvccError, OSError):  # Such a file cannot be restored either.
+            if _check_database(str(path)).applied[0]:
+                return str(path)
+    return None
 
 
 def verify_backup(path: str) -> list[Verdict]:

@@ -137,6 +137,9 @@ def test_start_on_a_failing_disk(cluster: Cluster, tmp_path: Path, calls: int, f
     that it created but could not sync.
     """
     member = cluster[0]
+    if first:  # With peers, it would wait for them before it writes anything.
+        cluster.members[:] = [member]
+        member.flags["initial-cluster"] = f"{member.name}={member.peer_url}"
     disk = faulty(member, tmp_path)
     if not first:
         cluster.start()

@@ -195,7 +195,7 @@ def lose_log(member: Member) -> list[object]:
 
 def lose_database(member: Member) -> list[object]:
     shutil.rmtree(backend_of(member))
-    return [backend_of(member), "older than the WAL"]
+    return [backend_of(member), "older than the WAL", "restore a backup"]
 
 
 def empty_segment(member: Member) -> list[object]:
@@ -254,7 +254,7 @@ def change_current(text: str) -> Callable[[Member], list[object]]:
     def damage(member: Member) -> list[object]:
         current = backend_of(member) / "CURRENT"
         current.write_text(text)
-        return [current]
+        return [current, "The database is intact"]
 
     return damage
 
@@ -262,7 +262,7 @@ def change_current(text: str) -> Callable[[Member], list[object]]:
 def lose_current(member: Member) -> list[object]:
     current = backend_of(member) / "CURRENT"
     current.unlink()
-    return [current, "is missing"]
+    return [current, "is missing", "The database is intact"]
 
 
 DAMAGES = [

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from esker.ctl.__main__ import run
-from esker.node.storage.verification import database_faults
+from esker.node.storage.verification import salvageable_database, verify_backup
 from esker.raft.wal.disk import OsDisk
 from tests import etcd_snapshots, old_formats
 from tests.unit.mvcc.backends import LmdbRig, quick_folder
@@ -48,7 +48,7 @@ def change(path: str | Path, old: bytes, new: bytes) -> None:
 def test_intact_files(verify: Verify) -> None:
     assert verify("data") == {"database": "ok", "WAL": "ok", "fit": "ok"}
     assert verify(DATABASE) == {"database": "ok"}
-    assert database_faults(DATABASE) == database_faults("data/member/backend") == []
+    assert salvageable_database("data/member/backend") == DATABASE
     for backup in ("backup.db", str(etcd_snapshots.unpack("mixed-3.6", Path()))):
         assert verify(backup) == {"digest": "ok", "database": "ok"}
 
@@ -64,7 +64,7 @@ def test_both_formats_can_be_read(source: str, command: str) -> None:
 @pytest.mark.parametrize("source", ["backup.db", DATABASE])
 def test_both_formats_can_be_restored(verify: Verify, source: str) -> None:
     assert run(["snapshot", "restore", source, "--skip-hash-check", "--data-dir=new"]) == 0
-    assert database_faults("new/member/backend") == []
+    assert salvageable_database("new/member/backend")
     shutil.rmtree("new/member/wal")
     shutil.copytree("data/member/wal", "new/member/wal")
     assert verify("new") == {"database": "ok", "WAL": "ok", "fit": "FAILED"}
@@ -75,7 +75,8 @@ def test_no_command_accepts_a_damaged_row(
 ) -> None:
     change(DATABASE, b"long", b"lung")
     assert verify("data") == {"database": "FAILED", "WAL": "ok"}
-    (fault,) = database_faults("data/member/backend")
+    assert salvageable_database("data/member/backend") is None
+    (fault,) = (verdict.detail for verdict in verify_backup(DATABASE))
     for command in (
         "snapshot status {}",
         "snapshot convert {} etcd.db",
