@@ -346,6 +346,6 @@ def current_file(backend: str) -> str:
     try:
         os.stat(data)  # Other errors, such as a wrong permission, are not damage.
     except (FileNotFoundError, NotADirectoryError):
-        reason = f"it is missing, although {_CURRENT} names its directory"
+        reason = f"it is missing, although {os.path.join(backend, _CURRENT)} names its directory"
         raise CorruptionError(reason, data) from None
     return data
