@@ -73,7 +73,7 @@ async def run_member(
         if not config.self_repair:
             raise _not_repaired(str(damage), config) from damage
         marker.write(Damage(str(damage), has_peers=bool(members or other_urls(config))))
-        if shutdown.is_requested:
+        if shutdown.is_requested and not (member and member.was_removed):
             raise BootstrapError(f"{damage}. The next start repairs this member") from damage
         raise Restart(str(damage)) from damage
 
