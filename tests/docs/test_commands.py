@@ -29,7 +29,12 @@ def test_metrics_in_the_documentation_exist() -> None:
 
 def test_every_page_has_a_command_with_its_output() -> None:
     """Otherwise no test would notice when the page goes out of date."""
-    checked = {page for page in PAGES for step in steps(page) if step.kind == "run" and step.output}
+    checked = {
+        page
+        for page in PAGES
+        for step in steps(page)
+        if (step.kind == "run" and step.output) or step.kind == "run by"
+    }
     assert sorted(set(PAGES) - checked) == []
 
 

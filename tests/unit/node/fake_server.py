@@ -255,6 +255,7 @@ class FakeServer:
         self.store, self.lessor, self.alarms = FakeStore(), FakeLessor(), FakeAlarms()
         self.leases = FakeLeases(self.lessor)
         self.members = SimpleNamespace(
+            version=2,
             repair_of=lambda number: Repair(),
             list=lambda: [
                 Member(7, peerURLs=["http://b:1"], isLearner=True),
@@ -303,6 +304,7 @@ class FakeServer:
         self.quota = SimpleNamespace(bytes=self.config.quota_backend_bytes, replicated=False)
         self.prefix_quotas = SimpleNamespace(quotas=SimpleNamespace(all=list))
         self.histograms = Histograms()
+        self.scrubber = SimpleNamespace(passes=0, progress=0)
         self.other_members = FakeOtherMembers()
         self.certificates = CertificateExpiry()
         self.log_bytes = lambda: 777
