@@ -100,6 +100,13 @@ class Flood:
         }
         return outcome(await self._server.call("POST", EVENTS, event, fieldManager=FLOODER))
 
+    async def delete_events(self) -> str:
+        """Delete in pages: all at once can exceed the API server's timeout on a busy machine."""
+        while True:
+            answer = await self._server.call("DELETE", EVENTS, limit="300")
+            if outcome(answer) != "ok" or not answer.body["items"]:
+                return outcome(answer)
+
     async def update_others(self) -> list[str]:
         number = next(self._numbers)
         changes = {DEPLOYMENTS: {"replicas": number}, LEASES: {"leaseTransitions": number}}
@@ -136,7 +143,7 @@ async def test_a_quota_confines_the_flood(new_cluster: NewCluster, tmp_path: Pat
         assert f"from {FLOODER} pile up" in report
 
         assert await flood.create_event() == FULL
-        assert outcome(await server.call("DELETE", EVENTS)) == "ok"
+        assert await flood.delete_events() == "ok"
         assert await flood.create_event() == "ok"
 
 
@@ -151,7 +158,7 @@ async def test_without_a_quota_everyone_is_rejected(
         report = " ".join(ok("space", at=at).split())
         print(report)
         assert "eskerctl quota set /registry/events/default/ " in report
-        assert outcome(await server.call("DELETE", EVENTS)) == "ok"
+        assert await flood.delete_events() == "ok"
         async with asyncio.timeout(60):
             while await flood.update_others() != ["ok", "ok"]:  # noqa: ASYNC110
                 await asyncio.sleep(0.1)
@@ -167,5 +174,5 @@ async def test_on_etcd_everyone_is_rejected(
             flood = Flood(server)
             await flood.run()
             assert flood.others[FULL] > 0
-            assert outcome(await server.call("DELETE", EVENTS)) == "ok"
+            assert await flood.delete_events() in ("ok", FULL)  # etcd 3.5 may reject even that.
             assert await flood.update_others() == [FULL, FULL]
