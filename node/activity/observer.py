@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+from bisect import bisect_left
 from collections.abc import Iterator, Sequence
+from math import inf
 from typing import Any
 
 from esker.mvcc.kv import WatchMessage
@@ -22,6 +24,10 @@ SMALL_BYTES = 8 << 10
 exactly, it counts only one in SAMPLING of the small ones, chosen at random.
 """
 
+LATENCY_BOUNDS = (*(0.0001 * 2**power for power in range(17)), inf)
+"""Upper bounds in seconds, from 0.1 ms to 6.5 s."""
+
+_TIMED = frozenset(("KV/Range", "KV/Put", "KV/DeleteRange", "KV/Txn"))
 _CLAIMS = (m.LockRequest, m.CampaignRequest, m.LeaderRequest)
 
 
@@ -29,6 +35,8 @@ class Observer:
     """Passes calls to the log and, during a measurement, counts them.
 
     - `traffic`: the measurement in progress. Without one, nothing is counted.
+    - `latencies`: the number of reads and writes so far, by index in LATENCY_BOUNDS. A Prometheus
+      histogram would cost several times as much per call.
     - `watching`: the connection and the user of each open watch stream.
     - `_waiting`: the callers of `measure`.
     """
@@ -36,14 +44,17 @@ class Observer:
     def __init__(self, log: CallLog, scheduler: Scheduler) -> None:
         self.log = log
         self.traffic: Traffic | None = None
+        self.latencies = [0] * len(LATENCY_BOUNDS)
         self.watching: dict[WatchStream, tuple[Account, str]] = {}
         self._scheduler = scheduler
         self._waiting: list[asyncio.Future[Report]] = []
 
     def ended(self, call: Call, result: object, sent_bytes: int, now: float) -> None:
         """Observe a unary call. `result` is its response or its error."""
-        log, traffic = self.log, self.traffic
-        if now - call.arrived > log.seconds_min or call.method in log.audited:
+        log, traffic, seconds = self.log, self.traffic, now - call.arrived
+        if call.method in _TIMED:
+            self.latencies[bisect_left(LATENCY_BOUNDS, seconds)] += 1
+        if seconds > log.seconds_min or call.method in log.audited:
             log.consider(call, result, sent_bytes, now)
         if traffic is None:
             return

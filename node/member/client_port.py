@@ -109,7 +109,7 @@ class ClientPort:
         self._parts = parts
         self._loop = loop
         self._tasks = RequestTasks(parts.scheduler)
-        observer = new_observer(parts)
+        self._observer = observer = new_observer(parts)
         self.counters = ApiCounters(all_methods(parts, self._tasks, observer))
         codec = JsonCodec(parts.cluster_id, consensus.member_id, lambda: consensus.term)
         self.routes = routes_of(self.counters.methods, codec)
@@ -178,7 +178,7 @@ class ClientPort:
         """End streams that have long lacked a leader, and extend the history. Call every 50 ms."""
         self.http.clients.calls.sweep()
         if self._history.is_due(now := self._loop.time()):
-            self._history.add(read(self._parts, self.counters, now))
+            self._history.add(read(self._parts, self.counters, self._observer, now))
 
     async def stop(self, grace: float = 5.0) -> None:
         await self.http.stop(grace)

@@ -1,15 +1,17 @@
 """A member's recent load, latency and size, for the console's charts and its growth forecast.
 
 Every ten seconds, the counters and histograms behind /metrics are read, and the differences are
-stored in ring buffers. Requests do no extra work. A restart clears the history.
+stored in ring buffers. A restart clears the history.
 """
 
 from __future__ import annotations
 
 from collections import Counter, deque
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
+from itertools import accumulate
 from typing import NamedTuple
 
+from esker.node.activity.observer import LATENCY_BOUNDS, Observer
 from esker.node.api.status import OK
 from esker.node.member.parts import Parts
 from esker.node.runtime.histograms import Histogram
@@ -37,8 +39,7 @@ class Reading(NamedTuple):
     sizes: Mapping[str, int]
 
 
-def read(parts: Parts, api: ApiCounters, now: float) -> Reading:
-    """Read a member's counters. Requests are timed only with `--metrics=extensive`."""
+def read(parts: Parts, api: ApiCounters, observer: Observer, now: float) -> Reading:
     methods = [method for method in api.methods if method.name in _READS + _WRITES]
     calls = {method.name: sum(method.handled.values()) for method in methods}
     size, histograms = parts.replica.backend.size(), parts.histograms
@@ -51,22 +52,22 @@ def read(parts: Parts, api: ApiCounters, now: float) -> Reading:
             "revisions": parts.replica.store.current_rev,
         },
         histograms={
-            "request": _merged(method.seconds for method in methods if method.seconds),
-            "round_trip": _merged([histograms.round_trips]),
-            "fsync": _merged([histograms.wal_fsync]),
-            "commit": _merged([histograms.backend_commit]),
+            "request": dict(zip(LATENCY_BOUNDS, accumulate(observer.latencies), strict=True)),
+            "round_trip": _buckets(histograms.round_trips),
+            "fsync": _buckets(histograms.wal_fsync),
+            "commit": _buckets(histograms.backend_commit),
         },
         sizes={"in_use": size.in_use, "file": size.size},
     )
 
 
-def _merged(histograms: Iterable[Histogram]) -> Buckets:
+def _buckets(histogram: Histogram) -> Buckets:
+    """Add up a histogram's buckets over all its labels."""
     buckets: Counter[float] = Counter()
-    for histogram in histograms:
-        for metric in histogram.collect():
-            for sample in metric.samples:
-                if "le" in sample.labels:
-                    buckets[float(sample.labels["le"])] += int(sample.value)
+    for metric in histogram.collect():
+        for sample in metric.samples:
+            if "le" in sample.labels:
+                buckets[float(sample.labels["le"])] += int(sample.value)
     return buckets
 
 

@@ -26,7 +26,7 @@ window.fetch = (url, init) =>
 def test_the_charts_show_what_happened_before_the_page_was_opened(
     new_cluster: NewCluster, page: Page, tmp_path: Path
 ) -> None:
-    member = new_cluster(1, metrics="extensive").start()[0]
+    member = new_cluster(1).start()[0]
 
     def has_a_point() -> bool:
         member.client.put(b"a", b"1")

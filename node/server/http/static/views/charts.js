@@ -17,8 +17,7 @@ const time = (seconds) => (seconds < 1 ? `${short(1000 * seconds)} ms` : `${shor
 const RATES = { format: rate, least: 4 };
 const TIMES = { format: time, least: 0.002 };
 
-function memberCharts(points) {
-  const timed = points.some(({ request }) => request !== null);
+function memberCharts() {
   const requests = [
     { key: "writes", name: "writes", color: "green", area: true },
     { key: "reads", name: "reads", color: "blue" },
@@ -26,8 +25,8 @@ function memberCharts(points) {
     { key: "errors", name: "errors", color: "red", rare: true },
   ];
   const latency = [
-    timed && { key: "request", name: "requests", color: "green", area: true },
-    { key: "round_trip", name: "peer round trip", color: "blue", area: !timed },
+    { key: "request", name: "requests", color: "green", area: true },
+    { key: "round_trip", name: "peer round trip", color: "blue" },
   ];
   const disk = [
     { key: "fsync", name: "WAL fsync", color: "green", area: true },
@@ -35,7 +34,7 @@ function memberCharts(points) {
   ];
   return [
     { title: "Requests", series: requests, ...RATES },
-    { title: "Latency, p99", note: timed ? "" : "--metrics=extensive adds request latency", series: latency.filter(Boolean), ...TIMES },
+    { title: "Latency, p99", series: latency, ...TIMES },
     { title: "Disk, p99", series: disk, ...TIMES },
     sizeChart(),
   ];
@@ -104,7 +103,7 @@ export class Charts {
         h("div", {}, h("h2", {}, `History of ${nameOf(cluster.own)}`), h("small", { class: this.problem && "failed" }, this.problem || about)),
         h("div", { class: "spans", role: "group", "aria-label": "Time span" }, buttons),
       ),
-      h("div", { class: "charts" }, (hasHistory ? memberCharts(points) : etcdCharts()).map((each) => chart(each, frame))),
+      h("div", { class: "charts" }, (hasHistory ? memberCharts() : etcdCharts()).map((each) => chart(each, frame))),
     );
   }
 }
