@@ -242,10 +242,11 @@ def judge(identity: PeerIdentity, hello: Hello) -> Verdict:
         return Verdict.WRONG_VERSION
     if hello.cluster != cluster:
         return Verdict.WRONG_CLUSTER
-    if hello.receiver != member:
-        return Verdict.WRONG_MEMBER
+    # All the peers that a removed member knows may have new IDs by now. It must still be told.
     if membership.is_removed(hello.sender):
         return Verdict.REMOVED_SENDER
+    if hello.receiver != member:
+        return Verdict.WRONG_MEMBER
     if not membership.knows(hello.sender):
         return Verdict.UNKNOWN_SENDER
     if hello.kind not in (StreamKind.MESSAGES, StreamKind.SNAPSHOT):

@@ -178,6 +178,7 @@ class SimTransport:
             return
         if not network.reaches(self._member, to) or random.random() < network.faults.loss:
             network.journal.note("lost", self.name, to, data)
+            self._greet_successor(to)
             self._loop.call_later(network.latency(self._member, to), self._lost, to)
             return
         due = self._loop.time() + network.latency(self._member, to)
@@ -196,6 +197,16 @@ class SimTransport:
             network.journal.note("duplicated", self.name, to)
             late = network.latency(self._member, to) * random.choice((1, 1, 10, 100))
             self._on_the_way(due + late, to, data)
+
+    def _greet_successor(self, to: int) -> None:
+        """A connection to a replaced member reaches the member that now has its URL."""
+        network, cluster = self._network, self._identity.cluster
+        for peer in network.endpoints.values():
+            is_there = f"http://{peer.name}:2380" in self.membership.peers.get(to, ())
+            if is_there and peer._member != to and network.reaches(self._member, peer._member):
+                hello = Hello(VERSION, StreamKind.MESSAGES, cluster, self._member, to)
+                if judge(peer._identity, hello) == Verdict.REMOVED_SENDER:
+                    self._loop.call_later(network.faults.delay, self.membership.was_removed)
 
     def _on_the_way(self, due: float, to: int, data: bytes, description: bytes = b"") -> None:
         context = self._network.context
