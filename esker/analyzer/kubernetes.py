@@ -108,7 +108,7 @@ def facts_of(key: bytes, decoded: Decoded) -> ObjectFacts | None:
 
 
 def _from_key(directory: bytes, name: str) -> ObjectFacts:
-    """Describe an encrypted object. Its key is /root/[group/]resource/[namespace/]name."""
+    """Describe an encrypted object. Its key is PREFIX/[group/]resource/[namespace/]name."""
     segments = directory.split(b"/")
     depth = 4 if b"." in b"".join(segments[2:3]) else 3
     if len(segments) > 3 and segments[-2].decode(errors="replace") in _ENCRYPTED_KINDS:
