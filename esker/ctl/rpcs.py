@@ -8,7 +8,12 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from esker.node.api import messages as m
-from esker.node.api.console_messages import DescribeRequest, DescribeResponse, TopResponse
+from esker.node.api.console_messages import (
+    DescribeRequest,
+    DescribeResponse,
+    TimesResponse,
+    TopResponse,
+)
 from esker.node.api.quota_messages import PrefixQuotaRequest, PrefixQuotaResponse
 
 _PACKAGES = {"Lock": "v3lockpb", "Election": "v3electionpb"}
@@ -71,6 +76,7 @@ RPCS = {
     ),
     "maintenance/space": Rpc("Maintenance/Space", m.SpaceRequest, m.SpaceResponse),
     "maintenance/describe": Rpc("Maintenance/Describe", DescribeRequest, DescribeResponse),
+    "maintenance/times": Rpc("Maintenance/Times", m.EmptyMessage, TimesResponse),
     "maintenance/top": Rpc("Maintenance/Top", m.EmptyMessage, TopResponse),
     "auth/enable": Rpc("Auth/AuthEnable", m.AuthEnableRequest, m.RevisionResponse),
     "auth/disable": Rpc("Auth/AuthDisable", m.AuthDisableRequest, m.RevisionResponse),

@@ -31,3 +31,10 @@ class TopResponse(ApiMessage):
 
     revision: Header = 0
     report: Json = b""
+
+
+class TimesResponse(ApiMessage):
+    """`times` has `now`, the member's clock, and `samples` (see `timeline.py`), in Unix seconds."""
+
+    revision: Header = 0
+    times: Json = b""

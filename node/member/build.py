@@ -163,7 +163,11 @@ class _Builder:
             shutdown=self._shutdown,
             step_down=step_down,
             jitter=seams.jitter,
-            tasks=(partial(seams.guard_files, opened, self._shutdown.fail), repairs.run),
+            tasks=(
+                partial(seams.guard_files, opened, self._shutdown.fail),
+                partial(seams.record_times, parts.revision_times),
+                repairs.run,
+            ),
         )
 
     def _fail(self, error: BaseException) -> None:

@@ -43,6 +43,7 @@ from esker.node.services.maintenance import MaintenanceService
 from esker.node.services.member_maintenance import MemberMaintenance
 from esker.node.services.methods import Method
 from esker.node.services.request_tasks import RequestTasks
+from esker.node.services.times import TimesService
 from esker.node.services.top import TopService
 from esker.node.services.watch import WatchSession
 
@@ -90,6 +91,7 @@ def all_methods(parts: Parts, tasks: RequestTasks, observer: Observer) -> list[M
         *table.maintenance_methods(maintenance),
         *table.member_maintenance_methods(others),
         *table.describe_methods(DescribeService()),
+        *table.times_methods(TimesService(parts.revision_times, revision)),
         *table.top_methods(top),
         *table.auth_methods(auth),
         *table.lock_methods(LockService(kv, claims)),

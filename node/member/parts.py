@@ -1,4 +1,5 @@
-"""The objects that serve a member's requests, and `compose`, which creates them.
+"""The objects that serve a member's requests, and `compose`, which creates them on top of a
+replica and its driver.
 
 Each object gets only its own dependencies, through its constructor; only `compose` knows them all.
 `build` opens the disk and the network for them, `client_port` creates the services on top, and
@@ -8,6 +9,7 @@ Each object gets only its own dependencies, through its constructor; only `compo
 from __future__ import annotations
 
 import asyncio
+import os
 from collections.abc import Callable
 from functools import partial
 from typing import NamedTuple
@@ -20,6 +22,7 @@ from esker.node.kv.watches import Watches
 from esker.node.lease.renewal import Leases
 from esker.node.maintenance.corruption_check import CorruptionCheck
 from esker.node.maintenance.operations import MaintenanceOperations
+from esker.node.maintenance.revision_times import RevisionTimes, SampleFile
 from esker.node.maintenance.scrubber import Scrubber
 from esker.node.membership.forward import MemberForwarder
 from esker.node.membership.reconfigure import MemberChanges
@@ -71,6 +74,7 @@ class Parts(NamedTuple):
     database: MaintenanceOperations
     corruption_check: CorruptionCheck
     scrubber: Scrubber
+    revision_times: RevisionTimes
     auto_compactor: AutoCompactor
     auto_defrag: AutoDefrag
     space_alarm: SpaceAlarm
@@ -107,7 +111,6 @@ def compose(
     log_bytes: Callable[[], int],
     first_token: int,
 ) -> Parts:
-    """Create the parts that use a replica and its driver."""
     loop, applier, members = asyncio.get_running_loop(), replica.applier, replica.applier.members
     access = AccessControl(config, applier.auth, lambda: replica.applied_index)
     quota = Quota(config.quota_backend_bytes, applier.quota)
@@ -156,6 +159,7 @@ def compose(
         database=database,
         corruption_check=CorruptionCheck(config, consensus, replica, database, peer_rpc),
         scrubber=Scrubber(replica.backend, config.scrub_interval),
+        revision_times=_revision_times(config, identity, consensus, replica),
         auto_compactor=AutoCompactor(_policy(config, replica, quota), consensus, replica),
         auto_defrag=AutoDefrag(config, consensus, database),
         space_alarm=SpaceAlarm(quota, consensus, applier.alarms, admission, peer_rpc),
@@ -163,6 +167,13 @@ def compose(
         space_reports=reports,
         space_diagnosis=SpaceDiagnosis(quota, replica, database, reports, access),
     )
+
+
+def _revision_times(
+    config: NodeConfig, identity: MemberIdentity, consensus: Consensus, replica: Replica
+) -> RevisionTimes:
+    file = SampleFile(os.path.join(config.data_dir, "member", "times"), identity.cluster_id)
+    return RevisionTimes(file, consensus, lambda: replica.store.current_rev)
 
 
 def _space_reports(config: NodeConfig, replica: Replica, quota: Quota) -> SpaceReports:

@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 
 from esker.mvcc.lmdb.backend import LmdbBackend
 from esker.mvcc.watch.watcher import Limits
+from esker.node.maintenance.revision_times import RevisionTimes
 from esker.node.member.client_port import ClientPort
 from esker.node.member.parts import Parts
 from esker.node.runtime.interpreter import settle
@@ -34,6 +35,7 @@ class Seams(NamedTuple):
     - `jitter(n)`: returns a random number below `n`.
     - `copy_state(backend)`: copies the database for a peer. Blocks.
     - `faults(path, snapshot)`: lists the problems with a received database. Blocks.
+    - `record_times(times)`: a task that reads the wall clock and writes a file.
     - `port`: accepts clients.
     - `settle`: called once, after the member is built.
     """
@@ -49,6 +51,7 @@ class Seams(NamedTuple):
     faults: Callable[[str, Snapshot], list[str]] = check_snapshot_file
     discovery: Callable[..., Any] = Discovery
     guard_files: Callable[..., Any] = guard_files
+    record_times: Callable[[RevisionTimes], Any] = RevisionTimes.run
     port: Callable[[Parts], Any] = ClientPort
     settle: Callable[[], None] = settle
     watch_limits: Limits | None = None

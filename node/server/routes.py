@@ -43,6 +43,7 @@ PATHS: dict[str, tuple[str, ...]] = {
     "Maintenance/MemberDefragment": ("/maintenance/member/defragment",),
     "Maintenance/Space": ("/maintenance/space",),
     "Maintenance/Describe": ("/maintenance/describe",),
+    "Maintenance/Times": ("/maintenance/times",),
     "Maintenance/Top": ("/maintenance/top",),
     "Auth/AuthEnable": ("/auth/enable",),
     "Auth/AuthDisable": ("/auth/disable",),

@@ -11,7 +11,12 @@ from typing import Any
 
 from esker.mvcc.kv import WatchMessage
 from esker.node.api import messages as m
-from esker.node.api.console_messages import DescribeRequest, DescribeResponse, TopResponse
+from esker.node.api.console_messages import (
+    DescribeRequest,
+    DescribeResponse,
+    TimesResponse,
+    TopResponse,
+)
 from esker.node.api.errors import NoSpace, UnsupportedForLearner
 from esker.node.api.quota_messages import PrefixQuotaRequest, PrefixQuotaResponse
 from esker.node.api.status import ErrorInfo, ErrorStatus, opaque_status
@@ -32,6 +37,7 @@ from esker.node.services.maintenance import MaintenanceService
 from esker.node.services.member_maintenance import MemberMaintenance
 from esker.node.services.methods import Access, Duplex, Method, ServerStream, Unary
 from esker.node.services.request_tasks import RequestTasks
+from esker.node.services.times import TimesService
 from esker.node.services.top import TopService
 from esker.node.services.watch import WatchSession
 
@@ -187,6 +193,10 @@ def member_maintenance_methods(members: MemberMaintenance) -> list[Method]:
 def describe_methods(service: DescribeService) -> list[Method]:
     messages = DescribeRequest, DescribeResponse
     return [Unary("Maintenance/Describe", USER, *messages, service.describe)]
+
+
+def times_methods(service: TimesService) -> list[Method]:
+    return [Unary("Maintenance/Times", USER, m.EmptyMessage, TimesResponse, service.times)]
 
 
 def top_methods(service: TopService) -> list[Method]:

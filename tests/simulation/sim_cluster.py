@@ -341,6 +341,7 @@ class SimMember:
             discovery=lambda sockets: SimDiscovery(self),
             port=partial(_Port, self),
             guard_files=lambda opened, fail: asyncio.sleep(0),
+            record_times=lambda times: asyncio.sleep(0),
             settle=lambda: None,
             watch_limits=cluster.watch_limits,
         )

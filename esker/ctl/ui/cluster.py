@@ -24,7 +24,7 @@ _QUICK = (
     *("kv/range", "kv/put", "kv/deleterange", "kv/txn", "lease/leases", "lease/timetolive"),
     *("auth/user/get", "auth/role/get", "cluster/member/list"),
     *("maintenance/alarm", "maintenance/quota", "maintenance/member/status"),
-    "maintenance/quota/prefix",
+    *("maintenance/quota/prefix", "maintenance/times"),
 )
 _SLOW = ("kv/compaction", "maintenance/member/defragment", "maintenance/space")
 """With `_QUICK`, all that is passed on as it is. These have no deadline."""

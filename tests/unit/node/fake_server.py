@@ -304,6 +304,7 @@ class FakeServer:
         self.quota = SimpleNamespace(bytes=self.config.quota_backend_bytes, replicated=False)
         self.prefix_quotas = SimpleNamespace(quotas=SimpleNamespace(all=list))
         self.histograms = Histograms()
+        self.revision_times = None
         self.scrubber = SimpleNamespace(passes=0, progress=0)
         self.other_members = FakeOtherMembers()
         self.certificates = CertificateExpiry()

@@ -108,6 +108,7 @@ SpaceRequest: prefix 1 bytes, progress 2 bool, fresh 3 bool
 SpaceResponse: header 1 ResponseHeader, percent 2 uint32, report 3 json
 DescribeRequest: key 1 bytes, values 2 bytes[], reveal 3 bool
 DescribeResponse: description 1 json
+TimesResponse: header 1 ResponseHeader, times 2 json
 TopResponse: header 1 ResponseHeader, report 2 json
 AuthStatusResponse: header 1 ResponseHeader, enabled 2 bool, authRevision 3 uint64
 AuthenticateRequest: name 1 string, password 2 string
@@ -165,7 +166,7 @@ MemberListResponse: MemberRemoveResponse, MemberUpdateResponse, MemberPromoteRes
 RENAMED = {"Compact": "Compaction", "Observe": "Leader", "AuthAuthenticate": "Authenticate"}
 
 # These have a header in etcd's definitions, but etcd responds with an empty message.
-EMPTY = ("DefragmentResponse", "MoveLeaderResponse", "TopRequest")
+EMPTY = ("DefragmentResponse", "MoveLeaderResponse", "TimesRequest", "TopRequest")
 
 ENUMS = """
 EventType: PUT 0, DELETE 1

@@ -147,6 +147,7 @@ TABLE = [
     Row(N.TOKEN, "/maintenance/status"),
     Row(N.TOKEN, "/maintenance/member/status"),
     Row(N.TOKEN, "/maintenance/describe"),
+    Row(N.TOKEN, "/maintenance/times"),
     Row(N.ROOT, "/maintenance/top"),
     Row(N.TOKEN, "/maintenance/quota"),
     Row(N.ROOT, "/maintenance/quota", {"action": "SET", "quota": "2097152"}),
