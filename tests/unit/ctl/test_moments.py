@@ -41,5 +41,5 @@ def test_a_time_that_daylight_saving_repeats_or_skips_is_ambiguous(text):
 
 @pytest.mark.parametrize("text", ["", "0", "-5", "0312", "2026-10-25", "yesterday", "9" * 30 + "h"])
 def test_anything_else_is_rejected(text):
-    with pytest.raises(ValueError, match=r"is not a revision|duration"):
+    with pytest.raises(ValueError, match=r"is not a revision|longer than"):
         parse_moment(text, NOW)
