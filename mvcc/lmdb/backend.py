@@ -21,7 +21,7 @@ This module runs on the event loop and decides when to close a batch. The others
     removal.py        deleting a replaced generation
     view.py           long reads in other threads, and copies for peers
 
-Only opening, closing and `open_copy` block on the disk. For why the writer is a thread and not a
+Only opening, closing and copying block on the disk. For why the writer is a thread and not a
 process, see the measurements in tests/bench/bench_backend.py.
 """
 
@@ -279,6 +279,10 @@ class LmdbBackend(Overlay):
         the partial file and raises BackendFailed, or CorruptionError if the database is damaged.
         """
         return self._readers.copy()
+
+    def copy_to(self, fd: int) -> None:
+        """Like `open_copy`, but write to the empty file `fd`, and neither sync nor verify it."""
+        self._readers.copy_to(fd)
 
     # New generations
 

@@ -9,7 +9,8 @@ from __future__ import annotations
 import itertools
 import os
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 
 import lmdb
 
@@ -165,19 +166,28 @@ class Readers:
         return view
 
     def copy(self) -> Copy:
+        with self._copying() as (generation, number):
+            return Copy(generation, self._generations.temporary(f"copy-{number}"))
+
+    def copy_to(self, fd: int) -> None:
+        with self._copying() as (generation, _):
+            generation.env.copyfd(fd, compact=True)
+
+    @contextmanager
+    def _copying(self) -> Iterator[tuple[Generation, int]]:
+        """Yield the generation to copy, and a unique number."""
         generation = self._acquire()
         number = next(self._copy_numbers)
         self._copies.add(number)
         try:
             self._hit("snapshot.before_copy")
-            copy = Copy(generation, self._generations.temporary(f"copy-{number}"))
+            yield generation, number
             self._hit("snapshot.after_copy")
         except (OSError, lmdb.Error, CorruptionError) as error:
             raise self._failed(error, generation) from error
         finally:
             self._copies.remove(number)
             self.release(generation)
-        return copy
 
     def cancel_overdue(self) -> None:
         now = self._clock()

@@ -1,5 +1,6 @@
 """Long-running database maintenance.
 
-operations        defragmentation, hashes, and copies for `snapshot save`
+operations        defragmentation and hashes
+snapshots         prepares the file for `snapshot save`; `converter` is its child process
 corruption_check  compares hashes between members and raises the CORRUPT alarm
 """

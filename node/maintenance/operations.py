@@ -6,7 +6,8 @@ import asyncio
 import logging
 import zlib
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AbstractAsyncContextManager, contextmanager
+from typing import BinaryIO
 
 import lmdb
 
@@ -14,9 +15,10 @@ from esker.mvcc.backend import META, BackendSize
 from esker.mvcc.errors import BackendFailed, CorruptionError
 from esker.mvcc.hash_kv import HashKV
 from esker.mvcc.lmdb.backend import LmdbBackend
-from esker.mvcc.lmdb.view import Copy, View
+from esker.mvcc.lmdb.view import View
 from esker.node.api import errors
 from esker.node.apply.schema import TABLES
+from esker.node.maintenance.snapshots import Snapshots
 from esker.node.replication.replica import Replica
 from esker.node.runtime.callbacks import wait_for_callback, wait_for_result
 
@@ -24,8 +26,6 @@ log = logging.getLogger("esker.maintenance")
 
 HASHES_MAX = 2
 """Maximum concurrent hashes; further requests wait. Each needs one of LMDB's few reader slots."""
-COPIES_MAX = 4
-"""Maximum copies for clients, finished or not. Each takes as much disk space as the database."""
 _HASH_ROWS = 1000
 _OWN_META = (b"consistentIndex", b"confState")
 """Rows that record this member's position in the log. They can differ between members with equal
@@ -34,11 +34,7 @@ data, so the whole-database hash skips them.
 
 
 class MaintenanceOperations:
-    """Defragments, hashes and copies the database without blocking the event loop.
-
-    - `_copying`: the number of copies in progress.
-    - `_copies`: finished copies that have not been deleted yet.
-    """
+    """Defragments, hashes and copies the database without blocking the event loop."""
 
     def __init__(self, backend: LmdbBackend, replica: Replica) -> None:
         self._backend = backend
@@ -46,12 +42,15 @@ class MaintenanceOperations:
         self._loop = asyncio.get_running_loop()
         self._hashing = asyncio.Semaphore(HASHES_MAX)
         self._defragmenting = asyncio.Lock()
-        self._copying = 0
-        self._copies: list[Copy] = []
+        self._snapshots = Snapshots(backend)
 
     def size(self) -> BackendSize:
         """Return the size of the database file, and how much of it is in use."""
         return self._backend.size()
+
+    def open_snapshot(self) -> AbstractAsyncContextManager[BinaryIO]:
+        """Return the database as a temporary file in etcd's format; see `Snapshots.open`."""
+        return self._snapshots.open()
 
     async def defragment(self) -> None:
         """Rewrite the database file without its free pages, while still serving requests. Raises
@@ -120,33 +119,6 @@ class MaintenanceOperations:
             finally:
                 view.close()
 
-    async def open_copy(self) -> Copy:
-        """Return a defragmented copy of the current database. The caller must close it.
-
-        Raises TooManyRequests if COPIES_MAX copies exist, or CopyFailed, for example if the disk is
-        full.
-        """
-        backend = self._backend
-        await wait_for_callback(backend.force_commit)
-        self._copies = [copy for copy in self._copies if not copy.closed]
-        if self._copying + len(self._copies) >= COPIES_MAX:
-            raise errors.TooManyRequests
-        self._copying += 1
-        copying = self._loop.run_in_executor(None, backend.open_copy)
-        copying.add_done_callback(self._copied)
-        try:
-            with _copy_errors():
-                return await asyncio.shield(copying)
-        except asyncio.CancelledError:
-            # The client has disconnected, but the thread is still writing. Delete the copy later.
-            copying.add_done_callback(_close_abandoned)
-            raise
-
-    def _copied(self, copying: asyncio.Future[Copy]) -> None:
-        self._copying -= 1
-        if not copying.cancelled() and copying.exception() is None:
-            self._copies.append(copying.result())
-
 
 @contextmanager
 def _copy_errors() -> Iterator[None]:
@@ -156,11 +128,6 @@ def _copy_errors() -> Iterator[None]:
     except (OSError, lmdb.Error, BackendFailed, CorruptionError) as error:
         log.warning("failed to copy the database", extra={"error": str(error)})
         raise errors.CopyFailed(str(error)) from error
-
-
-def _close_abandoned(copying: asyncio.Future[Copy]) -> None:
-    if not copying.cancelled() and copying.exception() is None:
-        copying.result().close()
 
 
 def _run_to_completion(steps: Iterator[HashKV | None]) -> HashKV:

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
+import os
 import re
 import time
 from collections.abc import AsyncIterator, Awaitable
 from contextlib import suppress
-from typing import TypeVar
+from typing import BinaryIO, TypeVar
 
 from esker.node.api.errors import (
     ApplyError,
@@ -199,13 +200,12 @@ class MaintenanceService:
     async def snapshot(
         self, _request: EmptyMessage, _caller: Caller
     ) -> AsyncIterator[SnapshotResponse]:
-        """Yield a consistent copy of the database, followed by its SHA-256."""
-        copy = await _timed(self._histograms.snapshot, self._database.open_copy())
-        try:
-            async for message in _messages(copy.path, copy.size):
+        """Yield a consistent copy of the database in etcd's format, followed by its SHA-256."""
+        start = time.monotonic()
+        async with self._database.open_snapshot() as file:
+            self._histograms.snapshot.observe(time.monotonic() - start)
+            async for message in _messages(file):
                 yield message
-        finally:
-            copy.close()
 
 
 def downgrade_target(version: str) -> str:
@@ -232,16 +232,19 @@ async def _timed(histogram: Histogram, work: Awaitable[Result]) -> Result:
     return result
 
 
-async def _messages(path: str, size: int) -> AsyncIterator[SnapshotResponse]:
-    """Yield the file as snapshot messages. A thread does the reading."""
-    loop = asyncio.get_running_loop()
+async def _messages(file: BinaryIO) -> AsyncIterator[SnapshotResponse]:
+    """Yield the file as snapshot messages. A thread does the reading and hashing."""
     digest = hashlib.sha256()
-    remaining = size
-    with open(path, "rb") as file:  # noqa: ASYNC230 (opening is quick; reading is not done here)
-        while read := await loop.run_in_executor(None, file.read, READ_BYTES):
-            digest.update(read)
-            for start in range(0, len(read), BLOB_BYTES):
-                blob = read[start : start + BLOB_BYTES]
-                remaining -= len(blob)
-                yield SnapshotResponse(remaining, blob, STORAGE_VERSION)
+
+    def read() -> bytes:
+        data = file.read(READ_BYTES)
+        digest.update(data)
+        return data
+
+    remaining = os.fstat(file.fileno()).st_size
+    while data := await asyncio.to_thread(read):
+        for start in range(0, len(data), BLOB_BYTES):
+            blob = data[start : start + BLOB_BYTES]
+            remaining -= len(blob)
+            yield SnapshotResponse(remaining, blob, STORAGE_VERSION)
     yield SnapshotResponse(0, digest.digest(), STORAGE_VERSION)

@@ -196,14 +196,13 @@ def test_one_member_is_rolled_back(cluster: Cluster, old: dict[str, str]) -> Non
     assert cluster.wait_same_history()[2] == 2
 
 
-def test_the_old_release_restores_a_converted_backup(old: dict[str, str], tmp_path: Path) -> None:
-    saved, converted = str(tmp_path / "new.db"), str(tmp_path / "converted.db")
+def test_the_old_release_restores_a_new_backup(old: dict[str, str], tmp_path: Path) -> None:
+    saved = str(tmp_path / "new.db")
     with Cluster(tmp_path, 1) as cluster:
         (member,) = cluster.start()
         member.client.put(b"color", b"red")
         rows = member.client.prefix(b"color")
         ok("snapshot", "save", saved, at=member.client_url)
-        ok("snapshot", "convert", saved, converted, at="")
         member.stop()
         member.wipe()
         flags = (
@@ -212,7 +211,7 @@ def test_the_old_release_restores_a_converted_backup(old: dict[str, str], tmp_pa
             f"--initial-cluster={member.name}={member.peer_url}",
             f"--initial-advertise-peer-urls={member.peer_url}",
         )
-        command = [sys.executable, "-P", "-m", "esker.ctl", "snapshot", "restore", converted]
+        command = [sys.executable, "-P", "-m", "esker.ctl", "snapshot", "restore", saved]
         subprocess.run([*command, *flags], env=environment(**old), check=True)
         member.start(environment=old)
         member.wait_healthy()

@@ -238,7 +238,7 @@ def test_snapshot_becomes_a_new_cluster(cluster: Cluster, tmp_path: Path) -> Non
     assert said == f"Snapshot saved at {snapshot}\n"
     status = json.loads(ok("snapshot", "status", str(snapshot), "-w", "json", at="unused"))
     assert status["revision"] == cluster[0].client.revision()
-    assert status["totalSize"] == snapshot.stat().st_size
+    assert status["totalSize"] == snapshot.stat().st_size - 32
     cluster.end()
 
     with restored(snapshot, tmp_path / "new") as new:

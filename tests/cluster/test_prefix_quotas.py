@@ -83,12 +83,11 @@ def test_usage_survives_crashes_a_snapshot_and_a_restore(
 def test_quotas_apply_again_after_etcd_has_changed_the_keys(
     new_cluster: NewCluster, tmp_path: Path
 ) -> None:
-    ours, theirs, back = (tmp_path / name for name in ("ours.db", "theirs.db", "back.db"))
+    ours, back = tmp_path / "ours.db", tmp_path / "back.db"
     member = new_cluster(1).start()[0]
     fill(member.client)
     ok("snapshot", "save", str(ours), at=member.client_url)
-    ok("snapshot", "convert", str(ours), str(theirs), at="unused")
-    with new_etcd(tmp_path / "etcd", theirs).start() as etcd:
+    with new_etcd(tmp_path / "etcd", ours).start() as etcd:
         for number in range(5):
             etcd[0].client.put(b"/events/in-etcd/%d" % number, LARGE)
         etcd[0].client.defragment()

@@ -11,6 +11,7 @@ import os
 import struct
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from typing import BinaryIO
 
 import lmdb
 import msgspec
@@ -98,6 +99,22 @@ def to_etcd(source: str, target: str, advance: Advance) -> None:
 
     Raises ConversionError if `source` is damaged.
     """
+    with open(os.open(target, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
+        try:
+            write_etcd_file(source, file, advance)
+        except (CorruptionError, NewerFormat) as error:
+            raise ConversionError(str(error)) from error
+        except msgspec.DecodeError as error:
+            raise ConversionError(f"{source} is damaged: {error}") from error
+        file.flush()
+        os.fsync(file.fileno())
+
+
+def write_etcd_file(source: str, file: BinaryIO, advance: Advance) -> None:
+    """Write the esker database `source` to the empty, seekable `file` in etcd's format.
+
+    Raises CorruptionError, NewerFormat, msgspec.DecodeError or OSError.
+    """
     left = os.path.getsize(source)
 
     def stored(table: str) -> Iterator[Row]:
@@ -108,20 +125,12 @@ def to_etcd(source: str, target: str, advance: Advance) -> None:
             advance(done, left)
 
     tables = {bucket: table for table, bucket in BUCKETS.items()}
-    with open(os.open(target, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
-        writer = BboltWriter(file)
-        try:
-            with read_file(source) as database:
-                for bucket in sorted((*tables, *EMPTY_BUCKETS)):
-                    table = tables.get(bucket)
-                    writer.add_bucket(bucket, TO_ETCD[table](stored(table)) if table else ())
-        except (CorruptionError, NewerFormat) as error:
-            raise ConversionError(str(error)) from error
-        except msgspec.DecodeError as error:
-            raise ConversionError(f"{source} is damaged: {error}") from error
-        writer.finish()
-        file.flush()
-        os.fsync(file.fileno())
+    writer = BboltWriter(file)
+    with read_file(source) as database:
+        for bucket in sorted((*tables, *EMPTY_BUCKETS)):
+            table = tables.get(bucket)
+            writer.add_bucket(bucket, TO_ETCD[table](stored(table)) if table else ())
+    writer.finish()
 
 
 def append_digest(path: str) -> None:

@@ -5,11 +5,12 @@ told.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from types import SimpleNamespace
-from typing import Any
+from typing import Any, BinaryIO
 
 from esker.mvcc.backend import BackendSize
 from esker.mvcc.errors import Compacted, FutureRevision
@@ -200,14 +201,14 @@ class FakeDatabase:
     def size(self) -> BackendSize:
         return BackendSize(8192, 4096)
 
-    async def open_copy(self) -> Any:
+    @asynccontextmanager
+    async def open_snapshot(self) -> AsyncIterator[BinaryIO]:
         await self._maybe_fail()
-        return SimpleNamespace(
-            path=str(self.path), size=self.path.stat().st_size, close=self._close
-        )
-
-    def _close(self) -> None:
-        self.closed += 1
+        try:
+            with self.path.open("rb") as file:
+                yield file
+        finally:
+            self.closed += 1
 
 
 class FakeMemberChanges:

@@ -198,4 +198,7 @@ class _Elsewhere:
         raise NotLeader
 
     add = remove = update = promote = _no_member
-    defragment = hash = hash_kv = open_copy = report = transfer_leadership = _not_here
+    defragment = hash = hash_kv = report = transfer_leadership = _not_here
+
+    def open_snapshot(self) -> None:
+        raise NotLeader

@@ -109,19 +109,6 @@ async def test_hash_without_a_free_view_is_rejected(bench: Bench) -> None:
         view.close()
 
 
-async def test_copy_is_deleted_when_its_client_disconnects(bench: Bench) -> None:
-    bench.write(1)
-    asking = asyncio.create_task(bench.work.open_copy())
-    await bench.copying.wait()
-    asking.cancel()
-    with pytest.raises(asyncio.CancelledError):
-        await asking
-    bench.may_copy.set()
-    await asyncio.get_running_loop().shutdown_default_executor()
-    await asyncio.sleep(0)
-    assert list(bench.path.glob("*.tmp")) == []
-
-
 async def test_disk_error_reaches_the_client(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
     bench.write(1)
     bench.may_copy.set()
@@ -133,9 +120,6 @@ async def test_disk_error_reaches_the_client(bench: Bench, monkeypatch: pytest.M
     monkeypatch.setattr("esker.mvcc.lmdb.rebuild.copy_compact", refuse)
     with pytest.raises(CopyFailed, match="No space left on device"):
         await bench.work.defragment()
-    monkeypatch.setattr(bench.backend, "open_copy", refuse)
-    with pytest.raises(CopyFailed, match="No space left on device"):
-        await bench.work.open_copy()
     assert status_of(CopyFailed("why")) == ErrorStatus(UNKNOWN, "etcdserver: why")
 
 

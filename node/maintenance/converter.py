@@ -1,0 +1,38 @@
+"""The child process that converts a copy of a member's database to etcd's format.
+
+    python -m esker.node.maintenance.converter MEMBER SOURCE TARGET
+
+MEMBER is the parent's process ID, and the others are inherited file descriptors. Every row is
+verified on the way. Errors go to stderr.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+
+from esker.mvcc.errors import CorruptionError
+from esker.node.maintenance.snapshots import DAMAGED
+from esker.node.storage.etcd_files.convert import write_etcd_file
+
+
+def main(member: int, source: int, target: int) -> int:
+    def exit_if_orphaned(_done: int, _left: int) -> None:
+        if os.getppid() != member:
+            sys.exit(1)
+
+    os.nice(10)
+    try:
+        with open(target, "wb") as file:
+            write_etcd_file(f"/dev/fd/{source}", file, exit_if_orphaned)
+    except CorruptionError as error:
+        print(error.reason, file=sys.stderr)
+        return DAMAGED
+    except OSError as error:
+        print(error.strerror, file=sys.stderr)
+        return 1
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main(*map(int, sys.argv[1:])))
