@@ -34,6 +34,7 @@ from esker.ctl.discovery import LookupFailed
 from esker.ctl.options import ARGS, BAD_ARGUMENTS, BAD_CONNECTION, ERROR, Command, Group
 from esker.ctl.tls import BadFile
 from esker.ctl.ui.command import ui
+from esker.ctl.undo.command import undo
 
 API_VERSION = "3.6"
 
@@ -88,6 +89,7 @@ for command in (
     space.space,
     top.top,
     ui,
+    undo,
 ):
     cli.add_command(command)
 cli.add_command(kv.compaction, "compact")

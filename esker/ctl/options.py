@@ -216,6 +216,20 @@ def is_set(name: str) -> bool:
     return setting(name, marker) is not marker
 
 
+def connection_flags() -> list[str]:
+    """Return the flags of this command line that select the cluster and the user, without the
+    password. A command that is suggested to the user needs them to reach the same cluster.
+    """
+    given = click.get_current_context().meta.get(_KEY, {})
+    names = ("endpoints", "discovery_srv", "discovery_srv_name", "cacert", "cert", "key")
+    switches = ("insecure_discovery", "insecure_transport", "insecure_skip_tls_verify")
+    values = {name: given[name] for name in names if name in given}
+    values |= {name: str(given[name]).lower() for name in switches if name in given}
+    if "user" in given:
+        values["user"] = given["user"].partition(":")[0]
+    return [f"--{name.replace('_', '-')}={value}" for name, value in values.items()]
+
+
 def write_format() -> str:
     """Return the selected output format."""
     chosen: str = setting("write_out", "simple")

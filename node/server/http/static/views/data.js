@@ -12,6 +12,7 @@ import { permissions } from "../lib/permissions.js";
 import { source } from "../lib/source.js";
 import { edit } from "./editing.js";
 import { Entry } from "./entry.js";
+import { undo } from "./undo.js";
 
 export function address(prefix, query = {}) {
   const parts = Object.entries(query)
@@ -156,6 +157,7 @@ export class DataView {
         h("input", { id: "revision", type: "number", min: 1, max: newest, value: String(this.rev || newest), onchange: newer }),
         h("input", { type: "range", "aria-label": "Revision", min: Math.min(this.oldest, newest), max: newest, value: String(this.rev || newest), onpointerdown: () => this.findOldest(), onchange: newer }),
         this.rev ? h("a", { href: this.link({ rev: 0 }) }, source.kind === "file" ? "Back to the last" : "Back to now") : null,
+        this.rev > 0 && this.permissions?.mayPrefix("write", this.prefix) && h("button", { onclick: () => this.undo() }, "Undo this prefix to here"),
         !this.rev && this.listedAt > 0 && this.listedAt < cluster.revision && h("span", {}, `Listed at revision ${count(this.listedAt)}. `, this.reloadButton()),
       ),
     );
@@ -191,6 +193,10 @@ export class DataView {
       location.hash = address(this.prefix, { key });
       this.load();
     }
+  }
+
+  async undo() {
+    if (await undo({ key: this.prefix, rev: this.rev })) location.hash = this.link({ rev: 0 });
   }
 
   crumbs() {

@@ -9,6 +9,7 @@ import { changesView, describeChanges, describeValue, highlightedYaml, needsServ
 import { source } from "../lib/source.js";
 import { kindOf, linesOf, read, valueView } from "../lib/values.js";
 import { edit, remove } from "./editing.js";
+import { undo } from "./undo.js";
 
 const STEPS = 10;
 const EDITED = 256 << 10;
@@ -174,6 +175,16 @@ export class Entry {
     if (await remove(this.kv)) this.changed();
   }
 
+  // A button that puts this key back to revision `rev`, if the user may write it.
+  undoButton(text, rev) {
+    const onclick = async () => {
+      if (!(await undo({ key: this.key, exact: true, rev }))) return;
+      if (this.rev) location.hash = this.view.link({ rev: 0 });
+      else this.load();
+    };
+    return this.view.permissions?.mayKey("write", this.key) && h("button", { onclick }, text);
+  }
+
   show() {
     if (!this.key || this.kv === undefined) return;
     const back = h("p", { class: "back" }, h("a", { href: this.view.link({ key: null, tab: null }) }, "← Keys"));
@@ -213,6 +224,7 @@ export class Entry {
       h("span", { class: "spring" }),
       this.secret && h("button", { onclick: () => this.toggleSecrets() }, this.reveal ? "Hide secrets" : "Show secrets"),
       this.editable && h("button", { onclick: () => this.edit(), title: "Shortcut: e" }, "Edit"),
+      this.rev > 0 && this.undoButton("Undo this key to here", this.rev),
       mayDelete && h("button", { onclick: () => this.delete() }, "Delete"),
     );
   }
@@ -252,6 +264,7 @@ export class Entry {
       {},
       h("a", { href: this.view.link({ rev: at ? kv.mod_revision : this.rev, tab: null }) }, `Revision ${count(kv.mod_revision)}`),
       h("small", {}, `version ${count(kv.version)}, ${size(fromBase64(kv.value).length)}`),
+      at > 0 && this.undoButton("Undo to here", kv.mod_revision),
     );
     if (before && isComparedByServer({ kv, before }) && !changes?.plain) return h("li", {}, title, changes ? changesView(changes) : this.decoding());
     if (before) return h("li", {}, title, difference(before, kv));

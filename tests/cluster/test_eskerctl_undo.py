@@ -1,0 +1,224 @@
+"""`eskerctl undo` against esker and against etcd."""
+
+from __future__ import annotations
+
+import json
+import shlex
+from collections.abc import Callable, Mapping
+from typing import Any
+
+import pytest
+
+from esker.ctl.__main__ import run
+from esker.ctl.client import Client
+from tests.cluster.client import b64, prefix_end
+from tests.cluster.conftest import NewCluster
+from tests.cluster.eskerctl import Background, Done, all_of
+from tests.cluster.etcd_programs import RELEASES
+from tests.cluster.harness import Cluster, Member, wait_until
+
+pytestmark = pytest.mark.slow
+
+Ctl = Callable[..., Done]
+Start = Callable[..., Member]
+
+
+@pytest.fixture(params=["esker", "etcd"])
+def start(request: pytest.FixtureRequest, new_cluster: NewCluster) -> Start:
+    """Start one server with these flags."""
+    if request.param == "etcd" and not RELEASES[1].etcd:
+        pytest.skip("etcd is not installed")
+
+    def started(**flags: object) -> Member:
+        member = new_cluster(1, **flags)[0]
+        if request.param == "etcd":
+            member.command = (RELEASES[1].etcd,)
+        member.start()
+        member.wait_healthy()
+        return member
+
+    return started
+
+
+@pytest.fixture
+def ctl(capsys: pytest.CaptureFixture[str]) -> Ctl:
+    """Run a command in this process."""
+
+    def command(member: Member, line: str) -> Done:
+        code = run([f"--endpoints={member.client_url}", *shlex.split(line)])
+        return Done(code, *capsys.readouterr())
+
+    return command
+
+
+def contents(member: Member) -> dict[bytes, bytes]:
+    return {pair.key: pair.value for pair in member.client.everything()}
+
+
+def fill_and_delete(member: Member, count: int, value: bytes = b"v", batch: int = 100) -> int:
+    """Return the revision at which /app/ had `count` keys."""
+    puts = [{"key": b64(b"/app/%06d" % number), "value": b64(value)} for number in range(count)]
+    for first in range(0, count, batch):
+        member.client.txn(success=[{"request_put": put} for put in puts[first : first + batch]])
+    revision = member.client.revision()
+    member.client.delete(b"/app/", prefix_end(b"/app/"))
+    return revision
+
+
+def before_request(
+    monkeypatch: pytest.MonkeyPatch, path: str, number: int, act: Callable[[], object]
+) -> None:
+    """Call `act` just before eskerctl's request to `path` with this number, counting from 1."""
+    original, paths = Client.call, []
+
+    def call(client: Client, sent: str, body: Mapping[str, Any]) -> Any:
+        paths.append(sent)
+        if sent == path and paths.count(path) == number:
+            act()
+        return original(client, sent, body)
+
+    monkeypatch.setattr(Client, "call", call)
+
+
+def test_preview_undo_and_revert(start: Start, ctl: Ctl) -> None:
+    member = start()
+    for key in (b"/app/gone\x1b\xff", b"/app/edited", b"/app/same", b"/app0"):
+        revision = member.client.put(key, b"hunter2")
+    old = contents(member)
+    member.client.delete(b"/app/gone\x1b\xff")
+    for key in (b"/app/edited", b"/app/new", b"/app0"):
+        member.client.put(key, b"")
+    new = contents(member)
+
+    assert ctl(member, f"undo /app/ --to {revision} --dry-run").out.splitlines() == [
+        "Put the keys under /app/ back to revision 5:",
+        r"  restore    /app/gone\x1b\xff",
+        "  overwrite  /app/edited",
+        "  delete     /app/new",
+        "1 to restore, 1 to overwrite, 1 to delete, in one transaction.",
+        "This was a dry run. To make these changes:"
+        f" eskerctl --endpoints={member.client_url} undo /app/ --to 5",
+    ]
+    with Background("undo", "/app/", "--to", "5", at=member.client_url) as asking:
+        asking.type("n")
+        assert "nothing was changed" in asking.wait().err
+    assert contents(member) == new
+
+    done = ctl(member, "undo /app/ --to 5 --yes -w json")
+    result = json.loads(done.out)
+    assert (done.code, result["done"], result["skipped"]) == (0, 3, [])
+    assert "hunter2" not in done.err and b64(b"hunter2") not in done.out
+    assert contents(member) == old | {b"/app0": b""}
+    assert member.client.revision() == result["revert_revision"] + 1
+    assert ctl(member, "undo /app/ --to 5").out.startswith("Nothing to undo")
+
+    assert ctl(member, f"undo --all --to {result['revert_revision']} -y").code == 0
+    assert contents(member) == new
+    assert ctl(member, "undo /app/ --exact --to 5").out.startswith("Nothing to undo")
+    assert ctl(member, "undo /app/edited --exact --to 5 -y").code == 0
+    assert contents(member) == new | {b"/app/edited": b"hunter2"}
+
+    assert "--all for all keys" in ctl(member, "undo '' --to 5 -y").err
+    assert "is in the future" in ctl(member, "undo /app/ --to 99 -y").err
+
+
+def test_changed_keys_and_expired_leases_are_skipped(
+    start: Start, ctl: Ctl, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    member = start()
+    for lease, key in enumerate((b"/app/alive", b"/app/expired", b"/app/expiring"), 1):
+        member.client.call("lease/grant", {"ID": lease, "TTL": 600})
+        member.client.put(key, b"v", lease)
+    revision = fill_and_delete(member, 2)
+    member.client.call("lease/revoke", {"ID": 2})
+
+    def interfere() -> None:
+        member.client.put(b"/app/000000", b"newer")
+        member.client.call("lease/revoke", {"ID": 3})
+
+    before_request(monkeypatch, "kv/txn", 1, interfere)
+    done = ctl(member, f"undo /app/ --to {revision} -y")
+    assert (done.code, done.err) == (1, "Error: skipped 3 keys\n")
+    assert "skip       /app/expired: its lease has expired" in done.out
+    assert "skipped    /app/expiring: its lease has expired" in done.out
+    assert "skipped    /app/000000: it changed after the preview" in done.out
+    assert contents(member) == {b"/app/000000": b"newer", b"/app/000001": b"v", b"/app/alive": b"v"}
+
+    assert ctl(member, f"undo /app/ --to {revision} -y --drop-leases").code == 0
+    assert [pair.lease for pair in member.client.everything()] == [0, 0, 1, 0, 0]
+
+
+def test_lower_limits_than_the_defaults(start: Start, ctl: Ctl) -> None:
+    member = start(max_txn_ops=8, max_request_bytes=20_000)
+    huge = b"/app/" + b"k" * 9000  # It fits a put, but not three times into a transaction.
+    member.client.put(huge, b"v")
+    revision = fill_and_delete(member, 200, b"v" * 6000, batch=2)
+    done = ctl(member, f"undo /app/ --to {revision} -y")
+    assert "too much for one transaction" in done.out
+    assert "it exceeds the server's request limit" in done.out
+    assert done.err.count("splitting into more transactions") == 1
+    assert (done.code, len(contents(member))) == (1, 200)
+
+
+def test_a_compaction_overtakes_the_preview(
+    start: Start, ctl: Ctl, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    member = start()
+    revision = fill_and_delete(member, 30)
+    member.client.put(b"other", b"")
+    monkeypatch.setattr("esker.ctl.kv.PAGE_KEYS", 2)
+    before_request(monkeypatch, "kv/range", 8, lambda: member.client.compact(revision + 1))
+    done = ctl(member, f"undo /app/ --to {revision} -y")
+    assert f"compacted, and the oldest one available is {revision + 1}." in done.err
+    assert (done.code, contents(member)) == (1, {b"other": b""})
+
+
+def test_permissions(start: Start, ctl: Ctl) -> None:
+    member = start(bcrypt_cost=4)
+    revision = fill_and_delete(member, 2)
+    for line in (
+        *("user add root:root", "user grant-role root root", "user add ann:hunter2"),
+        *("role add app", "user grant-role ann app"),
+        *("role grant-permission app read /app/ --prefix", "auth enable"),
+    ):
+        ctl(member, line)
+    undo = f"--user ann:hunter2 undo /app/ --to {revision} -y"
+    done = ctl(member, undo)
+    assert "permission denied: undo needs to write" in done.err
+    assert "--user=ann undo" in done.out and "hunter2" not in done.out
+    ctl(member, "--user root:root role grant-permission app readwrite /app/ --prefix")
+    assert "Put back 2 of 2 keys." in ctl(member, undo).out
+
+
+def test_a_quota_or_ctrl_c_stops_it_and_the_printed_command_finishes(
+    new_cluster: NewCluster, ctl: Ctl, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    member = new_cluster(1).start()[0]
+    revision = fill_and_delete(member, 500)
+    ctl(member, "quota set /app/ 1MB --keys 200")
+    done = ctl(member, f"undo /app/ --to {revision} -y")
+    assert done.code == 1 and "exceeds the quota of the prefix /app/" in done.err
+    assert "Put back 128 of 500 keys." in done.out
+    ctl(member, "quota remove /app/")
+
+    def interrupt() -> None:
+        raise KeyboardInterrupt
+
+    before_request(monkeypatch, "kv/txn", 2, interrupt)
+    done = ctl(member, done.out.split("To finish it: eskerctl")[1] + " -y")
+    assert (done.code, len(contents(member))) == (130, 256)
+    done = ctl(member, done.out.split("To finish it: eskerctl")[1] + " -y")
+    assert (done.code, len(contents(member))) == (0, 500)
+
+
+def test_the_leader_is_killed(cluster: Cluster) -> None:
+    leader, follower = cluster.wait_leader(), cluster.followers()[0]
+    revision = fill_and_delete(leader, 1000)
+    flags = ("--to", str(revision), "--yes", "--max-txn-ops=4")
+    with Background("undo", "/app/", *flags, at=f"{leader.client_url},{all_of(cluster)}") as undo:
+        wait_until("the undo has begun", lambda: follower.client.revision() > revision + 1)
+        leader.kill()
+        done = undo.wait(60)
+    assert done.code == 0, done
+    assert "Put back 1,000 of 1,000 keys." in done.out
+    assert [pair.version for pair in follower.client.everything()] == [1] * 1000

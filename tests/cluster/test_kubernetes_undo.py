@@ -1,0 +1,58 @@
+"""A deleted namespace comes back by `eskerctl undo`, with the commands in docs/undo.md."""
+
+from __future__ import annotations
+
+import asyncio
+import shlex
+from pathlib import Path
+
+from tests.cluster.eskerctl import all_of, ok
+from tests.cluster.harness import Cluster
+from tests.cluster.kubernetes import ApiServer
+from tests.cluster.test_kubernetes import PROGRAM
+from tests.cluster.test_kubernetes import pytestmark as pytestmark  # noqa: PLC0414
+from tests.docs.pages import ROOT, steps
+
+NAMESPACE = "/api/v1/namespaces/shop"
+CONFIG_MAPS = f"{NAMESPACE}/configmaps"
+
+
+async def config_maps(server: ApiServer, **query: str) -> dict[str, object]:
+    items = (await server.call("GET", CONFIG_MAPS, **query)).body["items"]
+    return {item["metadata"]["name"]: (item["metadata"]["uid"], item["data"]) for item in items}
+
+
+async def test_a_deleted_namespace_comes_back(cluster: Cluster, tmp_path: Path) -> None:
+    (block,) = steps(ROOT / "docs/undo.md", "tests/cluster/test_kubernetes_undo.py")
+    async with (
+        ApiServer(PROGRAM, tmp_path / "api", [member.client_url for member in cluster]) as server,
+        server.controller_manager("--controllers=namespace,garbagecollector"),
+        asyncio.timeout(300),
+    ):
+        await server.call("POST", "/api/v1/namespaces", {"metadata": {"name": "shop"}})
+        for number in range(20):
+            body = {"metadata": {"name": f"map-{number}"}, "data": {"number": str(number)}}
+            assert (await server.call("POST", CONFIG_MAPS, body)).status == 201
+        original, revision = await config_maps(server), cluster[0].client.revision()
+
+        await server.call("DELETE", NAMESPACE)
+        while (await server.call("GET", NAMESPACE)).status != 404:  # noqa: ASYNC110
+            await asyncio.sleep(0.2)
+        assert await config_maps(server) == {}
+        events = server.watch(CONFIG_MAPS, (await server.pages(CONFIG_MAPS, 100))[0])
+
+        for line in block.text.replace("10m", str(revision)).splitlines():
+            await asyncio.to_thread(ok, *shlex.split(line)[1:], at=all_of(cluster), stdin="y\n")
+
+        added = [await anext(events) for _ in original]
+        assert {event[:2] for event in added} == {("ADDED", name) for name in original}
+        assert await config_maps(server) == original
+        assert await config_maps(server, resourceVersion="0") == original  # From the watch cache.
+        assert (await server.call("GET", NAMESPACE)).body["status"]["phase"] == "Active"
+        assert (await server.call("POST", CONFIG_MAPS, {"metadata": {"name": "new"}})).status == 201
+        patch = {"data": {"number": "changed"}}
+        assert (await server.call("PATCH", f"{CONFIG_MAPS}/map-0", patch)).status == 200
+        assert [(await anext(events))[:2] for _ in range(2)] == [
+            ("ADDED", "new"),
+            ("MODIFIED", "map-0"),
+        ]
