@@ -62,6 +62,7 @@ nav:
       - doctor.md
       - self-repair.md
       - who.md
+      - undo.md
       - backups.md
       - upgrades.md
       - kubernetes.md

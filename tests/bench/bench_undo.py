@@ -25,7 +25,9 @@ def main(count: int = 100_000) -> None:
         client = Client(cluster[0].client_url, timeout_seconds=60)
         for first in range(0, count, TXN_PUTS):
             keys = (b"/app/%08d" % number for number in range(first, min(count, first + TXN_PUTS)))
-            client.txn(success=[{"request_put": {"key": b64(k), "value": b64(VALUE)}} for k in keys])
+            client.txn(
+                success=[{"request_put": {"key": b64(k), "value": b64(VALUE)}} for k in keys]
+            )
         revision = client.revision()
         client.delete(b"/app/", prefix_end(b"/app/"))
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import shlex
 from collections.abc import Callable, Mapping
+from datetime import UTC, datetime
 from typing import Any
 
 import pytest
@@ -209,6 +210,18 @@ def test_a_quota_or_ctrl_c_stops_it_and_the_printed_command_finishes(
     assert (done.code, len(contents(member))) == (130, 256)
     done = ctl(member, done.out.split("To finish it: eskerctl")[1] + " -y")
     assert (done.code, len(contents(member))) == (0, 500)
+
+
+def test_a_time_is_resolved_once(new_cluster: NewCluster, ctl: Ctl) -> None:
+    member = new_cluster(1).start()[0]
+    revision = member.client.put(b"/app/color", b"green")
+    preview = "undo /app/ --to 1s --dry-run"
+    wait_until("the put has a time", lambda: "Nothing to undo" in ctl(member, preview).out)
+    moment = datetime.now(UTC).isoformat()
+    member.client.delete(b"/app/color")
+    assert ctl(member, f"undo /app/ --to {moment} --dry-run").out.endswith(f" --to {revision}\n")
+    assert ctl(member, f"undo /app/ --to {moment} --yes").code == 0
+    assert contents(member) == {b"/app/color": b"green"}
 
 
 def test_the_leader_is_killed(cluster: Cluster) -> None:

@@ -22,8 +22,19 @@ async def config_maps(server: ApiServer, **query: str) -> dict[str, object]:
     return {item["metadata"]["name"]: (item["metadata"]["uid"], item["data"]) for item in items}
 
 
-async def test_a_deleted_namespace_comes_back(cluster: Cluster, tmp_path: Path) -> None:
+async def wait_until_gone(server: ApiServer) -> None:
+    while (await server.call("GET", NAMESPACE)).status != 404:  # noqa: ASYNC110
+        await asyncio.sleep(0.2)
+    assert await config_maps(server) == {}
+
+
+async def follow_the_page(cluster: Cluster, revision: int) -> None:
     (block,) = steps(ROOT / "docs/undo.md", "tests/cluster/test_kubernetes_undo.py")
+    for line in block.text.replace("10m", str(revision)).splitlines():
+        await asyncio.to_thread(ok, *shlex.split(line)[1:], at=all_of(cluster), stdin="y\n")
+
+
+async def test_a_deleted_namespace_comes_back(cluster: Cluster, tmp_path: Path) -> None:
     async with (
         ApiServer(PROGRAM, tmp_path / "api", [member.client_url for member in cluster]) as server,
         server.controller_manager("--controllers=namespace,garbagecollector"),
@@ -35,15 +46,14 @@ async def test_a_deleted_namespace_comes_back(cluster: Cluster, tmp_path: Path) 
             assert (await server.call("POST", CONFIG_MAPS, body)).status == 201
         original, revision = await config_maps(server), cluster[0].client.revision()
 
-        await server.call("DELETE", NAMESPACE)
-        while (await server.call("GET", NAMESPACE)).status != 404:  # noqa: ASYNC110
-            await asyncio.sleep(0.2)
-        assert await config_maps(server) == {}
+        terminating = (await server.call("DELETE", NAMESPACE)).body["metadata"]["resourceVersion"]
+        await wait_until_gone(server)
+        # A point after the delete brings back a namespace that Kubernetes deletes again.
+        await follow_the_page(cluster, int(terminating))
+        await wait_until_gone(server)
         events = server.watch(CONFIG_MAPS, (await server.pages(CONFIG_MAPS, 100))[0])
 
-        for line in block.text.replace("10m", str(revision)).splitlines():
-            await asyncio.to_thread(ok, *shlex.split(line)[1:], at=all_of(cluster), stdin="y\n")
-
+        await follow_the_page(cluster, revision)
         added = [await anext(events) for _ in original]
         assert {event[:2] for event in added} == {("ADDED", name) for name in original}
         assert await config_maps(server) == original

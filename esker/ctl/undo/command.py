@@ -25,6 +25,7 @@ from esker.ctl.options import (
     BAD_FEATURE,
     SIGNALED,
     Command,
+    Failure,
     connection_flags,
     fail,
     new_client,
@@ -32,6 +33,7 @@ from esker.ctl.options import (
 )
 from esker.ctl.output import emit, quoted
 from esker.ctl.progress import ProgressBar, counting
+from esker.ctl.times import revision_at
 from esker.ctl.undo.plan import (
     Action,
     Call,
@@ -92,9 +94,8 @@ def undo(
     if write_format() not in ("simple", "json"):
         fail(f"{write_format()} not supported as output format", BAD_FEATURE)
     client = new_client()
+    revision = revision_at(client, to)
     current = int(read_header(client.call, scope.span)["revision"])
-    assert isinstance(to, int)
-    revision = to
     if revision > current:
         fail(f"revision {revision} is in the future: the cluster is at revision {current}")
     call = partial(_call_with_retry, client)
@@ -158,9 +159,9 @@ def _plan(call: Call, span: Span, revision: int, *, drop_leases: bool) -> Plan:
     except CallError as error:
         if not is_compacted(error):
             raise
-    fail(
+    raise Failure(
         f"revision {revision} has been compacted, and the oldest one available is"
-        f" {oldest_revision(call, span)}. To go back further, pass --backup DESTINATION"
+        f" {oldest_revision(call, span)}. To go back further, restore a backup"
     )
 
 
