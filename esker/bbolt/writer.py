@@ -103,16 +103,19 @@ class _Branches:
     def __init__(self, write: WritePage) -> None:
         self._write = write
         self._levels: list[list[tuple[bytes, int]]] = []
+        self._sizes: list[int] = []
 
     def add(self, level: int, key: bytes, page: int) -> None:
         """Add a child. When a level overflows a page, write all but its last two children."""
         if level == len(self._levels):
             self._levels.append([])
+            self._sizes.append(0)
         children = self._levels[level]
         children.append((key, page))
-        size = sum(BRANCH_ELEMENT.size + len(key) for key, _ in children)
-        if size > PAGE_CAPACITY and len(children) > 3:
-            self._levels[level] = children[-2:]
+        self._sizes[level] += BRANCH_ELEMENT.size + len(key)
+        if self._sizes[level] > PAGE_CAPACITY and len(children) > 3:
+            self._levels[level] = kept = children[-2:]
+            self._sizes[level] = sum(BRANCH_ELEMENT.size + len(key) for key, _ in kept)
             self.add(level + 1, children[0][0], self._write_branch(children[:-2]))
 
     def finish(self, key: bytes, page: int) -> int:

@@ -1,7 +1,8 @@
 """`snapshot save|status|verify|restore|convert`: backups, and migration from and to etcd.
 
-A snapshot is a member's LMDB data file followed by its SHA-256 digest. etcd's snapshots are a bbolt
-file followed by the same kind of digest. Every command that reads a file accepts both.
+A snapshot is in etcd's format: a bbolt file followed by its SHA-256 digest. Every command that
+reads a file also accepts LMDB's format, which a member's own database and the snapshots of earlier
+releases have.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ import click
 import google_crc32c
 
 from esker.bbolt.reader import BboltFile, DamagedFile, FileBytes, is_bbolt
-from esker.ctl.client import Client
+from esker.ctl.client import CallError, Client, Unreachable, b64, is_retryable
 from esker.ctl.options import ARGS, BAD_ARGUMENTS, IO_ERROR, Group, fail, new_client, single_arg
 from esker.ctl.output import emit
 from esker.ctl.progress import counting
@@ -31,6 +32,9 @@ from esker.node.storage.truncation import (
     check_complete,
     digests,
 )
+
+PROBE_SECONDS = 3.0
+"""How long a member has to answer a health check, unless --command-timeout is given."""
 
 _ROW_KEY = struct.Struct(">qcq")
 
@@ -46,23 +50,65 @@ def snapshot() -> None:
 @snapshot.command("save")
 @ARGS
 def save(args: Sequence[str]) -> None:
-    """Save a member's data to a file: snapshot save <filename>. Use exactly one endpoint."""
+    """Save a member's data to a file: snapshot save <filename>.
+
+    With several endpoints, the first healthy member is used.
+    """
     path = single_arg(args, "snapshot save expects one argument")
     client = new_client(no_deadline=True)
-    if len(client.settings.endpoints) != 1:
-        fail("snapshot must be requested to one selected node, not multiple", BAD_ARGUMENTS)
+    endpoint = choose_endpoint(client)
     try:
         with _atomic_write(path) as part:
-            download(client, client.settings.endpoints[0], part)
+            download(client, endpoint, part)
     except OSError as error:
         fail(f"could not write {path}.part ({error.strerror})", IO_ERROR)
     click.echo(f"Snapshot saved at {path}")
 
 
+def choose_endpoint(client: Client) -> str:
+    """Return the only endpoint, or the first one that is up to date and has no CORRUPT alarm.
+
+    A backup matters most when there is no such member, so in that case warn and return the one
+    with the highest revision, preferably not a corrupt one. Raises CallError if none responds.
+    """
+    endpoints = client.settings.endpoints
+    if len(endpoints) == 1:
+        return endpoints[0]
+    client = client.with_settings(command_seconds=client.settings.command_seconds or PROBE_SECONDS)
+    ranks: dict[str, tuple[bool, int]] = {}
+    unreachable: list[str] = []
+    for endpoint in endpoints:
+        try:
+            found = client.call("maintenance/status", {}, endpoint)
+            alarm = f"memberID:{found['header']['member_id']} alarm:CORRUPT"
+            intact = not any(alarm in error for error in found.get("errors", []))
+            ranks[endpoint] = intact, int(found["header"]["revision"])
+            if intact and int(found.get("leader", 0)):
+                # A member that is cut off from the others would deliver old data without an error.
+                client.call("kv/range", {"key": b64(b"health")}, endpoint)
+                return endpoint
+        except Unreachable as error:
+            unreachable += error.reasons
+        except CallError as error:
+            if endpoint not in ranks and not is_retryable(error):
+                raise  # Such as a wrong password, which every member would reject.
+            unreachable.append(f"{endpoint}: {error}")
+    if not ranks:
+        raise Unreachable(unreachable)
+    best = max(ranks, key=ranks.__getitem__)
+    click.echo(
+        f"Warning: no member is healthy. Using {best}, at revision {ranks[best][1]},"
+        " which may lack recent writes.",
+        err=True,
+    )
+    return best
+
+
 def download(client: Client, endpoint: str | None, part: str) -> None:
     """Download a snapshot to `part`, fsync it and verify its digest.
 
-    Without `endpoint`, the first reachable one is used.
+    Without `endpoint`, the first reachable one is used. The client's `command_seconds` limits the
+    wait for the first byte, which an esker member sends once it has prepared the whole file.
     """
     digest, tail, size = hashlib.sha256(), b"", 0
     timeout = client.settings.command_seconds
@@ -313,14 +359,19 @@ def restore(
     """Create the data directory for one member of a new cluster: snapshot restore <filename>.
 
     Run it once per member, with the same file, --initial-cluster and --initial-cluster-token. The
-    file can also be an etcd snapshot, member/snap/db from a stopped etcd, or data.mdb from a
+    file is a snapshot of esker or etcd, member/snap/db from a stopped etcd, or data.mdb from a
     stopped member. The last two end without a SHA-256 digest, so they need --skip-hash-check.
     """
     path = single_arg(args, "snapshot restore expects one argument")
     if mark_compacted != (flags["bump_revision"] > 0):
         fail("--mark-compacted required if --revision-bump > 0", BAD_ARGUMENTS)
     # Imported lazily: most commands need none of the server's storage code.
-    from esker.node.storage.restore import BUILDING, RestoreError, restore_snapshot
+    from esker.node.storage.restore import (
+        BUILDING,
+        RestoreError,
+        needs_revision_bump,
+        restore_snapshot,
+    )
 
     data_dir = data_dir or f"{flags['name']}.esker"
     if os.path.exists(data_dir) and not {BUILDING}.issuperset(os.listdir(data_dir)):
@@ -334,6 +385,13 @@ def restore(
     except (RestoreError, OSError) as error:
         fail(str(error))
     click.echo(f"Restored {path} to {data_dir}")
+    if needs_revision_bump(data_dir):
+        click.echo(
+            "Warning: this is Kubernetes data. If the cluster was written to after the snapshot,"
+            " controllers will keep stale caches. In that case, restore every member again with"
+            " `--bump-revision 1000000000 --mark-compacted`.",
+            err=True,
+        )
 
 
 # convert
@@ -342,29 +400,25 @@ def restore(
 @snapshot.command("convert")
 @ARGS
 def convert(args: Sequence[str]) -> None:
-    """Convert between etcd and esker snapshots: snapshot convert <filename> <new filename>.
+    """Convert a database to etcd's format: snapshot convert <filename> <new filename>.
 
-    Also accepts member/snap/db from a stopped etcd.
+    The file is data.mdb from a stopped member, or a snapshot from an earlier esker release.
     """
     if len(args) != 2:
         fail("snapshot convert expects two arguments: a snapshot and a new file", BAD_ARGUMENTS)
     # Imported lazily: most commands need none of the server's storage code.
-    from esker.node.storage.etcd_files.convert import (
-        ConversionError,
-        append_digest,
-        to_esker,
-        to_etcd,
-    )
+    from esker.node.storage.etcd_files.convert import ConversionError, append_digest, to_etcd
 
     path, target = args
     _require_complete(path)
     check_digest(path, required=False)
-    translate, product = (to_esker, "esker") if is_etcd_file(path) else (to_etcd, "etcd")
+    if is_etcd_file(path):
+        fail(f"{path} is already in etcd's format, which both esker and etcd restore as it is")
     try:
         with _atomic_write(target) as part:
             with counting("convert", in_bytes=True) as progress:
-                translate(path, part, progress.advance)
+                to_etcd(path, part, progress.advance)
             append_digest(part)
     except (ConversionError, OSError) as error:
         fail(str(error))
-    click.echo(f"Converted {path} to {target}, an {product} snapshot")
+    click.echo(f"Converted {path} to {target}, an etcd snapshot")

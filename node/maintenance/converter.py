@@ -21,9 +21,8 @@ def main(member: int, source: int, target: int) -> int:
         if os.getppid() != member:
             sys.exit(1)
 
-    os.nice(10)
     try:
-        with open(target, "wb") as file:
+        with open(target, "wb", buffering=1 << 20) as file:
             write_etcd_file(f"/dev/fd/{source}", file, exit_if_orphaned)
     except CorruptionError as error:
         print(error.reason, file=sys.stderr)

@@ -16,6 +16,9 @@ import hashlib
 import os
 import shutil
 import time
+from collections.abc import Iterable, Mapping
+from itertools import islice
+from typing import Any
 
 import lmdb
 
@@ -26,6 +29,7 @@ from esker.mvcc.lmdb.checksums import Tables, unseal
 from esker.mvcc.lmdb.files import CONSISTENT_INDEX, ENGINE, SPARE_BYTES, TABLES_MAX, rewrite
 from esker.mvcc.lmdb.generations import sync_path
 from esker.mvcc.lmdb.rows import read_rows
+from esker.mvcc.record import decode_event
 from esker.mvcc.revision import decode_row_key
 from esker.mvcc.schema import (
     FINISHED_COMPACTED_REV,
@@ -60,6 +64,9 @@ from esker.raft.wal.wal import Wal
 GENERATION = "00000001"
 BUILDING = "restoring"
 """The temporary subdirectory of the data directory."""
+
+_KUBERNETES = (b"/registry/", b"/kubernetes.io/")
+_SAMPLE_ROWS = 10_000
 
 
 class RestoreError(Exception):
@@ -178,16 +185,37 @@ def _bump_revision(environment: lmdb.Environment, tables: Tables, bump: int) -> 
     revisions would miss the new cluster's first events, or mistake stale data for current. After
     the bump their watches fail with `compacted`, and they reload everything.
     """
+    current, _ = _revisions(environment, tables)
+    with tables.transaction() as writes:
+        writes.write(META, {SCHEDULED_COMPACTED_REV: encode_int(current + bump)})
+
+
+def _revisions(environment: lmdb.Environment, tables: Mapping[str, Any]) -> tuple[int, int]:
+    """Return the current revision, and the compact revision or 0."""
     with environment.begin() as txn:
         newest = txn.cursor(tables[KEY])
-        revisions = [FIRST_REV]
-        if newest.last():
-            revisions.append(decode_row_key(newest.key()).main)
+        written = decode_row_key(newest.key()).main if newest.last() else FIRST_REV
+        compacted = 0
         for name in (SCHEDULED_COMPACTED_REV, FINISHED_COMPACTED_REV):
             if stored := txn.get(name, db=tables[META]):
-                revisions.append(decode_int(unseal(META, name, stored)))
-    with tables.transaction() as writes:
-        writes.write(META, {SCHEDULED_COMPACTED_REV: encode_int(max(revisions) + bump)})
+                compacted = max(compacted, decode_int(unseal(META, name, stored)))
+    return max(written, compacted), compacted
+
+
+def needs_revision_bump(data_dir: str) -> bool:
+    """Return whether a freshly restored member holds Kubernetes data that is not compacted at its
+    current revision. Kubernetes writes constantly, so only the newest rows are examined.
+    """
+    directory = os.path.join(Directories.under(data_dir, "").backend, GENERATION)
+    with lmdb.open(
+        directory, readonly=True, lock=False, max_dbs=TABLES_MAX, **ENGINE
+    ) as environment:
+        tables = {name: environment.open_db(name.encode(), create=False) for name in (KEY, META)}
+        current, compacted = _revisions(environment, tables)
+        with environment.begin() as txn:
+            newest: Iterable[Any] = islice(txn.cursor(tables[KEY]).iterprev(), _SAMPLE_ROWS)
+            keys = (decode_event(key, unseal(KEY, key, row)).kv.key for key, row in newest)
+            return compacted < current and any(key.startswith(_KUBERNETES) for key in keys)
 
 
 def _digest(path: str, bump_revision: int) -> str:

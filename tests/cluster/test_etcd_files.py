@@ -19,7 +19,7 @@ import pytest
 from tests.cluster.client import Client, b64
 from tests.cluster.eskerctl import ok, run
 from tests.cluster.harness import Cluster, Member
-from tests.etcd_snapshots import HASH_KV, unpack
+from tests.etcd_snapshots import HASH_KV, in_lmdb_format, unpack
 
 ETCD = os.environ.get("ETCD", "") or shutil.which("etcd") or ""
 ETCDCTL = os.environ.get("ETCDCTL", "") or shutil.which("etcdctl") or ""
@@ -70,9 +70,7 @@ def hash_kv(etcd: Cluster) -> tuple[int, int, int]:
 
 @pytest.mark.parametrize("name", HASH_KV)
 def test_from_etcd_and_back(name: str, tmp_path: Path) -> None:
-    source, ours, back = unpack(name, tmp_path), tmp_path / "ours.db", tmp_path / "back.db"
-    said = ok("snapshot", "convert", str(source), str(ours), at="unused")
-    assert said == f"Converted {source} to {ours}, an esker snapshot\n"
+    ours, back = in_lmdb_format(unpack(name, tmp_path)), tmp_path / "back.db"
     said = ok("snapshot", "convert", str(ours), str(back), at="unused")
     assert said == f"Converted {ours} to {back}, an etcd snapshot\n"
     with new_etcd(tmp_path / "etcd", back).start() as etcd:
@@ -209,7 +207,6 @@ def test_damaged_files_are_rejected(tmp_path: Path) -> None:
         damaged.write_bytes(content)
         for command in (
             ("status", str(damaged)),
-            ("convert", str(damaged), str(new)),
             ("restore", str(damaged), "--data-dir", str(new), *flags),
         ):
             done = run("snapshot", *command)

@@ -19,6 +19,8 @@ from __future__ import annotations
 import lzma
 from pathlib import Path
 
+from esker.node.storage.etcd_files.convert import append_digest, to_esker
+
 HASH_KV = {
     "services-3.5": 3824687554,
     "registry-3.4": 2299131245,
@@ -43,3 +45,11 @@ def read(name: str) -> bytes:
 def write(name: str, database: bytes) -> int:
     """Store a snapshot, and return its compressed size."""
     return (Path(__file__).parent / f"{name}.db.xz").write_bytes(lzma.compress(database))
+
+
+def in_lmdb_format(snapshot: Path) -> Path:
+    """Write the snapshot beside itself in the format that earlier esker releases saved."""
+    target = f"{snapshot}.esker"
+    to_esker(str(snapshot), target, lambda done, left: None)
+    append_digest(target)
+    return Path(target)

@@ -18,10 +18,18 @@ import msgspec
 
 from esker.bbolt.reader import BboltFile, DamagedFile, FileBytes, Leaf, is_bbolt
 from esker.bbolt.writer import BboltWriter
+from esker.mvcc.backend import KEY
 from esker.mvcc.errors import CorruptionError, NewerFormat
 from esker.mvcc.lmdb.files import batches, read_file, write_file
 from esker.node.apply.schema import TABLES
-from esker.node.storage.etcd_files.rows import BUCKETS, EMPTY_BUCKETS, FROM_ETCD, TO_ETCD, Row
+from esker.node.storage.etcd_files.rows import (
+    BUCKETS,
+    EMPTY_BUCKETS,
+    FROM_ETCD,
+    TO_ETCD,
+    Row,
+    keep_revision,
+)
 
 HEAD_BYTES = 512
 
@@ -129,7 +137,8 @@ def write_etcd_file(source: str, file: BinaryIO, advance: Advance) -> None:
     with read_file(source) as database:
         for bucket in sorted((*tables, *EMPTY_BUCKETS)):
             table = tables.get(bucket)
-            writer.add_bucket(bucket, TO_ETCD[table](stored(table)) if table else ())
+            rows = TO_ETCD[table](stored(table)) if table else ()
+            writer.add_bucket(bucket, keep_revision(rows, database.meta) if table == KEY else rows)
     writer.finish()
 
 

@@ -18,17 +18,20 @@ etcd ignores the last bucket, but keeps it in its own snapshots. It holds only t
 change the keys, so esker counts them again.
 
 All other rows describe the membership and the log position. They are dropped, because a restore
-creates a new cluster with a new log.
+creates a new cluster with a new log. There is no `storageVersion` either, so that etcd 3.4 to 3.6
+all start on the file; 3.6 adds its own.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import suppress
 
 import msgspec
+from google.protobuf.message import DecodeError
 
 from esker.mvcc.backend import KEY, META
-from esker.mvcc.record import encode_put, encode_tombstone, message_of
+from esker.mvcc.record import HEAD_BYTES, encode_put, encode_tombstone, message_of
 from esker.mvcc.revision import decode_row_key, is_tombstone, row_key
 from esker.mvcc.schema import (
     FINISHED_COMPACTED_REV,
@@ -36,6 +39,7 @@ from esker.mvcc.schema import (
     decode_int,
     encode_int,
 )
+from esker.mvcc.state import FIRST_REV
 from esker.node.api.fields import Uint64
 from esker.node.api.messages import ApiMessage, Permission, QuotaAction
 from esker.node.api.quota_messages import PrefixQuotaRequest
@@ -54,6 +58,7 @@ from esker.node.apply.schema import (
     alarm_of,
     lease_id_of,
 )
+from esker.node.codec.descriptors import protobuf_class
 from esker.node.codec.protobuf import reader, writer
 
 Row = tuple[bytes, bytes]
@@ -118,7 +123,7 @@ _REVISIONS = {
 _ENABLED, _REVISION = b"authEnabled", b"authRevision"
 
 _pack = msgspec.msgpack.Encoder().encode
-_read_kv = reader(EtcdKeyValue)
+_read_kv, _parse_kv = reader(EtcdKeyValue), protobuf_class(EtcdKeyValue).FromString
 _read_lease, _write_lease = reader(EtcdLease), writer(EtcdLease)
 _read_alarm, _write_alarm = reader(EtcdAlarm), writer(EtcdAlarm)
 _read_user, _write_user = reader(EtcdUser), writer(EtcdUser)
@@ -131,14 +136,25 @@ _read_quota, _write_quota = reader(PrefixQuotaRequest), writer(PrefixQuotaReques
 def _keys_from_etcd(rows: Iterable[Row]) -> Iterator[Row]:
     for key, record in rows:
         main = decode_row_key(key).main
-        kv = _read_kv(record)
         if is_tombstone(key):
-            yield key, encode_tombstone(kv.key)
+            yield key, encode_tombstone(_read_kv(record).key)
         elif record:
-            yield key, encode_put(kv.key, kv.value, kv.create_revision, main, kv.version, kv.lease)
+            yield key, _put_from_etcd(record, main)
         else:
             # `etcdutl snapshot restore --bump-revision` writes an empty row to raise the revision.
             yield key, encode_put(b"", b"", main, main, 1, 0)
+
+
+def _put_from_etcd(record: bytes, main: int) -> bytes:
+    # A record that encodes to the same bytes again needs none of `_read_kv`'s checks, which take a
+    # third of the conversion's time.
+    with suppress(DecodeError):
+        kv = _parse_kv(record)
+        row = encode_put(kv.key, kv.value, kv.create_revision, main, kv.version, kv.lease)
+        if row[HEAD_BYTES:] == record:
+            return row
+    kv = _read_kv(record)
+    return encode_put(kv.key, kv.value, kv.create_revision, main, kv.version, kv.lease)
 
 
 def _meta_from_etcd(rows: Iterable[Row]) -> Iterator[Row]:
@@ -209,6 +225,23 @@ def _keys_to_etcd(rows: Iterable[Row]) -> Iterator[Row]:
     for key, row in rows:
         decode_row_key(key)  # Raises CorruptionError for a damaged key.
         yield key, message_of(key, row)
+
+
+def keep_revision(rows: Iterable[Row], meta: Mapping[bytes, bytes]) -> Iterator[Row]:
+    """Yield the rows of etcd's key bucket, and an empty one at the compact revision in esker's
+    `meta` if they end before that, as they do after --bump-revision.
+
+    etcdutl takes the last row for the current revision, and etcd 3.4 does so too unless
+    the compaction has finished. etcdutl's own --bump-revision writes the same row.
+    """
+    key = row_key(0, 0)
+    for key, value in rows:
+        yield key, value
+    compacted = max(
+        (decode_int(meta[name]) for name in _REVISIONS.values() if name in meta), default=0
+    )
+    if compacted > max(decode_row_key(key).main, FIRST_REV):
+        yield row_key(compacted, 0), b""
 
 
 def _meta_to_etcd(rows: Iterable[Row]) -> Iterator[Row]:

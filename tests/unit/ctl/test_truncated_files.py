@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from esker.ctl.__main__ import run
-from tests.etcd_snapshots import unpack
+from tests.etcd_snapshots import in_lmdb_format, unpack
 
 COMMANDS = (
     "snapshot status cut.db",
@@ -23,8 +23,7 @@ COMMANDS = (
 def backup(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> bytes:
     path = unpack("services-3.5", tmp_path_factory.mktemp("backup"))
     if request.param == "esker":
-        assert run(["snapshot", "convert", str(path), f"{path}.esker"]) == 0
-        path = Path(f"{path}.esker")
+        path = in_lmdb_format(path)
     return path.read_bytes()
 
 

@@ -1,0 +1,180 @@
+"""`snapshot save`: etcd's own tools accept the file, and an interrupted one leaves nothing."""
+
+from __future__ import annotations
+
+import json
+import os
+import signal
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.cluster.client import ApiError
+from tests.cluster.eskerctl import Background, all_of, ok, run
+from tests.cluster.etcd_programs import RELEASE_PARAMS, Release
+from tests.cluster.harness import Cluster, Member, wait_until
+from tests.cluster.processes import children, unnamed_files
+from tests.cluster.test_etcd_files import ALL, LEASES, NewCluster, write_history
+
+pytestmark = pytest.mark.slow
+
+
+def etcdctl(release: Release, *arguments: str) -> str:
+    if not release.complete:
+        pytest.skip(f"etcd {release.name} is not installed")
+    program = release.etcdctl
+    if arguments[:2] in (("snapshot", "status"), ("snapshot", "restore")):
+        program = os.environ.get("ETCDUTL", program)
+    done = run(*arguments, program=("env", "ETCDCTL_API=3", program))
+    assert done.code == 0, done.err
+    return done.out
+
+
+def restore_arguments(snapshot: Path, member: Member) -> tuple[str, ...]:
+    return (
+        *("snapshot", "restore", str(snapshot), "--name", member.name),
+        *("--data-dir", str(member.data_dir), "--initial-advertise-peer-urls", member.peer_url),
+        *("--initial-cluster", member.flags["initial-cluster"]),
+    )
+
+
+def etcd_from(release: Release, snapshot: Path) -> Cluster:
+    """A real etcd, restored by its own tool. ETCD and ETCDUTL override the programs."""
+
+    class EtcdMember(Member):
+        command = (os.environ.get("ETCD", release.etcd),)
+
+    cluster = Cluster(snapshot.parent / "etcd", 1)
+    member = EtcdMember("n1", snapshot.parent / "etcd/etcd")
+    member.flags = {"initial-cluster": f"n1={member.peer_url}"}
+    cluster.members = [member]
+    etcdctl(release, *restore_arguments(snapshot, member))
+    return cluster
+
+
+@pytest.mark.parametrize("release", RELEASE_PARAMS)
+def test_etcd_starts_on_a_snapshot(
+    release: Release, new_cluster: NewCluster, tmp_path: Path
+) -> None:
+    member, snapshot = new_cluster(1).start()[0], tmp_path / "backup.db"
+    write_history(member.client)
+    member.client.compact(100, physical=True)
+    history = {revision: member.client.range(*ALL, revision=revision) for revision in (100, 200, 0)}
+    member.client.call("auth/enable", {})
+    login = ("--user", "root:secret of root")
+    etcdctl(release, "--endpoints", member.client_url, *login, "snapshot", "save", str(snapshot))
+    status = json.loads(etcdctl(release, "snapshot", "status", str(snapshot), "-w", "json"))
+    assert status["revision"] == history[0].revision
+
+    with etcd_from(release, snapshot).start() as etcd:
+        client = etcd[0].client
+
+        def log_in(name: str) -> None:
+            client.token = ""
+            body = {"name": name, "password": f"secret of {name}"}
+            client.token = client.call("auth/authenticate", body)["token"]
+
+        log_in("ann")
+        assert client.get(b"a") is not None
+        with pytest.raises(ApiError, match="permission denied"):
+            client.get(b"b")
+        log_in("root")
+        assert {revision: client.range(*ALL, revision=revision) for revision in history} == history
+        with pytest.raises(ApiError, match="compacted"):
+            client.range(*ALL, revision=99)
+        for lease, ttl in LEASES.items():
+            left = client.call("lease/timetolive", {"ID": lease, "keys": True})
+            assert int(left["grantedTTL"]) == ttl
+            assert len(left["keys"]) == sum(kv.lease == lease for kv in history[0].kvs)
+        assert client.put(b"after", b"the restore") == history[0].revision + 1
+        etcd[0].kill()
+        etcd.start()
+        client = etcd[0].client
+        log_in("root")
+        assert client.range(b"after").revision == history[0].revision + 1
+
+
+@pytest.mark.parametrize("release", RELEASE_PARAMS)
+def test_etcd_keeps_a_bumped_revision(
+    release: Release, new_cluster: NewCluster, tmp_path: Path
+) -> None:
+    """No row has that revision, and the compaction that records it may not have finished."""
+    first, bumped, second = tmp_path / "first.db", new_cluster(1)[0], tmp_path / "second.db"
+    source = new_cluster(1).start()[0]
+    revision = source.client.put(b"color", b"red") + 1000
+    first.write_bytes(b"".join(source.client.snapshot()))
+    ok(*restore_arguments(first, bumped), "--bump-revision=1000", "--mark-compacted", at="")
+    database = bumped.data_dir / "member/backend/00000001/data.mdb"
+    ok("snapshot", "convert", str(database), str(second), at="")
+    status = json.loads(etcdctl(release, "snapshot", "status", str(second), "-w", "json"))
+    assert status["revision"] == revision
+    with etcd_from(release, second).start() as etcd:
+        assert etcd[0].client.range(*ALL).kvs == source.client.range(*ALL).kvs
+        assert etcd[0].client.put(b"color", b"blue") == revision + 1
+
+
+def test_save_picks_a_healthy_member(cluster: Cluster, tmp_path: Path) -> None:
+    snapshot = str(tmp_path / "backup.db")
+    corrupt = {"action": "ACTIVATE", "memberID": cluster[0].id, "alarm": "CORRUPT"}
+    cluster[0].kill()
+    revision = cluster.wait_leader().client.put(b"color", b"red")
+    assert run("snapshot", "save", snapshot, at=all_of(cluster)).err == ""
+    assert (
+        json.loads(ok("snapshot", "status", snapshot, "-w", "json", at=""))["revision"] == revision
+    )
+
+    cluster[0].start()
+    cluster.wait_healthy()
+    cluster[0].client.call("maintenance/alarm", corrupt)
+    cluster[1].kill()
+    cluster[2].kill()
+    cluster[2].start()
+    cluster.wait_leader()
+    ok("snapshot", "save", snapshot, at=all_of(cluster))
+    count = "etcd_disk_backend_snapshot_duration_seconds_count"
+    assert [cluster[number].client.metrics()[count] for number in (0, 2)] == [0, 1]
+
+    cluster[0].kill()
+    done = run("snapshot", "save", snapshot, "--command-timeout=2s", at=all_of(cluster))
+    assert (
+        f"no member is healthy. Using {cluster[2].client_url}, at revision {revision}" in done.err
+    )
+
+    cluster[2].kill()
+    done = run("snapshot", "save", snapshot, at=all_of(cluster))
+    assert done.code == 1
+    assert all(member.client_url in done.err for member in cluster)
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
+@pytest.mark.parametrize("ending", ["disconnect", "stop", "kill"])
+def test_an_interrupted_conversion_leaves_nothing(
+    ending: str, new_cluster: NewCluster, tmp_path: Path
+) -> None:
+    member = new_cluster(1).start()[0]
+    member.client.put(b"color", b"red")
+    assert member.process is not None
+    pid = member.process.pid
+    with Background("snapshot", "save", str(tmp_path / "backup.db"), at=member.client_url) as save:
+        while not (converters := children(pid)):
+            assert member.running
+        (converter,) = converters
+        wait_until(
+            "it is running", lambda: b"converter" in Path(f"/proc/{converter}/cmdline").read_bytes()
+        )
+        os.kill(converter, signal.SIGSTOP)
+        assert len(unnamed_files(converter, member.data_dir)) == 2
+        if ending == "disconnect":
+            save.kill()
+        elif ending == "stop":
+            assert member.stop() == 0
+        else:
+            member.kill()
+            os.kill(converter, signal.SIGCONT)
+        wait_until(
+            "the files are closed",
+            lambda: not any(unnamed_files(each, member.data_dir) for each in (pid, converter)),
+        )
+    assert sorted(os.listdir(member.data_dir / "member/backend")) == ["00000001", "CURRENT"]
+    assert "Traceback" not in member.log()
