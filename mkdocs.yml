@@ -64,6 +64,7 @@ nav:
       - who.md
       - undo.md
       - backups.md
+      - times.md
       - upgrades.md
       - kubernetes.md
       - patroni-apisix.md

@@ -79,7 +79,12 @@ class Judge:
         ]
         found = [
             self._judge(group)._replace(
-                size=group.total.size, freed=group.total.old_size, prefix=group.prefix
+                size=group.total.size,
+                freed=group.total.old_size,
+                prefix=group.prefix,
+                writes=group.total.revisions,
+                first=group.total.first,
+                last=group.total.last,
             )
             for group in groups
         ]

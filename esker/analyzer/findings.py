@@ -42,6 +42,7 @@ class Finding(NamedTuple):
     - `size`: its bytes; `freed`: those that compaction would free.
     - `prefix`: its only key, or the prefix of all its keys.
     - `normal`: it accounts for bytes, but needs no attention.
+    - `writes`: its puts and deletes, from revision `first` to `last`. 0 if it is not about keys.
     """
 
     cause: Cause
@@ -52,6 +53,9 @@ class Finding(NamedTuple):
     size: int = 0
     freed: int = 0
     prefix: bytes = b""
+    writes: int = 0
+    first: int = 0
+    last: int = 0
 
     @property
     def compaction_helps(self) -> bool:

@@ -114,6 +114,8 @@ def combined(keys: Keys) -> KeyHistory:
         total.live_size += history.live_size
         total.deletes += history.deletes
         total.keys += history.keys
+        total.first = min(total.first or history.first, history.first)
+        total.last = max(total.last, history.last)
     return total
 
 

@@ -27,6 +27,7 @@ class KeyHistory(msgspec.Struct, gc=False):
     - `revisions`, `size`: its row count and their total bytes.
     - `live_size`: the size of its newest row; 0 if the key is deleted.
     - `lease`: the lease of the newest put.
+    - `first`, `last`: its oldest and newest main revision.
     - `deletes`: how often it was deleted.
     - `keys`: 1, unless this combines several keys (`summary.py`). Then `example` is one of them.
     """
@@ -35,7 +36,9 @@ class KeyHistory(msgspec.Struct, gc=False):
     size: int = 0
     live_size: int = 0
     lease: int = 0
+    last: int = 0
     deletes: int = 0
+    first: int = 0
     keys: int = 1
     example: bytes = b""
 
@@ -49,8 +52,8 @@ class KeyHistory(msgspec.Struct, gc=False):
         return self.revisions - self.deletes
 
 
-_REVISIONS, _SIZE, _LIVE_SIZE, _LEASE, _DELETES, _WIDTH = range(6)
-"""Offsets in a key's record, which has the first five fields of KeyHistory."""
+_REVISIONS, _SIZE, _LIVE_SIZE, _LEASE, _LAST, _DELETES, _FIRST, _WIDTH = range(8)
+"""Offsets in a key's record, which has the first seven fields of KeyHistory."""
 _PUT = Struct(f"{_DELETES}q")
 """The leading part of a record, which every put reads and writes."""
 _NEW_RECORD = array("q", [0] * _WIDTH)
@@ -89,17 +92,19 @@ class Histories:
     def _count(self, changes: list[Change]) -> None:
         offsets, table, total = self._offsets, self._table, 0
         read, write = _PUT.unpack_from, _PUT.pack_into
-        for _, key, value, lease, size in changes:
+        for revision, key, value, lease, size in changes:
             total += size
+            main = main_of(revision)
             at = offsets.get(key)
             if at is None:
                 at = self._append(key, _NEW_RECORD)
-            revisions, sizes, _, last_lease = read(table, at * 8)
+                table[at + _FIRST] = main
+            revisions, sizes, _, last_lease, _ = read(table, at * 8)
             if value is None:
-                write(table, at * 8, revisions + 1, sizes + size, 0, last_lease)
+                write(table, at * 8, revisions + 1, sizes + size, 0, last_lease, main)
                 table[at + _DELETES] += 1
             else:
-                write(table, at * 8, revisions + 1, sizes + size, size, lease)
+                write(table, at * 8, revisions + 1, sizes + size, size, lease, main)
         self.size += total
 
     def _append(self, key: bytes, record: array[int]) -> int:
@@ -135,7 +140,7 @@ class Histories:
                 continue
             for field in (_REVISIONS, _SIZE, _DELETES):
                 table[at + field] += later[field]
-            table[at + _LIVE_SIZE] = later[_LIVE_SIZE]
+            table[at + _LIVE_SIZE], table[at + _LAST] = later[_LIVE_SIZE], later[_LAST]
             if later[_REVISIONS] > later[_DELETES]:
                 table[at + _LEASE] = later[_LEASE]
         self.size += newer.size

@@ -41,6 +41,9 @@ def json_of(report: SpaceReport) -> dict[str, Any]:
                 "compaction_frees": finding.freed,
                 "remedy": finding.remedy,
                 "normal": finding.normal,
+                "writes": finding.writes,
+                "first_revision": finding.first,
+                "last_revision": finding.last,
             }
             for finding in report.findings
         ],

@@ -13,6 +13,7 @@ from typing import Any
 import click
 
 from esker.ctl.client import Client, b64, unb64
+from esker.ctl.moments import MomentType
 from esker.ctl.options import (
     ARGS,
     BAD_ARGUMENTS,
@@ -27,6 +28,7 @@ from esker.ctl.options import (
 )
 from esker.ctl.output import Field, display_bytes, emit_response, header_fields, pair_fields
 from esker.ctl.progress import counting
+from esker.ctl.times import BACKUP, revision_at
 
 PAGE_KEYS = 10_000
 """Keys per request for a range without a limit. Bounds memory on the client and the member."""
@@ -147,6 +149,8 @@ def pair_lines(pair: Mapping[str, Any]) -> Iterator[bytes]:
 @click.option("--sort-by", default="", help="CREATE, KEY, MODIFY, VALUE or VERSION")
 @click.option("--limit", default=0, help="maximum number of keys")
 @click.option("--rev", default=0, help="read at this revision")
+@click.option("--at", type=MomentType(), help="read at a time (03:12) or a duration ago (10m)")
+@BACKUP
 @click.option("--min-create-rev", default=0, help="minimum create revision")
 @click.option("--max-create-rev", default=0, help="maximum create revision")
 @click.option("--min-mod-rev", default=0, help="minimum mod revision")
@@ -191,7 +195,7 @@ def get_request(
     return body | {
         "serializable": consistency == "s",
         "limit": flags["limit"],
-        "revision": flags["rev"],
+        "revision": _revision(flags),
         "min_create_revision": flags["min_create_rev"],
         "max_create_revision": flags["max_create_rev"],
         "min_mod_revision": flags["min_mod_rev"],
@@ -199,6 +203,16 @@ def get_request(
         "keys_only": flags["keys_only"],
         "count_only": flags["count_only"],
     }
+
+
+def _revision(flags: Mapping[str, Any]) -> int:
+    if flags["at"] is None:
+        if flags["backup"]:
+            fail("`--backup` only supplies the times for `--at`", BAD_ARGUMENTS)
+        return int(flags["rev"])
+    if flags["rev"]:
+        fail("`--at` and `--rev` cannot be set at the same time, choose one", BAD_ARGUMENTS)
+    return revision_at(new_client(table=False), flags["at"], flags["backup"])
 
 
 def _can_paginate(body: Mapping[str, Any]) -> bool:

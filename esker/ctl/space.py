@@ -7,11 +7,12 @@ import os
 import click
 
 from esker.analyzer.explain import explain
-from esker.ctl.options import Group, fail, take_format
+from esker.ctl.options import Group, fail, new_client, take_format
 from esker.ctl.progress import counting
 from esker.ctl.recover import recover
-from esker.ctl.space_source import database_file, space_report
+from esker.ctl.space_source import add_times, database_file, space_report
 from esker.ctl.space_view import show_report, show_steps
+from esker.ctl.times import BACKUP, read_timeline
 from esker.ctl.ui.page import page_of
 
 _FROM = click.option(
@@ -23,8 +24,9 @@ _SOURCE = "eskerctl.space"
 @click.group("space", cls=Group, invoke_without_command=True)
 @_FROM
 @click.option("--prefix", default="", help="show only keys with this prefix")
+@BACKUP
 @click.pass_context
-def space(ctx: click.Context, path: str, prefix: str) -> None:
+def space(ctx: click.Context, path: str, prefix: str, backup: str | None) -> None:
     """Show what fills the database of a cluster or a file (--from), and why.
 
     With -w html, print a self-contained page with a treemap.
@@ -34,6 +36,7 @@ def space(ctx: click.Context, path: str, prefix: str) -> None:
         return
     html = take_format("html")
     report = space_report(path, os.fsencode(prefix))
+    add_times(report, read_timeline(None if path else new_client(table=False), backup))
     if html:
         name = os.path.basename(os.path.abspath(path)) if path else "the cluster"
         click.echo(page_of(report, name).encode())

@@ -22,6 +22,7 @@ from esker.ctl.options import fail, new_client, write_format
 from esker.ctl.progress import counting, show_progress
 from esker.ctl.quota import reported_quota
 from esker.ctl.snapshot import download
+from esker.node.api.timeline import Timeline
 
 PROGRESS_SECONDS = 0.5
 
@@ -33,6 +34,18 @@ def space_report(path: str = "", prefix: bytes = b"") -> dict[str, Any]:
     settings = Settings() if path else etcd_settings(new_client())
     with database_file(path) as file, counting("analyzing", in_bytes=True) as progress:
         return json_of(analyze(file, prefix, progress.reach, settings))
+
+
+def add_times(report: dict[str, Any], timeline: Timeline) -> None:
+    """Add `since` and `until` to the report and to each finding, where they are known: the Unix
+    times between which all its revisions were written.
+    """
+    for part in (report, *report["findings"]):
+        # The findings of a member of an earlier release have no revisions.
+        first = timeline.written(part.get("first_revision", 0))
+        last = timeline.written(part.get("last_revision", 0))
+        if first and last:
+            part.update(since=first[0], until=last[1])
 
 
 def etcd_settings(client: Client) -> Settings:

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
+from math import ceil
 from textwrap import TextWrapper
 from typing import Any
 
 import msgspec
 
 from esker.analyzer.explain import KeyReport
-from esker.analyzer.findings import NO_ACTION, Cause, counted
+from esker.analyzer.findings import NO_ACTION, Cause, counted, duration
+from esker.ctl.moments import show_time
 from esker.ctl.output import emit
 from esker.node.runtime.sizes import human_bytes
 from esker.objects.display import one_line
@@ -52,6 +54,8 @@ def _report(report: Mapping[str, Any]) -> Iterator[str]:
     state = f"Last compacted at revision {compacted}." if compacted else "It was never compacted."
     if report["revisions"]:
         yield f"The history spans revisions {first} to {last}. {state}"
+    if "since" in report:
+        yield f"It was written between {_period(report)}."
     if freed := report["compaction_frees"]:
         yield f"Compaction would free about {human_bytes(freed)} for new data."
     else:
@@ -83,7 +87,7 @@ def _report(report: Mapping[str, Any]) -> Iterator[str]:
 def finding_lines(finding: Mapping[str, Any]) -> Iterator[str]:
     """Yield a finding as its share and its text, followed by the evidence and the advice."""
     yield f"{100 * finding['share']:3.0f} %  {finding['text']}"
-    details = [] if finding["normal"] else [*finding["evidence"]]
+    details = [] if finding["normal"] else [*_pace(finding), *finding["evidence"]]
     if finding["compaction_helps"] and not finding["normal"]:
         details.append(f"Compaction would free {human_bytes(finding['compaction_frees'])}.")
     elif not finding["normal"]:
@@ -91,6 +95,22 @@ def finding_lines(finding: Mapping[str, Any]) -> Iterator[str]:
     for paragraph in (" ".join(details), finding["remedy"]):
         if paragraph != NO_ACTION:
             yield from _WRAPPER.wrap(paragraph)
+
+
+def _pace(finding: Mapping[str, Any]) -> Iterator[str]:
+    """Yield how fast a finding's keys were written and when, if that is known."""
+    if "since" not in finding:
+        return
+    writes, seconds = finding["writes"], max(1, finding["until"] - finding["since"])
+    units = ("second", 1), ("minute", 60), ("hour", 3_600)
+    unit, size = next((each for each in units if writes * each[1] >= 2 * seconds), ("day", 86_400))
+    rate = f"{writes * size / seconds:,.0f} per {unit}"
+    span = duration(round(seconds))
+    yield f"{counted(writes, 'write')} in {span} ({rate}), between {_period(finding)}."
+
+
+def _period(part: Mapping[str, Any]) -> str:
+    return f"{show_time(part['since'])} and {show_time(ceil(part['until']))}"
 
 
 def _tree(node: Mapping[str, Any], size_min: float, depth: int) -> Iterator[str]:

@@ -19,6 +19,13 @@ SKEW_SECONDS = 1
 """How far this machine's clock may be ahead of the member's before "now" counts as the future."""
 
 
+BACKUP = click.option(
+    "--backup",
+    metavar="DESTINATION",
+    help="take revision times from this backup (for etcd)",
+)
+
+
 class UnknownTime(click.ClickException):
     """A time cannot be translated into a revision. The message says what to do instead."""
 
@@ -46,10 +53,12 @@ def revision_at(client: Client, moment: Moment, backup: str | None = None) -> in
     raise next((each for each in failures if isinstance(each, UnknownTime)), failures[0])
 
 
-def read_timeline(client: Client, backup: str | None = None) -> Timeline:
+def read_timeline(client: Client | None, backup: str | None = None) -> Timeline:
     """Return the known times; `.written(revision)` looks one up. For etcd without a backup, the
-    timeline is empty. Raises BackupError or CallError.
+    timeline is empty. `client` is None for a file. Raises BackupError or CallError.
     """
+    if client is None:
+        return _read_backup(None, backup) if backup else Timeline([])
     try:
         return _read(client, backup, None)[0]
     except UnknownTime:
@@ -97,7 +106,7 @@ def _read(client: Client, backup: str | None, endpoint: str | None) -> tuple[Tim
     return Timeline([(seconds, revision) for seconds, revision in found["samples"]]), found["now"]
 
 
-def _read_backup(client: Client, backup: str) -> Timeline:
+def _read_backup(client: Client | None, backup: str) -> Timeline:
     raise UnknownTime("times cannot be read from a backup yet: give a revision")
 
 

@@ -11,11 +11,13 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Sequence
+from itertools import groupby
 from operator import itemgetter
 
 Sample = tuple[float, int]
 """Unix seconds, and the revision that was current at that time."""
 
+HOUR, DAY = 3600, 86_400
 _TIME, _REVISION = itemgetter(0), itemgetter(1)
 
 
@@ -47,3 +49,22 @@ class Timeline:
         if not 0 < index < len(self.samples):
             return None
         return self.samples[index - 1][0], self.samples[index][0]
+
+
+def thin(samples: Sequence[Sample], now: float) -> list[Sample]:
+    """Keep a sample per second for an hour. Before that keep the first and last of each minute for
+    a day, of each hour for 30 days, and of all the rest, so that idle periods keep their ends.
+    """
+
+    def period(sample: Sample) -> tuple[int, float]:
+        age = now - sample[0]
+        if age > 30 * DAY:
+            return 0, 0
+        seconds = 1 if age <= HOUR else 60 if age <= DAY else HOUR
+        return seconds, sample[0] // seconds
+
+    kept = []
+    for (seconds, _), group in groupby(samples, period):
+        first, *rest = group
+        kept += [first] if not rest else rest[-1:] if seconds == 1 else [first, rest[-1]]
+    return kept

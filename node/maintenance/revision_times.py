@@ -19,10 +19,9 @@ import struct
 import time
 import zlib
 from collections.abc import Callable, Sequence
-from itertools import groupby
 
 from esker.node.api import errors
-from esker.node.api.timeline import Sample
+from esker.node.api.timeline import Sample, thin
 from esker.node.replication.consensus import Consensus
 from esker.node.runtime.callbacks import wait_for_result
 
@@ -34,30 +33,10 @@ of the clock that is tolerated.
 """
 SAMPLES_MAX = 10_000
 """More samples than this (200 kB) are thinned, which leaves at most 7,800."""
-HOUR, DAY = 3600, 86_400
 
 _FIRST_SAMPLE_SECONDS = 0.05
 _SAMPLE = struct.Struct(">dq")
 _RECORD = struct.Struct(">16sI")
-
-
-def thin(samples: Sequence[Sample], now: float) -> list[Sample]:
-    """Keep a sample per second for an hour. Before that keep the first and last of each minute for
-    a day, of each hour for 30 days, and of all the rest, so that idle periods keep their ends.
-    """
-
-    def period(sample: Sample) -> tuple[int, float]:
-        age = now - sample[0]
-        if age > 30 * DAY:
-            return 0, 0
-        seconds = 1 if age <= HOUR else 60 if age <= DAY else HOUR
-        return seconds, sample[0] // seconds
-
-    kept = []
-    for (seconds, _), group in groupby(samples, period):
-        first, *rest = group
-        kept += [first] if not rest else rest[-1:] if seconds == 1 else [first, rest[-1]]
-    return kept
 
 
 class SampleFile:
@@ -132,8 +111,9 @@ class RevisionTimes:
         if not self._loaded or not self._consensus.leader:
             return
         began = self.clock()
-        with contextlib.suppress(errors.ApplyError):  # No quorum, or a learner: leave a gap.
-            await wait_for_result(self._consensus.linearizable)
+        with contextlib.suppress(errors.ApplyError, TimeoutError):  # A learner, or no quorum.
+            async with asyncio.timeout(SAMPLE_SECONDS):
+                await wait_for_result(self._consensus.linearizable)
             now = self.clock()
             if 0 <= now - began <= SAMPLE_SECONDS:
                 self._add(now, self._revision())

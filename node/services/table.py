@@ -196,7 +196,8 @@ def describe_methods(service: DescribeService) -> list[Method]:
 
 
 def times_methods(service: TimesService) -> list[Method]:
-    return [Unary("Maintenance/Times", USER, m.EmptyMessage, TimesResponse, service.times)]
+    messages = m.EmptyMessage, TimesResponse
+    return [Unary("Maintenance/Times", USER, *messages, service.times, on_learner=True)]
 
 
 def top_methods(service: TopService) -> list[Method]:

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 import click
 
 from esker.ctl.options import Command, fail, new_client, until_interrupted
+from esker.ctl.times import BACKUP
 
 if TYPE_CHECKING:
     from esker.ctl.ui.source import Source
@@ -21,8 +22,9 @@ if TYPE_CHECKING:
 @click.command("ui", cls=Command)
 @click.option("--from", "path", default="", help="a snapshot or etcd database, shown read-only")
 @click.option("--port", type=click.IntRange(0, 65535), default=0, help="port [any free one]")
+@BACKUP
 @until_interrupted
-def ui(path: str, port: int) -> None:
+def ui(path: str, port: int, backup: str | None) -> None:
     """Serve the web console on loopback, for a running etcd or esker, or for a file (--from).
 
     Anyone who has the printed URL and can reach the port acts with your credentials.
@@ -37,23 +39,29 @@ def ui(path: str, port: int) -> None:
     for number in (signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, signal.default_int_handler)
     with listener, tempfile.TemporaryDirectory(prefix="eskerctl-") as scratch:
-        asyncio.run(_serve(path, scratch, listener))
+        asyncio.run(_serve(path, backup, scratch, listener))
 
 
-def _open(path: str, scratch: str) -> Source:
+def _open(path: str, backup: str | None, scratch: str) -> Source:
     # Imported lazily, like the server: no other command needs aiohttp or the store.
     from esker.ctl.ui.cluster import ClusterSource
     from esker.ctl.ui.snapshot import SnapshotSource
+    from esker.ctl.ui.source import times_handler
 
-    return SnapshotSource(path, scratch) if path else ClusterSource(new_client(), scratch)
+    client = None if path else new_client()
+    times = times_handler(client, backup)
+    source: Source = ClusterSource(client, scratch) if client else SnapshotSource(path, scratch)
+    if backup or source.about.kind != "esker":
+        source.handlers["maintenance/times"] = times
+    return source
 
 
-async def _serve(path: str, scratch: str, listener: socket.socket) -> None:
+async def _serve(path: str, backup: str | None, scratch: str, listener: socket.socket) -> None:
     from esker.ctl.ui.server import serving
 
     # asyncio would defer Ctrl-C until a large file has been loaded.
     signal.signal(signal.SIGINT, signal.default_int_handler)
-    with closing(_open(path, scratch)) as source:
+    with closing(_open(path, backup, scratch)) as source:
         async with serving(source, listener) as url:
             stopped = asyncio.Event()
             for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):

@@ -5,17 +5,24 @@ from __future__ import annotations
 import asyncio
 import json
 import threading
+import time
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
+from functools import partial
 from typing import Any, Literal, NamedTuple, Protocol, TypeVar
+
+import click
 
 from esker.analyzer.analysis import Progress
 from esker.analyzer.source import SourceError
+from esker.ctl.client import Client
 from esker.ctl.errors import INVALID_ARGUMENT, CallError
 from esker.ctl.options import Failure
+from esker.ctl.times import read_timeline
 from esker.ctl.transport import OpenCall
 from esker.node.api.messages import SpaceRequest
 from esker.node.api.status import MalformedMessage
+from esker.node.api.timeline import thin
 from esker.node.codec.json_codec import decoder
 
 Result = TypeVar("Result")
@@ -73,6 +80,25 @@ def in_thread(work: Callable[..., Result], *arguments: Any) -> asyncio.Future[Re
 
     threading.Thread(target=run, daemon=True).start()
     return asyncio.wrap_future(future)
+
+
+def times_handler(client: Client | None, backup: str | None) -> Handler:
+    """Return a handler that answers `maintenance/times` from `backup`, or with no samples.
+
+    Raises BackupError if the backup is unusable now.
+    """
+
+    def read(_request: Message) -> Message:
+        try:
+            samples = read_timeline(client, backup).samples if backup else []
+        except click.ClickException as error:
+            raise CallError(error.message) from error
+        now = time.time()
+        return {"times": {"now": now, "samples": thin(samples, now)}}
+
+    if backup:
+        read_timeline(client, backup)
+    return partial(in_thread, read)
 
 
 class Reports:

@@ -210,16 +210,18 @@ def test_a_report_in_a_progress_response_is_ignored(
     """That report may predate the command."""
     asked = threading.Event()
 
-    def call(_: Client, _path: str, body: dict[str, Any]) -> Any:
+    def call(_: Client, path: str, body: dict[str, Any], _endpoint: str | None = None) -> Any:
+        if path == "maintenance/times":
+            return {"times": {"now": 0, "samples": []}}
         if body.get("progress"):
             asked.set()
         assert asked.wait(20)
-        return {"percent": 100, "report": {"fresh": body.get("fresh")}}
+        return {"percent": 100, "report": {"fresh": body.get("fresh"), "findings": []}}
 
     monkeypatch.setattr(Client, "call", call)
     monkeypatch.setattr(space_source, "show_progress", lambda: True)
     assert run(["space", "-w", "json"]) == 0
-    assert json.loads(capsys.readouterr().out) == {"fresh": True}
+    assert json.loads(capsys.readouterr().out) == {"fresh": True, "findings": []}
 
 
 def test_explain_takes_the_key_of_a_client_certificate(

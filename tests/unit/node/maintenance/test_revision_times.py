@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 
 from esker.node.api import errors
-from esker.node.api.timeline import Timeline
+from esker.node.api.timeline import DAY, HOUR, Timeline, thin
 from esker.node.maintenance import revision_times
-from esker.node.maintenance.revision_times import DAY, HOUR, RevisionTimes, SampleFile, thin
+from esker.node.maintenance.revision_times import RevisionTimes, SampleFile
 from esker.node.runtime.callbacks import Done
 
 

@@ -96,7 +96,7 @@ def test_a_learner_serves_only_its_status_ranges_and_snapshots() -> None:
     for name, method in methods.items():
         if name in (
             *("KV/Range", "Maintenance/Status", "Maintenance/Snapshot", "Maintenance/Space"),
-            *("Maintenance/MemberStatus", "Maintenance/Top"),
+            *("Maintenance/MemberStatus", "Maintenance/Times", "Maintenance/Top"),
         ):
             continue
         arguments = (None, ANONYMOUS) if isinstance(method, Duplex) else (None, None, print)

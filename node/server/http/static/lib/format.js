@@ -26,6 +26,9 @@ export function duration(seconds) {
 export const clock = (date) =>
   date.toLocaleTimeString("en-GB", { hour: "2-digit", minute: "2-digit", second: "2-digit" });
 
+// Unix seconds as a local date and time, such as "2026-12-26 03:12:30".
+export const moment = (seconds) => new Date(seconds * 1000).toLocaleString("sv-SE");
+
 export const hex = (id) => BigInt(id ?? 0).toString(16);
 
 export const plural = (number, word, many = `${word}s`) =>

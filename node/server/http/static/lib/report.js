@@ -8,7 +8,7 @@
 // - `pointed`, `point(number)`: the number of the finding under the mouse (0: none), and its setter.
 
 import { h } from "./dom.js";
-import { count, percent, plural, size } from "./format.js";
+import { count, duration, moment, percent, plural, size } from "./format.js";
 import { badge, mapView, nodeOf } from "./map.js";
 
 const PARTS = [
@@ -19,6 +19,7 @@ const PARTS = [
   ["unknown", "not analyzed yet", "written since the last analysis"],
   ["free", "free pages", "reused before the file grows"],
 ];
+const RATE_UNITS = [["second", 1], ["minute", 60], ["hour", 3600]];
 // From this width on, the findings are a column beside the map. In pixels.
 const WIDE = 1000;
 const COLUMN = 460;
@@ -91,10 +92,19 @@ function findingView(finding, number, { tree }, { links, pointed, point }) {
     { class: `card finding ${normal ? "normal" : ""} ${number === pointed ? "lit" : ""}`, onmouseenter: () => point(number), onmouseleave: () => point(0) },
     h("header", {}, badge({ number, normal }), h("b", {}, percent(share, 1)), h("small", {}, `of the file, ${size(finding.size)}`), helps),
     h("h3", {}, text),
+    finding.since && h("p", { class: "evidence pace" }, pace(finding)),
     evidence.length > 0 && h("p", { class: "evidence" }, evidence.join(" ")),
     remedy && h("p", {}, withCode(remedy)),
     node && h("a", { class: "key", href, title: finding.prefix }, finding.prefix),
   );
+}
+
+// How fast a finding's keys were written, and when.
+function pace({ writes, since, until }) {
+  const seconds = Math.max(1, until - since);
+  const [unit, length] = RATE_UNITS.find(([, each]) => writes * each >= 2 * seconds) ?? ["day", 86400];
+  const rate = `${count(Math.round((writes * length) / seconds))} per ${unit}`;
+  return `${plural(writes, "write")} in ${duration(seconds)} (${rate}), between ${moment(since)} and ${moment(Math.ceil(until))}.`;
 }
 
 // Set flags, and commands in backticks, as code.

@@ -7,6 +7,7 @@ import { h, render } from "../lib/dom.js";
 import { count, hex, size } from "../lib/format.js";
 import { changesView, describeChanges, describeValue, highlightedYaml, needsServer, overallView } from "../lib/objects.js";
 import { source } from "../lib/source.js";
+import { readTimes, writtenText } from "../lib/times.js";
 import { kindOf, linesOf, read, valueView } from "../lib/values.js";
 import { edit, remove } from "./editing.js";
 import { undo } from "./undo.js";
@@ -25,6 +26,7 @@ export class Entry {
     this.root = root;
     this.changed = changed;
     this.key = null;
+    this.times = { samples: [], problem: "" };
     this.end = () => {};
   }
 
@@ -98,6 +100,7 @@ export class Entry {
     if (!kv || this.reading === kv) return;
     this.reading = kv;
     this.steps ??= [{ kv, before: null }];
+    const times = readTimes().then((found) => (this.times = found));
     try {
       for (let number = 0; number < STEPS; number++) {
         const last = this.steps.at(-1);
@@ -114,7 +117,7 @@ export class Entry {
       const compacted = error.message.includes("compacted");
       this.steps.at(-1).gone = compacted ? "Earlier revisions have been compacted." : error.message;
     }
-    await this.describe();
+    await Promise.all([times, this.describe()]);
     if (this.reading === kv) this.reading = null;
     this.show();
   }
@@ -252,6 +255,7 @@ export class Entry {
     const more = this.rest && this.reading !== this.kv;
     const compared = this.steps.filter(({ before }) => before).map(({ kv, before, changes }) => (kv.value === before.value ? UNCHANGED : changes));
     return [
+      this.times.problem && h("p", { class: "said bad" }, this.times.problem),
       compared.every(Boolean) && overallView(compared),
       h("ol", { class: "steps" }, this.steps.map((step, at) => this.step(step, at))),
       more && h("button", { onclick: () => this.older() }, "Earlier revisions"),
@@ -263,7 +267,7 @@ export class Entry {
       "h3",
       {},
       h("a", { href: this.view.link({ rev: at ? kv.mod_revision : this.rev, tab: null }) }, `Revision ${count(kv.mod_revision)}`),
-      h("small", {}, `version ${count(kv.version)}, ${size(fromBase64(kv.value).length)}`),
+      h("small", {}, [`version ${count(kv.version)}`, size(fromBase64(kv.value).length), writtenText(this.times.samples, kv.mod_revision)].filter(Boolean).join(", ")),
       at > 0 && this.undoButton("Undo to here", kv.mod_revision),
     );
     if (before && isComparedByServer({ kv, before }) && !changes?.plain) return h("li", {}, title, changes ? changesView(changes) : this.decoding());

@@ -14,6 +14,7 @@ import { PrefixQuotas } from "../lib/quotas.js";
 import { compact, defragment, disarm, recover } from "../lib/recovery.js";
 import { bar, details, overview, widthOf } from "../lib/report.js";
 import { source } from "../lib/source.js";
+import { addTimes, readTimes } from "../lib/times.js";
 import { address } from "./data.js";
 
 const MB = 1e6;
@@ -88,10 +89,14 @@ export class SpaceView {
       for (let fresh = again && source.kind === "etcd"; ; fresh = false) {
         const body = { progress: true, fresh, ...(prefix && { prefix: toBase64(toBytes(prefix)) }) };
         const { report, percent: done } = await call("maintenance/space", body);
+        const times = report && (await readTimes());
         if (this.closed || prefix !== this.prefix) return;
         this.done = done ?? 0;
         this.problem = "";
-        if (report) Object.assign(this, { report, analyzed: prefix });
+        if (report) {
+          addTimes(report, times.samples);
+          Object.assign(this, { report, analyzed: prefix, timesProblem: times.problem });
+        }
         this.show();
         if (report) return;
       }
@@ -126,7 +131,7 @@ export class SpaceView {
     // Existing quotas come before the details; the offer to set one comes last.
     const quotas = this.quotas?.section(this.prefix);
     const isLimited = this.quotas?.quotas.length > 0;
-    render(this.root, live ? this.status(ownStatus()) : report && overview(report), isLimited && quotas, report && this.problem && this.outdated(), report ? details(report, page, live && this.actions()) : this.waiting(), !isLimited && quotas);
+    render(this.root, live ? this.status(ownStatus()) : report && overview(report), isLimited && quotas, report && this.problem && this.outdated(), this.timesProblem && h("p", { class: "said bad" }, this.timesProblem), report ? details(report, page, live && this.actions()) : this.waiting(), !isLimited && quotas);
   }
 
   // What the member's status shows, without an analysis.

@@ -1,0 +1,79 @@
+"""The times of revisions on real members, through eskerctl."""
+
+from __future__ import annotations
+
+import json
+import time
+from datetime import UTC, datetime
+from pathlib import Path
+
+import pytest
+
+from esker.node.api.timeline import Timeline
+from esker.node.maintenance.revision_times import SampleFile
+from tests.cluster.conftest import NewCluster
+from tests.cluster.eskerctl import ok, run
+from tests.cluster.harness import Cluster, Member, wait_until
+from tests.cluster.space_stories.story import running_etcd
+
+pytestmark = pytest.mark.slow
+
+
+def sampled(member: Member, revision: int) -> Timeline:
+    """Wait until the member has recorded `revision`."""
+
+    def samples() -> list[tuple[float, int]]:
+        return list(member.client.call("maintenance/times", {})["times"]["samples"])
+
+    wait_until("a sample", lambda: any(each[1] >= revision for each in samples()))
+    return Timeline(samples())
+
+
+def now() -> str:
+    return datetime.now(UTC).isoformat()
+
+
+def test_times_survive_a_kill_and_a_member_that_was_down_has_a_gap(cluster: Cluster) -> None:
+    leader, victim = cluster.wait_leader(), cluster.followers()[0]
+    red = leader.client.put(b"color", b"red")
+    sampled(victim, red)
+    while_red = now()
+    cluster_id = int(leader.client.status()["header"]["cluster_id"])
+    file = SampleFile(str(Path(victim.data_dir, "member/times")), cluster_id)
+    wait_until("it is saved", lambda: red in [revision for _, revision in file.read()])
+    victim.kill()
+    before = time.time()
+    green = leader.client.put(b"color", b"green")
+    after = time.time()
+    sampled(leader, green)
+    while_green = now()
+    blue = leader.client.put(b"color", b"blue")
+    victim.start()
+    victim.wait_healthy()
+
+    timeline = sampled(victim, blue)
+    span = timeline.written(green)
+    assert span is not None and span[0] < before and after < span[1]
+    assert green not in [revision for _, revision in timeline.samples]
+    assert ok("get", "color", "--at", while_red, at=victim.client_url) == "color\nred\n"
+    done = run("get", "color", "--at", while_green, at=f"127.0.0.1:1,{leader.client_url}")
+    assert done.out == "color\ngreen\n" and f"is revision {green} (" in done.err
+
+
+def test_space_says_when_and_how_fast(new_cluster: NewCluster) -> None:
+    member = new_cluster(1).start()[0]
+    sampled(member, 1)
+    before = time.time()
+    for number in range(200):
+        member.client.put(b"hot", b"%d" % number * 500)
+    after = time.time()
+    finding = json.loads(ok("space", "-w", "json", at=member.client_url))["findings"][0]
+    assert (finding["writes"], finding["first_revision"], finding["last_revision"]) == (200, 2, 201)
+    assert finding["since"] < before + (after - before) / 2 < finding["until"]
+    assert "200 writes in " in ok("space", at=member.client_url)
+
+
+def test_etcd_has_no_times(tmp_path: Path) -> None:
+    with running_etcd(tmp_path) as etcd:
+        done = run("get", "color", "--at", "1s", at=etcd.client_url)
+    assert (done.code, done.out, done.err.count("\n")) == (1, "", 1) and "--backup" in done.err
