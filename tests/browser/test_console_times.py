@@ -25,3 +25,5 @@ def test_the_history_and_the_findings_have_times(new_cluster: NewCluster, page: 
     assert re.search(rf"per \w+\), between {TIME} and {TIME}\.", page.text(".pace"))
     page.go("data/?key=hot&tab=history")
     page.wait("a time", lambda: bool(re.search(f"version 200, .*{TIME}", page.text(".steps"))))
+    page.go("data/?rev=100")
+    page.wait("a time", lambda: bool(re.search(f"Written .*{TIME}", page.text(".past"))))

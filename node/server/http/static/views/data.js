@@ -10,6 +10,7 @@ import { count, hex, plural } from "../lib/format.js";
 import { countFolders, folderOf, list, search } from "../lib/listing.js";
 import { permissions } from "../lib/permissions.js";
 import { source } from "../lib/source.js";
+import { readTimes, writtenText } from "../lib/times.js";
 import { edit } from "./editing.js";
 import { Entry } from "./entry.js";
 import { undo } from "./undo.js";
@@ -88,7 +89,7 @@ export class DataView {
     const { signal } = (this.loading = new AbortController());
     const { prefix, rev, find } = this;
     const start = more ? this.next : prefix;
-    if (!more) Object.assign(this, { rows: null, next: null, seen: 0, listedAt: 0 });
+    if (!more) Object.assign(this, { rows: null, next: null, seen: 0, listedAt: 0, written: "" });
     this.problem = "";
     this.busy = true;
     this.show();
@@ -97,6 +98,12 @@ export class DataView {
       if (!this.permissions.mayPrefix("read", prefix)) {
         this.rows = this.permitted();
         return;
+      }
+      if (rev && !more) {
+        const { samples, problem } = await readTimes();
+        if (signal.aborted) return;
+        const time = writtenText(samples, rev);
+        this.written = problem || (time && `Written ${time}.`);
       }
       const progress = (seen) => {
         this.reading = seen;
@@ -156,6 +163,7 @@ export class DataView {
         h("label", { for: "revision" }, this.rev ? "The store at revision" : source.kind === "file" ? "Last revision" : "Now, revision"),
         h("input", { id: "revision", type: "number", min: 1, max: newest, value: String(this.rev || newest), onchange: newer }),
         h("input", { type: "range", "aria-label": "Revision", min: Math.min(this.oldest, newest), max: newest, value: String(this.rev || newest), onpointerdown: () => this.findOldest(), onchange: newer }),
+        this.written && h("span", {}, this.written),
         this.rev ? h("a", { href: this.link({ rev: 0 }) }, source.kind === "file" ? "Back to the last" : "Back to now") : null,
         this.rev > 0 && this.permissions?.mayPrefix("write", this.prefix) && h("button", { onclick: () => this.undo() }, "Undo this prefix to here"),
         !this.rev && this.listedAt > 0 && this.listedAt < cluster.revision && h("span", {}, `Listed at revision ${count(this.listedAt)}. `, this.reloadButton()),
