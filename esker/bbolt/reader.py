@@ -18,7 +18,7 @@ from __future__ import annotations
 import struct
 from collections.abc import Iterable, Iterator
 from itertools import product
-from typing import BinaryIO, NamedTuple, Protocol
+from typing import IO, NamedTuple, Protocol
 
 import msgspec
 
@@ -59,7 +59,7 @@ class Bytes(Protocol):
 class FileBytes:
     """Slices an unbuffered file on demand, so that memory use does not depend on its size."""
 
-    def __init__(self, file: BinaryIO) -> None:
+    def __init__(self, file: IO[bytes]) -> None:
         self._file = file
         self._size = file.seek(0, 2)
 
@@ -161,6 +161,17 @@ class BboltFile:
             raise DamagedFile(f"page 0: the bucket {bucket!r} has no root")
         _, kind, count, _ = HEADER.unpack_from(inline)
         return iter([Leaf(0, read_leaf(TreePage(0, kind, count, inline), 0))])
+
+    def last_key(self, bucket: bytes) -> bytes:
+        """Return a bucket's highest key without a scan, or nothing if the bucket is empty."""
+        header = self._headers.get(bucket, b"")
+        leaves = self.leaves(bucket)
+        if len(header) >= BUCKET.size and (root := BUCKET.unpack_from(header)[0]):
+            page, depth = self.page(root), 0
+            while page.kind != LEAF:
+                page, depth = self.page(_children(page, depth)[-1]), depth + 1
+            leaves = _leaves(self._pages([page], depth), 0)
+        return max((key for leaf in leaves for key, _ in leaf.rows), default=b"")
 
     def halves(self, bucket: bytes) -> tuple[Iterator[Leaf], Iterator[Leaf]]:
         """Split a bucket's leaves into two roughly equal halves, lower keys first.

@@ -29,6 +29,7 @@ from esker.ctl import (
     user,
     watch,
 )
+from esker.ctl.backup.commands import backup
 from esker.ctl.client import AuthenticationFailed, CallError
 from esker.ctl.discovery import LookupFailed
 from esker.ctl.options import ARGS, BAD_ARGUMENTS, BAD_CONNECTION, ERROR, Command, Group
@@ -86,6 +87,7 @@ for command in (
     member.member,
     quota.quota,
     snapshot.snapshot,
+    backup,
     space.space,
     top.top,
     ui,

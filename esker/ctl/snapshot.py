@@ -14,7 +14,7 @@ import zlib
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from functools import reduce
-from typing import Any, NamedTuple
+from typing import IO, Any, NamedTuple
 
 import click
 import google_crc32c
@@ -58,7 +58,7 @@ def save(args: Sequence[str]) -> None:
     client = new_client(no_deadline=True)
     endpoint = choose_endpoint(client)
     try:
-        with _atomic_write(path) as part:
+        with atomic_write(path) as part:
             download(client, endpoint, part)
     except OSError as error:
         fail(f"could not write {path}.part ({error.strerror})", IO_ERROR)
@@ -110,15 +110,21 @@ def download(client: Client, endpoint: str | None, part: str) -> None:
     Without `endpoint`, the first reachable one is used. The client's `command_seconds` limits the
     wait for the first byte, which an esker member sends once it has prepared the whole file.
     """
+    with open(part, "wb") as file:
+        # The snapshot contains every password hash.
+        os.fchmod(file.fileno(), 0o600)
+        download_to(client, endpoint, file)
+        os.fsync(file.fileno())
+
+
+def download_to(client: Client, endpoint: str | None, file: IO[bytes]) -> None:
+    """Like `download`, into an open file, which is only flushed."""
     digest, tail, size = hashlib.sha256(), b"", 0
     timeout = client.settings.command_seconds
     with (
-        open(part, "wb") as file,
         counting("snapshot", in_bytes=True) as progress,
         client.open("maintenance/snapshot", [{}], endpoint, timeout) as call,
     ):
-        # The snapshot contains every password hash.
-        os.fchmod(file.fileno(), 0o600)
         for message in call.protobuf_messages():
             blob = message.blob
             file.write(blob)
@@ -127,8 +133,7 @@ def download(client: Client, endpoint: str | None, part: str) -> None:
             digest.update(tail[:-DIGEST_BYTES])
             tail = tail[-DIGEST_BYTES:]
             progress.advance(len(blob), remaining=message.remaining_bytes)
-        file.flush()
-        os.fsync(file.fileno())
+    file.flush()
     if size % PAGE_BYTES != DIGEST_BYTES:
         fail(f"sha256 checksum not found [bytes: {size}]: the stream was truncated")
     if digest.digest() != tail:
@@ -136,7 +141,7 @@ def download(client: Client, endpoint: str | None, part: str) -> None:
 
 
 @contextmanager
-def _atomic_write(path: str) -> Iterator[str]:
+def atomic_write(path: str) -> Iterator[str]:
     """Yield a temporary path, which is renamed to `path` on success and deleted on error."""
     part = f"{path}.part"
     try:
@@ -415,7 +420,7 @@ def convert(args: Sequence[str]) -> None:
     if is_etcd_file(path):
         fail(f"{path} is already in etcd's format, which both esker and etcd restore as it is")
     try:
-        with _atomic_write(target) as part:
+        with atomic_write(target) as part:
             with counting("convert", in_bytes=True) as progress:
                 to_etcd(path, part, progress.advance)
             append_digest(part)

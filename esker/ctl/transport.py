@@ -224,10 +224,12 @@ class OpenCall:
 
     def _next(self, timeout: float | None) -> bytes | None:
         try:
-            item = self._received.get(timeout=timeout)
+            return self._unwrap(self._received.get(timeout=timeout))
         except Empty:
             reason = describe_failure(TimeoutError())
             raise Unreachable([f"{self._connection.endpoint}: {reason}"]) from None
+
+    def _unwrap(self, item: bytes | Exception | None) -> bytes | None:
         if isinstance(item, GRPCError):
             text = item.message or item.status.name.lower()
             raise CallError(text, item.status.value, item.details) from item
@@ -259,16 +261,31 @@ class OpenCall:
 
     def protobuf_messages(self) -> Iterator[Any]:
         """Yield the messages as protobuf objects, which spares bulk data the trip via base64."""
-        parse = protobuf_class(self._rpc.response).FromString
         data, self._first = self._first, None
         while data is not None:
-            try:
-                message = parse(data)
-            except DecodeError as error:
-                raise CallError(f"invalid response: {error}") from error
-            yield message
-            _loop().call_soon_threadsafe(self._room.release)
+            yield self._parse(data)
             data = self._next(None)
+
+    def poll(self, timeout: float) -> Any:
+        """Return the next protobuf message of an endless stream, or None after `timeout` seconds.
+
+        Raises Unreachable if the stream ends.
+        """
+        data, self._first = self._first, None
+        try:
+            data = self._unwrap(self._received.get(timeout=timeout)) if data is None else data
+        except Empty:
+            return None
+        if data is None:
+            raise Unreachable([f"{self._connection.endpoint}: the stream ended"])
+        return self._parse(data)
+
+    def _parse(self, data: bytes) -> Any:
+        _loop().call_soon_threadsafe(self._room.release)
+        try:
+            return protobuf_class(self._rpc.response).FromString(data)
+        except DecodeError as error:
+            raise CallError(f"invalid response: {error}") from error
 
     def abort(self) -> None:
         """End the stream. Thread-safe."""

@@ -16,7 +16,7 @@ import hashlib
 import os
 import shutil
 import time
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from itertools import islice
 from typing import Any
 
@@ -65,7 +65,6 @@ GENERATION = "00000001"
 BUILDING = "restoring"
 """The temporary subdirectory of the data directory."""
 
-_KUBERNETES = (b"/registry/", b"/kubernetes.io/")
 _SAMPLE_ROWS = 10_000
 
 
@@ -112,7 +111,7 @@ def restore_snapshot(
     shutil.rmtree(building, ignore_errors=True)
     try:
         copy_database(path, directories.backend, bump_revision, advance)
-        asyncio.run(_bootstrap(config, _digest(path, bump_revision)))
+        asyncio.run(bootstrap(config, _digest(path, bump_revision)))
         os.rename(os.path.join(building, "member"), os.path.join(data_dir, "member"))
     except (BootstrapError, ConversionError, MvccError, lmdb.Error) as error:
         raise RestoreError(str(error)) from error
@@ -138,21 +137,28 @@ def copy_database(path: str, backend: str, bump_revision: int, advance: Advance)
         to_esker(path, data, advance)
     else:
         rewrite(path, data)
-    map_size = 2 * os.path.getsize(data) + SPARE_BYTES
-    with lmdb.open(
-        directory, mode=0o600, map_size=map_size, max_dbs=TABLES_MAX, **ENGINE
-    ) as environment:
-        tables = Tables(environment, TABLES)
-        _drop_cluster_state(environment, tables)
+    with open_tables(backend) as (environment, tables):
+        drop_cluster_state(environment, tables)
         if bump_revision:
             _bump_revision(environment, tables, bump_revision)
-        environment.sync(True)
     current = os.path.join(backend, "CURRENT")
     with open(os.open(current, os.O_WRONLY | os.O_CREAT, 0o600), "w") as file:
         file.write(f"{GENERATION}\n")
     member = os.path.dirname(backend)
     for written in (current, directory, backend, member, os.path.dirname(member)):
         sync_path(written)
+
+
+@contextlib.contextmanager
+def open_tables(backend: str) -> Iterator[tuple[lmdb.Environment, Tables]]:
+    """Open the first generation in `backend` for editing, and sync it afterwards."""
+    directory = os.path.join(backend, GENERATION)
+    map_size = 2 * os.path.getsize(os.path.join(directory, "data.mdb")) + SPARE_BYTES
+    with lmdb.open(
+        directory, mode=0o600, map_size=map_size, max_dbs=TABLES_MAX, **ENGINE
+    ) as environment:
+        yield environment, Tables(environment, TABLES)
+        environment.sync(True)
 
 
 def open_copy(backend: str) -> LmdbBackend:
@@ -166,7 +172,11 @@ def open_copy(backend: str) -> LmdbBackend:
     )
 
 
-def _drop_cluster_state(environment: lmdb.Environment, tables: Tables) -> None:
+OPENER = Opener(OsDisk(), open_copy, Wal, check_snapshot_file)
+
+
+def drop_cluster_state(environment: lmdb.Environment, tables: Tables) -> None:
+    """Delete the members, the alarms and the log position."""
     with environment.begin() as txn:
         dropped = {
             name: [key for key, _ in read_rows(name, txn.cursor(tables[name]), FIRST, END, 0)]
@@ -185,12 +195,12 @@ def _bump_revision(environment: lmdb.Environment, tables: Tables, bump: int) -> 
     revisions would miss the new cluster's first events, or mistake stale data for current. After
     the bump their watches fail with `compacted`, and they reload everything.
     """
-    current, _ = _revisions(environment, tables)
+    current, _ = stored_revisions(environment, tables)
     with tables.transaction() as writes:
         writes.write(META, {SCHEDULED_COMPACTED_REV: encode_int(current + bump)})
 
 
-def _revisions(environment: lmdb.Environment, tables: Mapping[str, Any]) -> tuple[int, int]:
+def stored_revisions(environment: lmdb.Environment, tables: Mapping[str, Any]) -> tuple[int, int]:
     """Return the current revision, and the compact revision or 0."""
     with environment.begin() as txn:
         newest = txn.cursor(tables[KEY])
@@ -202,6 +212,15 @@ def _revisions(environment: lmdb.Environment, tables: Mapping[str, Any]) -> tupl
     return max(written, compacted), compacted
 
 
+def is_kubernetes_key(key: bytes) -> bool:
+    """Return whether an API server has written `key`. The last two tests cover --etcd-prefix."""
+    return (
+        key.startswith((b"/registry/", b"/kubernetes.io/"))
+        or key == b"compact_rev_key"
+        or key.endswith(b"/namespaces/kube-system")
+    )
+
+
 def needs_revision_bump(data_dir: str) -> bool:
     """Return whether a freshly restored member holds Kubernetes data that is not compacted at its
     current revision. Kubernetes writes constantly, so only the newest rows are examined.
@@ -211,11 +230,11 @@ def needs_revision_bump(data_dir: str) -> bool:
         directory, readonly=True, lock=False, max_dbs=TABLES_MAX, **ENGINE
     ) as environment:
         tables = {name: environment.open_db(name.encode(), create=False) for name in (KEY, META)}
-        current, compacted = _revisions(environment, tables)
+        current, compacted = stored_revisions(environment, tables)
         with environment.begin() as txn:
             newest: Iterable[Any] = islice(txn.cursor(tables[KEY]).iterprev(), _SAMPLE_ROWS)
             keys = (decode_event(key, unseal(KEY, key, row)).kv.key for key, row in newest)
-            return compacted < current and any(key.startswith(_KUBERNETES) for key in keys)
+            return compacted < current and any(map(is_kubernetes_key, keys))
 
 
 def _digest(path: str, bump_revision: int) -> str:
@@ -227,9 +246,8 @@ def _digest(path: str, bump_revision: int) -> str:
     return f"{digest}+{bump_revision}" if bump_revision else digest
 
 
-async def _bootstrap(config: NodeConfig, source: str) -> None:
+async def bootstrap(config: NodeConfig, source: str) -> None:
     """Write the new cluster's initial state to the copied database, and create the WAL."""
-    opener = Opener(OsDisk(), open_copy, Wal, check_snapshot_file)
-    opened = await open_data(config, opener, joining=None, source=source)
+    opened = await open_data(config, OPENER, joining=None, source=source)
     opened.wal.close()
     opened.backend.close()

@@ -1,0 +1,117 @@
+"""Adds revisions to a data directory that `restore.py` has created and no member has used yet."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import shutil
+from collections.abc import Iterable
+
+import lmdb
+
+from esker.mvcc.backend import KEY, META
+from esker.mvcc.errors import MvccError
+from esker.mvcc.lmdb.files import batches
+from esker.mvcc.lmdb.generations import sync_path
+from esker.mvcc.lmdb.rows import read_rows
+from esker.mvcc.record import message_of
+from esker.mvcc.revision import first_row_key
+from esker.mvcc.schema import SCHEDULED_COMPACTED_REV, encode_int
+from esker.node.apply.members import Members
+from esker.node.apply.schema import END, FIRST, LEASE
+from esker.node.config.load import load
+from esker.node.storage.bootstrap import FIRST_TERM, BootstrapError, Directories, open_data
+from esker.node.storage.etcd_files.rows import FROM_ETCD, TO_ETCD, Row
+from esker.node.storage.restore import (
+    BUILDING,
+    OPENER,
+    RestoreError,
+    bootstrap,
+    drop_cluster_state,
+    open_tables,
+    stored_revisions,
+)
+
+
+class RestoredMember:
+    """Rows are passed in etcd's format. The constructor raises RestoreError or OSError.
+
+    - `revision`: the current revision.
+    - `leases`: the rows of the `lease` bucket.
+    """
+
+    def __init__(self, data_dir: str, wal_dir: str) -> None:
+        self._data_dir, self._wal_dir = data_dir, wal_dir
+        directories = Directories.under(data_dir, wal_dir)
+        if not (os.path.isdir(directories.wal) and os.path.isdir(directories.backend)):
+            raise RestoreError(
+                f"{data_dir} is not from `eskerctl snapshot restore`; run that first"
+            )
+        try:
+            self._cluster_id, self._flags = asyncio.run(self._read_membership())
+            with open_tables(directories.backend) as (environment, tables):
+                self.revision, self._compacted = stored_revisions(environment, tables)
+                with environment.begin() as txn:
+                    leases = read_rows(LEASE, txn.cursor(tables[LEASE]), FIRST, END, 0)
+                    start = first_row_key(self.revision)
+                    self._newest = dict(read_rows(KEY, txn.cursor(tables[KEY]), start, END, 0))
+        except (BootstrapError, MvccError, lmdb.Error) as error:
+            raise RestoreError(str(error)) from error
+        self.leases = dict(TO_ETCD[LEASE](leases))
+
+    async def _read_membership(self) -> tuple[int, list[str]]:
+        """Return the cluster ID, and the flags that the member was restored with."""
+        config = load([f"--data-dir={self._data_dir}", f"--wal-dir={self._wal_dir}"], {})
+        opened = await open_data(config, OPENER, joining=None)
+        try:
+            members = Members(opened.backend)
+            members.restore()
+        finally:
+            opened.wal.close()
+            opened.backend.close()
+        own = members.get(opened.identity.member_id)
+        if own is None or opened.wal_state.entries or opened.wal_state.hard_state.term > FIRST_TERM:
+            raise RestoreError(f"a member has already run on {self._data_dir}. Restore it again")
+        cluster = ",".join(f"{one.name}={url}" for one in members.list() for url in one.peerURLs)
+        return opened.identity.cluster_id, [
+            f"--name={own.name}",
+            f"--initial-advertise-peer-urls={','.join(own.peerURLs)}",
+            f"--initial-cluster={cluster}",
+            f"--initial-cluster-token={opened.identity.token}",
+        ]
+
+    def contradicts(self, position: bytes, message: bytes) -> bool:
+        """Return whether a row of the current revision differs from the member's."""
+        stored = self._newest.get(position)
+        return stored is None or message_of(position, stored) != message
+
+    def advance(
+        self, revision: int, rows: Iterable[Row], leases: list[Row], compacted: int
+    ) -> None:
+        """Append the rows up to `revision`, add leases, and schedule a compaction.
+
+        The cluster gets a new ID that depends on `revision`, so members that were advanced
+        differently cannot form a cluster. After an interruption, restore the member again.
+        """
+        building = os.path.join(self._data_dir, BUILDING)
+        config = load([*self._flags, f"--data-dir={building}", f"--wal-dir={self._wal_dir}"], {})
+        directories, member = Directories.of(config), os.path.join(self._data_dir, "member")
+        os.mkdir(building, 0o700)
+        os.rename(member, os.path.join(building, "member"))
+        sync_path(self._data_dir)
+        shutil.rmtree(directories.wal)
+        with open_tables(directories.backend) as (environment, tables):
+            drop_cluster_state(environment, tables)
+            for batch, size in batches(FROM_ETCD[KEY](rows)):
+                used = environment.info()["last_pgno"] * environment.stat()["psize"]
+                environment.set_mapsize(max(environment.info()["map_size"], 2 * used + 4 * size))
+                with tables.transaction() as writes:
+                    writes.write(KEY, dict(batch))
+            with tables.transaction() as writes:
+                writes.write(LEASE, dict(FROM_ETCD[LEASE](leases)))
+                if compacted > self._compacted:
+                    writes.write(META, {SCHEDULED_COMPACTED_REV: encode_int(compacted)})
+        asyncio.run(bootstrap(config, f"{self._cluster_id:x}+{revision}"))
+        os.rename(os.path.join(building, "member"), member)
+        os.rmdir(building)
+        sync_path(self._data_dir)

@@ -1,0 +1,277 @@
+"""Reading a backup: what can be restored, what expires, and how damage is reported."""
+
+from __future__ import annotations
+
+import tempfile
+from datetime import UTC, datetime
+from io import BytesIO
+from pathlib import Path
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from esker.bbolt.reader import BboltFile
+from esker.bbolt.writer import BboltWriter
+from esker.ctl.__main__ import run
+from esker.ctl.backup.catalog import Catalog
+from esker.ctl.backup.destination import Directory
+from esker.ctl.backup.errors import BackupError
+from esker.ctl.backup.files import Change, Changes, new_generation, pack_changes, store_snapshot
+from esker.ctl.backup.keeper import delete_expired
+from esker.ctl.backup.rebuild import keys_at, snapshot_revisions
+from esker.mvcc.revision import row_key
+from esker.node.codec.protobuf import writer
+from esker.node.storage.etcd_files.rows import EtcdKeyValue
+from tests.cluster.backups import keys_in
+
+START = 1_800_000_000
+"""In these backups, revision r puts the key r % 7 at the time START + r."""
+
+
+class Backup:
+    def __init__(self, path: Path, start: int = 1, prefix: bytes = b"", lease: int = 0) -> None:
+        self.path, self._destination = path, Directory(str(path))
+        self._prefix, self._lease = prefix, lease
+        self.generation, self._offset = new_generation(0xABC, START + start), start - 1
+        self._previous = self._snapshot = ""
+
+    def change(self, revision: int) -> Change:
+        key = self._prefix + b"%d" % (revision % 7)
+        kv = EtcdKeyValue(key, revision, revision, 1, b"at %d" % self._offset, self._lease)
+        return Change(revision, key, self._lease, writer(EtcdKeyValue)(kv))
+
+    def state(self, revision: int) -> dict[bytes, bytes]:
+        return {each.key: each.message for each in map(self.change, range(2, revision + 1))}
+
+    def add_snapshot(self, revision: int) -> Path:
+        file = BytesIO()
+        database = BboltWriter(file)
+        rows = [(row_key(r, 0), self.change(r).message) for r in range(2, revision + 1)]
+        for bucket, contents in ((b"key", rows), (b"lease", []), (b"meta", [])):
+            database.add_bucket(bucket, contents)
+        database.finish()
+        now = START + self._offset + revision
+        self._snapshot = store_snapshot(
+            self._destination, self.generation, file, revision, now
+        ).name
+        return self.path / self._snapshot
+
+    def add_changes(self, after: int, last: int, *, late: bool = False) -> Path:
+        changes = Changes(
+            after=after,
+            last=last,
+            changes=[self.change(revision) for revision in range(after + 1, last + 1)],
+            previous=self._previous,
+            snapshot=self._snapshot,
+        )
+        name, data = pack_changes(self.generation, changes, START + self._offset + last, late=late)
+        self._destination.write(name, BytesIO(data))
+        self._previous = name
+        return self.path / name
+
+    def fill(self) -> dict[str, Path]:
+        """Revisions 1 to 60 in files of ten, with snapshots at 1 and 40."""
+        files = {"1-1": self.add_changes(1, 1), "1": self.add_snapshot(1)}
+        for after in (1, 10, 20, 30, 40, 50):
+            last = after // 10 * 10 + 10
+            files[f"{after}-{last}"] = self.add_changes(after, last)
+            if last == 40:
+                files["40"] = self.add_snapshot(40)
+        return files
+
+    def restored(self, moment: int | datetime) -> dict[bytes, bytes]:
+        catalog = Catalog.read(str(self.path))
+        return keys_at(catalog, catalog.locate(moment), b"\0", b"\0")
+
+
+def at(seconds: float) -> datetime:
+    return datetime.fromtimestamp(START + seconds, UTC)
+
+
+@pytest.fixture
+def backup(tmp_path: Path) -> Backup:
+    return Backup(tmp_path / "backup")
+
+
+def restore(backup: Backup, *flags: str) -> tuple[int, Path]:
+    file = backup.path.parent / "restored.db"
+    return run(["backup", "restore", str(backup.path), str(file), *flags]), file
+
+
+revisions = st.integers(1, 20)
+
+
+@settings(max_examples=25, deadline=None)
+@given(
+    st.sets(revisions, min_size=1, max_size=3), st.sets(st.tuples(revisions, revisions), max_size=8)
+)
+def test_any_set_of_files_restores_exactly_the_revisions_it_covers(snapshots, pairs) -> None:
+    ranges = {tuple(sorted(pair)) for pair in pairs}
+    covered: set[int] = set()
+    for revision in range(1, 21):
+        shipped = any(after < revision <= last for after, last in ranges)
+        if revision in snapshots or (shipped and revision - 1 in covered):
+            covered.add(revision)
+    with tempfile.TemporaryDirectory() as directory:
+        backup = Backup(Path(directory))
+        for after, last in ranges:
+            backup.add_changes(after, last)
+        for revision in snapshots:
+            backup.add_snapshot(revision)
+        spans = Catalog.read(directory).generations[0].spans()
+        assert {r for span in spans for r in range(span.first, span.last + 1)} == covered
+        for revision in range(1, 21):
+            if revision in covered:
+                assert backup.restored(revision) == backup.state(revision)
+            else:
+                with pytest.raises(BackupError):
+                    backup.restored(revision)
+
+
+def test_a_time_never_includes_a_later_write(backup: Backup) -> None:
+    backup.fill()
+    assert backup.restored(at(29.9)) == backup.state(20)
+    assert backup.restored(at(30)) == backup.state(30)
+
+
+def test_a_time_at_which_the_backup_was_behind_is_rejected(backup: Backup) -> None:
+    backup.fill()
+    backup.add_changes(60, 150, late=True)
+    backup.add_changes(150, 200)
+    with pytest.raises(BackupError, match=r"not up to date .* revision 60 .* and revision 200"):
+        backup.restored(at(160))
+    assert backup.restored(160) == backup.state(160)
+
+
+@pytest.mark.parametrize("moment", ["61", at(61).isoformat(), at(0).isoformat()])
+def test_a_point_outside_the_backup_gets_one_line(backup: Backup, moment: str, capsys) -> None:
+    backup.fill()
+    assert restore(backup, "--to", moment)[0] == 1
+    (line,) = capsys.readouterr().err.splitlines()
+    assert "is outside the backup" in line
+    assert line.endswith("(revisions 1 to 60)")
+    assert list(backup.path.parent.iterdir()) == [backup.path]
+
+
+def test_a_revision_in_two_histories_is_ambiguous(backup: Backup, capsys) -> None:
+    later = Backup(backup.path, start=100)
+    backup.fill(), later.fill()
+    assert restore(backup, "--to=15")[0] == 1
+    assert f"it is in {backup.generation} and {later.generation}" in capsys.readouterr().err
+    assert backup.restored(at(125)) == later.state(20)
+    _, file = restore(backup, "--to=15", "--generation", backup.generation)
+    assert keys_in(file)[b"1"].value == b"at 0"
+
+
+def truncate(path: Path) -> None:
+    path.write_bytes(path.read_bytes()[:-1])
+
+
+def flip_a_bit(path: Path) -> None:
+    data = bytearray(path.read_bytes())
+    data[len(data) // 2] ^= 1
+    path.write_bytes(data)
+
+
+DAMAGE = pytest.mark.parametrize("damage", [Path.unlink, truncate, flip_a_bit])
+
+
+@DAMAGE
+def test_a_bad_change_file_is_named_with_the_alternatives(backup: Backup, damage, capsys) -> None:
+    damage(bad := backup.fill()["20-30"])
+    assert restore(backup, "--to=35")[0] == 1
+    (line,) = capsys.readouterr().err.splitlines()
+    assert bad.name in line
+    assert "before it that can be restored is revision 20 " in line
+    assert "The next one is revision 40 " in line
+    assert list(backup.path.parent.iterdir()) == [backup.path]
+    assert backup.restored(60) == backup.state(60)
+
+
+@DAMAGE
+def test_an_earlier_snapshot_stands_in_for_a_bad_one(backup: Backup, damage, capsys) -> None:
+    files = backup.fill()
+    damage(files["40"])
+    assert backup.restored(55) == backup.state(55)
+    damage(files["1"])
+    with pytest.raises(BackupError, match=f"{files['1'].name} is "):
+        backup.restored(5)
+
+
+def verify(backup: Backup, capsys) -> tuple[int, str]:
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("esker.ctl.options.parse_endpoints", lambda text: ("127.0.0.1:1",))
+        return run(["backup", "verify", str(backup.path)]), capsys.readouterr().out
+
+
+@DAMAGE
+@pytest.mark.parametrize("name", ["1", "20-30", "40"])
+def test_verify_names_any_bad_file(backup: Backup, damage, name: str, capsys) -> None:
+    damage(bad := backup.fill()[name])
+    code, report = verify(backup, capsys)
+    assert code == 1
+    assert f"files: FAILED: {bad.relative_to(backup.path)} is " in report
+    assert "restore: ok: the latest restorable point, revision 60 " in report
+
+
+def test_verify_compares_the_changes_with_the_next_snapshot(backup: Backup, capsys) -> None:
+    files = backup.fill()
+    code, report = verify(backup, capsys)
+    assert (code, "replay: ok: all 7 keys equal the snapshot at revision 40" in report) == (0, True)
+    files["30-40"].unlink()
+    other = Backup(backup.path, start=2)
+    other.generation = backup.generation
+    other.add_changes(30, 40)
+    code, report = verify(backup, capsys)
+    assert (code, "replay: FAILED: 7 keys differ" in report) == (1, True)
+
+
+@pytest.mark.parametrize(("flags", "bump"), [((), 10**9), (("--bump-revision=0",), 0)])
+def test_kubernetes_data_is_bumped_past_the_whole_backup(tmp_path, flags, bump, capsys) -> None:
+    backup = Backup(tmp_path / "backup", prefix=b"/registry/pods/")
+    backup.fill()
+    _, file = restore(backup, "--to=15", *flags)
+    assert ("This is Kubernetes data" in capsys.readouterr().out) == bool(bump)
+    expected = (60 + bump, 60 + bump) if bump else (0, 15)
+    assert snapshot_revisions(BboltFile(file.read_bytes())) == expected
+    assert sorted(kv.mod_revision for kv in keys_in(file).values()) == list(range(9, 16))
+
+
+def test_a_lease_without_a_known_ttl_is_reported(tmp_path: Path, capsys) -> None:
+    backup = Backup(tmp_path / "backup", lease=9)
+    backup.fill()
+    _, file = restore(backup, "--to=15", "--lease-ttl=5")
+    assert "lacks the TTL of 1 of the leases. They get 5 s" in capsys.readouterr().err
+    (leaf,) = BboltFile(file.read_bytes()).leaves(b"lease")
+    assert leaf.rows == [((9).to_bytes(8, "big"), b"\x08\x09\x10\x05")]
+
+
+def spans_after_retention(backup: Backup, cutoff: float) -> list[tuple[int, int]]:
+    delete_expired(Directory(str(backup.path)), START + cutoff)
+    generations = Catalog.read(str(backup.path)).generations
+    return [span[:2] for generation in generations for span in generation.spans()]
+
+
+def test_retention_keeps_what_the_cutoff_needs(backup: Backup, capsys) -> None:
+    backup.fill()
+    (foreign := backup.path / backup.generation / "notes.txt").touch()
+    assert spans_after_retention(backup, 39) == [(1, 60)]
+    assert spans_after_retention(backup, 45) == [(40, 60)]
+    assert spans_after_retention(backup, 10_000) == [(40, 60)]
+    assert backup.restored(at(45)) == backup.state(40)
+    assert verify(backup, capsys)[0] == 0
+    assert foreign.exists()
+
+
+def test_an_old_generation_outlives_an_outage_by_the_retention(backup: Backup) -> None:
+    backup.fill(), Backup(backup.path, start=1000).fill()
+    assert spans_after_retention(backup, 999) == [(40, 60), (1, 60)]
+    assert spans_after_retention(backup, 1001) == [(1, 60)]
+    assert not (backup.path / backup.generation).exists()
+
+
+@pytest.mark.parametrize(("url", "error"), [("none", "has no backup"), ("gs://b", "neither")])
+def test_a_wrong_destination(url: str, error: str, capsys) -> None:
+    assert run(["backup", "list", url]) == 1
+    assert error in capsys.readouterr().err
