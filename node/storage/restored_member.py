@@ -72,9 +72,10 @@ class RestoredMember:
         own = members.get(opened.identity.member_id)
         if own is None or opened.wal_state.entries or opened.wal_state.hard_state.term > FIRST_TERM:
             raise RestoreError(f"a member has already run on {self._data_dir}. Restore it again")
-        cluster = ",".join(f"{one.name}={url}" for one in members.list() for url in one.peerURLs)
+        # Names are published only when members start, and affect nothing that is stored here.
+        cluster = ",".join(f"{one.ID:x}={url}" for one in members.list() for url in one.peerURLs)
         return opened.identity.cluster_id, [
-            f"--name={own.name}",
+            f"--name={own.ID:x}",
             f"--initial-advertise-peer-urls={','.join(own.peerURLs)}",
             f"--initial-cluster={cluster}",
             f"--initial-cluster-token={opened.identity.token}",

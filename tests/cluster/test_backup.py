@@ -89,7 +89,8 @@ def test_restores_equal_a_model_after_faults(
             destroyed = time.time()
             cluster.end()
         safe = max(revision for revision, at in writer.acknowledged.items() if at < destroyed - 2)
-        wait_until("the last changes", lambda: "cluster failed" in steady.log().splitlines()[-1])
+        failures = steady.metric("esker_backup_failures_total")
+        wait_until("a retry", lambda: steady.metric("esker_backup_failures_total") > failures + 1)
 
     catalog, file = Catalog.read(steady.destination), tmp_path / "restored.db"
     points = [

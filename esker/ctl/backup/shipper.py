@@ -46,6 +46,8 @@ log = logging.getLogger(__name__)
 ROUND_SECONDS = 1.0
 IDLE_SECONDS = 10.0
 """An idle cluster gets an empty change file this often, to record that nothing was written."""
+STALE_SECONDS = 5.0
+"""A round that takes this long, as when the process is suspended, says nothing about the time."""
 FILE_BYTES = 4 << 20
 """A round ends early once it has this much, before compression."""
 BACKLOG_BYTES = 64 << 20
@@ -123,12 +125,12 @@ class Shipper:
             watch, source = _Watch(stream, chain.pending), Source(chain.generation, endpoint)
             deadline = time.monotonic()
             while True:
-                revision = int(header["revision"])
+                revision, probed_at = int(header["revision"]), time.time()
                 try:
                     watch.receive(deadline, revision)
                     self._look_up_leases(session, chain)
                 finally:
-                    current = self._seal(chain, revision)
+                    current = self._seal(chain, revision, probed_at)
                 deadline = time.monotonic() + ROUND_SECONDS
                 self._upload()
                 if current:
@@ -194,10 +196,12 @@ class Shipper:
                 chain.pending.ttls[lease] = ttl
                 chain.known_leases.add(lease)
 
-    def _seal(self, chain: _Chain, revision: int) -> bool:
-        """Move the pending changes to the backlog. Return whether they reach `revision`."""
+    def _seal(self, chain: _Chain, revision: int, probed_at: float) -> bool:
+        """Move the pending changes to the backlog. Return whether they are up to date, given that
+        the cluster was at `revision` at the time `probed_at`.
+        """
         pending, now = chain.pending, time.time()
-        current = pending.last >= revision
+        current = pending.last >= revision and now - probed_at < STALE_SECONDS
         idle = current and abs(now - chain.sealed_at) >= IDLE_SECONDS
         if pending.changes or idle:
             pending.compacted = self._compacted

@@ -25,7 +25,7 @@ class Source:
     endpoint: str
 
 
-@dataclass
+@dataclass(eq=False)
 class Status:
     """The keeper writes `snapshot` and the shipper the rest. Times are Unix seconds.
 
