@@ -85,7 +85,7 @@ def resolve(timeline: Timeline, now: float, seconds: float) -> Sample:
         until = f" until {show_time(after[0])} (revision {after[1]})" if after else ""
         raise UnknownTime(
             f"no times were recorded from {show_time(known)} (revision {revision}){until}: "
-            "give a revision, or try another member"
+            "give a revision, or a time outside that gap"
         )
     return found
 
@@ -107,7 +107,12 @@ def _read(client: Client, backup: str | None, endpoint: str | None) -> tuple[Tim
 
 
 def _read_backup(client: Client | None, backup: str) -> Timeline:
-    raise UnknownTime("times cannot be read from a backup yet: give a revision")
+    from esker.ctl.backup.catalog import Catalog  # Imported lazily: `get` must start quickly.
+
+    cluster_id = None
+    if client is not None:
+        cluster_id = int(client.call("cluster/member/list", {})["header"]["cluster_id"])
+    return Timeline(Catalog.read(backup).times(cluster_id))
 
 
 def _show_duration(seconds: float) -> str:

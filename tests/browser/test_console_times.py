@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import re
+from pathlib import Path
 
 import pytest
 
 from tests.browser.page import Page
+from tests.browser.test_eskerctl_ui import eskerctl_ui
 from tests.cluster.conftest import NewCluster
-from tests.cluster.test_times import sampled
+from tests.cluster.eskerctl import Background
+from tests.cluster.space_stories.story import running_etcd
+from tests.cluster.test_times import sampled, wait_backed_up
 
 pytestmark = pytest.mark.extended
 
@@ -27,3 +31,13 @@ def test_the_history_and_the_findings_have_times(new_cluster: NewCluster, page: 
     page.wait("a time", lambda: bool(re.search(f"version 200, .*{TIME}", page.text(".steps"))))
     page.go("data/?rev=100")
     page.wait("a time", lambda: bool(re.search(f"Written .*{TIME}", page.text(".past"))))
+
+
+def test_etcd_has_times_from_a_backup(page: Page, tmp_path: Path) -> None:
+    backup = str(tmp_path / "backup")
+    with running_etcd(tmp_path) as etcd, Background("backup", "run", backup, at=etcd.client_url):
+        wait_backed_up(backup, 1)
+        wait_backed_up(backup, etcd.client.put(b"color", b"red"))
+        with eskerctl_ui(tmp_path, "--endpoints", etcd.client_url, "--backup", backup) as url:
+            page.visit(url, "data/?key=color&tab=history")
+            page.wait("a time", lambda: bool(re.search(TIME, page.text(".steps"))))

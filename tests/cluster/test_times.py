@@ -4,15 +4,18 @@ from __future__ import annotations
 
 import json
 import time
+from contextlib import suppress
 from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
 
+from esker.ctl.backup.catalog import Catalog
+from esker.ctl.backup.errors import BackupError
 from esker.node.api.timeline import Timeline
 from esker.node.maintenance.revision_times import SampleFile
 from tests.cluster.conftest import NewCluster
-from tests.cluster.eskerctl import ok, run
+from tests.cluster.eskerctl import Background, ok, run
 from tests.cluster.harness import Cluster, Member, wait_until
 from tests.cluster.space_stories.story import running_etcd
 
@@ -27,6 +30,15 @@ def sampled(member: Member, revision: int) -> Timeline:
 
     wait_until("a sample", lambda: any(each[1] >= revision for each in samples()))
     return Timeline(samples())
+
+
+def wait_backed_up(backup: str, revision: int) -> None:
+    def has_time() -> bool:
+        with suppress(BackupError):
+            return any(each[1] >= revision for each in Catalog.read(backup).times())
+        return False
+
+    wait_until(f"revision {revision} is backed up", has_time)
 
 
 def now() -> str:
@@ -73,7 +85,17 @@ def test_space_says_when_and_how_fast(new_cluster: NewCluster) -> None:
     assert "200 writes in " in ok("space", at=member.client_url)
 
 
-def test_etcd_has_no_times(tmp_path: Path) -> None:
-    with running_etcd(tmp_path) as etcd:
-        done = run("get", "color", "--at", "1s", at=etcd.client_url)
+def test_etcd_takes_its_times_from_a_backup(tmp_path: Path) -> None:
+    backup = str(tmp_path / "backup")
+    with running_etcd(tmp_path) as etcd, Background("backup", "run", backup, at=etcd.client_url):
+        at, client = etcd.client_url, etcd.client
+        wait_backed_up(backup, 1)
+        red = client.put(b"color", b"red")
+        wait_backed_up(backup, red)
+        while_red = now()
+        last = max(client.put(b"color", b"%d" % number * 500) for number in range(200))
+        wait_backed_up(backup, last)
+        assert ok("get", "color", "--at", while_red, "--backup", backup, at=at) == "color\nred\n"
+        assert "201 writes in " in ok("space", "--backup", backup, at=at)
+        done = run("get", "color", "--at", while_red, at=at)
     assert (done.code, done.out, done.err.count("\n")) == (1, "", 1) and "--backup" in done.err
