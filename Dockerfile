@@ -8,7 +8,7 @@ COPY raft /usr/src/esker/raft
 COPY mvcc /usr/src/esker/mvcc
 COPY node /usr/src/esker/node
 RUN python3 -m venv /opt/esker \
-    && /opt/esker/bin/pip install --no-cache-dir -c /usr/src/esker/constraints.txt /usr/src/esker \
+    && /opt/esker/bin/pip install --no-cache-dir -c /usr/src/esker/constraints.txt "/usr/src/esker[s3]" \
     && /opt/esker/bin/pip uninstall --yes setuptools pip
 RUN groupadd --gid 2379 esker \
     && useradd --uid 2379 --gid esker --home-dir /var/lib/esker esker

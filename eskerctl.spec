@@ -31,6 +31,8 @@ analysis = Analysis(
         *("cryptography", "jwt", "uvloop", "grpc", "trio", "requests", "certifi"),
         *("setuptools", "pkg_resources", "cffi", "mypy", "pytest", "hypothesis", "tkinter"),
         *("readline", "curses", "sqlite3"),
+        # S3 would add the API descriptions of all AWS services.
+        *("boto3", "botocore", "s3transfer"),
     ],
 )
 EXE(PYZ(analysis.pure), analysis.scripts, analysis.binaries, analysis.datas, name="eskerctl")

@@ -54,6 +54,7 @@ nav:
   - Guides:
       - space.md
       - moving-from-etcd.md
+      - moving-with-a-backup.md
       - installation.md
       - helm.md
       - tls.md
@@ -64,6 +65,8 @@ nav:
       - who.md
       - undo.md
       - backups.md
+      - restore.md
+      - quorum-loss.md
       - times.md
       - upgrades.md
       - kubernetes.md

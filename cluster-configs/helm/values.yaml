@@ -38,6 +38,27 @@ nodeSelector: {}
 tolerations: []
 priorityClassName: ""
 
+# One pod that runs `eskerctl backup run`. See docs/backups.md.
+backup:
+  enabled: false
+  # s3://BUCKET/PREFIX. If empty, the backup goes to a volume.
+  s3: ""
+  # A Secret whose keys become environment variables, such as AWS_ACCESS_KEY_ID,
+  # AWS_SECRET_ACCESS_KEY, AWS_ENDPOINT_URL, and ETCDCTL_USER (root:PASSWORD).
+  secretName: ""
+  snapshotInterval: 1h
+  retention: 24h
+  storage:
+    # The defaults keep up to 26 compressed snapshots, and a day of changes.
+    size: 50Gi
+    className: ""
+  # The source of the volume that snapshots pass through. An emptyDir if empty.
+  tmpVolume: {}
+  resources:
+    requests:
+      cpu: 100m
+      memory: 256Mi
+
 # Objects for the Prometheus Operator, and the labels by which your Prometheus selects them.
 monitoring:
   serviceMonitor: false

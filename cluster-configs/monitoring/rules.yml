@@ -1,12 +1,12 @@
 # Prometheus alerting rules for esker; list this file under `rule_files`. See docs/monitoring.md.
 #
 # The scrape job's name must contain "esker" or "etcd". etcd's own alerts also work with esker, and
-# the two sets can be used together.
+# the two sets can be used together. A backup needs a job of its own, whose name also ends in "-backup".
 groups:
   - name: esker
     rules:
       - alert: EskerMemberDown
-        expr: up{job=~".*(esker|etcd).*"} == 0
+        expr: up{job=~".*(esker|etcd).*",job!~".*-backup"} == 0
         for: 5m
         labels: { severity: warning }
         annotations:
@@ -129,3 +129,35 @@ groups:
         annotations:
           summary: "The certificate in --{{ $labels.flag }} on {{ $labels.instance }} expires within 3 days, or has expired."
           solution: "Renew it and replace the files. Members reload them without a restart."
+
+  # A job may have two processes, and one that works is enough.
+  - name: esker-backup
+    rules:
+      - alert: EskerBackupBehind
+        expr: min by (job) (esker_backup_age_seconds) > 60
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.job }} lacks the writes of the last {{ $value | humanizeDuration }}."
+          solution: "The log of `eskerctl backup run` says whether the cluster or the destination fails."
+
+      - alert: EskerBackupAbsent
+        # The second case is a target that has left service discovery, such as a deleted pod.
+        expr: >
+          (group by (job) (up{job=~".*(esker|etcd).*-backup"})
+          or group by (job) (last_over_time(esker_backup_age_seconds[1d])))
+          unless on (job) esker_backup_age_seconds
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.job }} is not running, or cannot be scraped."
+          solution: "Start `eskerctl backup run` with --listen-metrics."
+
+      - alert: EskerBackupSnapshotOld
+        # Three times the default --snapshot-interval.
+        expr: min by (job) (esker_backup_snapshot_age_seconds) > 3 * 3600
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The newest snapshot of {{ $labels.job }} is {{ $value | humanizeDuration }} old."
+          solution: "See the log of `eskerctl backup run`. Check the free space in its TMPDIR and on the members."

@@ -14,6 +14,7 @@ import pytest
 import yaml
 from prometheus_client.parser import text_string_to_metric_families
 
+from esker.ctl.backup.status import Status
 from tests.cluster.conftest import NewCluster
 from tests.cluster.harness import ROOT, Cluster, wait_until
 
@@ -240,3 +241,39 @@ def test_a_full_prefix_warns_once_and_pages_nobody(tmp_path: Path) -> None:
         "promql_expr_test": [{"expr": "ALERTS", "eval_time": "15m", "exp_samples": expected}],
     }
     check_rules(tmp_path, test)
+
+
+def test_each_failure_of_a_backup_raises_one_alert(tmp_path: Path) -> None:
+    names = ("up", "esker_backup_age_seconds", "esker_backup_snapshot_age_seconds")
+    healthy, behind = ("1x20", "1x20", "3600x20"), ("1x20", "0+60x20", "3600x20")
+    jobs = {
+        "healthy": ([healthy], ""),
+        "redundant": ([healthy, behind, ("0x20",)], ""),
+        "behind": ([behind], "EskerBackupBehind"),
+        "never-started": ([("0x20",)], "EskerBackupAbsent"),
+        "deleted": ([("1x3 stale",) * 3], "EskerBackupAbsent"),
+        "no-snapshots": ([("1x20", "1x20", "10800+60x20")], "EskerBackupSnapshotOld"),
+    }
+    series = [
+        {"series": f'{name}{{job="esker-{job}-backup",instance="{number}"}}', "values": values}
+        for job, (processes, _) in jobs.items()
+        for number, process in enumerate(processes)
+        for name, values in zip(names, process, strict=False)
+    ]
+    firing = {
+        "expr": 'count by (alertname, job) (ALERTS{alertstate="firing"})',
+        "eval_time": "15m",
+        "exp_samples": [
+            {"labels": f'{{alertname="{alert}",job="esker-{job}-backup"}}', "value": 1}
+            for job, (_, alert) in jobs.items()
+            if alert
+        ],
+    }
+    check_rules(tmp_path, {"interval": "1m", "input_series": series, "promql_expr_test": [firing]})
+
+
+def test_the_metrics_of_a_backup_are_documented_and_exist() -> None:
+    exported = {sample.name for family in Status().collect() for sample in family.samples}
+    pattern = re.compile(r"esker_backup_\w+")
+    assert set(pattern.findall((ROOT / "docs/backups.md").read_text())) == exported
+    assert set(pattern.findall(" ".join(expressions()))) <= exported

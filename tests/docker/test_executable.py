@@ -75,6 +75,11 @@ def test_the_package_data_is_included(executable: Path) -> None:
     assert {str(path.relative_to(ROOT)) for path in tracked} <= set(CArchiveReader(executable).toc)
 
 
+def test_it_says_that_it_lacks_s3(executable: Path) -> None:
+    done = run("backup", "list", "s3://bucket", program=(str(executable),))
+    assert "this executable has no S3 support" in done.err
+
+
 def test_a_snapshot_is_analyzed(image: str, tmp_path: Path) -> None:
     path = unpack("kubernetes-3.6", tmp_path)
     expected = json.loads(ok("space", "--from", str(path), "-w", "json", at="unused"))

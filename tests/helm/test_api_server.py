@@ -18,6 +18,7 @@ from tests.helm.chart import CHART, needs_helm, output, render
 
 PROGRAM = os.environ.get("KUBE_APISERVER", "")
 NAMESPACE = "/api/v1/namespaces/default"
+S3 = "--set=backup.enabled=true,backup.s3=s3://bucket/esker,backup.secretName=s3"
 
 pytestmark = [needs_helm, pytest.mark.timeout(600)]
 
@@ -32,7 +33,7 @@ async def wait_items(api: ApiServer, path: str, count: int) -> list[Any]:
 @pytest.mark.skipif(not PROGRAM, reason="KUBE_APISERVER does not name an API server")
 async def test_the_documented_commands(tmp_path: Path) -> None:
     page = steps(ROOT / "docs/helm.md", "tests/helm/test_api_server.py")
-    install, upgrade = (shlex.split(step.text) for step in page)
+    install, upgrade, backup = (shlex.split(step.text) for step in page)
     with Cluster(tmp_path, 1) as store:
         async with (
             ApiServer(PROGRAM, tmp_path / "api", [store.start()[0].client_url]) as api,
@@ -56,9 +57,14 @@ async def test_the_documented_commands(tmp_path: Path) -> None:
                 with pytest.raises(AssertionError, match="replicas cannot be changed, nor TLS"):
                     await helm(*upgrade, f"--set={change}")
 
+            await helm(*backup)
+            await wait_items(api, f"{NAMESPACE}/pods", 4)
+            await wait_items(api, f"{NAMESPACE}/persistentvolumeclaims", 4)
+
             options = "--set=image=esker,tls.secretName=tls,antiAffinity.required=false"
-            await helm("helm", "install", "other", str(CHART), options)
-            await wait_items(api, f"{NAMESPACE}/pods", 6)
+            await helm("helm", "install", "other", str(CHART), options, S3)
+            await wait_items(api, f"{NAMESPACE}/pods", 8)
+            await wait_items(api, f"{NAMESPACE}/persistentvolumeclaims", 7)
 
 
 def test_a_packaged_chart_has_the_alerts(tmp_path: Path) -> None:
@@ -71,3 +77,19 @@ def test_a_packaged_chart_has_the_alerts(tmp_path: Path) -> None:
     monitor, service = objects["ServiceMonitor", "esker"]["spec"], objects["Service", "esker-peers"]
     assert monitor["selector"]["matchLabels"] == service["metadata"]["labels"]
     assert monitor["endpoints"][0]["port"] in {port["name"] for port in service["spec"]["ports"]}
+
+
+def test_the_backup_is_scraped_and_is_not_taken_for_a_member() -> None:
+    objects = render("image=esker", "monitoring.serviceMonitor=true", S3.removeprefix("--set="))
+    pod = objects["StatefulSet", "esker-backup"]["spec"]["template"]
+    assert pod["spec"]["containers"][0]["envFrom"] == [{"secretRef": {"name": "s3"}}]
+    selecting = {
+        (kind, name)
+        for (kind, name), each in objects.items()
+        if (selector := each["spec"]["selector"]).get("matchLabels", selector).items()
+        <= pod["metadata"]["labels"].items()
+    }
+    kinds = ("Service", "ServiceMonitor", "StatefulSet")
+    assert selecting == {(kind, "esker-backup") for kind in kinds}
+    with pytest.raises(AssertionError, match="must be s3://BUCKET/PREFIX"):
+        render("image=esker", "backup.enabled=true", "backup.s3=bucket")

@@ -67,7 +67,9 @@ class Pods:
                 os.chown(each, -1, pod["fsGroup"])
             path.chmod(0o2770)
             options.append(f"--volume={path}:{mount['mountPath']}{':ro' * ('readOnly' in mount)}")
-        output("docker", "run", "--detach", *options, self._container["image"])
+        options += [f"--entrypoint={each}" for each in self._container.get("command", [])]
+        arguments = self._container.get("args", [])
+        output("docker", "run", "--detach", *options, self._container["image"], *arguments)
 
     def delete(self, name: str, *, wipe: bool = False) -> None:
         subprocess.run(["docker", "rm", "-f", f"{PREFIX}-{name}"], capture_output=True, check=False)
@@ -107,10 +109,14 @@ class Pods:
 
 
 @pytest.fixture(params=["", "tls"], ids=["plaintext", "tls"])
-def pods(request: pytest.FixtureRequest, image: str, tmp_path: Path) -> Iterator[Pods]:
+def objects(request: pytest.FixtureRequest, image: str) -> Any:
+    return render(f"image={image}", f"tls.secretName={request.param}", "backup.enabled=true")
+
+
+@pytest.fixture
+def pods(objects: Any, tmp_path: Path) -> Iterator[Pods]:
     if os.geteuid() != 0:
         pytest.skip("only root can hand volumes to the pods' group")
-    objects = render(f"image={image}", f"tls.secretName={request.param}")
     authority = Authority(tmp_path / "authority")
     files = (authority.certificate, *authority.issue("esker", host=f"*.{DOMAIN}"))
     (tmp_path / "tls").mkdir()
@@ -156,3 +162,21 @@ def test_pods_form_a_cluster_and_survive_lost_volumes(pods: Pods) -> None:
             f"{name} waits", lambda name=name: "no leader has replaced" in pods.log(name), 60
         )
         assert (pods.is_alive(name), pods.is_ready(name)) == (True, False)
+
+
+def test_the_backup_pod(pods: Pods, objects: Any, tmp_path: Path) -> None:
+    backup, name = Pods(objects["StatefulSet", "esker-backup"], tmp_path), "esker-backup-0"
+    try:
+        backup.start(name)
+        for member in NAMES:
+            pods.start(member)
+        pods.wait_ready()
+        wait_until("a snapshot is saved", lambda: " saved " in backup.log(name), 60)
+        assert "cluster: ok" in backup.ctl(name, "backup", "verify", "/var/lib/esker/backup")
+        # The image has boto3, which gets as far as looking for credentials.
+        with pytest.raises(AssertionError, match="Unable to locate credentials"):
+            offline = ("run", "--rm", "--network=none", "--entrypoint=eskerctl", PREFIX)
+            output("docker", *offline, "backup", "list", "s3://bucket")
+    finally:
+        print(backup.log(name))
+        backup.delete(name)

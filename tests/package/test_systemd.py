@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import subprocess
 from collections.abc import Callable, Iterator
@@ -33,13 +34,14 @@ def test_settings_are_valid() -> None:
     assert config.data_dir == "/var/lib/esker/data"
 
 
-def test_systemd_accepts_the_unit(tmp_path: Path) -> None:
+@pytest.mark.parametrize("name", ["esker.service", "esker-backup.service"])
+def test_systemd_accepts_the_unit(tmp_path: Path, name: str) -> None:
     if shutil.which("systemd-analyze") is None:
         pytest.skip("systemd is not installed")
-    unit = tmp_path / "esker.service"
-    text = (FOLDER / unit.name).read_text()
-    assert "ExecStart=/opt/esker/bin/esker\n" in text
-    unit.write_text(text.replace("/opt/esker/bin/esker", "/bin/true"))
+    unit = tmp_path / name
+    text, count = re.subn(r"/opt/esker/bin/esker(ctl)?\b", "/bin/true", (FOLDER / name).read_text())
+    assert count == 1
+    unit.write_text(text)
     command = ["systemd-analyze", "verify", str(unit)]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr
@@ -98,6 +100,18 @@ def check(run: Run, step: Step) -> None:
         assert pattern(step.output).fullmatch(done.stdout.strip()), f"{step}\n{done.stdout}"
 
 
+def check_backup(run: Run) -> None:
+    install, start = steps(ROOT / "docs/backups.md", test="tests/package/test_systemd.py")
+    check(run, install)
+    run("sed -i 's/10.0.0.1/127.0.1.1/' /etc/esker/esker-backup.env")
+    check(run, start)
+    verify = "/opt/esker/bin/eskerctl backup verify /var/lib/esker-backup"
+    wait_until("the backup equals the cluster", lambda: "cluster: ok" in run(verify).stdout)
+    run("systemctl disable --now esker-backup")
+    assert run("systemctl show --property=Result --value esker-backup").stdout == "success\n"
+    run("rm -r /etc/systemd/system/esker-backup.* /var/lib/esker-backup /var/lib/private/esker-*")
+
+
 @pytest.mark.extended
 @pytest.mark.timeout(900)
 def test_commands_of_the_page(machine: Run) -> None:
@@ -115,6 +129,8 @@ def test_commands_of_the_page(machine: Run) -> None:
     restarted = {"NRestarts=1", "ActiveState=active"}
     wait_until("esker is started again", lambda: set(machine(state).stdout.split()) == restarted)
     assert machine("/opt/esker/bin/eskerctl get color").stdout == "color\nred\n"
+
+    check_backup(machine)
 
     machine("systemctl stop esker")
     assert "Deactivated successfully" in machine("journalctl --unit esker --lines 3").stdout

@@ -8,6 +8,29 @@ app.kubernetes.io/name: esker
 app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- end }}
 
+{{/* The members' Services and disruption budget must not select the backup's pod. */}}
+{{- define "esker.backupLabels" -}}
+app.kubernetes.io/name: esker-backup
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
+{{- end }}
+
+{{- define "esker.podSecurity" -}}
+runAsNonRoot: true
+runAsUser: 2379
+runAsGroup: 2379
+fsGroup: 2379
+fsGroupChangePolicy: OnRootMismatch
+seccompProfile:
+  type: RuntimeDefault
+{{- end }}
+
+{{- define "esker.containerSecurity" -}}
+allowPrivilegeEscalation: false
+readOnlyRootFilesystem: true
+capabilities:
+  drop: [ALL]
+{{- end }}
+
 {{- define "esker.scheme" -}}
 {{ if .Values.tls.secretName }}https{{ else }}http{{ end }}
 {{- end }}

@@ -10,6 +10,19 @@ spec:
     matchLabels: {{- include "esker.labels" . | nindent 6 }}
   endpoints:
     - port: metrics
+{{- if .Values.backup.enabled }}
+---
+apiVersion: monitoring.coreos.com/v1
+kind: ServiceMonitor
+metadata:
+  name: {{ include "esker.name" . }}-backup
+  labels: {{ toJson $labels }}
+spec:
+  selector:
+    matchLabels: {{- include "esker.backupLabels" . | nindent 6 }}
+  endpoints:
+    - port: metrics
+{{- end }}
 {{- end }}
 {{- if .Values.monitoring.alerts }}
 ---

@@ -53,22 +53,11 @@ spec:
             - weight: 100
               podAffinityTerm: {{ toJson $term }}
           {{- end }}
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 2379
-        runAsGroup: 2379
-        fsGroup: 2379
-        fsGroupChangePolicy: OnRootMismatch
-        seccompProfile:
-          type: RuntimeDefault
+      securityContext: {{- include "esker.podSecurity" . | nindent 8 }}
       containers:
         - name: esker
           image: {{ required "set `image` to an image built from esker's Dockerfile" .Values.image | quote }}
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities:
-              drop: [ALL]
+          securityContext: {{- include "esker.containerSecurity" . | nindent 12 }}
           resources: {{ toJson .Values.resources }}
           ports:
             - { name: client, containerPort: 2379 }

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import shutil
+import sys
 import tempfile
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
@@ -48,7 +49,10 @@ def open_destination(url: str) -> Destination:
         try:
             from esker.ctl.backup.s3 import Bucket
         except ModuleNotFoundError as error:
-            raise BackupError(f"S3 needs {error.name}: pip install 'esker[s3]'") from error
+            problem = f"S3 needs {error.name}"
+            if getattr(sys, "frozen", False):
+                problem = "this executable has no S3 support. Use the container image or Python"
+            raise BackupError(f"{problem}: pip install 'esker[s3]'") from error
         return Bucket(url)
     if "://" in url or not url:
         raise BackupError(f"{url!r} is neither a directory nor s3://BUCKET/PREFIX")
