@@ -6,11 +6,13 @@ import json
 import shlex
 from collections.abc import Callable, Mapping
 from datetime import UTC, datetime
+from pathlib import Path
 from typing import Any
 
 import pytest
 
 from esker.ctl.__main__ import run
+from esker.ctl.backup.catalog import Catalog
 from esker.ctl.client import Client
 from tests.cluster.client import b64, prefix_end
 from tests.cluster.conftest import NewCluster
@@ -172,6 +174,47 @@ def test_a_compaction_overtakes_the_preview(
     done = ctl(member, f"undo /app/ --to {revision} -y")
     assert f"compacted, and the oldest one available is {revision + 1}." in done.err
     assert (done.code, contents(member)) == (1, {b"other": b""})
+
+
+def test_a_backup_stands_in_for_compacted_history(start: Start, ctl: Ctl, tmp_path: Path) -> None:
+    member, flag = start(), f"--backup {tmp_path / 'backup'}"
+    member.client.call("lease/grant", {"ID": 7, "TTL": 600})
+    member.client.put(b"/app/leased", b"v", 7)
+
+    def is_backed_up(to: object) -> bool:
+        return ctl(member, f"backup verify {tmp_path / 'backup'} --to {to}").code == 0
+
+    with Background("backup", "run", str(tmp_path / "backup"), at=member.client_url):
+        wait_until("there is a snapshot", lambda: is_backed_up(2))
+        revision = member.client.put(b"/app/\xff", b"")
+        old = contents(member)
+        preview = f"undo /app/ --to 1s --dry-run {flag}"
+        wait_until("the put has a time", lambda: "Nothing to undo" in ctl(member, preview).out)
+        moment = datetime.now(UTC).isoformat()
+        member.client.delete(b"/app/", prefix_end(b"/app/"))
+        last = member.client.put(b"/app/new", b"v")
+        wait_until("the delete is backed up", lambda: is_backed_up(last))
+    member.client.compact(last)
+
+    assert "pass --backup" in ctl(member, f"undo /app/ --to {revision} -y").err
+    assert ctl(member, f"undo /app/leased --exact --to {revision} -y {flag}").code == 0
+    assert contents(member) == {b"/app/leased": b"v", b"/app/new": b"v"}
+    assert member.client.prefix(b"/app/leased").kvs[0].lease == 7
+    (generation,) = Catalog.read(str(tmp_path / "backup")).generations
+    done = ctl(member, f"undo --all --to {moment} {flag} --generation {generation.name} --dry-run")
+    assert done.out.endswith(f"--to {revision} {flag} --generation {generation.name}\n")
+    assert ctl(member, f"undo /app/ --to {moment} -y {flag}").code == 0
+    assert contents(member) == old
+
+
+def test_a_full_database(start: Start, ctl: Ctl) -> None:
+    member = start()
+    revision = fill_and_delete(member, 2)
+    alarm = {"action": "ACTIVATE", "memberID": member.id, "alarm": "NOSPACE"}
+    member.client.call("maintenance/alarm", alarm)
+    done = ctl(member, f"undo /app/ --to {revision} -y")
+    assert done.code == 1 and "database space exceeded" in done.err
+    assert "Put back 0 of 2 keys.\nThe undo is not complete." in done.out
 
 
 def test_permissions(start: Start, ctl: Ctl) -> None:

@@ -1,7 +1,7 @@
 """`eskerctl undo`: put keys back to an earlier revision while the cluster runs.
 
     history or backup ──┐
-                        ├──► plan.py ──► preview, confirmation ──► writer.py ──► guarded txns
+        (source.py)     ├──► plan.py ──► preview, confirmation ──► writer.py ──► guarded txns
     current keys ───────┘                     (command.py)
 
 An undo is a series of ordinary writes through the public API, so it works on etcd too. It keeps no

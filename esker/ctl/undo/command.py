@@ -8,7 +8,7 @@ from __future__ import annotations
 import shlex
 import time
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import cache, partial
 from typing import Any, NamedTuple
@@ -25,29 +25,21 @@ from esker.ctl.options import (
     BAD_FEATURE,
     SIGNALED,
     Command,
-    Failure,
     connection_flags,
     fail,
     new_client,
     write_format,
 )
 from esker.ctl.output import emit, quoted
-from esker.ctl.progress import ProgressBar, counting
-from esker.ctl.times import revision_at
+from esker.ctl.progress import counting
 from esker.ctl.undo.plan import (
     Action,
-    Call,
     Change,
-    Pair,
     Plan,
     Reason,
     Span,
-    is_compacted,
-    make_plan,
-    oldest_revision,
-    read_header,
-    read_pairs,
 )
+from esker.ctl.undo.source import Target, plan_undo, read_header
 from esker.ctl.undo.writer import Writer, batches
 
 KEYS_SHOWN = 10
@@ -68,6 +60,8 @@ class Scope(NamedTuple):
 @click.command("undo", cls=Command)
 @ARGS
 @click.option("--to", required=True, type=MomentType(), help="a revision, 10m (ago) or 03:12")
+@click.option("--backup", default="", help="backup to read if the history is compacted")
+@click.option("--generation", default="", help="read this generation of --backup, not the history")
 @click.option("--exact", is_flag=True, help="the argument is one key, not a prefix")
 @click.option("--all", "everything", is_flag=True, help="undo all keys, instead of a prefix")
 @click.option("--drop-leases", is_flag=True, help="if a key's lease expired, restore it without")
@@ -78,6 +72,8 @@ def undo(
     *,
     args: Sequence[str],
     to: Moment,
+    backup: str,
+    generation: str,
     exact: bool,
     everything: bool,
     drop_leases: bool,
@@ -93,19 +89,18 @@ def undo(
     scope = _scope(args, exact=exact, everything=everything)
     if write_format() not in ("simple", "json"):
         fail(f"{write_format()} not supported as output format", BAD_FEATURE)
+    if generation and not backup:
+        fail("--generation needs --backup", BAD_ARGUMENTS)
     client = new_client()
-    revision = revision_at(client, to)
-    current = int(read_header(client.call, scope.span)["revision"])
-    if revision > current:
-        fail(f"revision {revision} is in the future: the cluster is at revision {current}")
-    call = partial(_call_with_retry, client)
-    plan = _plan(call, scope.span, revision, drop_leases=drop_leases)
+    call, target = partial(_call_with_retry, client), Target(to, backup, generation)
+    revision, plan = plan_undo(client, call, scope.span, target, drop_leases=drop_leases)
     work = list(batches(plan.changes, max_txn_ops))
     for line in _preview(plan, scope, revision, len(work), None if dry_run else KEYS_SHOWN):
         _say(line)
     writer, before = Writer(call, cache(_warn_of_split)), None
     command = ["eskerctl", *connection_flags(), "undo", *scope.arguments]
     flags = ["--drop-leases"] * drop_leases
+    flags += ["--backup", backup] * bool(backup) + ["--generation", generation] * bool(generation)
     again = shlex.join([*command, "--to", str(revision), *flags])
     try:
         if work and dry_run:
@@ -151,32 +146,6 @@ def _call_with_retry(client: Client, path: str, body: Mapping[str, Any]) -> Any:
         client.settings = replace(client.settings, endpoints=endpoints)
         time.sleep(pause)
         pause = min(2 * pause, longest)
-
-
-def _plan(call: Call, span: Span, revision: int, *, drop_leases: bool) -> Plan:
-    try:
-        return _compare(call, span, read_pairs(call, span, revision), drop_leases=drop_leases)
-    except CallError as error:
-        if not is_compacted(error):
-            raise
-    raise Failure(
-        f"revision {revision} has been compacted, and the oldest one available is"
-        f" {oldest_revision(call, span)}. To go back further, restore a backup"
-    )
-
-
-def _compare(call: Call, span: Span, old: Iterable[Pair], *, drop_leases: bool) -> Plan:
-    with counting("keys read") as progress:
-        new = read_pairs(call, span, int(read_header(call, span)["revision"]))
-        sides = _counted(old, progress), _counted(new, progress)
-        return make_plan(call, *sides, drop_leases=drop_leases)
-
-
-def _counted(pairs: Iterable[Pair], progress: ProgressBar) -> Iterator[Pair]:
-    for number, pair in enumerate(pairs, 1):
-        if number % 1000 == 0:
-            progress.advance(1000)
-        yield pair
 
 
 def _confirm(*, yes: bool) -> None:

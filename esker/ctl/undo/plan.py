@@ -6,7 +6,6 @@ Keys and values stay base64-encoded, as in the client's messages.
 from __future__ import annotations
 
 import heapq
-from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from enum import StrEnum
 from functools import cache, partial
@@ -14,7 +13,7 @@ from itertools import groupby
 from operator import itemgetter
 from typing import Any, NamedTuple
 
-from esker.ctl.client import CallError, unb64
+from esker.ctl.client import unb64
 from esker.ctl.kv import pages
 
 Call = Callable[[str, Mapping[str, Any]], Any]
@@ -124,29 +123,3 @@ def _side_by_side(
 
 def is_alive(call: Call, lease: int) -> bool:
     return int(call("lease/timetolive", {"ID": lease}).get("TTL", 0)) >= 0
-
-
-def is_compacted(error: CallError) -> bool:
-    return error.message.endswith("required revision has been compacted")
-
-
-def read_header(call: Call, span: Span, revision: int = 0) -> Mapping[str, Any]:
-    """Return the header of a cheap linearizable read that whoever may read `span` may make."""
-    request = {"key": span["key"], "count_only": True, "revision": revision}
-    return dict(call("kv/range", request)["header"])
-
-
-def oldest_revision(call: Call, span: Span) -> int:
-    """Return the oldest readable revision. No response of etcd names it, so this bisects."""
-
-    def is_readable(revision: int) -> bool:
-        try:
-            read_header(call, span, revision)
-        except CallError as error:
-            if not is_compacted(error):
-                raise
-            return False
-        return True
-
-    current = int(read_header(call, span)["revision"])
-    return bisect_left(range(current), True, lo=1, key=is_readable)
