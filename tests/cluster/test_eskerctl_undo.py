@@ -13,6 +13,7 @@ import pytest
 
 from esker.ctl.__main__ import run
 from esker.ctl.backup.catalog import Catalog
+from esker.ctl.backup.errors import BackupError
 from esker.ctl.client import Client
 from tests.cluster.client import b64, prefix_end
 from tests.cluster.conftest import NewCluster
@@ -181,8 +182,11 @@ def test_a_backup_stands_in_for_compacted_history(start: Start, ctl: Ctl, tmp_pa
     member.client.call("lease/grant", {"ID": 7, "TTL": 600})
     member.client.put(b"/app/leased", b"v", 7)
 
-    def is_backed_up(to: object) -> bool:
-        return ctl(member, f"backup verify {tmp_path / 'backup'} --to {to}").code == 0
+    def is_backed_up(revision: int) -> bool:
+        try:
+            return Catalog.read(str(tmp_path / "backup")).locate(revision).revision == revision
+        except BackupError:
+            return False
 
     with Background("backup", "run", str(tmp_path / "backup"), at=member.client_url):
         wait_until("there is a snapshot", lambda: is_backed_up(2))

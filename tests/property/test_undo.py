@@ -7,7 +7,7 @@ from contextlib import suppress
 from typing import Any
 from unittest.mock import patch
 
-from hypothesis import given
+from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from esker.ctl.client import CallError, b64, unb64
@@ -28,7 +28,10 @@ WRITES = st.one_of(
     st.tuples(st.just("revoke"), st.sampled_from([1, 2])),
 )
 FAULTS = st.sampled_from(["", "", "", "", "resend", "interrupt before", "interrupt after"])
-TURNS = st.lists(st.tuples(st.lists(WRITES, max_size=2), FAULTS, st.lists(WRITES, max_size=1)))
+TURNS = st.lists(
+    st.tuples(st.lists(WRITES, max_size=3), FAULTS, st.lists(WRITES, max_size=1)), min_size=8
+)
+"""For each request: the writes before it, its fault, and the writes before it is resent."""
 
 State = dict[str, dict[str, Any]]
 
@@ -103,6 +106,7 @@ def plan_for(model: Model, call: Callable[..., Any], target: int, *, drop_leases
         return make_plan(call, *sides, drop_leases=drop_leases)
 
 
+@settings(max_examples=max(100, settings().max_examples))
 @given(
     past=st.lists(WRITES, min_size=4),
     mistake=st.lists(WRITES, min_size=4),
