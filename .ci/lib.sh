@@ -114,14 +114,14 @@ install_kube_apiserver() {
     export KUBE_APISERVER="$prefix/bin/kube-apiserver"
 }
 
-# Nor does Debian package helm.
-install_helm() {
-    local prefix="$PWD/build/helm"
-    ! command -v helm >/dev/null || return 0
-    if [ ! -x "$prefix/bin/helm" ]; then
+# conda_program PROGRAM PACKAGE: put a program that Debian does not package on the PATH.
+conda_program() {
+    local prefix="$PWD/build/$1"
+    ! command -v "$1" >/dev/null || return 0
+    if [ ! -x "$prefix/bin/$1" ]; then
         command -v micromamba >/dev/null || return 0
-        micromamba create --yes --quiet --prefix "$prefix" --channel conda-forge --no-deps \
-            kubernetes-helm >/dev/null || return
+        micromamba create --yes --quiet --prefix "$prefix" --channel conda-forge "$2" \
+            >/dev/null || return
     fi
     export PATH="$PATH:$prefix/bin"
 }

@@ -31,6 +31,7 @@ from esker.node.storage.restore import (
     open_tables,
     stored_revisions,
 )
+from esker.raft.wal.replay import WalError
 
 
 class RestoredMember:
@@ -55,7 +56,7 @@ class RestoredMember:
                     leases = read_rows(LEASE, txn.cursor(tables[LEASE]), FIRST, END, 0)
                     start = first_row_key(self.revision)
                     self._newest = dict(read_rows(KEY, txn.cursor(tables[KEY]), start, END, 0))
-        except (BootstrapError, MvccError, lmdb.Error) as error:
+        except (BootstrapError, WalError, MvccError, lmdb.Error) as error:
             raise RestoreError(str(error)) from error
         self.leases = dict(TO_ETCD[LEASE](leases))
 

@@ -1,0 +1,99 @@
+"""`eskerctl backup` with a real S3 server, SeaweedFS."""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+import signal
+import subprocess
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from esker.ctl.backup.catalog import Catalog
+from esker.ctl.backup.errors import BackupError
+from esker.ctl.backup.keeper import delete_expired
+from tests.cluster.backups import BackupProcess, keys_in, served
+from tests.cluster.conftest import NewCluster
+from tests.cluster.eskerctl import all_of, ok, run
+from tests.cluster.harness import free_port, wait_until
+
+pytestmark = [pytest.mark.extended, pytest.mark.timeout(300)]
+boto3 = pytest.importorskip("boto3")
+
+URL = "s3://backups/cluster/one"
+
+
+@pytest.fixture
+def server(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[subprocess.Popen[bytes]]:
+    """A server with the bucket `backups`, and its address and credentials in the environment."""
+    if not shutil.which("weed"):
+        pytest.skip("SeaweedFS is not installed")
+    ports = {
+        f"{part}.port{suffix}": free_port()
+        for part in ("master", "volume", "filer", "s3")
+        for suffix in ("", ".grpc")
+    }
+    credentials = [{"accessKey": "id", "secretKey": "secret"}]
+    identity = {"name": "backup", "credentials": credentials, "actions": ["Admin"]}
+    (tmp_path / "s3.json").write_text(json.dumps({"identities": [identity]}))
+    monkeypatch.setenv("AWS_ENDPOINT_URL", f"http://127.0.0.1:{ports['s3.port']}")
+    monkeypatch.setenv("AWS_ACCESS_KEY_ID", "id")
+    monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "secret")
+    monkeypatch.setattr(boto3, "DEFAULT_SESSION", None)  # It caches credentials.
+    command = ["weed", "server", "-s3", "-s3.config=s3.json", "-s3.port.iceberg=0", "-dir=."]
+    command += ["-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-master.volumeSizeLimitMB=64"]
+    command += ["-volume.max=30", *(f"-{name}={port}" for name, port in ports.items())]
+
+    def created() -> bool:
+        try:
+            boto3.client("s3").create_bucket(Bucket="backups")
+        except Exception as error:  # The server is still starting.
+            print(error)
+            return False
+        return True
+
+    with (
+        (tmp_path / "weed.log").open("wb") as log,
+        subprocess.Popen(command, cwd=tmp_path, stdout=log, stderr=log) as process,
+    ):
+        try:
+            wait_until("the S3 server", created, 120)
+            yield process
+        finally:
+            process.kill()
+
+
+def test_backup_and_restore(
+    server: subprocess.Popen[bytes], new_cluster: NewCluster, tmp_path: Path
+) -> None:
+    cluster, file = new_cluster(1).start(), tmp_path / "restored.db"
+    client, at = cluster[0].client, all_of(cluster)
+    for number in range(20):  # Enough for a multipart upload.
+        client.put(b"large/%d" % number, os.urandom(1 << 20))
+    with BackupProcess(URL, at, tmp_path / "backup.log") as backup:
+        backup.wait_for(client.put(b"a", b"1"), 120)
+        server.send_signal(signal.SIGSTOP)
+        client.put(b"a", b"2")
+        wait_until("a growing age", lambda: backup.metric("esker_backup_age_seconds") > 3)
+        server.send_signal(signal.SIGCONT)
+        backup.wait_for(client.put(b"a", b"3"))
+    with BackupProcess(URL, at, tmp_path / "backup.log", "--snapshot-interval=3s") as backup:
+        backup.wait_for(last := client.put(b"a", b"4"))
+        wait_until(
+            "a snapshot", lambda: Catalog.read(URL).generations[0].snapshots[-1].last == last
+        )
+    report = ok("backup", "verify", URL, at=at)
+    assert [line.split(": ")[1] for line in report.splitlines()] == ["ok"] * 4
+    ok("backup", "restore", URL, str(file), f"--to={last - 1}", at="")
+    assert keys_in(file) == served(client, revision=last - 1)
+
+    delete_expired(Catalog.read(URL).destination, time.time())
+    assert f"revisions {last} to {last}" in ok("backup", "list", URL, at="")
+    with pytest.raises(BackupError, match="has no backup"):
+        Catalog.read("s3://backups/cluster/on")
+    (line,) = run("backup", "list", "s3://missing").err.splitlines()
+    assert "NoSuchBucket" in line
