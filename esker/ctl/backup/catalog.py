@@ -123,27 +123,32 @@ def latest_point(generations: list[Generation]) -> Point:
 
 @dataclass(frozen=True)
 class Catalog:
-    """A listing of a destination. `generations` is not empty, and sorted by the time they end."""
+    """A listing of a destination. `generations` is not empty, and sorted by the time they end.
+
+    `highest` is the highest revision in the destination, also in generations that were left out.
+    """
 
     destination: Destination
     generations: list[Generation]
+    highest: int
 
     @classmethod
     def read(cls, url: str, generation: str = "") -> Self:
-        """List a destination, or only the named generation. Raises BackupError if it is empty."""
-        destination, generations = open_destination(url), []
+        """List a destination, keeping only `generation` if given. Raises BackupError if empty."""
+        destination, found = open_destination(url), []
         for name in list_generations(destination):
-            if generation in ("", name):
-                # In this order, so that a snapshot that a listed change file names is listed too.
-                changes = _list_changes(destination, name)
-                snapshots = sorted(list_files(destination, name, SNAPSHOTS))
-                if snapshots or changes:
-                    generations.append(Generation(name, snapshots, changes))
+            # In this order, so that a snapshot that a listed change file names is listed too.
+            changes = _list_changes(destination, name)
+            snapshots = sorted(list_files(destination, name, SNAPSHOTS))
+            if snapshots or changes:
+                found.append(Generation(name, snapshots, changes))
+        generations = [each for each in found if generation in ("", each.name)]
         if not generations:
             raise BackupError(
                 f"{url} has no {f'generation {generation}' if generation else 'backup'}"
             )
-        return cls(destination, sorted(generations, key=lambda each: each.extent.end))
+        highest = max(each.extent.last for each in found)
+        return cls(destination, sorted(generations, key=lambda each: each.extent.end), highest)
 
     def times(self, cluster_id: int | None = None) -> list[tuple[float, int]]:
         """Return (Unix seconds, revision at that time) for the newest generation, ascending."""
@@ -168,6 +173,7 @@ class Catalog:
             at = moment.timestamp()
             found = [each for each in generations if each.extent.start <= at <= each.extent.end]
             point = self._choose(show_time(at), [_at_time(each, at) for each in found])
+            self._check_nothing_missing_after(point, at)
         if point.generation.plan(point.revision) is None:
             raise self.unrestorable(point, self._cause(point))
         return point
@@ -201,6 +207,17 @@ class Catalog:
             return f"the changes after revision {reached} are missing, and {error}"
         return f"{name} is missing (the gap is from revision {reached + 1} to {following.after})"
 
+    def _check_nothing_missing_after(self, point: Point, at: float) -> None:
+        """A file that is missing right after `point` may have been written before `at`."""
+        generation, revision = point
+        continued = generation.chain(revision, revision + 1)
+        idle = any(file.last == revision and file.time >= at for file in generation.changes)
+        if not continued and not idle and any(f.after > revision for f in generation.changes):
+            raise BackupError(
+                f"{self.describe_gap(generation, revision)}, so the state at {show_time(at)} is"
+                f" unknown. The last known one before it is {point}"
+            )
+
     def _cause(self, point: Point) -> str:
         generation = point.generation
         if earlier := [span for span in generation.spans() if span.first <= point.revision]:
@@ -230,14 +247,13 @@ class Catalog:
                 for span in each.spans()
             )
             raise BackupError(f"{what} is outside the backup, which covers {covered or 'nothing'}")
-        points = [each for each in points if each.generation.plan(each.revision)] or points[-1:]
         newest = points[-1].generation
         for other, _ in points[:-1]:
             # Two processes that watched one cluster at the same time saw the same history.
             if other.cluster_id != newest.cluster_id or other.extent.end < newest.extent.start:
                 names = " and ".join(each.generation.name for each in points)
                 raise BackupError(f"{what} is ambiguous: it is in {names}. Add --generation")
-        return points[-1]
+        return ([each for each in points if each.generation.plan(each.revision)] or points)[-1]
 
 
 def _list_changes(destination: Destination, generation: str) -> list[File]:

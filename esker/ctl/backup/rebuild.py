@@ -239,8 +239,7 @@ def write_snapshot(
         if bump is None:
             kubernetes = any(is_kubernetes_key(key) for _, key, _ in history.rows())
             bump = KUBERNETES_BUMP if kubernetes else 0
-        highest = max(each.extent.last for each in catalog.generations)
-        revision = highest + bump if bump else point.revision
+        revision = catalog.highest + bump if bump else point.revision
         leases, guessed = history.lease_rows(lease_ttl)
         with open(part, "wb") as file:
             os.fchmod(file.fileno(), 0o600)

@@ -164,6 +164,26 @@ def test_a_revision_in_two_histories_is_ambiguous(backup: Backup, capsys) -> Non
     assert keys_in(file)[b"1"].value == b"at 0"
 
 
+def test_another_history_never_stands_in_for_a_missing_file(backup: Backup) -> None:
+    backup.fill()
+    Backup(backup.path, start=100).fill()["10-20"].unlink()
+    with pytest.raises(BackupError, match="ambiguous"):
+        backup.restored(15)
+
+
+def test_a_time_next_to_a_missing_file_is_rejected(backup: Backup) -> None:
+    (missing := backup.fill()["20-30"]).unlink()
+    with pytest.raises(BackupError, match=f"{missing.name} is missing .* revision 20 "):
+        backup.restored(at(35))
+
+
+def test_a_bump_passes_the_generations_that_were_not_chosen(backup: Backup) -> None:
+    backup.fill()
+    Backup(backup.path, start=100).add_changes(1060, 1070)
+    _, file = restore(backup, "--generation", backup.generation, "--bump-revision=1000")
+    assert snapshot_revisions(BboltFile(file.read_bytes())) == (2070, 2070)
+
+
 def truncate(path: Path) -> None:
     path.write_bytes(path.read_bytes()[:-1])
 
