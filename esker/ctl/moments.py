@@ -35,7 +35,7 @@ def parse_moment(text: str, now: datetime) -> Moment:
     with suppress(OverflowError):
         if re.fullmatch(r"[1-9][0-9]{0,17}", text):
             return int(text)
-        if re.fullmatch(rf"\d{{4}}-\d\d-\d\d[T ]{_TIME}", text):
+        if re.fullmatch(rf"[12]\d{{3}}-\d\d-\d\d[T ]{_TIME}", text):
             return _with_zone(datetime.fromisoformat(text))
         if re.fullmatch(_TIME, text):
             clock = time.fromisoformat(text)

@@ -43,3 +43,9 @@ def test_a_time_that_daylight_saving_repeats_or_skips_is_ambiguous(text):
 def test_anything_else_is_rejected(text):
     with pytest.raises(ValueError, match=r"is not a revision|longer than"):
         parse_moment(text, NOW)
+
+
+@pytest.mark.parametrize("text", ["9999-12-31T23:59-10:00", "0001-01-01T00:00+10:00"])
+def test_a_time_that_cannot_be_shown_is_rejected(text):
+    with pytest.raises(ValueError, match="is not a revision"):
+        parse_moment(text, NOW)
