@@ -206,6 +206,11 @@ def status(args: Sequence[str]) -> None:
 
 
 def _require_complete(path: str) -> None:
+    hint = "For a continuous backup, `eskerctl backup restore DESTINATION FILE` writes a snapshot"
+    if os.path.isdir(path):
+        fail(f"{path} is a directory, not a snapshot. {hint}")
+    if path.endswith(".db.zst"):
+        fail(f"{path} is compressed. {hint}")
     try:
         check_complete(path)
     except TruncatedFile as error:

@@ -143,10 +143,10 @@ class Catalog:
             if snapshots or changes:
                 found.append(Generation(name, snapshots, changes))
         generations = [each for each in found if generation in ("", each.name)]
+        if generation and not generations:
+            raise BackupError(f"{url} has no generation {generation}: see `eskerctl backup list`")
         if not generations:
-            raise BackupError(
-                f"{url} has no {f'generation {generation}' if generation else 'backup'}"
-            )
+            raise BackupError(f"{url} has no backup: name the destination of `eskerctl backup run`")
         highest = max(each.extent.last for each in found)
         return cls(destination, sorted(generations, key=lambda each: each.extent.end), highest)
 
@@ -235,7 +235,11 @@ class Catalog:
     def _of_cluster(self, cluster_id: int | None) -> list[Generation]:
         found = [each for each in self.generations if cluster_id in (None, each.cluster_id)]
         if not found:
-            raise BackupError(f"{self.destination.url} has no backup of cluster {cluster_id:x}")
+            raise BackupError(
+                f"{self.destination.url} has no backup of cluster {cluster_id:x}. Check"
+                " --endpoints. If this cluster was restored from the backup, `undo` can read it"
+                f" with --generation {self.generations[-1].name}"
+            )
         return found
 
     def _choose(self, what: str, points: list[Point]) -> Point:

@@ -190,7 +190,7 @@ def restore(
         fail("backup restore expects a destination and a new file", BAD_ARGUMENTS)
     url, path = args
     if os.path.lexists(path):
-        fail(f"{path} already exists")
+        fail(f"{path} already exists: name a new file after the destination")
     catalog = Catalog.read(url, generation)
     point = catalog.locate(to)
     try:

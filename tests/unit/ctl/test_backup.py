@@ -295,3 +295,32 @@ def test_an_old_generation_outlives_an_outage_by_the_retention(backup: Backup) -
 def test_a_wrong_destination(url: str, error: str, capsys) -> None:
     assert run(["backup", "list", url]) == 1
     assert error in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    "command", [["status"], ["restore"], ["restore", "--skip-hash-check"], ["convert", "new.db"]]
+)
+def test_a_backups_own_snapshot_is_not_called_damaged(
+    backup: Backup, command: list[str], capsys, monkeypatch
+) -> None:
+    file = backup.fill()["40"]
+    monkeypatch.chdir(backup.path.parent)
+    assert run(["snapshot", command[0], str(file), *command[1:]]) == 1
+    assert "eskerctl backup restore" in capsys.readouterr().err
+
+
+def test_a_destination_is_not_a_snapshot(backup: Backup, capsys) -> None:
+    backup.fill()
+    assert run(["snapshot", "status", str(backup.path)]) == 1
+    assert "eskerctl backup restore" in capsys.readouterr().err
+
+
+def test_errors_say_what_to_do(backup: Backup, capsys) -> None:
+    backup.fill()
+    assert restore(backup, "--generation", "1")[0] == 1
+    assert "eskerctl backup list" in capsys.readouterr().err
+    assert restore(backup)[0] == 0
+    assert restore(backup)[0] == 1
+    assert "name a new file" in capsys.readouterr().err
+    with pytest.raises(BackupError, match=f"--generation {backup.generation}"):
+        Catalog.read(str(backup.path)).locate(5, cluster_id=0xDEF)
