@@ -247,6 +247,8 @@ def replay(
     _warn_of_leases(guessed, lease_ttl)
     facts = {"previous_revision": before, "revision": point.revision, "guessed_ttls": guessed}
     line = f"Advanced {data_dir} from revision {before} to {point}."
+    if before == point.revision:
+        line = f"{data_dir} is already at {point}."
     emit(simple=[line], json=lambda: facts, fields=facts.items())
 
 
