@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import random
+import shutil
 import signal
 import stat
 import time
@@ -214,6 +215,24 @@ def test_a_destination_that_fails_for_a_while(new_servers: NewServers, tmp_path:
         wait_until("a small age", lambda: backup.metric("esker_backup_age_seconds") < 3)
     assert "revisions 1 to 3" in ok("backup", "list", backup.destination, at="")
     assert backup.log().count("destination failed") == 1
+
+
+def test_a_restart_does_not_hide_that_there_is_no_snapshot(
+    new_servers: NewServers, tmp_path: Path
+) -> None:
+    cluster = new_servers(ESKER, 1).start()
+    with new_backup(tmp_path, cluster) as backup:
+        backup.wait_for(1)
+        started = time.time()
+        time.sleep(2)
+        backup.wait_for(cluster[0].client.put(b"a", b"1"))
+        backup.kill()
+        (snapshots,) = (tmp_path / "backup").glob("*/snapshots")
+        shutil.rmtree(snapshots)
+        snapshots.symlink_to("nowhere")  # No snapshot can be stored from now on.
+        backup.start()
+        wait_until("a failure", lambda: backup.metric("esker_backup_failures_total") > 0)
+        assert time.time() - started <= backup.metric("esker_backup_age_seconds")
 
 
 def test_a_user_without_permission_gets_an_error(new_servers: NewServers, tmp_path: Path) -> None:

@@ -74,8 +74,10 @@ class Keeper:
     def _snapshot_if_due(self, source: Source) -> float:
         """Return the seconds until the next check."""
         snapshots = list_files(self._destination, source.generation, SNAPSHOTS)
-        newest = self._status.snapshot = max(snapshots, default=None)
-        if newest and 0 <= (age := time.time() - newest.time) < self._interval:
+        # A snapshot from the future, after a change of the clock, must not postpone the next one.
+        past = (file for file in snapshots if file.time <= time.time())
+        newest = self._status.snapshot = max(past, default=None)
+        if newest and (age := time.time() - newest.time) < self._interval:
             return min(self._interval - age, CHECK_SECONDS)
         try:
             # Delete first, in case the destination is full.

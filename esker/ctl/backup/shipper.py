@@ -26,6 +26,7 @@ from esker.ctl.backup.destination import Destination
 from esker.ctl.backup.errors import BadBackupFile, DestinationError
 from esker.ctl.backup.files import (
     CHANGES,
+    SNAPSHOTS,
     Change,
     Changes,
     cluster_of,
@@ -158,7 +159,10 @@ class Shipper:
             log.warning("starting a new generation: %s", error)
             return None
         log.info("continuing generation %s", generation)
-        self._status.backed_up_at = file.time
+        # Otherwise a process that dies before every snapshot would always report a fresh backup.
+        restorable = any(list_files(self._destination, generation, SNAPSHOTS))
+        since = file if restorable else min(list_files(self._destination, generation, CHANGES))
+        self._status.backed_up_at = since.time
         pending = Changes(
             after=last.last, last=last.last, term=last.term, anchor=last.anchor, previous=file.name
         )
