@@ -8,7 +8,7 @@ INSTALL := $(BIN)/python -m pip install --quiet --constraint constraints.txt --e
 SEEDS ?= 300
 
 .PHONY: help demo run check format test test-all coverage sim planted-seeds chaos soak bench site \
-	eskerctl docker constraints clean
+	dist eskerctl docker constraints clean
 
 help:
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 15
@@ -64,6 +64,11 @@ bench: $(READY) ## run all benchmarks
 site: $(READY) ## build the documentation in build/site and check its links
 	$(INSTALL) '.[docs]'
 	NO_MKDOCS_2_WARNING=1 $(BIN)/mkdocs build --strict
+
+dist: $(READY) ## build the wheel and the sdist in build/dist, and check their metadata
+	rm -rf build/dist
+	$(BIN)/python -m build --outdir build/dist
+	$(BIN)/twine check --strict build/dist/*
 
 eskerctl: $(READY) ## build build/eskerctl, a single executable that needs no Python
 	$(BIN)/pyinstaller --log-level WARN --distpath build --workpath build/pyinstaller eskerctl.spec

@@ -232,7 +232,8 @@ def test_a_restart_does_not_hide_that_there_is_no_snapshot(
         snapshots.symlink_to("nowhere")  # No snapshot can be stored from now on.
         backup.start()
         wait_until("a failure", lambda: backup.metric("esker_backup_failures_total") > 0)
-        assert time.time() - started <= backup.metric("esker_backup_age_seconds")
+        backed_up_at = time.time() - backup.metric("esker_backup_age_seconds")
+        assert backed_up_at <= started
 
 
 def test_a_user_without_permission_gets_an_error(new_servers: NewServers, tmp_path: Path) -> None:

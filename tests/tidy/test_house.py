@@ -137,3 +137,17 @@ def test_links() -> None:
 def test_the_license_and_its_name_agree() -> None:
     assert "Apache License" in (ROOT / "LICENSE").read_text()
     assert "Apache-2.0" in (ROOT / "pyproject.toml").read_text()
+
+
+def test_the_version_is_the_same_everywhere() -> None:
+    patterns = {
+        "pyproject.toml": r'^version = "(.+)"',
+        "node/api/version.py": r'^VERSION = "(.+)"',
+        "cluster-configs/helm/Chart.yaml": r"^version: (.+)",
+        "CHANGELOG.md": r"^## (\d\S+)",
+    }
+    found = {
+        name: re.findall(pattern, (ROOT / name).read_text(), re.MULTILINE)[0]
+        for name, pattern in patterns.items()
+    }
+    assert len(set(found.values())) == 1, found
