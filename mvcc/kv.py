@@ -8,8 +8,6 @@ from typing import Annotated, Any, ClassVar, NamedTuple
 
 import msgspec
 
-from esker.mvcc.steps import PAIR_BYTES
-
 _EVENT_BYTES = 64
 """An event's approximate size without keys and values: revisions, version, lease, field names."""
 
@@ -28,11 +26,6 @@ class KeyValue(msgspec.Struct, frozen=True, gc=False):
     mod_revision: int = 0
     version: int = 0
     lease: Annotated[int, 6] = 0
-
-
-def bytes_of(kvs: list[KeyValue]) -> int:
-    """Estimate the memory that these pairs use."""
-    return PAIR_BYTES * len(kvs) + sum([len(kv.key) + len(kv.value) for kv in kvs])
 
 
 class EventType(IntEnum):
@@ -152,7 +145,7 @@ class RangeResult(msgspec.Struct, frozen=True, gc=False):
     keys in the range, ignoring the limit and filters.
     """
 
-    kvs: list[KeyValue]
+    kvs: Sequence[KeyValue]
     count: int
     more: bool
     revision: int

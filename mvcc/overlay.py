@@ -157,13 +157,12 @@ class Overlay:
         return self._rows.get(table, key)
 
     def get_many(self, table: str, keys: Sequence[bytes]) -> list[bytes | None]:
-        found: dict[bytes, bytes | None] = {}
+        changed: dict[bytes, bytes | None] = {}
         for rows in self._changes(table):
-            found.update((key, rows[key]) for key in keys if key in rows)
-        missing = [key for key in keys if key not in found] if found else keys
-        if missing:
-            found.update(self._rows.get_many(table, missing))
-        return [found.get(key) for key in keys]
+            changed.update((key, rows[key]) for key in filter(rows.__contains__, keys))
+        missing = [key for key in keys if key not in changed] if changed else keys
+        stored = self._rows.get_many(table, missing) if missing else {}
+        return list(map((stored | changed if changed else stored).get, keys))
 
     def range(self, table: str, start: bytes, end: bytes, limit: int) -> list[Row]:
         """Return a range of rows with all batches applied.

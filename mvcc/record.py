@@ -16,7 +16,7 @@ The backend adds a checksum to every row, so the decoders here only reject what 
 from __future__ import annotations
 
 import struct
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 
 from esker.mvcc.errors import CorruptionError
 from esker.mvcc.kv import Event, EventType, KeyValue
@@ -57,6 +57,7 @@ class _Varints(dict[int, bytes]):
 
 
 _KEY, _VERSION, _VALUE, _LEASE, _BARE = map(_Varints, (b"\x0a", b"\x20", b"\x2a", b"\x30", b""))
+_KVS = _Varints(b"\x12")
 # Revisions do not recur, but what remains without their low seven bits does.
 _CREATE_LOW = [bytes([0x10, low | 128]) for low in range(128)]
 _MOD_LOW = [bytes([0x18, low | 128]) for low in range(128)]
@@ -128,24 +129,27 @@ def decode_put(mod_revision: int, row: bytes) -> KeyValue:
     return KeyValue(row[start:end], value, created, mod_revision, version, lease)
 
 
-def decode_puts(
-    revisions: Sequence[tuple[int, int]], rows: Sequence[bytes | None]
-) -> list[KeyValue]:
-    """Decode many puts. `rows` holds each revision's row, or None if it is missing.
-
-    This loop dominates a range read of 100 keys, so the decoding is inlined.
-    """
-    kvs = []
-    for (main, sub), row in zip(revisions, rows, strict=True):
-        if row is None:
-            raise CorruptionError(f"no row for revision {main}.{sub}")
-        try:
-            created, version, lease, start, end, gap, tail = unpack_head(row)
-        except struct.error:
-            raise _invalid("put", row) from None
+def decode_puts(mod_revisions: Sequence[int], rows: Sequence[bytes]) -> Iterator[KeyValue]:
+    """Decode many puts that have passed `check_puts`. `decode_put` is inlined for speed."""
+    for main, row in zip(mod_revisions, rows, strict=True):
+        created, version, lease, start, end, gap, tail = unpack_head(row)
         value = row[end + gap : -tail or None]
-        kvs.append(KeyValue(row[start:end], value, created, main, version, lease))
-    return kvs
+        yield KeyValue(row[start:end], value, created, main, version, lease)
+
+
+def check_puts(rows: Sequence[bytes]) -> None:
+    """Raise CorruptionError if a row is too short to be a put."""
+    if rows and min(map(len, rows)) < HEAD_BYTES:
+        raise _invalid("put", min(rows, key=len))
+
+
+def join_puts(rows: Sequence[bytes]) -> bytes:
+    """Return the messages in these puts as the field `kvs` of a RangeResponse.
+
+    >>> join_puts([encode_put(b"k", b"v", 2, 3, 1, 0)]).hex(" ")
+    '12 0c 0a 01 6b 10 02 18 03 20 01 2a 01 76'
+    """
+    return b"".join([_KVS[len(row) - HEAD_BYTES] + row[HEAD_BYTES:] for row in rows])
 
 
 def _invalid(kind: str, row: bytes) -> CorruptionError:

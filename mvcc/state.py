@@ -7,15 +7,17 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
+from typing import cast
 
 from esker.mvcc import steps
 from esker.mvcc.backend import KEY, Backend
 from esker.mvcc.errors import CorruptionError
 from esker.mvcc.hash_kv import HashKV
-from esker.mvcc.kv import KeyValue, bytes_of
-from esker.mvcc.record import decode_put, decode_puts
+from esker.mvcc.kv import KeyValue
+from esker.mvcc.pairs import StoredPairs, bytes_of
+from esker.mvcc.record import check_puts, decode_put
 from esker.mvcc.revision import row_key, row_keys
-from esker.mvcc.tree_index import TreeIndex
+from esker.mvcc.tree_index import Span, TreeIndex
 
 FIRST_REV = 1
 """The revision of an empty store. Its first write gets revision 2."""
@@ -37,6 +39,30 @@ class Counts:
         self.ranges = self.puts = self.deletes = self.txns = self.put_bytes = 0
 
 
+class PageCounts:
+    """A cache of the number of keys in a range at a committed revision, which never changes.
+
+    Every page of a list reports how many keys remain. All pages but the first are historical reads,
+    which can count only by scanning, so paging would take quadratic time. Instead, each page notes
+    the count for the next one.
+    """
+
+    ENTRIES_MAX = 256
+    KEY_BYTES_MAX = 2048
+
+    def __init__(self) -> None:
+        self._counts: dict[tuple[bytes, bytes | None, int], int] = {}
+
+    def get(self, span: Span, revision: int) -> int | None:
+        return self._counts.get((span.start, span.end, revision))
+
+    def note(self, span: Span, revision: int, count: int) -> None:
+        if len(span.start) + len(span.end or b"") <= self.KEY_BYTES_MAX:
+            self._counts[span.start, span.end, revision] = count
+            if len(self._counts) > self.ENTRIES_MAX:
+                del self._counts[next(iter(self._counts))]
+
+
 class StoreState:
     """The index, the rows that it points to, and the range of readable revisions.
 
@@ -46,6 +72,7 @@ class StoreState:
     - `leases`: key -> lease, for every key that has one.
     - `compaction_hashes`: the hashes taken just before the most recent compactions. In memory only,
       as in etcd.
+    - `page_counts`: how many keys remain in the lists that clients are paging through.
 
     While a write transaction is open, the index and rows already hold its changes at revision
     `current_rev` + 1, where a read at `current_rev` does not see them.
@@ -62,6 +89,7 @@ class StoreState:
         self.compact_rev = NEVER_COMPACTED
         self.finished_compact_rev = NEVER_COMPACTED
         self.counts = Counts()
+        self.page_counts = PageCounts()
         self.compaction_hashes: deque[HashKV] = deque(maxlen=COMPACTION_HASHES_MAX)
 
     def read(self, revision: tuple[int, int]) -> KeyValue:
@@ -75,15 +103,20 @@ class StoreState:
         except CorruptionError as error:
             raise self.backend.damaged(error.reason) from None
 
-    def read_many(self, revisions: Sequence[tuple[int, int]]) -> list[KeyValue]:
+    def read_many(self, revisions: Sequence[tuple[int, int]]) -> StoredPairs:
         """Return the pairs written at these revisions, in the same order."""
-        rows = self.backend.get_many(KEY, row_keys(revisions))
+        found = self.backend.get_many(KEY, row_keys(revisions))
+        if not all(found) and None in found:
+            main, sub = revisions[found.index(None)]
+            raise self.backend.damaged(f"no row for revision {main}.{sub}")
+        rows = cast("list[bytes]", found)
         try:
-            return decode_puts(revisions, rows)
+            check_puts(rows)
         except CorruptionError as error:
             raise self.backend.damaged(error.reason) from None
+        return StoredPairs([main for main, _ in revisions], rows)
 
-    def read_parts(self, revisions: Sequence[tuple[int, int]]) -> Iterator[list[KeyValue]]:
+    def read_parts(self, revisions: Sequence[tuple[int, int]]) -> Iterator[StoredPairs]:
         """Like `read_many`, but yield the pairs in chunks of about one slice."""
         start, count = 0, min(FIRST_ROWS, steps.keys_in_slice())
         while start < len(revisions):

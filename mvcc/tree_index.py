@@ -12,7 +12,6 @@ from __future__ import annotations
 import struct
 from collections import deque
 from collections.abc import Iterator
-from heapq import merge
 from itertools import islice
 
 from sortedcontainers import SortedList
@@ -187,16 +186,17 @@ class TreeIndex:
 
     def past(
         self, span: Span, revision: int, limit: int | None
-    ) -> tuple[list[tuple[int, int]], Span | None]:
-        """Scan the first `limit` keys of a range. Return the revisions of those that existed at
+    ) -> tuple[list[KeyIndex], Span | None]:
+        """Scan the first `limit` keys of a range. Return the entries of those that existed at
         `revision`, and the rest of the range (None when done).
         """
-        live = self.live.irange(span.start, span.end, (True, False))
-        gone = self.gone.irange(span.start, span.end, (True, False))
-        keys = list(islice(merge(live, gone), limit))
-        states = [self.entries[key].at(revision) for key in keys]
+        keys = list(islice(self.live.irange(span.start, span.end, (True, False)), limit))
+        end = keys[-1] if len(keys) == limit else span.end
+        if gone := list(islice(self.gone.irange(span.start, end, (True, False)), limit)):
+            keys = sorted(keys + gone)[:limit]  # Merges the two runs in linear time.
         rest = span.after(keys[-1]) if len(keys) == limit else None
-        return [state for state in states if state is not None], rest
+        entries = map(self.entries.__getitem__, keys)
+        return [e for e in entries if 0 < e.created <= revision or e.at(revision)], rest
 
     def compact(self, revision: int, visits: int) -> list[bytes] | None:
         """Process up to `visits` journal visits for a compaction at `revision`. Return the row keys

@@ -13,8 +13,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from heapq import merge
-from itertools import islice
-from typing import Any, NamedTuple
+from itertools import chain, groupby, islice
+from typing import Any, NamedTuple, cast
 
 from msgspec.structs import replace
 
@@ -29,8 +29,8 @@ from esker.mvcc.kv import (
     RangeResult,
     SortOrder,
     SortTarget,
-    bytes_of,
 )
+from esker.mvcc.pairs import Pairs, StoredPairs, bytes_of
 from esker.mvcc.record import encode_put, encode_tombstone
 from esker.mvcc.revision import row_key, tombstone_key
 from esker.mvcc.state import StoreState
@@ -113,88 +113,105 @@ class ReadTxn:
             yield Work(size, size)
             self.check_revision(revision)
             return result
-        span, index = Span(key, range_end), self._store.index
-        present = revision >= index.modified
-        count = index.count(span) if present else 0
-        if present and options.count_only:
+        span, store = Span(key, range_end), self._store
+        present = revision >= store.index.modified
+        count = store.index.count(span) if present else store.page_counts.get(span, revision)
+        if count is not None and options.count_only:
             return RangeResult([], count, False, self.revision)
         keys_only = options.keys_only and options.sort_target != SortTarget.VALUE
-        kvs: list[KeyValue] = []
-        if present and _reads_backwards(options):
-            last = index.present(span, options.limit + 1, reverse=True)
-            for part in self._read_entries(last, keys_only=keys_only):
-                kvs += part
-                size = bytes_of(part)
-                yield Work(size, size)
-                self.check_revision(revision)
-            return _result(kvs, count, options.limit, self.revision)
-        wanted = 0 if options.count_only else _pairs_needed(options)
-        for found, part in self.parts(span, revision, wanted, keys_only=keys_only):
-            if not present:
-                count += found
-            if not part:
-                yield Work(SLICE_BYTES)
-                continue
-            size = bytes_of(part)
-            filtered = _filter(part, options)
-            if keys_only and any(kv.value for kv in part):
-                filtered = [replace(kv, value=b"") for kv in filtered]
-            kvs += filtered
-            yield Work(size, size if filtered is part else bytes_of(filtered))
-        if options.sort_target != SortTarget.KEY:
+        backwards = present and _reads_backwards(options)
+        if backwards:
+            last = store.index.present(span, options.limit + 1, reverse=True)
+            parts = self._counted(self._read_entries(last, revision, keys_only=keys_only), revision)
+        else:
+            wanted = 0 if options.count_only else _pairs_needed(options)
+            parts = self.parts(span, revision, wanted, keys_only=keys_only, count_all=count is None)
+        kvs, scanned = yield from _collect_steps(parts, options)
+        if isinstance(kvs, list) and options.sort_target != SortTarget.KEY:
             # The sort is stable, so ties stay in key order.
             reverse = options.sort_order == SortOrder.DESCEND
             kvs = yield from sorted_steps(kvs, _SORT_KEYS[options.sort_target], reverse=reverse)
-        elif options.sort_order == SortOrder.DESCEND:
+        elif options.sort_order == SortOrder.DESCEND and not backwards:
             kvs.reverse()
-        if options.limit > 0:
+        more = 0 < options.limit < len(kvs)
+        if more:
             yield from _truncate_steps(kvs, options.limit + 1)
-        if options.keys_only and not keys_only:
+            del kvs[options.limit :]
+        if isinstance(kvs, list) and options.keys_only and not keys_only:
             # The values were only needed for sorting.
             yield from _strip_steps(kvs)
-        return _result(kvs, count, options.limit, self.revision)
+        count = scanned if count is None else count
+        is_page = more and isinstance(kvs, StoredPairs) and options.sort_order != SortOrder.DESCEND
+        # An open write transaction can still change its own revision.
+        if is_page and revision <= store.current_rev and (rest := span.after(kvs[-1].key)):
+            store.page_counts.note(rest, revision, count - len(kvs))
+        return RangeResult(kvs, count, more, self.revision)
 
     def parts(
-        self, span: Span, revision: int, wanted: int = ALL_KEYS, *, keys_only: bool = False
-    ) -> Iterator[tuple[int, list[KeyValue]]]:
+        self,
+        span: Span,
+        revision: int,
+        wanted: int = ALL_KEYS,
+        *,
+        keys_only: bool = False,
+        count_all: bool = False,
+    ) -> Iterator[tuple[int, StoredPairs]]:
         """Yield (count, pairs) slices of the keys in `span` at `revision`, in ascending order.
 
-        Only the first `wanted` pairs are read. A historical read still counts the remaining keys,
-        in slices without pairs; a current read does not, because the index can count them faster.
+        Only the first `wanted` pairs are read. A historical read also yields slices without pairs,
+        for keys that it has only scanned. With `count_all` it scans to the end of the range.
 
         Raises Compacted if the revision is compacted between slices.
         """
-        store = self._store
         rest: Span | None = span
-        while rest is not None:
-            index, limit, past = store.index, keys_in_slice(), revision < store.index.modified
-            if past:
-                revisions, rest = index.past(rest, revision, limit)
-                found, pairs = len(revisions), store.read_parts(revisions[:wanted])
+        while rest is not None and (wanted or count_all):
+            index, limit = self._store.index, keys_in_slice()
+            if past := revision < index.modified:
+                entries, rest = index.past(rest, revision, limit)
             else:
                 limit = min(limit, wanted)
                 entries = index.present(rest, limit)
-                found, pairs = len(entries), self._read_entries(entries, keys_only=keys_only)
-                rest = rest.after(entries[-1].key) if found == limit < wanted else None
-            wanted = max(0, wanted - found)
-            for part in pairs:
-                found -= len(part)
-                yield len(part), part
-                self.check_revision(revision)
-            if past and (found or rest is not None):
-                yield found, []
+                rest = rest.after(entries[-1].key) if len(entries) == limit < wanted else None
+            pairs = self._read_entries(entries[:wanted], revision, keys_only=keys_only)
+            yield from self._counted(pairs, revision)
+            unread, wanted = max(0, len(entries) - wanted), max(0, wanted - len(entries))
+            if past and (unread or rest is not None):
+                yield unread, StoredPairs([], [])
                 self.check_revision(revision)
 
+    def _counted(
+        self, pairs: Iterable[StoredPairs], revision: int
+    ) -> Iterator[tuple[int, StoredPairs]]:
+        for part in pairs:
+            yield len(part), part
+            self.check_revision(revision)
+
     def _read_entries(
-        self, entries: list[KeyIndex], *, keys_only: bool
-    ) -> Iterator[list[KeyValue]]:
-        """Yield the current pairs of these keys. With `keys_only`, the index alone suffices."""
+        self, entries: list[KeyIndex], revision: int, *, keys_only: bool
+    ) -> Iterable[StoredPairs]:
+        """Return the pairs of these keys, which existed at `revision`, in slices. With `keys_only`,
+        the index alone suffices for the keys that have not changed since.
+
+        The entries are read now, because they can change between slices, and the rows lazily.
+        """
         store = self._store
         if not keys_only:
-            return store.read_parts([(each.main, each.sub) for each in entries])
-        lease_of = store.lease_of
-        kvs = [KeyValue(e.key, b"", e.created, e.main, e.version, lease_of(e.key)) for e in entries]
-        return iter([kvs] if kvs else [])
+            found = [(e.main, e.sub) if e.main <= revision else e.at(revision) for e in entries]
+            return store.read_parts(cast("list[tuple[int, int]]", found))
+        runs: list[Iterable[StoredPairs]] = []
+        lease_of = store.leases.get
+        for unchanged, group in groupby(entries, lambda entry: entry.main <= revision):
+            run = list(group)
+            if unchanged:
+                rows = [
+                    encode_put(e.key, b"", e.created, e.main, e.version, lease_of(e.key, 0))
+                    for e in run
+                ]
+                runs.append([StoredPairs([e.main for e in run], rows)])
+            else:
+                read = self._read_entries(run, revision, keys_only=False)
+                runs.append(map(StoredPairs.without_values, read))
+        return chain.from_iterable(runs)
 
     def check_revision(self, revision: int) -> int:
         """Resolve a requested revision (<= 0: this txn's). Raises Compacted or FutureRevision."""
@@ -264,8 +281,8 @@ class WriteTxn(ReadTxn):
         # The index skips deleted keys, so each slice starts at the first remaining one.
         while entries := self._store.index.present(span, limit):
             if prev_kv:
-                for part in self._store.read_parts([(each.main, each.sub) for each in entries]):
-                    prev_kvs += part
+                for stored in self._store.read_parts([(each.main, each.sub) for each in entries]):
+                    prev_kvs += (part := list(stored))
                     size = bytes_of(part)
                     yield Work(size, size)
             self._delete(entries)
@@ -323,6 +340,27 @@ class WriteTxn(ReadTxn):
             self._store.leases[key] = lease
         else:
             del self._store.leases[key]
+
+
+def _collect_steps(
+    parts: Iterable[tuple[int, StoredPairs]], options: RangeOptions
+) -> Steps[tuple[Pairs, int]]:
+    """Return the pairs that pass the filters, and the sum of the counts. The pairs are decoded only
+    if they must be filtered or sorted.
+    """
+    decode = has_filters(options) or options.sort_target != SortTarget.KEY
+    kvs: Pairs = [] if decode else StoredPairs([], [])
+    count = 0
+    for found, part in parts:
+        count += found
+        kept = size = bytes_of(part)
+        if isinstance(kvs, list):
+            kvs += (filtered := _filter(list(part), options))
+            kept = bytes_of(filtered)
+        else:
+            kvs.extend(part)
+        yield Work(size + part.dropped or SLICE_BYTES, kept)
+    return kvs, count
 
 
 def _pairs_needed(options: RangeOptions) -> int:
@@ -397,7 +435,7 @@ def sorted_steps(
     return found
 
 
-def _truncate_steps(kvs: list[KeyValue], length: int) -> Steps[None]:
+def _truncate_steps(kvs: Pairs, length: int) -> Steps[None]:
     """Truncate a list in steps; freeing a million pairs in one go takes 0.1 s."""
     while len(kvs) > length:
         excess = min(keys_in_slice(), len(kvs) - length)
@@ -411,9 +449,3 @@ def _strip_steps(kvs: list[KeyValue]) -> Steps[None]:
         part = slice(start, start + keys_in_slice())
         kvs[part] = [replace(kv, value=b"") for kv in kvs[part]]
         yield Work(PAIR_BYTES * keys_in_slice())
-
-
-def _result(kvs: list[KeyValue], count: int, limit: int, revision: int) -> RangeResult:
-    """Build the result from sorted `kvs`, which exceed the limit if the range has more keys."""
-    more = 0 < limit < len(kvs)
-    return RangeResult(kvs[:limit] if more else kvs, count, more, revision)

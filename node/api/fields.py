@@ -12,6 +12,7 @@ field unless the annotation sets one.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from enum import Enum, IntEnum, auto
 from functools import cache
 from types import NoneType, UnionType
@@ -91,7 +92,7 @@ def _field(name: str, number: int, hint: Any) -> Field:
     marks: list[Any] = []
     if get_origin(hint) is Annotated:
         hint, *marks = get_args(hint)
-    repeated = get_origin(hint) is list
+    repeated = get_origin(hint) in (list, Sequence)
     if repeated:
         (hint,) = get_args(hint)
     arms = [arm for arm in get_args(hint) if arm is not NoneType]

@@ -13,6 +13,7 @@ the cluster ID, the member ID and the term.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from enum import IntEnum
 from typing import Annotated
 
@@ -64,7 +65,7 @@ class RangeRequest(ApiMessage, gc=False):
 
 class RangeResponse(ApiMessage):
     revision: Header
-    kvs: list[KeyValue] = []
+    kvs: Sequence[KeyValue] = []
     more: bool = False
     count: int = 0
 

@@ -28,7 +28,8 @@ from collections.abc import Callable, Iterable, Iterator
 import msgspec
 
 from esker.mvcc.backend import Backend
-from esker.mvcc.kv import KeyValue, bytes_of
+from esker.mvcc.kv import KeyValue
+from esker.mvcc.pairs import StoredPairs, bytes_of
 from esker.mvcc.steps import PAIR_BYTES, Steps, Work
 from esker.mvcc.tree_index import Span
 from esker.mvcc.txn import ReadTxn
@@ -202,7 +203,7 @@ class PrefixQuotas:
             return any(self.covered.within(operation.key, end))
         return False
 
-    def _covered_parts(self, view: ReadTxn, ranges: KeyRanges) -> Iterator[list[KeyValue]]:
+    def _covered_parts(self, view: ReadTxn, ranges: KeyRanges) -> Iterator[StoredPairs]:
         """Yield the pairs in `ranges` that are under a quota, a slice at a time."""
         for each in ranges.intervals():
             for start, end in self.covered.within(*each):

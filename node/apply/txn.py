@@ -30,7 +30,8 @@ from collections.abc import Callable
 from typing import Any
 
 from esker.mvcc.errors import Compacted, FutureRevision
-from esker.mvcc.kv import KeyValue, RangeOptions, RangeResult, bytes_of
+from esker.mvcc.kv import KeyValue, RangeOptions, RangeResult
+from esker.mvcc.pairs import bytes_of
 from esker.mvcc.steps import PAIR_BYTES, SLICE_BYTES, Steps, Work, keys_in_slice
 from esker.mvcc.store import Store
 from esker.mvcc.tree_index import Span
@@ -230,7 +231,7 @@ def _holds_for_range(view: ReadTxn, compare: Compare) -> Steps[bool]:
         if not all(_satisfies(kv, compare) for kv in kvs):
             return False
         found = found or bool(kvs)
-        yield Work(bytes_of(kvs) or SLICE_BYTES)
+        yield Work(bytes_of(kvs) + kvs.dropped or SLICE_BYTES)
     return found or _missing_satisfies(compare)
 
 

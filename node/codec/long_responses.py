@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Iterator
+from itertools import accumulate
 from typing import Any
 
-from esker.mvcc import kv
-from esker.mvcc.steps import PAIR_BYTES, SLICE_BYTES
+from esker.mvcc.pairs import Pairs, bytes_of, sizes_of
+from esker.mvcc.steps import PAIR_BYTES, SLICE_BYTES, keys_in_slice
 from esker.node.api.messages import (
     AuthRoleGetResponse,
     AuthRoleListResponse,
@@ -52,22 +54,24 @@ def is_long(response: Any) -> bool:
     lists = [getattr(message, name) for message, name in kv_lists(response)]
     count = sum(map(len, lists))
     return count > 1 and (
-        count * PAIR_BYTES > SLICE_BYTES or sum(map(kv.bytes_of, lists)) > SLICE_BYTES
+        count * PAIR_BYTES > SLICE_BYTES or sum(map(bytes_of, lists)) > SLICE_BYTES
     )
 
 
-def kv_slices(kvs: list[kv.KeyValue]) -> Iterator[list[kv.KeyValue]]:
+def kv_slices(kvs: Pairs) -> Iterator[Pairs]:
     """Yield slices of about SLICE_BYTES, emptying `kvs` on the way. Freeing a million key-values
     at the end would block the event loop too.
     """
     kvs.reverse()
     while kvs:
-        part: list[kv.KeyValue] = []
-        size = 0
-        while kvs and size < SLICE_BYTES:
-            part.append(kvs.pop())
-            size += PAIR_BYTES + len(part[-1].key) + len(part[-1].value)
-        yield part
+        batch = kvs[: -keys_in_slice() - 1 : -1]
+        del kvs[-len(batch) :]
+        offsets = list(accumulate(sizes_of(batch), initial=0))
+        start = 0
+        while start < len(batch):
+            end = bisect_left(offsets, offsets[start] + SLICE_BYTES, start + 1)
+            yield batch[start:end]
+            start = end
 
 
 def has_long_list(response: Any) -> bool:

@@ -11,6 +11,8 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from esker.mvcc import kv
+from esker.mvcc.pairs import StoredPairs
+from esker.mvcc.record import join_puts
 from esker.mvcc.steps import SLICE_BYTES, Steps, Work
 from esker.node.api.fields import fields_of, has_header
 from esker.node.api.messages import (
@@ -72,7 +74,8 @@ class ProtobufCodec:
     def encoder(self, response: type) -> Callable[[Any], bytes]:
         if response is kv.WatchMessage:
             return self._encode_watch
-        write, header = writer(response), self._header
+        write = _write_range if response is RangeResponse else writer(response)
+        header = self._header
         if not has_header(response):
             return write
         return lambda message: header(message.revision) + write(message)
@@ -137,6 +140,14 @@ _OP_NUMBERS = {field.of: field.number for field in fields_of(ResponseOp)}
 _RESPONSES_NUMBER = next(each.number for each in fields_of(TxnResponse) if each.name == "responses")
 
 
+def _write_range(response: RangeResponse) -> bytes:
+    """Encode a range response without its header. Stored pairs are copied, not decoded."""
+    write, kvs = writer(RangeResponse), response.kvs
+    if type(kvs) is not StoredPairs:
+        return write(response)
+    return join_puts(kvs.rows) + write(RangeResponse(0, (), response.more, response.count))
+
+
 def _chunks(response: Any, header: bytes) -> Steps[list[bytes]]:
     """Encode a key-value response in steps, with its fields in the usual order."""
     write = writer(type(response))
@@ -150,7 +161,7 @@ def _chunks(response: Any, header: bytes) -> Steps[list[bytes]]:
                 chunks += _as_field(_RESPONSES_NUMBER, _as_field(_OP_NUMBERS[type(op)], inner))
         case RangeResponse():
             kvs, response.kvs = response.kvs, []
-            body = yield from _kv_chunks(kvs, lambda part: write(RangeResponse(0, kvs=part)))
+            body = yield from _kv_chunks(kvs, lambda part: _write_range(RangeResponse(0, part)))
             chunks = [header, *body, write(response)]
         case DeleteRangeResponse():
             kvs, response.prev_kvs = response.prev_kvs, []
@@ -170,9 +181,7 @@ def _as_field(number: int, chunks: list[bytes]) -> list[bytes]:
     ]
 
 
-def _kv_chunks(
-    kvs: list[kv.KeyValue], encode: Callable[[list[kv.KeyValue]], bytes]
-) -> Steps[list[bytes]]:
+def _kv_chunks(kvs: Any, encode: Callable[[Any], bytes]) -> Steps[list[bytes]]:
     chunks = []
     for part in kv_slices(kvs):
         chunks.append(encode(part))

@@ -18,7 +18,7 @@ from collections.abc import Callable
 from typing import Any
 
 from esker.mvcc.errors import Compacted, FutureRevision
-from esker.mvcc.kv import bytes_of
+from esker.mvcc.pairs import bytes_of
 from esker.mvcc.steps import SLICE_BYTES, LongWork
 from esker.mvcc.store import Store
 from esker.node.api import errors

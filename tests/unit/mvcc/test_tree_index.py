@@ -51,11 +51,11 @@ def test_count(key, end, count):
 
 def test_a_historical_scan_covers_live_and_deleted_keys_in_slices():
     index = index_of("b", "a", "c", "-a", "c")
-    states, rest = index.past(ALL, 4, 2)
+    states, rest = past(index, ALL, 4, 2)
     assert (states, rest.start) == ([Revision(3, 0), Revision(2, 0)], b"b\0")
-    assert index.past(rest, 4, 2) == ([Revision(4, 0)], None)
-    assert index.past(Span(b"a", b"b"), 4, None) == ([Revision(3, 0)], None)
-    assert index.past(Span(b"b", b"a"), 4, None) == ([], None)
+    assert past(index, rest, 4, 2) == ([Revision(4, 0)], None)
+    assert past(index, Span(b"a", b"b"), 4, None) == ([Revision(3, 0)], None)
+    assert past(index, Span(b"b", b"a"), 4, None) == ([], None)
 
 
 def test_compaction_removes_a_deleted_key():
@@ -90,3 +90,8 @@ def test_the_journal_hands_out_due_visits_in_order():
     assert [(main, entry.key) for main, entry in journal.take(9, 3)] == [(8, b"0")]
     assert [(main, entry.key) for main, entry in journal.take(9, 3)] == [(9, b"4")]
     assert len(journal) == 0
+
+
+def past(index, span, revision, limit):
+    entries, rest = index.past(span, revision, limit)
+    return [entry.at(revision) for entry in entries], rest

@@ -7,6 +7,7 @@ from msgspec.structs import replace
 
 from esker.mvcc.errors import Compacted, CorruptionError, FutureRevision
 from esker.mvcc.kv import EventType, KeyValue, RangeOptions, RangeResult, SortOrder, SortTarget
+from esker.mvcc.pairs import bytes_of
 from esker.mvcc.revision import row_key
 from esker.mvcc.state import FIRST_ROWS
 from esker.mvcc.steps import PAIR_BYTES, SLICE_BYTES, Steps, Work, finish
@@ -238,7 +239,7 @@ def walk(steps: Steps) -> tuple[list[Work], object]:
 def test_a_long_range_pauses_after_each_slice(store, short_slices):
     names = fill(store, 7)
     steps, result = walk(store.view().range_steps(*ALL))
-    pair = PAIR_BYTES + len(names[0]) + 3
+    pair = bytes_of(result.kvs[:1])
     assert steps == [Work(2 * pair, 2 * pair)] * 3 + [Work(pair, pair)]
     assert (keys(result), result.count, result.more) == (names, 7, False)
 
@@ -309,6 +310,8 @@ def test_large_values_make_short_steps(store, options):
     """Each step reads only a few rows and reports how many bytes it keeps."""
     for number in range(40):
         put(store, b"%02d" % number, bytes(SLICE_BYTES))
+    for number in range(40 if options.keys_only else 0):  # Or the index would have the answer.
+        put(store, b"%02d" % number)
     put(store, b"x")
     whole = store.range(*ALL, options)
     store.backend.reads, reads, told = 0, [], 0
@@ -321,7 +324,7 @@ def test_large_values_make_short_steps(store, options):
     assert end.value.value == whole
     assert max(reads) <= FIRST_ROWS and len(reads) > 20
     kept = sum(len(kv.value) for kv in whole.kvs)
-    assert kept <= told <= kept + SLICE_BYTES + 41 * (PAIR_BYTES + 2), "one extra pair sets `more`"
+    assert kept <= told <= kept + SLICE_BYTES + 41 * (PAIR_BYTES + 50), "one extra pair sets `more`"
 
 
 def test_a_compaction_between_steps_fails_the_read(store, short_slices):
@@ -492,3 +495,36 @@ def test_sorting_in_steps_matches_a_plain_sort(
     steps, result = walk(store.view().range_steps(b"\0", b"\0", options))
     assert result == whole
     assert len(steps) >= 12
+
+
+def test_a_historical_keys_only_scan_reads_only_the_changed_rows(store):
+    names = fill(store, 7)
+    before = store.range(*ALL, RangeOptions(keys_only=True))
+    put(store, names[3], b"changed")
+    store.backend.reads = 0
+    found = store.range(*ALL, RangeOptions(revision=before.revision, keys_only=True))
+    assert (found.kvs, store.backend.reads) == (before.kvs, 1)
+
+
+def test_later_pages_are_counted_without_a_scan(store, short_slices):
+    names = fill(store, 40)
+    page = store.range(*ALL, RangeOptions(limit=2))
+    options = RangeOptions(revision=page.revision, limit=2)
+    delete(store, names[5])
+    put(store, b"new")
+    for start in range(2, 40, 2):
+        steps, page = walk(store.view().range_steps(page.kvs[-1].key + b"\0", b"\0", options))
+        assert (keys(page), page.count) == (names[start : start + 2], 40 - start)
+        assert len(steps) <= 4
+    assert not page.more
+
+
+def test_a_page_of_an_open_write_leaves_no_stale_count(store):
+    names = fill(store, 5)
+    writing = store.write()
+    writing.put(b"x", b"")
+    writing.range(*ALL, RangeOptions(limit=1))
+    writing.put(b"y", b"")
+    options = RangeOptions(revision=writing.end(), limit=1)
+    put(store, b"z")
+    assert store.range(names[0] + b"\0", b"\0", options).count == 6

@@ -8,6 +8,7 @@ import pytest
 
 from esker.mvcc.errors import Compacted, FutureRevision
 from esker.mvcc.kv import KeyValue
+from esker.mvcc.pairs import bytes_of
 from esker.mvcc.steps import PAIR_BYTES, finish
 from esker.node.api import errors
 from esker.node.api.messages import (
@@ -75,8 +76,8 @@ def test_a_compare_of_many_keys_has_few_in_memory(
         return [work.done for work in read_txn_steps(machine.store, TxnRequest([everything]))]
 
     assert holds(machine, everything)
-    pair = PAIR_BYTES + len(b"0000")
-    assert sum(sizes()) == 200 * pair and max(sizes()) <= 100 * pair
+    rows = [bytes_of(machine.store.range(key, b"\0").kvs) for key in (b"0000", b"0100")]
+    assert sum(sizes()) == rows[0] and max(sizes()) <= rows[1]
     machine.put(b"0199", b"x")
     assert not holds(machine, everything)
     machine.put(b"0000", b"x")

@@ -71,7 +71,7 @@ async def test_a_txn_reads_one_revision_however_long_it_takes(caller: Caller) ->
     assert isinstance(third, RangeResponse)
     assert first == third
     assert (first.count, first.revision, second.revision) == (KEYS, revision, revision)
-    assert {kv.value for kv in first.kvs + second.kvs} == {b"old"}
+    assert {kv.value for kv in [*first.kvs, *second.kvs]} == {b"old"}
 
 
 @pytest.mark.parametrize("request_", [EVERYTHING, both()], ids=["range", "txn"])

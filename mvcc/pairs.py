@@ -1,0 +1,90 @@
+"""Lists of key-value pairs that stay in their stored form until somebody looks at them.
+
+A row contains the protobuf message that gRPC sends (see record.py). A plain list over gRPC is
+therefore copied and never decoded. JSON, sorting and filters iterate over it, which decodes it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from typing import overload
+
+from esker.mvcc.kv import KeyValue
+from esker.mvcc.record import decode_put, decode_puts, encode_put
+from esker.mvcc.steps import PAIR_BYTES
+
+
+class StoredPairs(Sequence[KeyValue]):
+    """A sequence of pairs, equal to the list of them. `rows` holds their put records, and `mains`
+    their mod revisions. `dropped` is the size of the values that were read but left out, in bytes.
+
+    >>> pairs = StoredPairs([3], [encode_put(b"k", b"v", 2, 3, 2, 0)])
+    >>> pairs.without_values() == [KeyValue(b"k", b"", 2, 3, 2)]
+    True
+    """
+
+    __slots__ = ("dropped", "mains", "rows")
+
+    def __init__(self, mains: list[int], rows: list[bytes], dropped: int = 0) -> None:
+        self.dropped = dropped
+        self.mains = mains
+        self.rows = rows
+
+    def without_values(self) -> StoredPairs:
+        """Return a copy with empty values."""
+        rows = [
+            encode_put(kv.key, b"", kv.create_revision, kv.mod_revision, kv.version, kv.lease)
+            for kv in self
+        ]
+        return StoredPairs(self.mains[:], rows, sum(map(len, self.rows)) - sum(map(len, rows)))
+
+    def __len__(self) -> int:
+        return len(self.rows)
+
+    def __iter__(self) -> Iterator[KeyValue]:
+        return decode_puts(self.mains, self.rows)
+
+    @overload
+    def __getitem__(self, at: int) -> KeyValue: ...
+
+    @overload
+    def __getitem__(self, at: slice) -> StoredPairs: ...
+
+    def __getitem__(self, at: int | slice) -> KeyValue | StoredPairs:
+        if isinstance(at, slice):
+            return StoredPairs(self.mains[at], self.rows[at])
+        return decode_put(self.mains[at], self.rows[at])
+
+    def __delitem__(self, at: slice) -> None:
+        del self.mains[at], self.rows[at]
+
+    def extend(self, other: StoredPairs) -> None:
+        self.mains += other.mains
+        self.rows += other.rows
+
+    def reverse(self) -> None:
+        self.mains.reverse()
+        self.rows.reverse()
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, list | StoredPairs) and list(self) == list(other)
+
+    __hash__ = None  # type: ignore[assignment]
+
+    def __repr__(self) -> str:
+        return repr(list(self))
+
+
+Pairs = list[KeyValue] | StoredPairs
+
+
+def sizes_of(kvs: Sequence[KeyValue]) -> Iterable[int]:
+    """Return the approximate size of each pair in bytes, not counting PAIR_BYTES."""
+    if type(kvs) is StoredPairs:
+        return map(len, kvs.rows)
+    return [len(kv.key) + len(kv.value) for kv in kvs]
+
+
+def bytes_of(kvs: Sequence[KeyValue]) -> int:
+    """Estimate the memory that these pairs use."""
+    return PAIR_BYTES * len(kvs) + sum(sizes_of(kvs))
