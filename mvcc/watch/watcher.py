@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection
 from enum import IntEnum
+from operator import attrgetter
 from typing import NamedTuple, Protocol
 
 from msgspec.structs import replace
@@ -19,6 +20,7 @@ from msgspec.structs import replace
 from esker.mvcc.kv import Event, Notice, WatchMessage, WatchOptions, event_bytes
 
 _FIRST_KEY = b"\x00"
+_is_fragment = attrgetter("fragment")
 
 _WATCHER_BYTES = 1024
 _RESPONSE_BYTES = 128
@@ -261,7 +263,7 @@ class ResponseQueue:
         """
         taken, size, whole = self._responses, self._bytes, 0
         few = size < self._limits.slice_bytes and len(taken) <= self._limits.slice_watchers
-        if few and not any(each.fragment for each in taken):
+        if few and not any(map(_is_fragment, taken)):
             self._responses, self._bytes, self.full = [], 0, False
             if self._metered:
                 self._report_size()

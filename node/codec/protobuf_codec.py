@@ -8,6 +8,7 @@ of one type merges them, which appends their repeated fields.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import lru_cache
 from typing import Any
 
 from esker.mvcc import kv
@@ -45,6 +46,12 @@ from esker.node.codec.protobuf import (
 from esker.node.codec.protobuf_checks import LENGTH_DELIMITED
 
 
+_CACHED_HEADERS = 64
+"""Most responses carry one of the latest few revisions."""
+_CACHED_WATCH_IDS = 4096
+"""Clients count their watchers from 0 on every stream, so the same IDs keep coming back."""
+
+
 def prefix(size: int) -> bytes:
     """Return the five-byte prefix of an uncompressed gRPC message."""
     return b"\0" + size.to_bytes(4)
@@ -66,6 +73,7 @@ class ProtobufCodec:
             header={"cluster_id": cluster_id, "member_id": member_id}
         )
         self._header_fields = self._envelope.header
+        self._cached_header = lru_cache(_CACHED_HEADERS)(self._encode_header)
 
     def decoder(self, request: type) -> Callable[[bytes], Any]:
         """Return a function that decodes this request type or raises MalformedMessage."""
@@ -114,20 +122,32 @@ class ProtobufCodec:
     def frame_in_chunks(self, response: kv.WatchMessage) -> list[bytes]:
         """Frame a large watch response without copying its events."""
         assert response.notice is not None
-        head = self._header(response.revision) + writer(WatchResponse)(response)
+        head = self._header(response.revision) + _addressee(response.watch_id, response.fragment)
         chunks = _events.chunks(response.notice)
         return [prefix(len(head) + sum(map(len, chunks))) + head, *chunks]
 
     def _header(self, revision: int) -> bytes:
         """Encode the `header` field, which is the first field of every response."""
+        return self._cached_header(revision, self._term())
+
+    def _encode_header(self, revision: int, term: int) -> bytes:
         self._header_fields.revision = revision
-        self._header_fields.raft_term = self._term()
+        self._header_fields.raft_term = term
         encoded: bytes = self._envelope.SerializeToString()
         return encoded
 
     def _encode_watch(self, response: kv.WatchMessage) -> bytes:
-        head = self._header(response.revision) + writer(WatchResponse)(response)
-        return head if response.notice is None else head + _events.encoded(response.notice)
+        """Events are encoded once for all their watchers, and then only joined."""
+        header, notice = self._cached_header(response.revision, self._term()), response.notice
+        if notice is None:
+            return header + writer(WatchResponse)(response)
+        return header + _addressee(response.watch_id, response.fragment) + _events.encoded(notice)
+
+
+@lru_cache(_CACHED_WATCH_IDS)
+def _addressee(watch_id: int, fragment: bool) -> bytes:
+    """Encode the only fields that a response with events has besides them and the header."""
+    return writer(WatchResponse)(WatchResponse(0, watch_id=watch_id, fragment=fragment))
 
 
 def _encode_events(events: Sequence[kv.Event]) -> bytes:

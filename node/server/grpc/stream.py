@@ -98,8 +98,10 @@ def _chunks(messages: list[bytes]) -> list[bytes]:
     """
     if len(messages) == 1:
         return messages
+    if max(map(len, messages), default=0) <= _SHORT_BYTES:
+        return [b"".join(messages)]
     chunks: list[bytes] = []
     for short, run in groupby(messages, lambda message: len(message) <= _SHORT_BYTES):
         group = list(run)
         chunks += [b"".join(group)] if short else group
-    return chunks or [b""]
+    return chunks
