@@ -138,10 +138,14 @@ class ProtobufCodec:
 
     def _encode_watch(self, response: kv.WatchMessage) -> bytes:
         """Events are encoded once for all their watchers, and then only joined."""
-        header, notice = self._cached_header(response.revision, self._term()), response.notice
+        notice = response.notice
         if notice is None:
-            return header + writer(WatchResponse)(response)
-        return header + _addressee(response.watch_id, response.fragment) + _events.encoded(notice)
+            return self._header(response.revision) + writer(WatchResponse)(response)
+        around: tuple[bytes, bytes] | None = notice.encoded.get("protobuf header and events")
+        if around is None:
+            around = self._header(response.revision), _events.encoded(notice)
+            notice.encoded["protobuf header and events"] = around
+        return _addressee(response.watch_id, response.fragment).join(around)
 
 
 @lru_cache(_CACHED_WATCH_IDS)
