@@ -262,8 +262,9 @@ class Stream(Exchange, ABC):
             status = self._route.method.status_of(error)
             self._count(status.code, error)
             self._write_error(status, status.body() if as_unary else status.chunk())
-        # Close the session later, because it may be the caller.
-        self._calls.scheduler.later(self._account, self._close)
+        # Close the session later, because it may be the caller. `Scheduler.later` would make all
+        # of the connection's other work queue up behind this.
+        self._calls.loop.call_soon(self._calls.scheduler.run, self._account, self._close)
 
     def _count(self, code: int, error: Exception | None) -> None:
         if not self._finished:

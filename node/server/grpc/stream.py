@@ -43,7 +43,7 @@ class GrpcStream(Stream):
         self._last = self._last or last
         if body:
             self._inbox.feed(body)
-        if self._opened:
+        if self._opened and (self._received or self._last or self._inbox.buffered):
             self._messages = self._inbox
             self._dispatch()
         self._inbox.charge()
