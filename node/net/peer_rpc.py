@@ -28,6 +28,7 @@ class PeerMethod(IntEnum):
     STATUS = 5
     DEFRAGMENT = 6
     TOP = 8
+    LEASE_RENEW_NOW = 9
 
 
 class PeerRpc:

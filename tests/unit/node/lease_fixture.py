@@ -12,21 +12,25 @@ from typing import Any
 from esker.node.api.log_messages import LeaseCheckpointRequest, LeaseExpireRequest
 from esker.node.apply.lessor import Lessor
 from esker.node.apply.requests import CLUSTER
-from esker.node.lease.renewal import Leases
+from esker.node.lease.renewal import Leases, RenewedNow
 from esker.node.net.peer_rpc import PeerMethod
 from esker.node.runtime.callbacks import wait_for_result
+from esker.raft.net.transport import CallFailed
 from tests.memory_backend import MemoryBackend
 
 OWN, OTHER = 1, 2
 
 
 class FakePeers:
-    """The other members. They give `answers` in this order."""
+    """The other members. They give `answers` in this order. Shared renewals get their TTLs from
+    `ttls_now`, and are rejected without it, as by an older release.
+    """
 
     def __init__(self) -> None:
         self.handlers: dict[PeerMethod, Callable[[Any], Any]] = {}
         self.asked: list[tuple[int, PeerMethod, Any]] = []
         self.answers: list[Any] = []
+        self.ttls_now: dict[int, int] | None = None
 
     def register(self, kind: PeerMethod, question: type, handler: Callable[[Any], Any]) -> None:
         self.handlers[kind] = handler
@@ -34,7 +38,11 @@ class FakePeers:
     async def call(
         self, member: int, kind: PeerMethod, question: Any, answer: type, seconds: float
     ) -> Any:
+        if kind is PeerMethod.LEASE_RENEW_NOW and self.ttls_now is None:
+            raise CallFailed("unknown call")
         self.asked.append((member, kind, question))
+        if kind is PeerMethod.LEASE_RENEW_NOW and self.ttls_now is not None:
+            return RenewedNow(list(map(self.ttls_now.get, question.IDs)))
         result = self.answers.pop(0)
         if isinstance(result, Exception):
             raise result

@@ -10,7 +10,14 @@ import pytest
 from esker.mvcc.steps import finish
 from esker.node.api import errors
 from esker.node.api.log_messages import LeaseCheckpoint, LeaseCheckpointRequest, LeaseExpireRequest
-from esker.node.lease.renewal import Renewal, Renewed, TimeToLiveReply, TimeToLiveRequest
+from esker.node.lease.renewal import (
+    BATCH_MAX,
+    Renewal,
+    Renewed,
+    RenewedNow,
+    TimeToLiveReply,
+    TimeToLiveRequest,
+)
 from esker.node.net.peer_rpc import PeerMethod
 from esker.raft.net.transport import CallFailed, PeerUnavailable
 from tests.unit.node.lease_fixture import OTHER, OWN, FakeServer, turns
@@ -239,6 +246,49 @@ async def test_renewal_waits_for_the_new_leaders_clock(server: FakeServer) -> No
     assert not renewal.done()
     server.leases.clock.term_applied(2)
     assert await renewal == [10]
+
+
+async def test_renewals_share_an_rpc_and_only_a_doubtful_lease_gets_its_own(
+    server: FakeServer,
+) -> None:
+    server.follow()
+    server.peer_rpc.ttls_now = {7: 70, 8: 80, 9: 90}
+    server.peer_rpc.answers = [Renewed([0])]
+    ttls = await asyncio.gather(*map(server.leases.renew, ([7], [5], [9, 8])))
+    assert ttls == [[70], [0], [90, 80]]
+    assert server.peer_rpc.asked == [
+        (OTHER, PeerMethod.LEASE_RENEW_NOW, Renewal([7, 5, 9, 8])),
+        (OTHER, PeerMethod.LEASE_RENEW, Renewal([5])),
+    ]
+
+
+async def test_a_shared_rpc_has_a_maximum_size(server: FakeServer) -> None:
+    server.follow()
+    server.peer_rpc.ttls_now = {7: 70}
+    ttls = await asyncio.gather(*[server.leases.renew([7]) for _ in range(BATCH_MAX + 2)])
+    assert ttls == [[70]] * (BATCH_MAX + 2)
+    assert [len(request.IDs) for _, _, request in server.peer_rpc.asked] == [BATCH_MAX, 2]
+
+
+async def test_a_renewal_survives_the_client_that_was_to_send_it(server: FakeServer) -> None:
+    server.follow()
+    server.peer_rpc.ttls_now = {7: 70, 8: 80}
+    server.peer_rpc.answers = [Renewed([80])]
+    first, second = (asyncio.create_task(server.leases.renew([number])) for number in (7, 8))
+    await turns(1)
+    first.cancel()
+    assert await second == [80]
+    assert await server.leases.renew([7]) == [70]
+
+
+async def test_a_shared_rpc_renews_only_live_leases_on_the_leader(server: FakeServer) -> None:
+    renew = server.peer_rpc.handlers[PeerMethod.LEASE_RENEW_NOW]
+    server.lessor.grant(8, 10)
+    assert await renew(Renewal([8])) == RenewedNow([None])
+    server.lead()
+    server.lessor.grant(7, 2)
+    server.pass_time(2.6)
+    assert await renew(Renewal([7, 8, 9])) == RenewedNow([None, 10, None])
 
 
 # -- checkpoints
