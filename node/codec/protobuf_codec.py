@@ -45,7 +45,6 @@ from esker.node.codec.protobuf import (
 )
 from esker.node.codec.protobuf_checks import LENGTH_DELIMITED
 
-
 _CACHED_HEADERS = 64
 """Most responses carry one of the latest few revisions."""
 _CACHED_WATCH_IDS = 4096
