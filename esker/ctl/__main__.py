@@ -32,12 +32,20 @@ from esker.ctl import (
 from esker.ctl.backup.commands import backup
 from esker.ctl.client import AuthenticationFailed, CallError
 from esker.ctl.discovery import LookupFailed
-from esker.ctl.options import ARGS, BAD_ARGUMENTS, BAD_CONNECTION, ERROR, Command, Group
+from esker.ctl.options import (
+    ARGS,
+    BAD_ARGUMENTS,
+    BAD_CONNECTION,
+    ERROR,
+    Command,
+    Group,
+    global_options,
+)
 from esker.ctl.tls import BadFile
 from esker.ctl.ui.command import ui
 from esker.ctl.undo.command import undo
 
-API_VERSION = "3.6"
+API_VERSION = "3.7"
 
 
 @click.group("eskerctl", cls=Group, context_settings={"help_option_names": ["-h", "--help"]})
@@ -63,6 +71,16 @@ def show_help(args: Sequence[str]) -> None:
     cli.main([*args, "--help"], prog_name="eskerctl", standalone_mode=False)
 
 
+@cli.command("options", cls=Command)
+@click.pass_context
+def show_options(ctx: click.Context) -> None:
+    """List the flags that every command accepts."""
+    formatter = ctx.make_formatter()
+    with formatter.section("Global flags"):
+        formatter.write_dl([row for one in global_options() if (row := one.get_help_record(ctx))])
+    click.echo(formatter.getvalue(), nl=False)
+
+
 for command in (
     kv.put,
     kv.get,
@@ -83,10 +101,12 @@ for command in (
     endpoint.endpoint,
     maintenance.defrag,
     maintenance.alarm,
+    maintenance.downgrade,
     maintenance.move_leader,
     member.member,
     quota.quota,
     snapshot.snapshot,
+    snapshot.hashkv,
     backup,
     space.space,
     top.top,

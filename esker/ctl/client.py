@@ -13,7 +13,7 @@ import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing
 from dataclasses import dataclass, field, replace
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 from urllib.parse import urlsplit
 
 from esker.ctl.errors import UNAVAILABLE
@@ -54,6 +54,13 @@ def is_retryable(error: CallError) -> bool:
     )
 
 
+class Limits(NamedTuple):
+    """The largest encoded request and response, in bytes. 0 means no limit."""
+
+    send: int = 0
+    receive: int = 0
+
+
 @dataclass(frozen=True, kw_only=True)
 class Settings:
     """Connection settings. If `command_seconds` is None, requests have no deadline."""
@@ -69,6 +76,9 @@ class Settings:
     """Use TLS for endpoints without a scheme, even if no TLS files are set."""
     user: str = ""
     password: str = field(default="", repr=False)
+    token: str = field(default="", repr=False)
+    """Sent as it is, instead of authenticating as `user`."""
+    limits: Limits = field(default_factory=Limits)
 
 
 def b64(data: bytes) -> str:
@@ -232,7 +242,9 @@ class Client:
         if deadline is not None:
             dial = min(dial, deadline - time.monotonic())
         try:
-            return Connection(endpoint, (host, port), context, dial, self._keep_alive)
+            return Connection(
+                endpoint, (host, port), context, dial, self._keep_alive, limits=self.settings.limits
+            )
         except (OSError, UnicodeError) as error:  # UnicodeError: not a valid host name.
             raise Unreachable([f"{endpoint}: {describe_failure(error)}"]) from error
 
@@ -259,7 +271,9 @@ class Client:
         if path == "watch":
             # Without this, a partitioned member would keep the watch open but silent.
             metadata["hasleader"] = "true"
-        if self.settings.user and path != "auth/authenticate":
+        if self.settings.token:
+            metadata["token"] = self.settings.token
+        elif self.settings.user and path != "auth/authenticate":
             token = self._tokens.get(endpoint)
             if token is None:
                 token = self._tokens[endpoint] = self._authenticate(endpoint)

@@ -62,13 +62,19 @@ STATUS_TITLES = (
     "ENDPOINT",
     "ID",
     "VERSION",
+    "STORAGE VERSION",
     "DB SIZE",
+    "IN USE",
+    "PERCENTAGE NOT IN USE",
+    "QUOTA",
     "IS LEADER",
     "IS LEARNER",
     "RAFT TERM",
     "RAFT INDEX",
     "RAFT APPLIED INDEX",
     "ERRORS",
+    "DOWNGRADE TARGET VERSION",
+    "DOWNGRADE ENABLED",
 )
 
 
@@ -94,17 +100,25 @@ def status(cluster: bool) -> None:
 def _status_rows(rows: Sequence[tuple[str, Mapping[str, Any]]]) -> Iterator[list[str]]:
     for target, response in rows:
         member = int(response["header"].get("member_id", 0))
+        size, in_use = int(response.get("dbSize", 0)), int(response.get("dbSizeInUse", 0))
+        downgrade = response.get("downgradeInfo", {})
         yield [
             target,
             f"{member:x}",
             response.get("version", ""),
-            human_bytes(int(response.get("dbSize", 0))),
+            response.get("storageVersion", ""),
+            human_bytes(size),
+            human_bytes(in_use),
+            f"{100 - in_use * 100 // size if size else 0}%",
+            human_bytes(int(response.get("dbSizeQuota", 0))),
             str(member == int(response.get("leader", 0))).lower(),
             str(response.get("isLearner", False)).lower(),
             str(response.get("raftTerm", 0)),
             str(response.get("raftIndex", 0)),
             str(response.get("raftAppliedIndex", 0)),
             ", ".join(response.get("errors", [])),
+            downgrade.get("targetVersion", ""),
+            str(downgrade.get("enabled", False)).lower(),
         ]
 
 
@@ -112,8 +126,10 @@ def _status_fields(rows: Sequence[tuple[str, Mapping[str, Any]]]) -> Iterator[Fi
     for target, response in rows:
         yield from header_fields(response)
         yield "Version", response.get("version", "")
+        yield "StorageVersion", response.get("storageVersion", "")
         yield "DBSize", int(response.get("dbSize", 0))
         yield "DBSizeInUse", int(response.get("dbSizeInUse", 0))
+        yield "DBSizeQuota", int(response.get("dbSizeQuota", 0))
         yield "Leader", int(response.get("leader", 0))
         yield "IsLearner", response.get("isLearner", False)
         yield "RaftIndex", int(response.get("raftIndex", 0))
@@ -121,6 +137,9 @@ def _status_fields(rows: Sequence[tuple[str, Mapping[str, Any]]]) -> Iterator[Fi
         yield "RaftAppliedIndex", int(response.get("raftAppliedIndex", 0))
         yield "Errors", response.get("errors", [])
         yield "Endpoint", target
+        downgrade = response.get("downgradeInfo", {})
+        yield "DowngradeTargetVersion", downgrade.get("targetVersion", "")
+        yield "DowngradeEnabled", downgrade.get("enabled", False)
         yield BLANK
 
 
@@ -202,16 +221,17 @@ def hashkv(cluster: bool, rev: int) -> None:
     rows, last_error = _query_endpoints(
         cluster, "hash", lambda client, url: client.call("maintenance/hashkv", body, url)
     )
+    cells = [
+        (target, str(response.get("hash", 0)), str(response.get("hash_revision", 0)))
+        for target, response in rows
+    ]
     emit(
-        simple=(f"{target}, {response.get('hash', 0)}" for target, response in rows),
+        simple=map(", ".join, cells),
         json=lambda: [
             {"Endpoint": target, "HashKV": with_numbers(response)} for target, response in rows
         ],
         fields=_hash_fields(rows),
-        table=(
-            ("ENDPOINT", "HASH"),
-            [(target, response.get("hash", 0)) for target, response in rows],
-        ),
+        table=(("ENDPOINT", "HASH", "HASH REVISION"), cells),
     )
     if last_error:
         raise last_error
@@ -222,4 +242,5 @@ def _hash_fields(rows: Sequence[tuple[str, Mapping[str, Any]]]) -> Iterator[Fiel
         yield from header_fields(response)
         yield "Endpoint", target
         yield "Hash", response.get("hash", 0)
+        yield "HashRevision", int(response.get("hash_revision", 0))
         yield BLANK

@@ -1,4 +1,4 @@
-"""`defrag`, `alarm list|disarm` and `move-leader`."""
+"""`defrag`, `alarm list|disarm`, `downgrade validate|enable|cancel` and `move-leader`."""
 
 from __future__ import annotations
 
@@ -89,6 +89,46 @@ def _alarm_fields(response: Mapping[str, Any]) -> Iterator[Field]:
         yield "MemberID", int(raised.get("memberID", 0))
         yield "AlarmType", raised.get("alarm", "NONE")
         yield BLANK
+
+
+@click.group("downgrade", cls=Group)
+def downgrade() -> None:
+    """Prepare a cluster for the previous minor version of etcd. esker only records the target."""
+
+
+@downgrade.command("validate")
+@ARGS
+def downgrade_validate(args: Sequence[str]) -> None:
+    """Check that the cluster can be downgraded: downgrade validate <version>."""
+    _downgrade("validate", _target_version(args))
+
+
+@downgrade.command("enable")
+@ARGS
+def downgrade_enable(args: Sequence[str]) -> None:
+    """Start a downgrade: downgrade enable <version>."""
+    _downgrade("enable", _target_version(args))
+
+
+@downgrade.command("cancel")
+@ARGS
+def downgrade_cancel(args: Sequence[str]) -> None:
+    """Cancel the downgrade in progress."""
+    require_no_args(args, "downgrade cancel command accepts no arguments")
+    _downgrade("cancel", "")
+
+
+def _target_version(args: Sequence[str]) -> str:
+    return single_arg(args, "too many arguments" if args else "TARGET_VERSION not provided")
+
+
+def _downgrade(action: str, version: str) -> None:
+    body = {"action": action.upper(), "version": version}
+    response = new_client(table=False).call("maintenance/downgrade", body)
+    current = response.get("version", "")
+    line = f"Downgrade {action} success, cluster version {current}"
+    fields = [*header_fields(response), ("Version", current)]
+    emit_response("DowngradeResponse", response, [line], fields)
 
 
 @click.command("move-leader", cls=Command)

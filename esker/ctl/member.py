@@ -8,10 +8,11 @@ from typing import Any
 
 import click
 
-from esker.ctl.client import CallError
+from esker.ctl.client import CallError, is_retryable
 from esker.ctl.options import (
     ARGS,
     BAD_ARGUMENTS,
+    BAD_FEATURE,
     Group,
     fail,
     new_client,
@@ -37,9 +38,17 @@ def member() -> None:
 
 
 @member.command("list")
-def member_list() -> None:
+@click.option("--consistency", default="l", help="l: linearizable, s: serializable (no quorum)")
+def member_list(consistency: str) -> None:
     """List the members and their addresses."""
-    response = new_client().call("cluster/member/list", {})
+    if consistency not in ("l", "s"):
+        fail(f'unknown consistency flag "{consistency}"', BAD_FEATURE)
+    try:
+        response = new_client().call("cluster/member/list", {"linearizable": consistency == "l"})
+    except CallError as error:
+        if consistency == "s" or not is_retryable(error):
+            raise
+        fail(f"{error}\nIf the cluster has no quorum, --consistency=s shows one member's list.")
     emit(
         simple=(", ".join(row) for row in _rows(response)),
         json=lambda: _with_hex(response) if setting("hex", False) else with_numbers(response),

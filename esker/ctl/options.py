@@ -19,7 +19,7 @@ from urllib.parse import urlsplit
 import click
 from click.core import ParameterSource
 
-from esker.ctl.client import Client, Settings
+from esker.ctl.client import Client, Limits, Settings
 from esker.ctl.discovery import discover
 from esker.ctl.tls import Files
 from esker.node.config.values import exact_duration_ms
@@ -33,6 +33,7 @@ SIGNALED = 130
 
 FORMATS = ("simple", "table", "json", "fields", "protobuf")
 _KEY = "eskerctl"
+_BYTES = click.IntRange(0)
 
 ARGS = click.argument("args", nargs=-1)
 """Positional arguments. Each command checks the count itself, to report etcdctl's error text."""
@@ -121,6 +122,9 @@ def global_options() -> list[click.Parameter]:
         ),
         _global("--user", help="name[:password]"),
         _global("--password", help="password for --user"),
+        _global("--auth-jwt-token", help="token to send instead of logging in with --user"),
+        _global("--max-request-bytes", type=_BYTES, help="largest request to send [no limit]"),
+        _global("--max-recv-bytes", type=_BYTES, help="largest response to accept [no limit]"),
         _global("--debug", is_flag=True, help="print all settings"),
     ]
 
@@ -202,9 +206,9 @@ def _variable(name: str) -> tuple[str, str]:
 def _parse_variable(variable: str, text: str, default: Any) -> Any:
     if isinstance(default, bool):
         return text.lower() in ("true", "1", "t")
-    if isinstance(default, float):
+    if isinstance(default, float | int):
         try:
-            return Duration().convert(text, None, None)
+            return (Duration() if isinstance(default, float) else _BYTES).convert(text, None, None)
         except click.UsageError as error:
             fail(f"{variable}: {error.message}", BAD_ARGUMENTS)
     return text
@@ -298,7 +302,10 @@ def new_client(*, no_deadline: bool = False, table: bool = True) -> Client:
     """
     if write_format() == "table" and not table:
         fail("table not supported as output format", BAD_FEATURE)
-    name, password = _credentials()
+    token: str = setting("auth_jwt_token", "").strip()
+    if not (token.isascii() and token.isprintable()):
+        fail("--auth-jwt-token must be one line of ASCII characters", BAD_ARGUMENTS)
+    name, password = ("", "") if token else _credentials()
     settings = Settings(
         endpoints=_discovered() or parse_endpoints(setting("endpoints", "127.0.0.1:2379")),
         command_seconds=setting("command_timeout", 5.0),
@@ -310,6 +317,8 @@ def new_client(*, no_deadline: bool = False, table: bool = True) -> Client:
         secure=not setting("insecure_transport", True),
         user=name,
         password=password,
+        token=token,
+        limits=Limits(setting("max_request_bytes", 0), setting("max_recv_bytes", 0)),
     )
     if no_deadline and not is_set("command_timeout"):
         settings = replace(settings, command_seconds=None)

@@ -1,4 +1,4 @@
-"""`snapshot save|status|verify|restore|convert`: backups, and migration from and to etcd.
+"""`snapshot save|status|verify|restore|convert` and `hashkv`: backups and migration.
 
 A snapshot is in etcd's format: a bbolt file followed by its SHA-256 digest. Every command that
 reads a file also accepts LMDB's format, which a member's own database and the snapshots of earlier
@@ -21,7 +21,16 @@ import google_crc32c
 
 from esker.bbolt.reader import BboltFile, DamagedFile, FileBytes, is_bbolt
 from esker.ctl.client import CallError, Client, Unreachable, b64, is_retryable
-from esker.ctl.options import ARGS, BAD_ARGUMENTS, IO_ERROR, Group, fail, new_client, single_arg
+from esker.ctl.options import (
+    ARGS,
+    BAD_ARGUMENTS,
+    IO_ERROR,
+    Command,
+    Group,
+    fail,
+    new_client,
+    single_arg,
+)
 from esker.ctl.output import emit
 from esker.ctl.progress import counting
 from esker.node.runtime.sizes import human_bytes
@@ -294,6 +303,34 @@ def read_etcd_contents(path: str) -> Contents:
         return Contents(crc, revision, keys, opened.page_size * opened.page_count)
 
 
+# hashkv
+
+
+@click.command("hashkv", cls=Command)
+@ARGS
+@click.option("--rev", default=0, help="hash the history up to this revision (default: latest)")
+def hashkv(args: Sequence[str], rev: int) -> None:
+    """Show what `endpoint hashkv` would for a snapshot or a database: hashkv <filename>."""
+    path = single_arg(args, "hashkv expects one argument")
+    # Imported lazily: most commands need none of the server's storage code.
+    from esker.mvcc.errors import MvccError
+    from esker.node.storage.etcd_files.convert import ConversionError
+    from esker.node.storage.file_hash import hash_file
+
+    _require_complete(path)
+    check_digest(path, required=False)
+    try:
+        row = hash_file(path, rev)[:3]
+    except (MvccError, ConversionError, OSError) as error:
+        fail(str(error))
+    emit(
+        simple=[", ".join(map(str, row))],
+        json=lambda: dict(zip(("hash", "hashRevision", "compactRevision"), row, strict=True)),
+        fields=zip(("Hash", "Hash revision", "Compact revision"), row, strict=True),
+        table=(("HASH", "HASH REVISION", "COMPACT REVISION"), [row]),
+    )
+
+
 # verify
 
 
@@ -358,6 +395,7 @@ def verify(args: Sequence[str], wal_dir: str) -> None:
 @click.option(
     "--mark-compacted", is_flag=True, help="compact all old revisions (required by --bump-revision)"
 )
+@click.option("--initial-memory-map-size", type=int, expose_value=False, hidden=True)
 def restore(
     *,
     args: Sequence[str],

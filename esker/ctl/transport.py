@@ -25,7 +25,13 @@ from grpclib.exceptions import GRPCError, StreamTerminatedError
 from grpclib.protocol import H2Protocol
 from hyperframe.frame import GoAwayFrame
 
-from esker.ctl.errors import INVALID_ARGUMENT, UNIMPLEMENTED, CallError, Unreachable
+from esker.ctl.errors import (
+    INVALID_ARGUMENT,
+    RESOURCE_EXHAUSTED,
+    UNIMPLEMENTED,
+    CallError,
+    Unreachable,
+)
 from esker.ctl.protobuf import encode, to_dict
 from esker.ctl.rpcs import RPCS
 from esker.ctl.tls import describe_failure
@@ -134,7 +140,8 @@ class Connection:
     """A connection to `address`. The constructor raises OSError if it cannot connect within
     `timeout` seconds, and passes the connected socket to `configure`.
 
-    `endpoint` names the server in errors.
+    `endpoint` names the server in errors. `limits` has the largest request and response of its
+    calls, in bytes; 0 means no limit.
     """
 
     def __init__(
@@ -144,6 +151,8 @@ class Connection:
         context: ssl.SSLContext | None,
         timeout: float,
         configure: Callable[[Any], None],
+        *,
+        limits: tuple[int, int],
     ) -> None:
         async def connect() -> _Channel:
             channel = _Channel(*address, ssl=context, codec=_Bytes(), status_details_codec=_Facts())
@@ -155,6 +164,7 @@ class Connection:
             return channel
 
         self.endpoint = endpoint
+        self.send_max, self.receive_max = limits
         self._secure = context is not None
         self.channel = asyncio.run_coroutine_threadsafe(connect(), _loop()).result()
 
@@ -174,6 +184,12 @@ class Connection:
         else:
             reason = "the server closed the connection (if it uses TLS, try https://)"
         return Unreachable([f"{self.endpoint}: {reason}"])
+
+
+def _check_size(what: str, message: bytes, limit: int, flag: str) -> None:
+    if 0 < limit < len(message):
+        text = f"the {what} is larger than {flag} ({len(message)} vs. {limit})"
+        raise CallError(text, RESOURCE_EXHAUSTED)
 
 
 class OpenCall:
@@ -200,6 +216,8 @@ class OpenCall:
             requests = [encode(self._rpc.request, body) for body in bodies]
         except ValueError as error:
             raise CallError(str(error), INVALID_ARGUMENT) from error
+        for request in requests:
+            _check_size("request", request, connection.send_max, "--max-request-bytes")
         self._received: SimpleQueue[bytes | Exception | None] = SimpleQueue()
         self._room = asyncio.Semaphore(READ_AHEAD)
         self._first: bytes | None = None
@@ -281,6 +299,7 @@ class OpenCall:
         return self._parse(data)
 
     def _parse(self, data: bytes) -> Any:
+        _check_size("response", data, self._connection.receive_max, "--max-recv-bytes")
         _loop().call_soon_threadsafe(self._room.release)
         try:
             return protobuf_class(self._rpc.response).FromString(data)

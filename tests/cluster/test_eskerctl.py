@@ -150,13 +150,25 @@ def test_cluster_commands(cluster: Cluster) -> None:
     at = all_of(cluster)
     rows = [row.split(", ") for row in ok("endpoint", "status", at=at).splitlines()]
     assert [row[0] for row in rows] == at.split(",")
-    assert sorted(row[4] for row in rows) == ["false", "false", "true"]
+    assert sorted(row[8] for row in rows) == ["false", "false", "true"]
 
     hashes = {row.split(", ")[1] for row in ok("endpoint", "hashkv", at=at).splitlines()}
     assert len(hashes) == 1
     table = ok("endpoint", "status", "--cluster", "-w", "table", at=cluster[0].client_url)
     assert "| RAFT APPLIED INDEX | ERRORS |" in table
     assert table.count("http://") == 3
+
+    done = "Downgrade {} success, cluster version 3.7\n"
+    first = cluster[0].client_url
+    assert ok("downgrade", "validate", "3.6", at=first) == done.format("validate")
+    assert ok("downgrade", "enable", "3.6", at=first) == done.format("enable")
+    assert ok("endpoint", "status", at=first).endswith(", 3.6.0, true\n")
+    assert ok("downgrade", "cancel", at=first) == done.format("cancel")
+
+    for member in (cluster[1], cluster[2]):
+        member.kill()
+    assert ok("member", "list", "--consistency=s", at=first).count("started") == 3
+    assert "--consistency=s" in run("member", "list", "--command-timeout=300ms", at=first)[2]
 
     members = [row.split(", ") for row in ok("member", "list", at=at).splitlines()]
     assert sorted(row[2] for row in members) == ["n1", "n2", "n3"]

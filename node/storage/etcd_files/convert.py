@@ -74,6 +74,12 @@ def check_etcd_file(path: str) -> None:
                 pass
 
 
+def etcd_rows(path: str, table: str) -> Iterator[Row]:
+    """Yield a table of an etcd file in esker's format. Raises ConversionError if it is damaged."""
+    with _opened(path) as opened:
+        yield from _translated(opened, table)
+
+
 @contextmanager
 def _opened(path: str) -> Iterator[BboltFile]:
     """Open etcd's file. A DamagedFile in the `with` block becomes a ConversionError."""

@@ -11,6 +11,7 @@ from typing import Any
 
 import pytest
 
+from esker.ctl.__main__ import run
 from esker.ctl.client import AuthenticationFailed, CallError, Client, Session, Settings, Unreachable
 from esker.ctl.load import Measured, Plan, put_all
 from esker.ctl.rpcs import RPCS
@@ -160,3 +161,27 @@ def test_a_session_keeps_its_connection_and_reopens_it(server: StubServer) -> No
         with pytest.raises(Unreachable):
             session.call("kv/put", {})
         assert session.call("kv/put", {}) == {}
+
+
+def test_a_given_token_is_sent_without_logging_in(
+    server: StubServer, capsys: pytest.CaptureFixture[str]
+) -> None:
+    server.token = "signed"
+    command = ["get", "a", f"--endpoints={server.endpoint}", "--user=root", "--debug"]
+    assert run([*command, "--auth-jwt-token=signed"]) == 0
+    assert run([*command, "--auth-jwt-token=expired"]) == 1
+    assert server.asked == [("Range", "signed"), ("Range", "expired")]
+    assert "signed" not in capsys.readouterr().err
+
+
+def test_size_limits(
+    server: StubServer, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    command = ["get", "a", "--limit=7", f"--endpoints={server.endpoint}"]
+    assert run([*command, "--max-request-bytes=4"]) == 1
+    assert "larger than --max-request-bytes (5 vs. 4)" in capsys.readouterr().err
+    assert not server.asked
+    monkeypatch.setenv("ETCDCTL_MAX_RECV_BYTES", "1")
+    assert run(command) == 1
+    assert "larger than --max-recv-bytes" in capsys.readouterr().err
+    assert run([*command, "--max-request-bytes=5", "--max-recv-bytes=4"]) == 0

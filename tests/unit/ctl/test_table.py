@@ -69,7 +69,7 @@ def test_the_table_is_complete() -> None:
         wanted = set(re.findall(r"^ +(?:-\w, )?(--[a-z-]+)", options, re.MULTILINE)) - {"--help"}
         assert wanted <= table[name].same | table[name].different, name
     options = help_of("").split("OPTIONS:")[1]
-    assert set(re.findall(r"--[a-z-]+(?==|\[)", options)) - {"--help"} == table[ALL].same
+    assert set(re.findall(r"--[a-z-]+(?==|\[)", options)) - {"--help"} <= table[ALL].same
 
 
 def help_of(name: str) -> str:

@@ -103,7 +103,8 @@ _VARYING = {
     r"(remaining\(|\"ttl\":|\"TTL\" : )59\d": r"\g<1>59x",
     r"(Index\"(?: : |:))\d+": r"\1N",
     r"((?i:dbsize(?:inuse)?)\"(?: : |:))\d+": r"\1N",
-    r"\b\d\d kB": "NN kB",
+    r"\b\d\.?\d kB": "NN kB",
+    r"(kB,|kB \|) +\d+%": r"\1 N%",
     r"(false, 2, )\d+, \d+": r"\1N, N",
     r"(false \| +2 \| +)\d+( \| +)\d+": r"\1N\2N",
 }
