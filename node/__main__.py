@@ -31,6 +31,12 @@ log = logging.getLogger("esker")
 
 _EXPECTED = (BootstrapError, RaftError, MvccError, OSError, ValueError)
 
+_VERSIONS = f"""\
+etcd Version: {API_VERSION}
+esker Version: {VERSION}
+This is esker, not etcd. It implements the API of the etcd version above."""
+"""Scripts that were written for etcd parse the first line, and expect nothing else in it."""
+
 
 def main() -> None:
     """Parse the command line and run the member."""
@@ -46,7 +52,7 @@ def main() -> None:
         _print(usage())
         return
     if arguments[:1] == ["version"] or not {"--version", "-version"}.isdisjoint(arguments):
-        _print(f"esker Version: {VERSION}\netcd API Version: {API_VERSION}")
+        _print(_VERSIONS)
         return
     try:
         config = load(arguments, os.environ)

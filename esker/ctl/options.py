@@ -33,7 +33,7 @@ SIGNALED = 130
 
 FORMATS = ("simple", "table", "json", "fields", "protobuf")
 _KEY = "eskerctl"
-_BYTES = click.IntRange(0)
+_BYTES: Any = click.IntRange(0)
 
 ARGS = click.argument("args", nargs=-1)
 """Positional arguments. Each command checks the count itself, to report etcdctl's error text."""

@@ -15,6 +15,8 @@ from esker.node.activity.keys import main_operation, prefix_of, range_prefix
 from esker.node.activity.report import WINDOW_SECONDS, Report
 from esker.node.activity.traffic import Subject, Traffic
 from esker.node.api import messages as m
+from esker.node.apply.txn import is_read_only
+from esker.node.runtime.histograms import Durations
 from esker.node.runtime.memory import Account
 from esker.node.runtime.scheduler import Scheduler
 
@@ -37,21 +39,27 @@ class Observer:
     - `traffic`: the measurement in progress. Without one, nothing is counted.
     - `latencies`: the number of reads and writes so far, by index in LATENCY_BOUNDS. A Prometheus
       histogram would cost several times as much per call.
+    - `_durations`: of all unary calls, by (method, whether it failed).
     - `watching`: the connection and the user of each open watch stream.
     - `_waiting`: the callers of `measure`.
     """
 
-    def __init__(self, log: CallLog, scheduler: Scheduler) -> None:
+    def __init__(self, log: CallLog, scheduler: Scheduler, durations: Durations) -> None:
         self.log = log
         self.traffic: Traffic | None = None
         self.latencies = [0] * len(LATENCY_BOUNDS)
         self.watching: dict[WatchStream, tuple[Account, str]] = {}
         self._scheduler = scheduler
+        self._durations = durations
         self._waiting: list[asyncio.Future[Report]] = []
 
     def ended(self, call: Call, result: object, sent_bytes: int, now: float) -> None:
         """Observe a unary call. `result` is its response or its error."""
         log, traffic, seconds = self.log, self.traffic, now - call.arrived
+        method, request = call.method, call.request
+        if type(request) is m.TxnRequest and is_read_only(request):
+            method = "KV/ReadonlyTxn"
+        self._durations.observe((method, isinstance(result, Exception)), seconds)
         if call.method in _TIMED:
             self.latencies[bisect_left(LATENCY_BOUNDS, seconds)] += 1
         if seconds > log.seconds_min or call.method in log.audited:

@@ -3,9 +3,9 @@
 VERSION = "0.2.0"
 """esker's own version."""
 
-API_VERSION = "3.6.6"
+API_VERSION = "3.7.1"
 """The etcd release whose API esker implements. Clients expect major.minor.patch."""
 
-CLUSTER_VERSION = "3.6.0"
+CLUSTER_VERSION = "3.7.0"
 
-STORAGE_VERSION = "3.6.0"
+STORAGE_VERSION = "3.7.0"

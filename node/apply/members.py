@@ -213,6 +213,10 @@ class Members:
         """The protocol version of each member that has started; 1 if it has published none."""
         return {each.ID: self._versions.get(each.ID, 1) for each in self.list() if each.name}
 
+    def removed(self) -> builtins.list[int]:
+        """The IDs of all former members, sorted."""
+        return sorted(self._removed)
+
     def is_removed(self, number: int) -> bool:
         return number in self._removed
 

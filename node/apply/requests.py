@@ -166,6 +166,11 @@ def request_id_of(data: bytes) -> int:
     return _HEAD.unpack_from(data)[1] if len(data) >= _HEAD.size else 0
 
 
+def type_of(data: bytes) -> type[Request]:
+    """The request's type, without decoding it. The entry must be one that `decode` accepts."""
+    return KINDS[data[0] & ~_SIGNED]
+
+
 def identity_of(data: bytes) -> Identity | None:
     """The entry's user, or None. The entry must be one that `decode` accepts."""
     if not data[0] & _SIGNED:

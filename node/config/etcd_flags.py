@@ -1,4 +1,4 @@
-"""Compatibility with etcd 3.4 to 3.6: ignored flags, aliases and differing defaults.
+"""Compatibility with etcd 3.4 to 3.7: ignored flags, aliases and differing defaults.
 
 A member accepts every flag in UNUSED and logs why it has no effect. It rejects a value only if
 clients or peers would depend on behavior that esker does not have.
@@ -133,10 +133,12 @@ GATES = {
     "StopGRPCServiceOnDefrag": "stop-grpc-service-on-defrag",
     "TxnModeWriteWithSharedBuffer": "txn-mode-write-with-shared-buffer",
     "SetMemberLocalAddr": "",
+    "FastLeaseKeepAlive": "",
+    "PriorityRequest": "",
     "AllAlpha": "",
     "AllBeta": "",
 }
-"""The flag behind each etcd 3.6 feature gate, or "" if there is none."""
+"""The flag behind each of etcd's feature gates, or "" if there is none."""
 
 
 def canonical(name: str, known: Mapping[str, object]) -> str:

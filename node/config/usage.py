@@ -37,6 +37,7 @@ file named by `--config-file`.
 
 Durations need a unit, such as `100ms`, `10s`, `5m` or `1h30m`. In the YAML file a bare number means
 nanoseconds, as in etcd. esker also accepts the `experimental-` flag names and `--feature-gates`.
+The gates `FastLeaseKeepAlive` and `PriorityRequest` are always on, whatever their value.
 
 For example, this file raises a member's quota to 4 GiB:
 
@@ -56,7 +57,7 @@ $ eskerctl quota
 4294967296 bytes (4.3 GB), from this member's --quota-backend-bytes
 ```
 
-The "etcd's default" column compares with etcd 3.4 to 3.6. Some flags exist only in the newer of
+The "etcd's default" column compares with etcd 3.4 to 3.7. Some flags exist only in the newer of
 these releases.
 """
 

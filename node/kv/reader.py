@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from time import perf_counter
 from typing import Any
 
 from esker.mvcc.errors import Compacted, FutureRevision
@@ -38,6 +39,7 @@ from esker.node.replication.admission import Admission
 from esker.node.replication.consensus import Consensus
 from esker.node.replication.replica import Replica
 from esker.node.runtime.callbacks import Cancel, Done
+from esker.node.runtime.histograms import Durations
 from esker.node.runtime.memory import SMALL_BYTES, Hold
 from esker.node.runtime.scheduler import Scheduler
 
@@ -54,7 +56,10 @@ def response_bytes(response: object) -> int:
 
 
 class Reader:
-    """Starts reads. `fail(error)` stops the member, and is called if its database is unreadable."""
+    """Starts reads. `fail(error)` stops the member, and is called if its database is unreadable.
+
+    `range_seconds` has the times from the first slice of a range to the last, by whether it failed.
+    """
 
     def __init__(
         self,
@@ -71,6 +76,7 @@ class Reader:
         self.access = access
         self.scheduler = scheduler
         self.fail = fail
+        self.range_seconds = Durations(0.0001, 20)
         self._consensus = consensus
         self._admission = admission
         self._alarms = alarms
@@ -106,10 +112,11 @@ class _Read:
 
     - `_request`: None once the read has finished or been canceled. A canceled read can stay in a
       queue for seconds, so it lets go of everything that it refers to.
+    - `_began`: when a range began to be read; 0 before that, and for a transaction.
     - `_hold`: the memory of the RPC, which releases it. None for the member's own reads.
     """
 
-    __slots__ = ("_caller", "_client", "_done", "_hold", "_reader", "_request", "_scan")
+    __slots__ = ("_began", "_caller", "_client", "_done", "_hold", "_reader", "_request", "_scan")
 
     def __init__(
         self, reader: Reader, request: RangeRequest | TxnRequest, done: Done, caller: Caller
@@ -121,6 +128,7 @@ class _Read:
         self._client = client = reader.scheduler.client
         self._hold = None if client is None else client.starting
         self._scan: _Scan | None = None
+        self._began = 0.0
 
     def confirmed(self, error: object) -> None:
         """Continue a linearizable read. Thousands can be confirmed at once, hence the scheduler."""
@@ -145,6 +153,7 @@ class _Read:
         store = reader.replica.store
         if type(request) is RangeRequest and not again:
             store.counts.ranges += 1
+            self._began = perf_counter()
         if type(request) is RangeRequest and not request.range_end:
             self._read_key(store, request)
         else:
@@ -166,6 +175,7 @@ class _Read:
         else:
             size = len(response.kvs[0].value) if response.kvs else 0
             if size <= SMALL_BYTES or self._reserve(size):
+                self._reader.range_seconds.observe(False, perf_counter() - self._began)
                 self._done(response)
             else:
                 self._wait(size, self._restart)
@@ -220,6 +230,9 @@ class _Read:
 
     def _finish(self, result: object) -> None:
         scan, done, replica = self._scan, self._done, self._reader.replica
+        if self._began:
+            failed = isinstance(result, Exception)
+            self._reader.range_seconds.observe(failed, perf_counter() - self._began)
         self.cancel()
         if scan is None:
             done(result)

@@ -243,7 +243,11 @@ class _Builder:
             driver.fail(error)
 
         wal: WalThread = seams.wal_thread(
-            opened.wal, loop, failed=wal_failed, observe=histograms.wal_fsync.observe
+            opened.wal,
+            loop,
+            failed=wal_failed,
+            observe=histograms.wal_fsync.observe,
+            observe_write=partial(histograms.wal_write.observe, None),
         )
         scheduler = Scheduler(loop.call_soon, loop.time)
         watches = Watches(

@@ -57,7 +57,7 @@ def new_observer(parts: Parts) -> Observer:
         milestones=lambda: parts.consensus.milestones,
         disk_seconds=parts.driver.wal.longest_wait,
     )
-    return Observer(log, parts.scheduler)
+    return Observer(log, parts.scheduler, parts.histograms.requests)
 
 
 def all_methods(parts: Parts, tasks: RequestTasks, observer: Observer) -> list[Method]:

@@ -9,7 +9,9 @@ from __future__ import annotations
 import re
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from itertools import accumulate
+from typing import Any
 
 from prometheus_client import Metric, ProcessCollector, generate_latest
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
@@ -18,6 +20,7 @@ from prometheus_client.registry import Collector
 from esker.node.api.status import CODE_NAMES, status_of
 from esker.node.api.version import API_VERSION, CLUSTER_VERSION
 from esker.node.member.parts import Parts
+from esker.node.runtime.histograms import Durations
 from esker.node.server.counters import ApiCounters
 from esker.node.server.grpc.request import grpc_path
 from esker.node.services.methods import Method
@@ -48,6 +51,7 @@ class _MemberCollector(Collector):
     def collect(self) -> Iterator[Metric]:
         for section in (_raft, _member, _store, _prefix_quotas, _operations, _certificates, _peers):
             yield from section(self._parts)
+        yield from _durations(self._parts)
         yield from _api(self._api)
         yield from _process()
         for histogram in (*self._parts.histograms.collect(), _rpc_latency(self._api)):
@@ -309,7 +313,96 @@ def _peers(parts: Parts) -> Iterator[Metric]:
             failed.add_metric([peer], counters.snapshot_receive_failures)
         active.add_metric([local, peer], transport.active_since(member) is not None)
         lost.add_metric([local, peer], counters.connections_lost)
-    yield from (sent, received, dropped, failed, active, lost)
+    known = GaugeMetricFamily(
+        "etcd_network_known_peers",
+        "1 for a member of the cluster, 0 for a removed one.",
+        labels=["Local", "Remote"],
+    )
+    members = parts.replica.applier.members
+    for number in (*(each.ID for each in members.list()), *members.removed()):
+        known.add_metric([local, f"{number:x}"], not members.is_removed(number))
+    yield from (sent, received, dropped, failed, active, lost, known)
+
+
+_ETCD_NAMES = {
+    "Compact": "Compaction",
+    "AuthToken": "Authenticate",
+    "LeaseExpire": "LeaseRevoke",
+    "MemberAttributes": "ClusterMemberAttrSet",
+    "Downgrade": "DowngradeInfoSet",
+}
+"""etcd's label for a method or a type of log entry, where esker's name differs."""
+_TIMED_METHODS = ("KV/", "Auth/", "Lease/LeaseGrant", "Lease/LeaseRevoke", "Maintenance/Alarm")
+"""Prefixes of the methods whose duration etcd reports. Others, such as Lock, wait by design."""
+
+
+def _etcd_name(name: str) -> str:
+    """
+    >>> [_etcd_name(name) for name in ("Put", "Compact", "RoleAdd")]
+    ['Put', 'Compaction', 'AuthRoleAdd']
+    """
+    return "Auth" + name if name.startswith(("User", "Role")) else _ETCD_NAMES.get(name, name)
+
+
+def _durations(parts: Parts) -> Iterator[Metric]:
+    def outcome(failed: bool) -> dict[str, str]:
+        return {"success": "false" if failed else "true"}
+
+    def request(key: tuple[str, bool]) -> dict[str, str] | None:
+        if not key[0].startswith(_TIMED_METHODS):
+            return None
+        return {"type": _etcd_name(key[0].partition("/")[2]), **outcome(key[1])}
+
+    def entry(key: tuple[type, bool]) -> dict[str, str]:
+        name = _etcd_name(key[0].__name__.removesuffix("Request"))
+        return {"version": "v3", "op": name, **outcome(key[1])}
+
+    yield _histogram(
+        "etcd_server_request_duration_seconds",
+        "Time from the arrival of a request to its response, by type.",
+        parts.histograms.requests,
+        request,
+    )
+    yield _histogram(
+        "etcd_server_range_duration_seconds",
+        "Time to read a range, without the wait for the leader's confirmation.",
+        parts.reader.range_seconds,
+        outcome,
+    )
+    yield _histogram(
+        "etcd_server_apply_duration_seconds",
+        "Time to execute a committed entry, by operation.",
+        parts.replica.apply_seconds,
+        entry,
+    )
+    yield _histogram(
+        "etcd_disk_wal_write_duration_seconds",
+        "Time to write one WAL batch, without the fsync.",
+        parts.histograms.wal_write,
+        lambda _: {},
+    )
+
+
+def _histogram(
+    name: str,
+    description: str,
+    durations: Durations,
+    labels_of: Callable[[Any], dict[str, str] | None],
+) -> Metric:
+    """Keys with equal labels are added up, and keys without labels (None) are left out."""
+    rows: dict[tuple[tuple[str, str], ...], list[list[float]]] = {}
+    for key, row in durations.series.copy().items():
+        if (labels := labels_of(key)) is not None:
+            rows.setdefault(tuple(labels.items()), []).append(row)
+    histogram = Metric(name, description, "histogram")
+    bounds = [*map(str, durations.bounds), "+Inf"]
+    for pairs, alike in rows.items():
+        *counts, seconds = map(sum, zip(*alike, strict=True))
+        for bound, count in zip(bounds, accumulate(counts), strict=True):
+            histogram.add_sample(name + "_bucket", dict(pairs, le=bound), count)
+        histogram.add_sample(name + "_count", dict(pairs), sum(counts))
+        histogram.add_sample(name + "_sum", dict(pairs), seconds)
+    return histogram
 
 
 _RPC_LABELS = "grpc_type", "grpc_service", "grpc_method"

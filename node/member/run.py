@@ -14,6 +14,7 @@ from collections.abc import Callable, Coroutine, Sequence
 from typing import Any
 
 from esker.mvcc.errors import BackendFailed, CorruptionError
+from esker.node.api.version import VERSION
 from esker.node.maintenance.corruption_check import CorruptMember
 from esker.node.member.client_port import ClientPort
 from esker.node.member.parts import Parts
@@ -139,8 +140,9 @@ class RunningMember:
             self._shutdown.fail(error)
             return
         log.info(
-            "serving",
+            "ready to serve client requests",  # Wrappers of etcd wait for these words.
             extra={
+                "esker": VERSION,
                 "member": f"{parts.consensus.member_id:x}",
                 "cluster": f"{parts.cluster_id:x}",
                 "clients": ",".join(config.client_urls),

@@ -17,6 +17,8 @@ from functools import partial
 from typing import Any
 
 from esker.node.api import errors
+from esker.node.api.log_messages import LeaseExpireRequest
+from esker.node.api.messages import LeaseRevokeRequest
 from esker.node.apply.requests import CLUSTER, Caller, Identity, Request, encode
 from esker.node.auth.access import AccessControl
 from esker.node.config.settings import NodeConfig
@@ -31,6 +33,8 @@ from esker.raft.driver.driver import RaftDriver
 
 _UNAPPLIED_MAX = 5000
 """New proposals are rejected while more committed entries than this are waiting to be applied."""
+_REVOCATIONS = (LeaseRevokeRequest, LeaseExpireRequest)
+"""These may wait behind twice as many, so that an overload does not keep dead clients' locks."""
 _SILENT_ELECTIONS = 3
 """`leaderless` becomes true after this many election timeouts without a leader."""
 
@@ -141,7 +145,7 @@ class Consensus:
         changed. A learner proposes only internal requests, such as publishing its URLs. It rejects
         client requests before they get here (`node/services/table.py`).
         """
-        verdict = self._unavailable() or self._admission.admit(request, waited)
+        verdict = self._unavailable(request) or self._admission.admit(request, waited)
         if isinstance(verdict, Exception):
             done(verdict)
             return None
@@ -277,10 +281,13 @@ class Consensus:
         if not await wait_until_true(lambda: self.leader == target, self.request_timeout):
             raise errors.TransferTimedOut
 
-    def _unavailable(self) -> errors.ApplyError | None:
+    def _unavailable(self, request: Request) -> errors.ApplyError | None:
         if self._stopping:
             return errors.Stopped()
-        if self._driver.commit_index - self._replica.applied_index > _UNAPPLIED_MAX:
+        backlog = self._driver.commit_index - self._replica.applied_index
+        if backlog > _UNAPPLIED_MAX and (
+            backlog > 2 * _UNAPPLIED_MAX or not isinstance(request, _REVOCATIONS)
+        ):
             return errors.TooManyRequests()
         return None
 

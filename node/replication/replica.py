@@ -11,15 +11,17 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Sequence
+from time import perf_counter
 
 from esker.mvcc.lmdb.backend import LmdbBackend
 from esker.mvcc.store import Store
 from esker.node.api import errors
 from esker.node.apply.applier import UNFINISHED, Applier
 from esker.node.apply.members import decode_change
-from esker.node.apply.requests import decode, request_id_of
+from esker.node.apply.requests import decode, request_id_of, type_of
 from esker.node.replication.proposals import Proposals
 from esker.node.runtime.callbacks import run_in_slices, wait_for_result
+from esker.node.runtime.histograms import Durations
 from esker.node.storage.compactor import Compactor
 from esker.raft.core.errors import ConfChangeRejected
 from esker.raft.core.types import NONE, ConfState, Role, Snapshot, SoftState
@@ -53,6 +55,10 @@ class Replica:
     While a request's callback runs, `answering` has its deadline (None for a read) and the time at
     which its execution began. `_resumed` is that time for an entry that needs more slices.
 
+    `apply_seconds` has the execution times of entries, by (type of request, whether it failed).
+    They are too short for the loop's clock, which counts milliseconds. `_spent` is the time of the
+    unfinished entry's slices so far.
+
     `_lost_term` is the latest term whose leader's process is known to have exited.
 
     Except during an installation, the applier writes to `store`, and the database's applied index
@@ -82,6 +88,8 @@ class Replica:
         self.applied_index = backend.applied()[0]
         self.leader_changes = 0
         self.slow_applies = 0
+        self.apply_seconds = Durations(0.0001, 20)
+        self._spent = 0.0
         self.installing = False
         self.answering: tuple[float | None, float] | None = None
         self._resumed: float | None = None
@@ -142,10 +150,13 @@ class Replica:
             request_id = request_id_of(data)
             own = proposals.request(request_id)
             request, needs_result = own or entry.request, own is not None
+            before = perf_counter()
             result = execute(entry.index, entry.term, data, request, needs_result=needs_result)
+            seconds, self._spent = self._spent + perf_counter() - before, 0.0
             if result is UNFINISHED:
-                self._resumed = began
+                self._resumed, self._spent = began, seconds
                 return done
+            self.apply_seconds.observe((type_of(data), isinstance(result, Exception)), seconds)
             waiting = proposals.take(request_id) if needs_result else None
             if waiting is not None:
                 self.answering = waiting[2], began

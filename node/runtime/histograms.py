@@ -1,12 +1,15 @@
-"""A member's histograms, with etcd's names and buckets. `observe` is thread-safe."""
+"""A member's histograms, with etcd's names and buckets."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from bisect import bisect_left
+from collections import defaultdict
+from collections.abc import Hashable, Iterator, Sequence
+from typing import Any
 
 from prometheus_client import Histogram, Metric, values
 
-__all__ = ["Histogram", "Histograms", "call_seconds", "doubling"]
+__all__ = ["Durations", "Histogram", "Histograms", "call_seconds", "doubling"]
 
 # If the member inherits PROMETHEUS_MULTIPROC_DIR, say from an application's test suite, the library
 # would write our values into that application's metric files.
@@ -29,11 +32,35 @@ def call_seconds() -> Histogram:
     return _histogram("grpc_server_handling_seconds", "RPC latency.", buckets)
 
 
+class Durations:
+    """A histogram for the hot path, where a `Histogram` would cost several times as much.
+
+    Only one thread may call `observe`. `series` has, for each key, the number of durations in each
+    bucket, the number above the last bound, and their sum. `node/member/metrics.py` turns the keys
+    into labels.
+    """
+
+    def __init__(self, start: float, count: int) -> None:
+        """The `count` bounds double from `start` seconds."""
+        self.bounds = doubling(start, count)
+        self.series: dict[Any, list[float]] = defaultdict(lambda: [0] * (count + 2))
+
+    def observe(self, key: Hashable, seconds: float) -> None:
+        row = self.series[key]
+        row[bisect_left(self.bounds, seconds)] += 1
+        row[-1] += seconds
+
+
 class Histograms:
-    """All histograms of one member, except those of the RPC methods."""
+    """One member's histograms, except those of the RPC methods, the replica and the reader.
+
+    `collect` leaves out the `Durations`. The others are thread-safe.
+    """
 
     def __init__(self) -> None:
         disk = doubling(0.001, 14)
+        self.requests = Durations(0.001, 14)
+        self.wal_write = Durations(0.001, 14)
         self.wal_fsync = _histogram(
             "etcd_disk_wal_fsync_duration_seconds", "Time to write and fsync one WAL batch.", disk
         )
@@ -103,4 +130,5 @@ class Histograms:
 
     def collect(self) -> Iterator[Metric]:
         for histogram in vars(self).values():
-            yield from histogram.collect()
+            if isinstance(histogram, Histogram):
+                yield from histogram.collect()

@@ -212,8 +212,8 @@ def downgrade_target(version: str) -> str:
     """Normalize `version`. Raises DowngradeVersionFormat if it is malformed, and
     DowngradeVersionInvalid unless it is the previous release.
 
-    >>> downgrade_target("3.5.9")
-    '3.5.0'
+    >>> downgrade_target("3.6.9")
+    '3.6.0'
     """
     found = _VERSION.fullmatch(version)
     if found is None:

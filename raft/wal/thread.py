@@ -51,14 +51,17 @@ class WalThread:
         *,
         failed: Callable[[Exception], None],
         observe: Callable[[float], None] = lambda seconds: None,
+        observe_write: Callable[[float], None] = lambda seconds: None,
     ) -> None:
         """`failed` is called on the loop with the first error, after which no `on_done` runs.
-        `observe(seconds)` is called on the WAL thread for each synced write.
+        `observe(seconds)` is called on the WAL thread for each synced write, and
+        `observe_write(seconds)` for every write, without the time of its sync.
         """
         self._wal = wal
         self._loop = loop
         self._failed = failed
         self._observe = observe
+        self._observe_write = observe_write
         self._queue: SimpleQueue[_Write | _Release | None] = SimpleQueue()
         self._thread = threading.Thread(target=self._run, name="wal", daemon=True)
 
@@ -120,10 +123,11 @@ class WalThread:
         for write in writes:
             jobs.append(write.job)
             sync |= write.sync
-        self._wal.append_jobs(jobs, sync=sync)
+        written_at = self._wal.append_jobs(jobs, sync=sync)
         seconds = time.monotonic() - started
         if seconds > SLOW_SECONDS:
             _log.warning("wal: slow disk: a write took %.3f s", seconds)
+        self._observe_write(written_at - started)
         if sync:
             self._observe(seconds)
         # Wake the loop last: it needs the GIL, which this thread holds until it blocks again.

@@ -32,6 +32,7 @@ from __future__ import annotations
 
 import errno
 import logging
+import time
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack, closing, suppress
 from typing import TypeVar
@@ -191,9 +192,12 @@ class Wal:
         """Write one job; with `sync`, it is durable on return. Raises WalFailed."""
         self.append_jobs((WalJob(hard_state, entries, snapshot),), sync=sync)
 
-    def append_jobs(self, jobs: Sequence[WalJob], *, sync: bool) -> None:
-        """Like `append` for several jobs, with one write and at most one fsync."""
-        self._guarded(lambda: self._append(jobs, sync))
+    def append_jobs(self, jobs: Sequence[WalJob], *, sync: bool) -> float:
+        """Like `append` for several jobs, with one write and at most one fsync.
+
+        Returns the `time.monotonic()` between the two.
+        """
+        return self._guarded(lambda: self._append(jobs, sync))
 
     def prepare(self) -> bool:
         """Do a millisecond or two of work that speeds up later writes. False if there is none.
@@ -235,7 +239,7 @@ class Wal:
         with suppress(OSError):
             self._disk.remove(self._join(_RESERVE))
 
-    def _append(self, jobs: Sequence[WalJob], sync: bool) -> None:
+    def _append(self, jobs: Sequence[WalJob], sync: bool) -> float:
         records: list[tuple[int, bytes]] = []
         hard_state, last_index, marker = self._hard_state, self._last_index, self._marker
         for job in jobs:
@@ -258,8 +262,10 @@ class Wal:
                 self._cut(size_of(records))
             self.written_bytes += self._current.write(records)
             self._hard_state, self._last_index, self._marker = hard_state, last_index, marker
+        written_at = time.monotonic()
         if sync:
             self._sync()
+        return written_at
 
     def _sync(self) -> None:
         if not self._current.synced:

@@ -25,13 +25,13 @@ def test_a_downgrade_is_announced_shown_and_cancelled(cluster: Cluster) -> None:
     invalid = "etcdserver: invalid downgrade target version"
     assert refused("ENABLE", "3.4.0") == (400, 3, invalid)
     assert refused("CANCEL") == (400, 9, "etcdserver: no inflight downgrade job")
-    answer = first.client.call(PATH, {"version": "3.5.0"})
-    assert answer["version"] == "3.6"
+    answer = first.client.call(PATH, {"version": "3.6.0"})
+    assert answer["version"] == "3.7"
     assert not first.client.status().get("downgradeInfo"), "asking is not announcing"
-    second.client.call(PATH, {"action": "ENABLE", "version": "3.5"})
+    second.client.call(PATH, {"action": "ENABLE", "version": "3.6"})
     under_way = "etcdserver: cluster has a downgrade job in progress"
-    assert refused("VALIDATE", "3.5.0") == (400, 9, under_way)
-    shown = {"enabled": True, "targetVersion": "3.5.0"}
+    assert refused("VALIDATE", "3.6.0") == (400, 9, under_way)
+    shown = {"enabled": True, "targetVersion": "3.6.0"}
     wait_until("it is shown", lambda: third.client.status().get("downgradeInfo") == shown)
     third.kill()
     third.start()

@@ -146,6 +146,14 @@ def test_endpoints_are_tried_in_turn(new_cluster: NewCluster) -> None:
     assert done.err.endswith("Error: unhealthy cluster\n")
 
 
+def test_member_list_without_a_quorum(cluster: Cluster) -> None:
+    first = cluster[0].client_url
+    for member in (cluster[1], cluster[2]):
+        member.kill()
+    assert ok("member", "list", "--consistency=s", at=first).count("started") == 3
+    assert "--consistency=s" in run("member", "list", "--command-timeout=300ms", at=first).err
+
+
 def test_cluster_commands(cluster: Cluster) -> None:
     at = all_of(cluster)
     rows = [row.split(", ") for row in ok("endpoint", "status", at=at).splitlines()]
@@ -165,15 +173,10 @@ def test_cluster_commands(cluster: Cluster) -> None:
     assert ok("endpoint", "status", at=first).endswith(", 3.6.0, true\n")
     assert ok("downgrade", "cancel", at=first) == done.format("cancel")
 
-    for member in (cluster[1], cluster[2]):
-        member.kill()
-    assert ok("member", "list", "--consistency=s", at=first).count("started") == 3
-    assert "--consistency=s" in run("member", "list", "--command-timeout=300ms", at=first)[2]
-
     members = [row.split(", ") for row in ok("member", "list", at=at).splitlines()]
     assert sorted(row[2] for row in members) == ["n1", "n2", "n3"]
-    target = next(row for row in rows if row[4] == "false")[1]
-    leader = next(row for row in rows if row[4] == "true")[1]
+    target = next(row for row in rows if row[8] == "false")[1]
+    leader = next(row for row in rows if row[8] == "true")[1]
     moved = ok("move-leader", target, at=at)
     assert moved == f"Leadership transferred from {leader} to {target}\n"
 

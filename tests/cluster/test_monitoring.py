@@ -15,6 +15,7 @@ import yaml
 from prometheus_client.parser import text_string_to_metric_families
 
 from esker.ctl.backup.status import Status
+from tests.cluster.client import ApiError
 from tests.cluster.conftest import NewCluster
 from tests.cluster.harness import ROOT, Cluster, wait_until
 
@@ -110,6 +111,31 @@ def test_all_alerts_and_dashboards_find_their_metrics(new_cluster: NewCluster) -
     missing = [each for each in wanted if not any(each.matches(sample) for sample in shown)]
     assert len(wanted) > 50
     assert missing == []
+
+
+def test_durations_have_etcds_labels(new_cluster: NewCluster) -> None:
+    cluster = new_cluster(1).start()
+    client = cluster[0].client
+    client.put(b"a", b"1")
+    client.txn()
+    client.call("auth/role/add", {"name": "reader"})
+    client.get(b"a")
+    with pytest.raises(ApiError):
+        client.call("kv/range", {"key": "YQ==", "revision": 100})
+    with pytest.raises(ApiError):
+        client.compact(100)
+    shown = samples(cluster)
+
+    def series(name: str, *labels: str) -> set[tuple[str, ...]]:
+        counts = [each for each in shown if each.name == f"etcd_{name}_duration_seconds_count"]
+        return {tuple(each.labels[label] for label in labels) for each in counts if each.value}
+
+    writes = {("Put", "true"), ("AuthRoleAdd", "true"), ("Compaction", "false")}
+    reads = {("Range", "true"), ("Range", "false"), ("ReadonlyTxn", "true")}
+    assert series("server_request", "type", "success") == writes | reads
+    assert series("server_apply", "op", "success") >= writes
+    assert series("server_range", "success") == {("true",), ("false",)}
+    assert series("disk_wal_write") == {()}
 
 
 def promtool(*arguments: str) -> None:

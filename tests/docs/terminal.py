@@ -14,7 +14,7 @@ from pathlib import Path
 SECONDS = 120.0
 END_SECONDS = 20.0
 ENDED, FAILED = "[ended]", "[failed]"
-SERVES = re.compile(r"msg=serving|Ctrl-C stops the cluster|ready to serve client requests")
+SERVES = re.compile(r"Ctrl-C stops the cluster|ready to serve client requests")
 """A server prints one of these once it has started, and then keeps running."""
 
 

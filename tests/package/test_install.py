@@ -82,7 +82,7 @@ def test_example_project_works_in_an_environment_of_its_own(archives: Path, tmp_
     programs = tmp_path / "environment/bin"
     run(programs / "pip", "install", "--quiet", "-r", requirements, cwd=tmp_path)
     run(programs / "pip", "check", cwd=tmp_path)
-    assert "etcd API Version" in run(programs / "esker", "--version", cwd=tmp_path)
+    assert "esker Version" in run(programs / "esker", "--version", cwd=tmp_path)
     output = run(programs / "pytest", "-q", "-p", "no:cacheprovider", cwd=project)
     assert "5 passed" in output
 
@@ -92,4 +92,4 @@ def test_commands_of_the_tutorial_install_esker(tmp_path: Path) -> None:
     (install,) = steps(ROOT / "docs/tutorial.md", test="tests/package/test_install.py")
     copy_source(tmp_path / "esker")
     output = run("sh", "-ec", install.text + "\nesker --version", cwd=tmp_path / "esker")
-    assert "etcd API Version" in output
+    assert "esker Version" in output

@@ -322,7 +322,7 @@ class SimMember:
                 hit=self._hit,
             )
 
-        def wal_thread(wal: Any, _loop: Any, *, failed: Any, observe: Any) -> SimWal:
+        def wal_thread(wal: Any, _loop: Any, *, failed: Any, **_observers: Any) -> SimWal:
             return SimWal(wal, seconds=lambda: self._slowed(cluster.sync_seconds()), failed=failed)
 
         def transport(identity: Any, *_: Any, **__: Any) -> SimTransport:

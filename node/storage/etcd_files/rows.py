@@ -18,8 +18,8 @@ etcd ignores the last bucket, but keeps it in its own snapshots. It holds only t
 change the keys, so esker counts them again.
 
 All other rows describe the membership and the log position. They are dropped, because a restore
-creates a new cluster with a new log. There is no `storageVersion` either, so that etcd 3.4 to 3.6
-all start on the file; 3.6 adds its own.
+creates a new cluster with a new log. There is no `storageVersion` either, so that etcd 3.4 to 3.7
+all start on the file; 3.6 and later add their own.
 """
 
 from __future__ import annotations

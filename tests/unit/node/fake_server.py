@@ -55,7 +55,7 @@ from esker.node.net.tls_expiry import CertificateExpiry
 from esker.node.replication.validate import check
 from esker.node.replication.validate_txn import check_txn
 from esker.node.runtime.callbacks import wait_for_result
-from esker.node.runtime.histograms import Histograms
+from esker.node.runtime.histograms import Durations, Histograms
 from esker.node.runtime.memory import MemoryBudget
 from esker.node.runtime.scheduler import Scheduler
 from esker.raft.net.transport import PeerCounters
@@ -257,6 +257,8 @@ class FakeServer:
         self.leases = FakeLeases(self.lessor)
         self.members = SimpleNamespace(
             version=2,
+            removed=lambda: [0xC],
+            is_removed=lambda number: number == 0xC,
             repair_of=lambda number: Repair(),
             list=lambda: [
                 Member(7, peerURLs=["http://b:1"], isLearner=True),
@@ -305,6 +307,7 @@ class FakeServer:
         self.quota = SimpleNamespace(bytes=self.config.quota_backend_bytes, replicated=False)
         self.prefix_quotas = SimpleNamespace(quotas=SimpleNamespace(all=list))
         self.histograms = Histograms()
+        self.apply_seconds, self.range_seconds = Durations(0.0001, 20), Durations(0.0001, 20)
         self.revision_times = None
         self.scrubber = SimpleNamespace(passes=0, progress=0)
         self.other_members = FakeOtherMembers()

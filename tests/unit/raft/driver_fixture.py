@@ -335,9 +335,10 @@ class Node:
     def _count_syncs(self, wal: Wal) -> None:
         append_jobs = wal.append_jobs
 
-        def counted(jobs: Sequence[WalJob], *, sync: bool) -> None:
-            append_jobs(jobs, sync=sync)
+        def counted(jobs: Sequence[WalJob], *, sync: bool) -> float:
+            written_at = append_jobs(jobs, sync=sync)
             self.syncs += sync
+            return written_at
 
         wal.append_jobs = counted
 

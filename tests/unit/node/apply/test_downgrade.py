@@ -21,9 +21,9 @@ from tests.memory_backend import MemoryBackend
 VALIDATE, ENABLE, CANCEL = DowngradeAction
 
 
-@pytest.mark.parametrize("version", ["3.5", "3.5.0", "3.5.31"])
+@pytest.mark.parametrize("version", ["3.6", "3.6.0", "3.6.31"])
 def test_the_release_before(version: str) -> None:
-    assert downgrade_target(version) == "3.5.0"
+    assert downgrade_target(version) == "3.6.0"
 
 
 @pytest.mark.parametrize("version", ["", "3", "v3.5", "3.5.0.1", "3.x", "03.5", " 3.5", "3.5.0\n"])
@@ -32,7 +32,7 @@ def test_a_version_that_is_no_release(version: str) -> None:
         downgrade_target(version)
 
 
-@pytest.mark.parametrize("version", ["3.6.0", "3.7", "3.4.0", "2.5.0", "4.5.0"])
+@pytest.mark.parametrize("version", ["3.7.0", "3.8", "3.5.0", "2.6.0", "4.6.0"])
 def test_a_version_that_is_not_the_release_before(version: str) -> None:
     with pytest.raises(DowngradeVersionInvalid):
         downgrade_target(version)

@@ -108,6 +108,9 @@ ACCEPTED = [
     (["--data-dir="], "data_dir", "default.esker"),
     (["--enable-pprof", "--name=x"], "name", "x"),
     (["--feature-gates=InitialCorruptCheck=true"], "initial_corrupt_check", True),
+    (["--feature-gates=FastLeaseKeepAlive=true,PriorityRequest=true", "--name=a"], "name", "a"),
+    (["--v2-deprecation=write-only-skip-check", "--name=a"], "name", "a"),
+    (["--advertise-client-urls=unixs:///run/a"], "advertise_client_urls", ("unixs:///run/a",)),
     (["--feature-gates=AllBeta=true,CompactHashCheck=1"], "compact_hash_check_enabled", True),
     (["--peer-cert-allowed-cn=", "--cipher-suites=TLS_AES_128_GCM_SHA256"], "name", "default"),
     (

@@ -8,7 +8,8 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from esker.node.api.errors import LearnerNotReady
-from esker.node.api.messages import PutRequest
+from esker.node.api.log_messages import LeaseExpireRequest
+from esker.node.api.messages import LeaseRevokeRequest, PutRequest
 from esker.node.member.client_port import all_methods, new_observer
 from esker.node.member.metrics import render
 from esker.node.server.counters import VERSION_LENGTH_MAX, VERSIONS_MAX, ApiCounters
@@ -237,3 +238,22 @@ def test_durations_of_calls_are_measured_on_request() -> None:
     labels = (("grpc_method", "Put"), ("grpc_service", "etcdserverpb.KV"), ("grpc_type", "unary"))
     assert samples(server, api)["grpc_server_handling_seconds_count", labels] == 1
     assert "grpc_server_handling_seconds_count" not in {name for name, _ in samples()}
+
+
+def test_durations_that_share_etcds_label_are_one_series() -> None:
+    server = FakeServer()
+    server.apply_seconds.observe((LeaseRevokeRequest, False), 0.0001)
+    server.apply_seconds.observe((LeaseExpireRequest, False), 0.25)
+    server.apply_seconds.observe((LeaseExpireRequest, False), 60)
+    shown, name = samples(server), "etcd_server_apply_duration_seconds"
+    labels = ("op", "LeaseRevoke"), ("success", "true"), ("version", "v3")
+    bounds = ("0.0001", "0.2048", "0.4096", "52.4288", "+Inf")
+    assert [shown[name + "_bucket", (("le", le), *labels)] for le in bounds] == [1, 1, 2, 2, 3]
+    assert shown[name + "_count", labels] == 3
+    assert shown[name + "_sum", labels] == pytest.approx(60.2501)
+
+
+def test_a_removed_member_stays_a_known_peer_with_the_value_0() -> None:
+    name = "etcd_network_known_peers"
+    known = {labels[1][1]: value for (each, labels), value in samples().items() if each == name}
+    assert known == {"7": 1, "8000000000000005": 1, "c": 0}

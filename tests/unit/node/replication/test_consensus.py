@@ -4,7 +4,11 @@ from __future__ import annotations
 
 from unittest.mock import patch
 
-from esker.node.api.messages import PutRequest
+import pytest
+
+from esker.node.api.errors import TooManyRequests
+from esker.node.api.log_messages import LeaseExpireRequest
+from esker.node.api.messages import LeaseRevokeRequest, PutRequest
 from esker.raft.core.errors import ProposalDropped
 from tests.unit.node.lone_member import LoneMember
 
@@ -20,3 +24,17 @@ async def test_a_new_proposal_does_not_overtake_a_held_one() -> None:
     consensus.sweep()
     member.driver.apply()
     assert responses == ["first", "second"]
+
+
+@pytest.mark.parametrize(("backlog", "admitted"), [(5000, 3), (5001, 2), (10_000, 2), (10_001, 0)])
+async def test_revocations_are_admitted_behind_twice_the_backlog(
+    backlog: int, admitted: int
+) -> None:
+    member = LoneMember()
+    member.driver.commit_index = member.parts.replica.applied_index + backlog
+    rejections: list[object] = []
+    with patch.object(member.driver, "propose") as propose:
+        for request in (PutRequest(b"key"), LeaseRevokeRequest(1), LeaseExpireRequest(1)):
+            member.parts.consensus.propose(request, rejections.append)
+    assert propose.call_count == admitted
+    assert list(map(type, rejections)) == [TooManyRequests] * (3 - admitted)

@@ -270,9 +270,9 @@ async def test_endpoints_outside_the_api(client: Client) -> None:
     assert (await client.get("/v2/keys")).status == 404
     assert (await client.get("/v3alpha/kv/range", "POST")).status == 404
     version = (await client.get("/version")).json()
-    assert version["etcdserver"].startswith("3.6.")
+    assert version["etcdserver"].startswith("3.7.")
     assert version["etcdserver"].replace(".", "").isdigit()
-    assert version == version | {"etcdcluster": "3.6.0", "storage": "3.6.0"}
+    assert version == version | {"etcdcluster": "3.7.0", "storage": "3.7.0"}
     assert version["esker"].startswith("0."), "and our own, beside what clients look for"
     refused = await client.get("/version", "POST")
     assert (refused.status, refused.headers["Allow"]) == (405, "GET")

@@ -26,11 +26,11 @@ class SlowWal(Wal):
     go: threading.Event
     groups: list[int]
 
-    def append_jobs(self, jobs: list[WalJob], *, sync: bool) -> None:  # type: ignore[override]
+    def append_jobs(self, jobs: list[WalJob], *, sync: bool) -> float:  # type: ignore[override]
         self.busy.set()
         self.go.wait()
         self.groups.append(len(jobs))
-        super().append_jobs(jobs, sync=sync)
+        return super().append_jobs(jobs, sync=sync)
 
 
 @pytest.fixture
