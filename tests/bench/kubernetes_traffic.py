@@ -128,7 +128,7 @@ class Load:
         """Send each request at its offset from `start`, and wait for the last response."""
         running: set[asyncio.Task[None]] = set()
         for offset, request in sorted(schedule, key=lambda each: each[0]):
-            while (early := start + offset - time.monotonic()) > 0:
+            while (early := start + offset - time.monotonic()) > 0:  # noqa: ASYNC110
                 await asyncio.sleep(max(early, 0.001))
             task = asyncio.create_task(self._attempt(request, start + offset))
             running.add(task)
@@ -162,6 +162,10 @@ class Watch:
         self._progress_due.append(due)
         self._connection.send(self._stream, field(3, b""))
 
+    async def wait_for(self, events: int, deadline: float) -> None:
+        while len(self.events) < events and time.monotonic() < deadline:  # noqa: ASYNC110
+            await asyncio.sleep(0.01)
+
     def _receive(self, message: bytes) -> None:
         now, response = time.monotonic(), WatchResponse.FromString(message)
         for event in response.events:
@@ -188,6 +192,7 @@ class ApiServers(Load):
         self._revision = self._compact_to = snapshot.revision
         self._leases = list(snapshot.leases)
         self._turns: dict[object, Iterator[int]] = defaultdict(count)
+        self._writing: dict[bytes, asyncio.Lock] = defaultdict(asyncio.Lock)
         self._written: dict[Resource, dict[int, float]] = defaultdict(dict)
         self._connections: dict[Resource, list[Connection]] = {}
         self._watches: dict[Resource, list[Watch]] = {}
@@ -206,13 +211,16 @@ class ApiServers(Load):
         async def write(due: float) -> None:
             turn = next(self._turns[resource])
             key = resource.key(objects + turn if resource is EVENTS else turn % objects)
+            async with self._writing[key]:  # A kubelet waits for its previous write.
+                await compare_and_put(key, self._connections[resource][turn % API_SERVERS], due)
+
+        async def compare_and_put(key: bytes, connection: Connection, due: float) -> None:
             named = field(1, key)
             compare = field(2, 2) + field(3, key) + field(6, self._revisions.get(key, 0))
             if resource is EVENTS:
                 branches = field(2, field(2, named + value + field(3, self._leases[-1])))
             else:
                 branches = field(2, field(2, named + value)) + field(3, field(1, named))
-            connection = self._connections[resource][turn % API_SERVERS]
             answer = await connection.call("KV/Txn", field(1, compare) + branches)
             self.record(resource.write, due)
             response = TxnResponse.FromString(answer)
@@ -255,8 +263,7 @@ class ApiServers(Load):
         for resource, watches in self._watches.items():
             written = self._written[resource]
             for watch in watches:
-                while len(watch.events) < len(written) and time.monotonic() < deadline:
-                    await asyncio.sleep(0.01)
+                await watch.wait_for(len(written), deadline)
                 if [revision for revision, _ in watch.events] == sorted(written):
                     self.latencies["watch lag"] += [at - written[n] for n, at in watch.events]
                 else:
