@@ -99,10 +99,15 @@ class KeyIndex(msgspec.Struct, gc=False):
         """
         if self.main <= revision:
             return (self.main, self.sub) if self.created else None
-        count = self._count_until(revision)
-        if count == 0:
+        if not self.past:
             return None
-        found, dead = self._past_at(count - 1)
+        # Every event for a `prev_kv` watcher asks for the last one, so try that before searching.
+        found, dead = self._past_at(len(self.past) // ROW_KEY_BYTES - 1)
+        if found.main > revision:
+            count = self._count_until(revision)
+            if count == 0:
+                return None
+            found, dead = self._past_at(count - 1)
         return None if dead else found
 
     def compact(self, revision: int) -> list[bytes]:

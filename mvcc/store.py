@@ -94,7 +94,7 @@ class Store(StoreState):
         if entry is None or kv.mod_revision <= self.compact_rev:
             return event
         before = entry.at(kv.mod_revision - 1)
-        return event if before is None else event._replace(prev_kv=self.read(before))
+        return event if before is None else Event(event.type, kv, self.read(before))
 
     def read_events(self, row: bytes, limit: int) -> tuple[list[Event], bytes]:
         """Return up to `limit` (0: all) events starting at `row`, and the cursor for the next call.

@@ -144,9 +144,11 @@ class EventBatch:
 
     def _new_share(self, watched: WatchedRange, start: int, watcher: Watcher) -> Notice | None:
         events, end = self._events, self.end
-        positions = self._matched.get(watched, [])
-        first = bisect_left(positions, start, key=self._revision)
-        wanted = tuple(positions[first : bisect_left(positions, end, key=self._revision)])
+        wanted = tuple(self._matched.get(watched, ()))
+        if start > self.start:
+            wanted = wanted[bisect_left(wanted, start, key=self._revision) :]
+        if wanted and self._revision(wanted[-1]) >= end:
+            wanted = wanted[: bisect_left(wanted, end, key=self._revision)]
         if watcher.no_put:
             wanted = tuple(
                 [position for position in wanted if events[position].type != EventType.PUT]
