@@ -8,8 +8,10 @@ of one type merges them, which appends their repeated fields.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from functools import lru_cache
+from functools import cache, lru_cache
 from typing import Any
+
+from msgspec.structs import asdict
 
 from esker.mvcc import kv
 from esker.mvcc.pairs import StoredPairs
@@ -20,7 +22,6 @@ from esker.node.api.messages import (
     DeleteRangeResponse,
     PutResponse,
     RangeResponse,
-    ResponseHeader,
     ResponseOp,
     RevisionResponse,
     TxnResponse,
@@ -47,6 +48,7 @@ from esker.node.codec.protobuf_checks import LENGTH_DELIMITED
 
 _CACHED_HEADERS = 64
 """Most responses carry one of the latest few revisions."""
+_CACHED_SIZES = 4096
 _CACHED_WATCH_IDS = 4096
 """Clients count their watchers from 0 on every stream, so the same IDs keep coming back."""
 
@@ -81,7 +83,7 @@ class ProtobufCodec:
     def encoder(self, response: type) -> Callable[[Any], bytes]:
         if response is kv.WatchMessage:
             return self._encode_watch
-        write = _write_range if response is RangeResponse else writer(response)
+        write = _joiner(response)
         header = self._header
         if not has_header(response):
             return write
@@ -154,11 +156,17 @@ def _addressee(watch_id: int, fragment: bool) -> bytes:
 
 
 def _encode_events(events: Sequence[kv.Event]) -> bytes:
-    return writer(WatchResponse)(WatchResponse(0, events=list(events)))
+    listed = [
+        {"type": kind, "kv": asdict(pair), "prev_kv": previous and asdict(previous)}
+        for kind, pair, previous in events
+    ]
+    encoded: bytes = protobuf_class(WatchResponse)(events=listed).SerializeToString()
+    return encoded
 
 
 _events = EventEncoder("protobuf", _encode_events)
 
+_SUCCEEDED = writer(TxnResponse)(TxnResponse(0, True, []))
 _OP_NUMBERS = {field.of: field.number for field in fields_of(ResponseOp)}
 _RESPONSES_NUMBER = next(each.number for each in fields_of(TxnResponse) if each.name == "responses")
 
@@ -171,6 +179,45 @@ def _write_range(response: RangeResponse) -> bytes:
     return join_puts(kvs.rows) + write(RangeResponse(0, (), response.more, response.count))
 
 
+def _write_txn(response: TxnResponse) -> bytes:
+    """Encode a txn's response without its header, by joining those of its operations."""
+    parts = [_SUCCEEDED] if response.succeeded else []
+    for op in response.responses:
+        kind = type(op)
+        body = _nested_header(0 if kind is TxnResponse else op.revision) + _joiner(kind)(op)
+        parts += _op_tags(kind, len(body)), body
+    return b"".join(parts)
+
+
+@cache
+def _joiner(response: type) -> Callable[[Any], bytes]:
+    """Like `writer`, but copies the parts that are already encoded."""
+    if response is TxnResponse:
+        return _write_txn
+    return _write_range if response is RangeResponse else writer(response)
+
+
+@lru_cache(_CACHED_HEADERS)
+def _nested_header(revision: int) -> bytes:
+    """Encode the `header` field of an operation in a txn; see `dicts.nested_header`."""
+    if not revision:
+        return b"\x0a\x00"
+    number = write_varint(revision)
+    return b"\x0a%c\x18%b" % (1 + len(number), number)
+
+
+@lru_cache(_CACHED_SIZES)
+def _op_tags(kind: type, size: int) -> bytes:
+    """Encode what precedes an operation's response of `size` bytes in that of its txn."""
+    inner = _tag(_OP_NUMBERS[kind], size)
+    return _tag(_RESPONSES_NUMBER, len(inner) + size) + inner
+
+
+def _tag(number: int, size: int) -> bytes:
+    """Encode the start of a length-delimited field."""
+    return write_varint(number << 3 | LENGTH_DELIMITED) + write_varint(size)
+
+
 def _chunks(response: Any, header: bytes) -> Steps[list[bytes]]:
     """Encode a key-value response in steps, with its fields in the usual order."""
     write = writer(type(response))
@@ -179,9 +226,8 @@ def _chunks(response: Any, header: bytes) -> Steps[list[bytes]]:
             ops, response.responses = response.responses, []
             chunks = [header + write(response)]
             for op in ops:
-                op_header = _as_field(1, [writer(ResponseHeader)(nested_header(op))])
-                inner = yield from _chunks(op, b"".join(op_header))
-                chunks += _as_field(_RESPONSES_NUMBER, _as_field(_OP_NUMBERS[type(op)], inner))
+                inner = yield from _chunks(op, _nested_header(nested_header(op).revision))
+                chunks += _op_tags(type(op), sum(map(len, inner))), *inner
         case RangeResponse():
             kvs, response.kvs = response.kvs, []
             body = yield from _kv_chunks(kvs, lambda part: _write_range(RangeResponse(0, part)))
@@ -198,10 +244,7 @@ def _chunks(response: Any, header: bytes) -> Steps[list[bytes]]:
 
 def _as_field(number: int, chunks: list[bytes]) -> list[bytes]:
     """Wrap the chunks of a message as a length-delimited field, without copying them."""
-    return [
-        write_varint(number << 3 | LENGTH_DELIMITED) + write_varint(sum(map(len, chunks))),
-        *chunks,
-    ]
+    return [_tag(number, sum(map(len, chunks))), *chunks]
 
 
 def _kv_chunks(kvs: Any, encode: Callable[[Any], bytes]) -> Steps[list[bytes]]:
