@@ -202,6 +202,7 @@ def _nested_header(revision: int) -> bytes:
     """Encode the `header` field of an operation in a txn; see `dicts.nested_header`."""
     if not revision:
         return b"\x0a\x00"
+    # Field 1, its length, then field 3. Every write has a new revision, and the library is slower.
     number = write_varint(revision)
     return b"\x0a%c\x18%b" % (1 + len(number), number)
 

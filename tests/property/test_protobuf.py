@@ -9,6 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from esker.mvcc.kv import KeyValue
 from esker.node.api import messages
 from esker.node.api.fields import Field, FieldKind, fields_of
 from esker.node.api.status import MalformedMessage
@@ -105,6 +106,28 @@ def test_responses_are_read_back_by_google(response_type: Any, data: st.DataObje
     ours = data.draw(any_message(response_type))
     text = ProtobufCodec(17, 5, lambda: 3).encoder(response_type)(ours)
     assert protobuf_messages.read(response_type, text) == ours
+
+
+REVISIONS = st.integers(0, 2**63 - 1)
+PAIRS = st.builds(KeyValue, st.binary(max_size=9), st.binary(max_size=200), REVISIONS)
+OP_RESPONSES = st.recursive(
+    st.builds(messages.PutResponse, REVISIONS, st.none() | PAIRS)
+    | st.builds(messages.RangeResponse, REVISIONS, st.lists(PAIRS, max_size=2), st.booleans())
+    | st.builds(messages.DeleteRangeResponse, REVISIONS, REVISIONS, st.lists(PAIRS, max_size=2)),
+    lambda ops: st.builds(messages.TxnResponse, REVISIONS, st.booleans(), st.lists(ops)),
+    max_leaves=4,
+)
+
+
+@given(REVISIONS, st.booleans(), st.lists(OP_RESPONSES, max_size=3))
+def test_a_joined_txn_response_has_the_bytes_that_the_library_writes(
+    revision: int, succeeded: bool, ops: list[Any]
+) -> None:
+    encoder = ProtobufCodec(17, 5, lambda: 3).encoder
+    header = encoder(messages.PutResponse)(messages.PutResponse(revision))
+    response = messages.TxnResponse(revision, succeeded, ops)
+    expected = header + protobuf.writer(messages.TxnResponse)(response)
+    assert encoder(messages.TxnResponse)(response) == expected
 
 
 @given(st.data(), st.binary(max_size=60))

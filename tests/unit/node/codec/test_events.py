@@ -5,8 +5,10 @@ from __future__ import annotations
 from itertools import permutations
 
 from esker.mvcc.kv import Event, EventType, KeyValue, Notice, WatchMessage
+from esker.node.api.messages import WatchResponse
 from esker.node.codec.json_codec import JsonCodec
 from esker.node.codec.protobuf_codec import ProtobufCodec
+from tests.protobuf_messages import google
 
 FRAMERS = [codec(1, 2, lambda: 3).framer(WatchMessage) for codec in (JsonCodec, ProtobufCodec)]
 
@@ -24,3 +26,14 @@ def test_no_stream_gets_the_message_of_another_format_or_watcher() -> None:
         shared = notice()
         for frame, watch_id in order:
             assert frame(WatchMessage(watch_id, 9, shared)) == expected[frame, watch_id]
+
+
+def test_watchers_with_other_ids_share_the_encoded_events() -> None:
+    encode, shared = ProtobufCodec(1, 2, lambda: 3).encoder(WatchMessage), notice()
+    for watch_id, fragment in ((5, False), (0, True), (1 << 40, True), (5, False)):
+        data = encode(WatchMessage(watch_id, 9, shared, fragment=fragment))
+        read = google(WatchResponse).FromString(data)
+        assert (read.watch_id, read.fragment, read.header.revision) == (watch_id, fragment, 9)
+        assert [(event.kv.key, event.HasField("prev_kv")) for event in read.events] == [
+            (b"a", False)
+        ]
