@@ -6,12 +6,14 @@ therefore copied and never decoded. JSON, sorting and filters iterate over it, w
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Sequence
+from itertools import accumulate
 from typing import overload
 
 from esker.mvcc.kv import KeyValue
 from esker.mvcc.record import decode_put, decode_puts, encode_put
-from esker.mvcc.steps import PAIR_BYTES
+from esker.mvcc.steps import PAIR_BYTES, SLICE_BYTES, keys_in_slice
 
 
 class StoredPairs(Sequence[KeyValue]):
@@ -88,3 +90,19 @@ def sizes_of(kvs: Sequence[KeyValue]) -> Iterable[int]:
 def bytes_of(kvs: Sequence[KeyValue]) -> int:
     """Estimate the memory that these pairs use."""
     return PAIR_BYTES * len(kvs) + sum(sizes_of(kvs))
+
+
+def kv_slices(kvs: Pairs) -> Iterator[Pairs]:
+    """Yield slices of about SLICE_BYTES, emptying `kvs` on the way. Freeing a million key-values
+    at the end would block the event loop too.
+    """
+    kvs.reverse()
+    while kvs:
+        batch = kvs[: -keys_in_slice() - 1 : -1]
+        del kvs[-len(batch) :]
+        offsets = list(accumulate(sizes_of(batch), initial=0))
+        start = 0
+        while start < len(batch):
+            end = bisect_left(offsets, offsets[start] + SLICE_BYTES, start + 1)
+            yield batch[start:end]
+            start = end

@@ -122,8 +122,8 @@ class StoreState:
         while start < len(revisions):
             part = self.read_many(revisions[start : start + count])
             start += count
-            yield part
             average = bytes_of(part) // len(part)
+            yield part  # The caller may empty it.
             count = max(1, min(10 * count, steps.SLICE_BYTES // average))
 
     def lease_of(self, key: bytes) -> int:

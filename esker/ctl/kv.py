@@ -158,15 +158,21 @@ def pair_lines(pair: Mapping[str, Any]) -> Iterator[bytes]:
 @click.option("--keys-only", is_flag=True, help="omit the values")
 @click.option("--count-only", is_flag=True, help="print only the number of keys")
 @click.option("--print-value-only", is_flag=True, help="print only the values (simple format)")
-def get(*, print_value_only: bool, **options: Any) -> None:
+@click.option("--stream", is_flag=True, help="read with RangeStream (etcd 3.7)")
+def get(*, print_value_only: bool, stream: bool, **options: Any) -> None:
     """Read a key or a range: get <key> [range_end]."""
     body = get_request(**options)
     if print_value_only and write_format() != "simple":
         fail("print-value-only is only for `--write-out=simple`", BAD_ARGUMENTS)
+    if stream and write_format() == "simple" and not body["count_only"]:
+        for part in _stream(body):
+            for line in get_lines(part, print_value_only):
+                click.echo(line)
+        return
     if write_format() == "simple" and _can_paginate(body):
         _show_pages(new_client(), body, print_value_only)
         return
-    response = new_client(table=False).call("kv/range", body)
+    response = _join(_stream(body)) if stream else new_client(table=False).call("kv/range", body)
     if body["count_only"]:
         simple = iter([response.get("count", "0")])
     else:
@@ -213,6 +219,19 @@ def _revision(flags: Mapping[str, Any]) -> int:
     if flags["rev"]:
         fail("`--at` and `--rev` cannot be set at the same time, choose one", BAD_ARGUMENTS)
     return revision_at(new_client(table=False), flags["at"], flags["backup"])
+
+
+def _stream(body: Mapping[str, Any]) -> Iterator[dict[str, Any]]:
+    for message in new_client(table=False).stream("kv/rangestream", body):
+        yield message["range_response"]
+
+
+def _join(parts: Iterator[dict[str, Any]]) -> dict[str, Any]:
+    """Return the response of Range, given those of RangeStream."""
+    *earlier, last = parts
+    if earlier:
+        last["kvs"] = [pair for part in (*earlier, last) for pair in part["kvs"]]
+    return last
 
 
 def _can_paginate(body: Mapping[str, Any]) -> bool:

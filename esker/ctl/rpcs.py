@@ -15,6 +15,7 @@ from esker.node.api.console_messages import (
     TopResponse,
 )
 from esker.node.api.quota_messages import PrefixQuotaRequest, PrefixQuotaResponse
+from esker.node.api.stream_messages import RangeStreamResponse
 
 _PACKAGES = {"Lock": "v3lockpb", "Election": "v3electionpb"}
 
@@ -31,6 +32,7 @@ class Rpc(NamedTuple):
 
 RPCS = {
     "kv/range": Rpc("KV/Range", m.RangeRequest, m.RangeResponse),
+    "kv/rangestream": Rpc("KV/RangeStream", m.RangeRequest, RangeStreamResponse),  # gRPC only.
     "kv/put": Rpc("KV/Put", m.PutRequest, m.PutResponse),
     "kv/deleterange": Rpc("KV/DeleteRange", m.DeleteRangeRequest, m.DeleteRangeResponse),
     "kv/txn": Rpc("KV/Txn", m.TxnRequest, m.TxnResponse),

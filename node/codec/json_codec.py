@@ -14,6 +14,7 @@ import msgspec
 from msgspec import Raw
 
 from esker.mvcc import kv
+from esker.mvcc.pairs import kv_slices
 from esker.node.api.fields import Field, FieldKind, has_header
 from esker.node.api.messages import (
     DeleteRangeResponse,
@@ -32,7 +33,6 @@ from esker.node.codec.long_responses import (
     has_long_list,
     is_long,
     kv_lists,
-    kv_slices,
     list_slices,
 )
 

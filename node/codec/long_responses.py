@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-from bisect import bisect_left
 from collections.abc import Iterator
-from itertools import accumulate
 from typing import Any
 
-from esker.mvcc.pairs import Pairs, bytes_of, sizes_of
-from esker.mvcc.steps import PAIR_BYTES, SLICE_BYTES, keys_in_slice
+from esker.mvcc.pairs import bytes_of
+from esker.mvcc.steps import PAIR_BYTES, SLICE_BYTES
 from esker.node.api.messages import (
     AuthRoleGetResponse,
     AuthRoleListResponse,
@@ -56,22 +54,6 @@ def is_long(response: Any) -> bool:
     return count > 1 and (
         count * PAIR_BYTES > SLICE_BYTES or sum(map(bytes_of, lists)) > SLICE_BYTES
     )
-
-
-def kv_slices(kvs: Pairs) -> Iterator[Pairs]:
-    """Yield slices of about SLICE_BYTES, emptying `kvs` on the way. Freeing a million key-values
-    at the end would block the event loop too.
-    """
-    kvs.reverse()
-    while kvs:
-        batch = kvs[: -keys_in_slice() - 1 : -1]
-        del kvs[-len(batch) :]
-        offsets = list(accumulate(sizes_of(batch), initial=0))
-        start = 0
-        while start < len(batch):
-            end = bisect_left(offsets, offsets[start] + SLICE_BYTES, start + 1)
-            yield batch[start:end]
-            start = end
 
 
 def has_long_list(response: Any) -> bool:

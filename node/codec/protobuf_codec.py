@@ -14,7 +14,7 @@ from typing import Any
 from msgspec.structs import asdict
 
 from esker.mvcc import kv
-from esker.mvcc.pairs import StoredPairs
+from esker.mvcc.pairs import StoredPairs, kv_slices
 from esker.mvcc.record import join_puts
 from esker.mvcc.steps import SLICE_BYTES, Steps, Work
 from esker.node.api.fields import fields_of, has_header
@@ -27,6 +27,7 @@ from esker.node.api.messages import (
     TxnResponse,
     WatchResponse,
 )
+from esker.node.api.stream_messages import RangeStreamResponse
 from esker.node.codec.descriptors import protobuf_class
 from esker.node.codec.dicts import nested_header
 from esker.node.codec.events import EventEncoder, shared_framer
@@ -34,7 +35,6 @@ from esker.node.codec.long_responses import (
     LISTS,
     has_long_list,
     is_long,
-    kv_slices,
     list_slices,
 )
 from esker.node.codec.protobuf import (
@@ -83,6 +83,8 @@ class ProtobufCodec:
     def encoder(self, response: type) -> Callable[[Any], bytes]:
         if response is kv.WatchMessage:
             return self._encode_watch
+        if response is RangeStreamResponse:
+            return self._encode_range_part
         write = _joiner(response)
         header = self._header
         if not has_header(response):
@@ -136,6 +138,12 @@ class ProtobufCodec:
         self._header_fields.raft_term = term
         encoded: bytes = self._envelope.SerializeToString()
         return encoded
+
+    def _encode_range_part(self, response: RangeStreamResponse) -> bytes:
+        part = response.range_response
+        assert part is not None
+        header = self._header(part.revision) if part.revision else b""
+        return b"".join(_as_field(1, [header, _write_range(part)]))
 
     def _encode_watch(self, response: kv.WatchMessage) -> bytes:
         """Events are encoded once for all their watchers, and then only joined."""

@@ -42,6 +42,7 @@ from esker.node.services.lock import LockService
 from esker.node.services.maintenance import MaintenanceService
 from esker.node.services.member_maintenance import MemberMaintenance
 from esker.node.services.methods import Method
+from esker.node.services.range_stream import RangeStreamService
 from esker.node.services.request_tasks import RequestTasks
 from esker.node.services.times import TimesService
 from esker.node.services.top import TopService
@@ -86,6 +87,7 @@ def all_methods(parts: Parts, tasks: RequestTasks, observer: Observer) -> list[M
     top = TopService(observer, consensus.member_id, applier.members, parts.other_members)
     methods = [
         *table.kv_methods(kv, parts.config.max_txn_ops),
+        *table.range_stream_methods(RangeStreamService(parts.reader, tasks.checkpoint)),
         *table.lease_methods(lease, tasks),
         *table.cluster_methods(ClusterService(consensus, applier.members, parts.member_changes)),
         *table.maintenance_methods(maintenance),

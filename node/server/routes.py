@@ -14,6 +14,7 @@ VERSIONS = ("/v3", "/v3beta")
 
 PATHS: dict[str, tuple[str, ...]] = {
     "KV/Range": ("/kv/range",),
+    "KV/RangeStream": (),  # Only gRPC, as in etcd.
     "KV/Put": ("/kv/put",),
     "KV/DeleteRange": ("/kv/deleterange",),
     "KV/Txn": ("/kv/txn",),

@@ -314,6 +314,7 @@ class _Responses:
     def receive(self, request: Any) -> None:
         if self._cancel is None:
             method = self._route.method
+            method.check(request)
             caller = self._calls.gate.admit(method.access, self._credentials)
             responses = method.handler(request, caller)
             self._cancel = self._calls.spawn(self._send_all(responses), self._ended)

@@ -62,7 +62,7 @@ class Method:
     - `request`, `response`: its message types.
     - `on_learner`: a learner serves it too.
     - `check(request)`: raises if a field is invalid. As in etcd, that error takes precedence over
-      an authentication error. Handlers validate the fields again.
+      an authentication error. Unary handlers validate the fields again.
     - `status_of(error)`: maps a handler's error to the status that the client gets.
     - `kind`: the `grpc_type` label.
     - `started`, `handled`: the number of calls started, and of those finished, by status code.

@@ -20,6 +20,7 @@ from esker.node.api.console_messages import (
 from esker.node.api.errors import NoSpace, UnsupportedForLearner
 from esker.node.api.quota_messages import PrefixQuotaRequest, PrefixQuotaResponse
 from esker.node.api.status import ErrorInfo, ErrorStatus, opaque_status
+from esker.node.api.stream_messages import RangeStreamResponse
 from esker.node.apply.requests import Caller
 from esker.node.replication.consensus import Consensus
 from esker.node.replication.validate import check
@@ -36,6 +37,7 @@ from esker.node.services.lock import LockService
 from esker.node.services.maintenance import MaintenanceService
 from esker.node.services.member_maintenance import MemberMaintenance
 from esker.node.services.methods import Access, Duplex, Method, ServerStream, Unary
+from esker.node.services.range_stream import RangeStreamService, check_range_stream
 from esker.node.services.request_tasks import RequestTasks
 from esker.node.services.times import TimesService
 from esker.node.services.top import TopService
@@ -135,6 +137,11 @@ def kv_methods(kv: Kv, txn_ops_max: int) -> list[Method]:
         Unary("KV/Txn", USER, *done, kv.txn, check=lambda txn: check_txn(txn, txn_ops_max)),
         Unary("KV/Compact", ROOT, m.CompactionRequest, m.CompactionResponse, kv.compact),
     ]
+
+
+def range_stream_methods(service: RangeStreamService) -> list[Method]:
+    messages, handler = (m.RangeRequest, RangeStreamResponse), service.range_stream
+    return [ServerStream("KV/RangeStream", USER, *messages, handler, check=check_range_stream)]
 
 
 def lease_methods(lease: LeaseService, tasks: RequestTasks) -> list[Method]:

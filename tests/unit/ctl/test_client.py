@@ -101,10 +101,10 @@ def test_malformed_messages_are_errors(
 
 def test_the_client_knows_every_rpc_of_a_member() -> None:
     methods = methods_of(FakeServer())
-    assert set(RPCS) == {paths[0][1:] for paths in PATHS.values()}
+    assert {rpc.name for rpc in RPCS.values()} == set(PATHS)
     for path, rpc in RPCS.items():
         method = methods[rpc.name]
-        assert f"/{path}" in PATHS[rpc.name]
+        assert PATHS[rpc.name][:1] in ((), (f"/{path}",))
         assert (rpc.grpc_path.encode(), rpc.request) == (grpc_path(method), method.request)
         assert rpc.response is method.response or path == "watch"
 

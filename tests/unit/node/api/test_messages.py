@@ -8,7 +8,7 @@ from enum import IntEnum
 import pytest
 
 from esker.mvcc.kv import Event, KeyValue, WatchMessage
-from esker.node.api import console_messages, messages, quota_messages
+from esker.node.api import console_messages, messages, quota_messages, stream_messages
 from esker.node.api.fields import Field, FieldKind, camel_case, fields_of, wire_size
 from esker.node.api.messages import PutRequest, RequestOp, TxnRequest
 from tests.unit.node.fake_server import FakeServer
@@ -31,6 +31,7 @@ RangeRequest: key 1 bytes, range_end 2 bytes, limit 3 int64, revision 4 int64,
     count_only 9 bool, min_mod_revision 10 int64, max_mod_revision 11 int64,
     min_create_revision 12 int64, max_create_revision 13 int64
 RangeResponse: header 1 ResponseHeader, kvs 2 KeyValue[], more 3 bool, count 4 int64
+RangeStreamResponse: range_response 1 RangeResponse
 PutRequest: key 1 bytes, value 2 bytes, lease 3 int64, prev_kv 4 bool, ignore_value 5 bool,
     ignore_lease 6 bool
 PutResponse: header 1 ResponseHeader, prev_kv 2 KeyValue
@@ -149,6 +150,7 @@ HealthCheckResponse: status 1 ServingStatus
 
 # Messages of etcd that have the fields of another message. One class here stands for all of them.
 SAME = """
+RangeRequest: RangeStreamRequest
 EmptyMessage: HashRequest, SnapshotRequest, LeaseLeasesRequest, DefragmentRequest, StatusRequest,
     AuthStatusRequest, AuthUserListRequest, AuthRoleListRequest, AuthEnableRequest,
     AuthDisableRequest, MemberDefragmentResponse
@@ -200,7 +202,8 @@ def described(field: Field) -> str:
 def test_names_numbers_and_types_match_etcd() -> None:
     defined = {
         name: cls
-        for name, cls in (vars(messages) | vars(console_messages) | vars(quota_messages)).items()
+        for module in (messages, console_messages, quota_messages, stream_messages)
+        for name, cls in vars(module).items()
         if inspect.isclass(cls) and issubclass(cls, messages.msgspec.Struct | Event)
         if not name.startswith("_") and name != "ApiMessage"
     }

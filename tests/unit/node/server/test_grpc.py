@@ -8,8 +8,12 @@ from typing import Any
 import grpc
 import pytest
 
+from esker.mvcc.steps import SLICE_BYTES
 from esker.node.api import messages as m
+from esker.node.api.log_messages import UserAddRequest
+from esker.node.api.stream_messages import RangeStreamResponse
 from tests.protobuf_messages import google
+from tests.unit.node.auth_fixture import HASH
 from tests.unit.node.lone_member import LoneMember
 
 pytestmark = pytest.mark.filterwarnings("ignore::DeprecationWarning")
@@ -71,6 +75,56 @@ async def test_a_range_longer_than_one_slice(client: GrpcClient) -> None:
         "etcdserverpb.KV/Range", m.RangeRequest(b"\0", b"\0"), m.RangeResponse
     )
     assert [kv.key for kv in found.kvs] == [b"%04d" % number for number in range(30)]
+
+
+async def range_stream(client: GrpcClient, **fields: Any) -> list[Any]:
+    method = client.channel.unary_stream(
+        "/etcdserverpb.KV/RangeStream", response_deserializer=google(RangeStreamResponse).FromString
+    )
+    request = google(m.RangeRequest)(**{"key": b"\0", "range_end": b"\0"} | fields)
+    return [each.range_response async for each in method(request.SerializeToString(), timeout=5)]
+
+
+async def test_a_range_stream_is_cut_by_bytes(member: LoneMember, client: GrpcClient) -> None:
+    await member.change(*(m.PutRequest(b"%04d" % number, bytes(100_000)) for number in range(30)))
+    parts = await range_stream(client, limit=25)
+    assert [kv.key for part in parts for kv in part.kvs] == [b"%04d" % n for n in range(25)]
+    assert max(part.ByteSize() for part in parts) < SLICE_BYTES + 101_000
+    assert (parts[-1].header.revision, parts[-1].more, parts[-1].count) == (31, True, 30)
+
+
+@pytest.mark.parametrize(
+    ("fields", "code", "text"),
+    [
+        ({"key": b"", "sort_order": 2}, "INVALID_ARGUMENT", "key is not provided"),
+        ({"sort_order": 7}, "INVALID_ARGUMENT", "invalid sort option"),
+        ({"sort_order": 2}, "UNIMPLEMENTED", "RangeStream does not support custom sort orders"),
+        ({"sort_target": 3}, "UNIMPLEMENTED", "RangeStream does not support custom sort orders"),
+        ({"max_mod_revision": 1}, "UNIMPLEMENTED", "RangeStream does not support revision filters"),
+        ({"revision": 9}, "OUT_OF_RANGE", "required revision is a future revision"),
+    ],
+)
+async def test_a_rejected_range_stream(
+    client: GrpcClient, fields: dict[str, Any], code: str, text: str
+) -> None:
+    with pytest.raises(grpc.aio.AioRpcError) as caught:
+        await range_stream(client, **fields)
+    assert caught.value.code().name == code
+    assert str(caught.value.details()).endswith(text)
+
+
+async def test_a_range_stream_needs_permission(member: LoneMember, client: GrpcClient) -> None:
+    await member.change(
+        *(UserAddRequest(name, HASH) for name in ("root", "eve")),
+        m.AuthRoleAddRequest("root"),
+        m.AuthUserGrantRoleRequest("root", "root"),
+        m.AuthEnableRequest(),
+    )
+    method = client.channel.unary_stream("/etcdserverpb.KV/RangeStream")
+    metadata = [("token", await member.record_login("eve"))]
+    with pytest.raises(grpc.aio.AioRpcError) as caught:
+        await method(b"\x0a\x01a", timeout=5, metadata=metadata).read()
+    assert caught.value.code().name == "PERMISSION_DENIED"
 
 
 async def test_a_transaction_inside_a_transaction(client: GrpcClient) -> None:

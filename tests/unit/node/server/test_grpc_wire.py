@@ -199,7 +199,7 @@ REJECTED_HEADERS: list[tuple[str, dict[str, str | bytes], str, int, str]] = [
     (PUT_PATH, {"client-api-version": b"\xff"}, "200", 3, "invalid client api version"),
     (PUT_PATH, {"grpc-encoding": "snappy"}, "200", 12, 'for grpc-encoding "snappy"'),
     ("a.B/C", {}, "200", 12, "unknown service a.B"),
-    ("etcdserverpb.KV/RangeStream", {}, "200", 12, "RangeStream for service etcdserverpb.KV"),
+    ("etcdserverpb.KV/Unknown", {}, "200", 12, "Unknown for service etcdserverpb.KV"),
     ("Range", {}, "200", 12, 'malformed method name: "/Range"'),
     ("ü%/C", {}, "200", 12, "unknown service %C3%BC%25"),
     ("x" * 9999, {}, "200", 12, "malformed method name: "),

@@ -1,0 +1,91 @@
+"""`KV/RangeStream`: a range in many messages, so that the member never holds all of it.
+
+    count the keys ──► read a slice ──► send it ──► wait until the client has read it ──┐
+                            ▲───────────────────────────────────────────────────────────┘
+
+The count is an ordinary read, which confirms the leader, checks permissions and fixes the revision.
+It also tells which message is the last: that one has the header, and must not be empty, or
+Kubernetes would fail the list.
+
+No database view is held between slices, so a slow client delays neither writes nor compaction.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, Iterator
+
+from msgspec.structs import replace
+
+from esker.mvcc.errors import Compacted
+from esker.mvcc.kv import SortOrder, SortTarget
+from esker.mvcc.pairs import StoredPairs, kv_slices
+from esker.mvcc.steps import SLICE_BYTES
+from esker.mvcc.store import Store
+from esker.mvcc.tree_index import Span
+from esker.mvcc.txn import has_filters
+from esker.node.api.errors import LeaderChanged
+from esker.node.api.messages import RangeRequest, RangeResponse
+from esker.node.api.status import UNIMPLEMENTED, RequestFailed
+from esker.node.api.stream_messages import RangeStreamResponse
+from esker.node.apply.requests import Caller
+from esker.node.apply.txn import options_of
+from esker.node.kv.reader import Reader
+from esker.node.replication.validate import check_range
+from esker.node.runtime.callbacks import wait_for_result
+from esker.node.services.request_tasks import Checkpoint
+
+
+def check_range_stream(request: RangeRequest) -> None:
+    """Raise if the request is invalid, or asks for anything but all keys in ascending order."""
+    check_range(request)
+    if request.sort_order == SortOrder.DESCEND or request.sort_target != SortTarget.KEY:
+        raise RequestFailed(UNIMPLEMENTED, "RangeStream does not support custom sort orders")
+    if has_filters(options_of(request)):
+        raise RequestFailed(UNIMPLEMENTED, "RangeStream does not support revision filters")
+
+
+class RangeStreamService:
+    """Streams ranges from the state that `reader` reads."""
+
+    def __init__(self, reader: Reader, checkpoint: Checkpoint) -> None:
+        self._reader = reader
+        self._checkpoint = checkpoint
+
+    async def range_stream(
+        self, request: RangeRequest, caller: Caller
+    ) -> AsyncGenerator[RangeStreamResponse, None]:
+        """Yield messages of about SLICE_BYTES, or one pair more, that add up to Range's response.
+
+        Raises what Range does, and Compacted if a compaction overtakes the stream.
+        """
+        counting = replace(request, count_only=True)
+        total = await wait_for_result(lambda done: self._reader.read(counting, done, caller))
+        wanted = min(total.count, request.limit) if request.limit > 0 else total.count
+        if request.count_only or not wanted:
+            yield RangeStreamResponse(total)
+            return
+        more = wanted < total.count
+        revision = request.revision if request.revision > 0 else total.revision
+        store, span = self._reader.replica.store, Span(request.key, request.range_end)
+        parts = store.view().parts(span, revision, wanted, keys_only=request.keys_only)
+        while wanted:
+            await self._checkpoint(SLICE_BYTES)
+            for kvs in kv_slices(self._next_part(store, revision, parts)):
+                wanted -= len(kvs)
+                last = RangeResponse(total.revision, kvs, more, total.count)
+                yield RangeStreamResponse(RangeResponse(0, kvs) if wanted else last)
+
+    def _next_part(
+        self, store: Store, revision: int, parts: Iterator[tuple[int, StoredPairs]]
+    ) -> StoredPairs:
+        replica = self._reader.replica
+        if store is not replica.store or replica.installing:
+            raise LeaderChanged  # A snapshot has replaced the store.
+        try:
+            store.view().check_revision(revision)
+            return next(parts)[1]
+        except Compacted:
+            raise
+        except Exception as error:
+            self._reader.fail(error)
+            raise
