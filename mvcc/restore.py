@@ -3,8 +3,8 @@
 Startup reads the whole KEY table in revision order. With a long history this dominates startup
 time, so the row loop must be fast.
 
-Most rows add a version to an existing key. For those, the loop only appends the revision to the
-entry's `past` (see `key_index.py`) and leaves its latest revision and version for `finish` to fix:
+Most rows are a key's first, or add a version to it. For the latter, the loop only appends the
+revision to the entry's `past` (see `key_index.py`) and leaves the other fields for `finish` to fix:
 
     rows                     while rows are read                    after `finish`
     2 put, 4 put, 8 put      newest 2, version 1, past {2 4 8}      newest 8, version 3, past {2 4}
@@ -13,18 +13,20 @@ entry's `past` (see `key_index.py`) and leaves its latest revision and version f
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterator, Sequence
-from itertools import islice
+from bisect import bisect_left
+from collections.abc import Generator, Iterator, Sequence
+from itertools import chain, islice
 
 from esker.mvcc.errors import CorruptionError
 from esker.mvcc.key_index import KeyIndex
 from esker.mvcc.overlay import Row
-from esker.mvcc.record import decode_head, decode_tombstone, unpack_head
-from esker.mvcc.revision import ROW_KEY_BYTES, decode_row_key, is_tombstone
+from esker.mvcc.record import HEAD_BYTES, decode_head, decode_tombstone, unpack_head
+from esker.mvcc.revision import ROW_KEY_BYTES, decode_row_key, is_tombstone, unpack_row_key
 from esker.mvcc.tree_index import TreeIndex
 
 FINISH_KEYS = 5000
 """Keys per step of `finish` (about 5 ms), so that a member installing a snapshot keeps serving."""
+_SAMPLES_PER_RUN = 100
 
 
 class IndexRestore:
@@ -47,10 +49,18 @@ class IndexRestore:
         try:
             for row_key, row in rows:
                 if len(row_key) == ROW_KEY_BYTES:
-                    _, version, lease, start, end, _, _ = unpack_head(row)
+                    created, version, lease, start, end, gap, tail = unpack_head(row)
                     key = row[start:end]
                     entry = entries.get(key)
-                    if version > 1 and entry is not None and entry.version:
+                    if entry is None:
+                        main, mark, sub = unpack_row_key(row_key)
+                        valid = mark == b"_" and main >= 0 and sub >= 0 and created
+                        if valid and HEAD_BYTES <= start <= end <= len(row) - gap - tail:
+                            entries[key] = KeyIndex(key, main, sub, created, version)
+                            if lease:
+                                leases[key] = lease
+                            continue
+                    elif version > 1 and entry.version:
                         past = entry.past
                         if past is None:
                             past = entry.past_with_newest()
@@ -71,10 +81,7 @@ class IndexRestore:
         self.index.journal.note_rows(row_keys, changed)
 
     def _add_generation_boundary(self, row_key: bytes, row: bytes) -> KeyIndex:
-        """Add a row that starts or ends a generation, or a key's first row after a compaction.
-
-        Return the key's entry.
-        """
+        """Add a row that deletes or recreates a key, or reject an invalid one. Return the entry."""
         main, sub = decode_row_key(row_key)
         dead = is_tombstone(row_key)
         created, version, lease, key = (
@@ -111,17 +118,40 @@ class IndexRestore:
     def finish(self) -> Iterator[None]:
         """Fix up all entries and sort their keys, in steps."""
         index = self.index
-        live: list[bytes] = []
-        gone: list[bytes] = []
+        live: list[list[bytes]] = []
+        gone: list[list[bytes]] = []
         entries = iter(index.entries.values())
         while part := list(islice(entries, FINISH_KEYS)):
             for entry in part:
-                self._finish_entry(entry)
-                (live if entry.created else gone).append(entry.key)
-            index.modified = max(index.modified, *(entry.main for entry in part))
-            # Fast, because the keys from earlier steps are already sorted.
-            live.sort()
-            gone.sort()
+                if entry.past or self._earlier:
+                    self._finish_entry(entry)
+            index.modified = max(index.modified, *[entry.main for entry in part])
+            live.append(sorted([entry.key for entry in part if entry.created]))
+            gone.append(sorted([entry.key for entry in part if not entry.created]))
             yield
-        index.live.update(live)
-        index.gone.update(gone)
+        index.live.update((yield from merge_runs(live, FINISH_KEYS)))
+        index.gone.update((yield from merge_runs(gone, FINISH_KEYS)))
+
+
+def merge_runs(runs: list[list[bytes]], step_keys: int) -> Generator[None, None, list[bytes]]:
+    """Merge sorted lists of up to `step_keys` keys each, in steps of about that many. Return the
+    result; the lists are consumed.
+
+    This is a sample sort: each step takes the keys below the next splitter from every run, and
+    sorts them in one call. `heapq.merge` would run Python code for every key.
+    """
+    stride = max(1, step_keys // _SAMPLES_PER_RUN)
+    samples = sorted(chain.from_iterable(run[stride - 1 :: stride] for run in runs))
+    merged: list[bytes] = []
+    for splitter in samples[step_keys // stride :: step_keys // stride]:
+        bucket: list[bytes] = []
+        for run in runs:
+            if run and run[0] < splitter:
+                count = bisect_left(run, splitter)
+                bucket += run[:count]
+                del run[:count]
+        bucket.sort()
+        merged += bucket
+        yield
+    merged += sorted(chain.from_iterable(runs))
+    return merged

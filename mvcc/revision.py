@@ -21,6 +21,8 @@ TOMBSTONE_MARK = b"t"
 
 _ROW_KEY = struct.Struct(">qcq")
 _MAIN = struct.Struct(">q")
+unpack_row_key = _ROW_KEY.unpack
+"""Return a put's (main, mark, sub) unchecked, for loops that cannot afford `decode_row_key`."""
 
 
 class Revision(NamedTuple):

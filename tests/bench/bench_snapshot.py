@@ -9,6 +9,7 @@ maximum shows how long the member's event loop stalled.
 
 from __future__ import annotations
 
+import random
 import subprocess
 import sys
 import tempfile
@@ -24,18 +25,21 @@ from esker.mvcc.revision import row_key
 from tests.cluster.client import Client
 from tests.cluster.eskerctl import environment
 from tests.cluster.etcd_programs import RELEASES
-from tests.cluster.harness import Cluster
+from tests.cluster.harness import Cluster, Member
 
 IDLE_SECONDS = 3.0
 ESKERCTL = (sys.executable, "-m", "esker.ctl")
 PREPARING = "etcd_disk_backend_snapshot_duration_seconds_sum"
 
 
-def write_database(path: Path, rows: int, value_bytes: int) -> None:
+def write_database(path: Path, rows: int, value_bytes: int, *, shuffled: bool = False) -> None:
+    """Write an etcd database with one revision of each key, created in order unless `shuffled`."""
+    numbers = random.Random(1).sample(range(rows), rows) if shuffled else range(rows)
+
     def revisions() -> Iterator[tuple[bytes, bytes]]:
-        for main in range(2, rows + 2):
+        for main, number in enumerate(numbers, 2):
             key = row_key(main, 0)
-            put = encode_put(b"/key/%09d" % main, bytes(value_bytes), main, main, 1, 0)
+            put = encode_put(b"/key/%09d" % number, bytes(value_bytes), main, main, 1, 0)
             yield key, message_of(key, put)
 
     with path.open("wb") as file:
@@ -46,6 +50,16 @@ def write_database(path: Path, rows: int, value_bytes: int) -> None:
 
 def run(*command: str) -> None:
     subprocess.run(command, env=environment(), check=True, capture_output=True)
+
+
+def restore(member: Member, file: Path) -> None:
+    run(
+        *ESKERCTL,
+        *("snapshot", "restore", str(file), "--skip-hash-check", "--name", member.name),
+        *("--data-dir", str(member.data_dir)),
+        *("--initial-cluster", member.flags["initial-cluster"]),
+        *("--initial-advertise-peer-urls", member.peer_url),
+    )
 
 
 @contextmanager
@@ -78,13 +92,7 @@ def main(rows: int = 1_000_000, value_bytes: int = 1000) -> None:
         member, file = cluster[0], Path(directory, "snapshot.db")
         write_database(file, rows, value_bytes)
         with timed("snapshot restore"):
-            run(
-                *ESKERCTL,
-                *("snapshot", "restore", str(file), "--skip-hash-check", "--name", member.name),
-                *("--data-dir", str(member.data_dir)),
-                *("--initial-cluster", member.flags["initial-cluster"]),
-                *("--initial-advertise-peer-urls", member.peer_url),
-            )
+            restore(member, file)
         file.unlink()
         member.flags["quota-backend-bytes"] = str(8 << 30)
         member.start()
