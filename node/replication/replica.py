@@ -143,7 +143,7 @@ class Replica:
         lineage = self.applier.lineage
         for done, entry in enumerate(entries):
             data = entry.data
-            if entry.term != lineage.term:
+            if opens_term := entry.term != lineage.term:
                 lineage.begin_term(entry.index, entry.term, data)
             if not data:
                 continue
@@ -156,7 +156,8 @@ class Replica:
             if result is UNFINISHED:
                 self._resumed, self._spent = began, seconds
                 return done
-            self.apply_seconds.observe((type_of(data), isinstance(result, Exception)), seconds)
+            if not opens_term:  # A leader's first entry is a no-op; see `lineage.first_entry`.
+                self.apply_seconds.observe((type_of(data), isinstance(result, Exception)), seconds)
             waiting = proposals.take(request_id) if needs_result else None
             if waiting is not None:
                 self.answering = waiting[2], began

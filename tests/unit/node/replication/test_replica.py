@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from esker.mvcc.steps import keys_in_slice
+from esker.node.api.log_messages import LeaseCheckpointRequest
 from esker.node.api.messages import (
     DeleteRangeRequest,
     LeaseGrantRequest,
@@ -18,6 +19,7 @@ from esker.node.api.messages import (
     RequestOp,
     TxnRequest,
 )
+from esker.node.apply.lineage import first_entry
 from esker.node.apply.members import ChangeKind, MemberChange
 from esker.node.apply.requests import encode
 from esker.raft.core.types import ConfState
@@ -43,6 +45,16 @@ async def test_only_the_member_with_the_client_reads_the_ranges_of_a_txn() -> No
     response = await parts.consensus.ask(request)
     assert [kv.key for kv in response.responses[1].kvs] == [b"k"]
     assert (parts.replica.store.counts.puts, parts.replica.store.counts.ranges) == (2, 1)
+
+
+async def test_a_leaders_first_entry_does_not_count_as_a_failed_checkpoint() -> None:
+    replica = LoneMember().parts.replica
+    stale = encode(3, LeaseCheckpointRequest([], term=2))
+    log = [(2, first_entry(1)), (3, first_entry(2)), (3, stale)]
+    for index, (term, data) in enumerate(log, 1):
+        assert replica.apply([CommittedEntry(index, term, data, replica.decode(data))]) == 1
+    counts = {key: sum(row[:-1]) for key, row in replica.apply_seconds.series.items()}
+    assert counts == {(LeaseCheckpointRequest, True): 1}
 
 
 async def member_with_keys(lease: int = 0) -> LoneMember:
