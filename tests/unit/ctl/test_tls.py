@@ -34,6 +34,13 @@ class Handler(BaseHTTPRequestHandler):
     def log_message(self, *_: object) -> None:
         """Suppress logging."""
 
+    def finish(self) -> None:
+        """Wait for the client to close. Closing with unread data resets the connection, and the
+        client could lose the response.
+        """
+        self.rfile.read()
+        super().finish()
+
 
 class Server(HTTPServer):
     def handle_error(self, *_: object) -> None:
