@@ -80,7 +80,7 @@ constraints: ## pin the latest versions in constraints.txt; use the oldest suppo
 	$(PYTHON) -m venv --clear build/constraints
 	build/constraints/bin/python -m pip install --quiet --no-compile --editable '.[dev,docs,fuzz]'
 	echo '# The versions that CI and the image use. Regenerate with `make constraints`.' >build/pins
-	build/constraints/bin/python -m pip freeze --exclude-editable >>build/pins
+	build/constraints/bin/python -m pip freeze --exclude esker >>build/pins
 	mv build/pins constraints.txt
 	rm -rf build/constraints
 
