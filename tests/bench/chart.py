@@ -9,7 +9,7 @@ The data is a list of groups, each in the form that `bench_kubernetes --json` wr
 
 `better` is "lower" or "higher", and a row can override it. A bar shows how many times better esker
 is, so a win always points to the right. Rows with a zero, such as the number of elections, have no
-ratio and are left out, as are those about the load generator.
+ratio and are left out, as are those about the load generator and the one compaction request.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ def bars(group: dict[str, Any]) -> list[Bar]:
     found = []
     for row in group["rows"]:
         esker, etcd = row["esker"], row["etcd"]
-        if esker and etcd and not row["name"].startswith("generator"):
+        if esker and etcd and not row["name"].startswith(("generator", "compaction")):
             gains = {"higher": esker / etcd, "lower": etcd / esker}
             figures = f"{_figure(esker)} / {_figure(etcd)} {row['unit']}"
             found.append(Bar(row["name"], gains[row.get("better", group["better"])], figures))
