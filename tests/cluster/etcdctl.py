@@ -45,7 +45,7 @@ REPLACED = (
     (r'((?i:raft_?term|raft(?:applied)?index)"? ?: ?)\d+', r"\1<number>"),
     (r"((?:true|false) ?[,|]) \d+(,| \|) \d+(,| \|) \d+", r"\1 <number>\2 <number>\3 <number>"),
     # esker reports the etcd version whose API it implements.
-    (r"\b3\.[4-6]\.\d+\b", "<version>"),
+    (r"\b3\.[4-7]\.\d+\b", "<version>"),
 )
 
 

@@ -28,7 +28,7 @@ FORMATS = ("simple", "json", "fields", "table", "protobuf")
 ESKER = (sys.executable, "-m", "esker")
 
 DIFFERENCES = {
-    r"^snapshot (status|restore) .*snapshot\b": "esker's snapshots are LMDB files: see eskerctl",
+    r"^snapshot (status|restore) .*snapshot\b": "prints hashes and times: see test_snapshots.py",
     # etcd 3.6 returns the same error. etcdctl retries the one from 3.4 and 3.5 a hundred times.
     r"--endpoints=\S+ (get a|put a 2|endpoint health)$": "a learner refuses requests once",
     r"^alarm list -w (json|fields)$": "etcd 3.4 forgets the header, and etcdctl 3.4 crashes",
