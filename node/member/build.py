@@ -27,6 +27,7 @@ from esker.node.member.run import RunningMember
 from esker.node.member.seams import Seams
 from esker.node.member.shutdown import Shutdown
 from esker.node.member.step_down import StepDown
+from esker.node.member.waiting import Waiting
 from esker.node.membership.join import find_cluster
 from esker.node.membership.peers import Peers
 from esker.node.membership.repair import Repairs
@@ -159,6 +160,7 @@ class _Builder:
             parts,
             wal=wal,
             port=seams.port(parts),
+            waiting=Waiting(config, seams.waiting_port),
             tls=tls,
             shutdown=self._shutdown,
             step_down=step_down,

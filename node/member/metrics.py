@@ -136,6 +136,11 @@ def _member(parts: Parts) -> Iterator[Metric]:
     for member in members.list():
         repairs.add_metric(member.peerURLs[:1], members.repair_of(member.ID).count)
     yield repairs
+    yield _gauge(
+        "esker_member_waiting",
+        "1 while this member waits for its cluster and serves no clients.",
+        0,
+    )
     yield _gauge(name + "quota_backend_bytes", "Database quota in bytes.", parts.quota.bytes)
     budget = parts.budget
     yield _gauge("esker_client_memory_bytes", "Memory held for clients.", budget.used)

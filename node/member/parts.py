@@ -115,18 +115,16 @@ def compose(
     access = AccessControl(config, applier.auth, lambda: replica.applied_index)
     quota = Quota(config.quota_backend_bytes, applier.quota)
     admission = _admission(config, replica, quota)
+    own = identity.member_id
     consensus = Consensus(
-        config,
-        identity.member_id,
-        driver,
-        replica,
-        access=access,
-        admission=admission,
-        first_token=first_token,
+        config, own, driver, replica, access=access, admission=admission, first_token=first_token
     )
     applier.lessor.grant_observers.append(lambda lease: histograms.lease_ttl.observe(lease.TTL))
     database = MaintenanceOperations(replica.backend, replica)
     reports = _space_reports(config, replica, quota)
+    changes = MemberChanges(
+        config, consensus, members, access, driver=driver, transport=transport, peer_rpc=peer_rpc
+    )
     return Parts(
         config=config,
         cluster_id=identity.cluster_id,
@@ -153,9 +151,7 @@ def compose(
         watches=watches,
         leases=Leases(config, consensus, replica, peer_rpc, seconds=loop.time),
         passwords=Passwords(config.bcrypt_cost),
-        member_changes=MemberChanges(
-            config, consensus, members, driver=driver, transport=transport, peer_rpc=peer_rpc
-        ),
+        member_changes=changes,
         database=database,
         corruption_check=CorruptionCheck(config, consensus, replica, database, peer_rpc),
         scrubber=Scrubber(replica.backend, config.scrub_interval),

@@ -20,6 +20,7 @@ from esker.node.member.client_port import ClientPort
 from esker.node.member.parts import Parts
 from esker.node.member.shutdown import Shutdown
 from esker.node.member.step_down import StepDown
+from esker.node.member.waiting import Waiting
 from esker.node.membership.publish import publish
 from esker.node.net.tls import Tls
 from esker.raft.wal.thread import WalThread
@@ -28,6 +29,12 @@ log = logging.getLogger("esker.member")
 
 _SWEEP_SECONDS = 0.05
 _PUBLISH_WAIT_SECONDS = 5.0
+_REPORT_SECONDS = 0.25
+_COPY_ADVICE = "That takes a while for a large database. A failed transfer is logged, and retried"
+_LEADER_ADVICE = (
+    "This member serves no clients before it has been part of a quorum. Start the other members,"
+    " and check that they can reach each other's peer URLs"
+)
 
 
 class RunningMember:
@@ -41,6 +48,7 @@ class RunningMember:
         *,
         wal: WalThread,
         port: ClientPort,
+        waiting: Waiting,
         tls: Tls | None,
         shutdown: Shutdown,
         step_down: StepDown,
@@ -53,6 +61,7 @@ class RunningMember:
         self.parts = parts
         self._wal = wal
         self._port = port
+        self._waiting = waiting
         self._tls = tls
         self._shutdown = shutdown
         self._step_down = step_down
@@ -121,11 +130,12 @@ class RunningMember:
     async def _serve_clients(self, serving: Callable[[], None]) -> None:
         """Start accepting clients once this member's name and client URLs are published.
 
-        Publishing needs a quorum. Without one, start after a few seconds anyway, because some
-        requests can still be served. A removed member never accepts clients.
+        Publishing needs a quorum. A member that has only changed them starts after a few seconds
+        anyway, because some requests can still be served. A removed member never accepts clients.
         """
         parts, config = self.parts, self.parts.config
         try:
+            await self._wait_for_state()
             if config.initial_corrupt_check:
                 await parts.corruption_check.check_at_start()
             with contextlib.suppress(TimeoutError):
@@ -133,6 +143,7 @@ class RunningMember:
                     await self._published.wait()
             if self._step_down.begun:
                 return
+            await self._waiting.end()
             await self._port.start(config.client_urls, self._tls)
             if config.listen_metrics_urls:
                 await self._port.start(config.listen_metrics_urls, self._tls, metrics_only=True)
@@ -151,8 +162,25 @@ class RunningMember:
         )
         serving()
 
+    async def _wait_for_state(self) -> None:
+        """Wait until the applied state has this member's name.
+
+        A member publishes its name after it has started, so that state has everything that was
+        committed before. An earlier one may lack the users, and would let anyone in.
+        """
+        consensus, members = self.parts.consensus, self.parts.replica.applier.members
+        while not ((own := members.get(consensus.member_id)) and own.name):
+            if consensus.leader:
+                await self._waiting.report("a copy of the data from the leader", _COPY_ADVICE)
+            else:
+                await self._waiting.report("a leader", _LEADER_ADVICE)
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(_REPORT_SECONDS):
+                    await self._published.wait()
+
     async def _close(self) -> None:
         parts = self.parts
+        await self._waiting.end()
         self._step_down.close()
         parts.stop()
         if self._shutdown.error is not None:

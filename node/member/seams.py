@@ -15,6 +15,7 @@ from esker.mvcc.watch.watcher import Limits
 from esker.node.maintenance.revision_times import RevisionTimes
 from esker.node.member.client_port import ClientPort
 from esker.node.member.parts import Parts
+from esker.node.member.waiting import OpenPort, open_waiting_port
 from esker.node.runtime.interpreter import settle
 from esker.node.storage.bootstrap import check_snapshot_file
 from esker.node.storage.file_guard import guard_files
@@ -36,7 +37,7 @@ class Seams(NamedTuple):
     - `copy_state(backend)`: copies the database for a peer. Blocks.
     - `faults(path, snapshot)`: lists the problems with a received database. Blocks.
     - `record_times(times)`: a task that reads the wall clock and writes a file.
-    - `port`: accepts clients.
+    - `port`: accepts clients. `waiting_port` takes its place until the member has its state.
     - `settle`: called once, after the member is built.
     """
 
@@ -53,5 +54,6 @@ class Seams(NamedTuple):
     guard_files: Callable[..., Any] = guard_files
     record_times: Callable[[RevisionTimes], Any] = RevisionTimes.run
     port: Callable[[Parts], Any] = ClientPort
+    waiting_port: OpenPort = open_waiting_port
     settle: Callable[[], None] = settle
     watch_limits: Limits | None = None

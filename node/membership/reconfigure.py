@@ -5,7 +5,8 @@ agree. This module decides whether it is *safe*: the cluster keeps its quorum, t
 connected, and a learner has caught up. Only the leader knows that.
 
 Any member accepts a change and forwards it to the leader, which makes one change at a time. Each
-adds, removes or promotes a single member; joint consensus is not used.
+adds, removes or promotes a single member; joint consensus is not used. The leader checks the
+caller's permission again, because a lagging member may not know that authentication is enabled.
 """
 
 from __future__ import annotations
@@ -21,7 +22,9 @@ import msgspec
 from esker.node.api import errors
 from esker.node.api.messages import Member, MemberUpdateRequest
 from esker.node.apply.members import ChangeKind, MemberChange, Members, encode_change, new_id
+from esker.node.apply.requests import Caller
 from esker.node.apply.responses import MembersResponse
+from esker.node.auth.access import AccessControl
 from esker.node.config.peer_urls import check_peer_urls
 from esker.node.config.settings import NodeConfig
 from esker.node.net.peer_rpc import PeerMethod, PeerRpc
@@ -41,6 +44,7 @@ _RETRY_SECONDS = 0.05
 _ERRORS: dict[str, type[errors.ApplyError]] = {
     cls.__name__: cls
     for cls in (
+        errors.AuthOldRevision,
         errors.InvalidArgument,
         errors.LearnerNotReady,
         errors.MemberExists,
@@ -51,10 +55,12 @@ _ERRORS: dict[str, type[errors.ApplyError]] = {
         errors.NotLeader,
         errors.NotLearner,
         errors.PeerUrlExists,
+        errors.PermissionDenied,
         errors.RequestTimedOut,
         errors.Stopped,
         errors.TooManyLearners,
         errors.Unhealthy,
+        errors.UserEmpty,
     )
 }
 """The errors that the leader may return for a forwarded change, by the name sent on the wire."""
@@ -67,6 +73,7 @@ class ChangeRequest(msgspec.Struct, omit_defaults=True):
     ID: int = 0
     peerURLs: list[str] = []
     isLearner: bool = False
+    caller: Caller = None
 
 
 class ChangeReply(msgspec.Struct, omit_defaults=True):
@@ -85,7 +92,8 @@ class MemberChanges:
     """Adds, removes, promotes and updates members.
 
     Each call returns once this member has applied the change, and may raise NoLeader, Stopped or
-    RequestTimedOut. After RequestTimedOut the change may still take effect.
+    RequestTimedOut. After RequestTimedOut the change may still take effect. Unless `caller` is root
+    or authentication is disabled, it raises UserEmpty, PermissionDenied or AuthOldRevision.
     """
 
     def __init__(
@@ -93,6 +101,7 @@ class MemberChanges:
         config: NodeConfig,
         consensus: Consensus,
         members: Members,
+        access: AccessControl,
         *,
         driver: RaftDriver,
         transport: Transport,
@@ -101,6 +110,7 @@ class MemberChanges:
         self._config = config
         self._consensus = consensus
         self._members = members
+        self._access = access
         self._driver = driver
         self._transport = transport
         self._peer_rpc = peer_rpc
@@ -110,28 +120,30 @@ class MemberChanges:
         self.promotions_rejected: Counter[type[errors.ApplyError]] = Counter()
         peer_rpc.register(PeerMethod.CHANGE_MEMBERS, ChangeRequest, self._handle_change)
 
-    async def add(self, peer_urls: Sequence[str], *, is_learner: bool) -> MembersResponse:
+    async def add(
+        self, peer_urls: Sequence[str], caller: Caller, *, is_learner: bool
+    ) -> MembersResponse:
         """Add a member that has not started yet.
 
         Raises MemberUrlsInvalid, PeerUrlExists, TooManyLearners, NotEnoughStarted or Unhealthy.
         """
         check_peer_urls(peer_urls)
-        request = ChangeRequest(ChangeKind.ADD, 0, list(peer_urls), is_learner)
+        request = ChangeRequest(ChangeKind.ADD, 0, list(peer_urls), is_learner, caller)
         return await self._at_leader(request)
 
-    async def remove(self, member_id: int) -> MembersResponse:
+    async def remove(self, member_id: int, caller: Caller) -> MembersResponse:
         """Remove a member permanently: its ID is never reused.
 
         Raises MemberNotFound, NotEnoughStarted or Unhealthy.
         """
-        return await self._at_leader(ChangeRequest(ChangeKind.REMOVE, member_id))
+        return await self._at_leader(ChangeRequest(ChangeKind.REMOVE, member_id, caller=caller))
 
-    async def promote(self, member_id: int) -> MembersResponse:
+    async def promote(self, member_id: int, caller: Caller) -> MembersResponse:
         """Promote a learner that has caught up.
 
         Raises MemberNotFound, NotLearner, LearnerNotReady, NotEnoughStarted or Unhealthy.
         """
-        return await self._at_leader(ChangeRequest(ChangeKind.PROMOTE, member_id))
+        return await self._at_leader(ChangeRequest(ChangeKind.PROMOTE, member_id, caller=caller))
 
     async def replace(self, member_id: int, new_id: int) -> None:
         """As the leader, replace a damaged member with a learner at the same URLs.
@@ -145,12 +157,14 @@ class MemberChanges:
             learner = Member(new_id, peerURLs=self._existing(member_id).peerURLs, isLearner=True)
             await self._change(ChangeKind.ADD, learner, replaces=member_id)
 
-    async def update(self, member_id: int, peer_urls: Sequence[str]) -> MembersResponse:
+    async def update(
+        self, member_id: int, peer_urls: Sequence[str], caller: Caller
+    ) -> MembersResponse:
         """Set a member's peer URLs. Raises MemberNotFound, MemberUrlsInvalid or PeerUrlExists."""
         self._existing(member_id)
         check_peer_urls(peer_urls)
         request = MemberUpdateRequest(member_id, list(peer_urls))
-        response: MembersResponse = await self._consensus.ask(request)
+        response: MembersResponse = await self._consensus.ask(request, caller)
         return response
 
     # -- forwarding to the leader
@@ -208,6 +222,7 @@ class MemberChanges:
         """Check and make a change, one at a time. NotLeader means that nothing was proposed."""
         try:
             async with asyncio.timeout(self._consensus.request_timeout), self._changing:
+                self._access.require_root(self._access.current(request.caller))
                 if request.kind == ChangeKind.ADD:
                     return await self._lead_add(request)
                 if request.kind == ChangeKind.REMOVE:

@@ -22,6 +22,7 @@ from typing import NamedTuple
 from esker.node.api import errors
 from esker.node.api.messages import Member
 from esker.node.apply.members import Members
+from esker.node.apply.requests import CLUSTER
 from esker.node.config.settings import NodeConfig
 from esker.node.membership.peers import Description, describe, read_description
 from esker.node.membership.reconfigure import MemberChanges
@@ -119,7 +120,7 @@ class Repairs:
                 await self._replace(member, new_id)
         elif member.isLearner and self._members.repair_of(member.ID).was_voter:
             with suppress(errors.ApplyError):  # It has not caught up yet.
-                await self._changes.promote(member.ID)
+                await self._changes.promote(member.ID, CLUSTER)
                 log.info("repaired a member: it votes again", extra={"member": f"{member.ID:x}"})
 
     async def _probe(self, member: Member) -> int:

@@ -41,7 +41,26 @@ async def listen(
     full: Callable[[], bool],
     plaintext: bool = False,
 ) -> asyncio.Server | TlsListener:
-    """Accept connections at `url`. Raises OSError. See `TlsListener` for `full` and `plaintext`."""
+    """Accept connections at `url`. See `TlsListener` for `full` and `plaintext`.
+
+    Raises an OSError that names the URL.
+    """
+    try:
+        return await _listen(url, new_protocol, tls, full, plaintext)
+    except OSError as error:
+        # The loop's own message would repeat the address.
+        number = error.errno or 0
+        reason = os.strerror(number) if number > 0 else error
+        raise OSError(error.errno, f"cannot listen on {url}: {reason}") from error
+
+
+async def _listen(
+    url: str,
+    new_protocol: Callable[[], asyncio.Protocol],
+    tls: Tls | None,
+    full: Callable[[], bool],
+    plaintext: bool,
+) -> asyncio.Server | TlsListener:
     loop = asyncio.get_running_loop()
     if not values.uses_tls(url):
         tls = None

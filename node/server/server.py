@@ -64,13 +64,7 @@ class HttpServer:
         site = self.metrics if metrics_only else self.clients
         bound = []
         for url, plaintext in merge_schemes(urls):
-            try:
-                listener = await self._listen(url, tls, site, plaintext=plaintext)
-            except OSError as error:
-                # The loop's own message would repeat the address.
-                number = error.errno or 0
-                reason = os.strerror(number) if number > 0 else error
-                raise OSError(error.errno, f"cannot listen on {url}: {reason}") from error
+            listener = await self._listen(url, tls, site, plaintext=plaintext)
             self._listeners.append(listener)
             if path := unix_path(url):
                 self._socket_files.append(path)

@@ -25,6 +25,7 @@ from esker.mvcc.kv import Notice, WatchMessage
 from esker.node.activity.call_log import Abandoned
 from esker.node.api.messages import EmptyMessage
 from esker.node.api.status import CANCELED, OK, ErrorStatus, MalformedMessage
+from esker.node.apply.requests import Caller
 from esker.node.codec.json_text import split_messages
 from esker.node.runtime.memory import Account
 from esker.node.server.calls import Calls
@@ -317,11 +318,17 @@ class _Responses:
             method.check(request)
             caller = self._calls.gate.admit(method.access, self._credentials)
             responses = method.handler(request, caller)
-            self._cancel = self._calls.spawn(self._send_all(responses), self._ended)
+            self._cancel = self._calls.spawn(self._send_all(responses, caller), self._ended)
 
-    async def _send_all(self, responses: AsyncGenerator[Any, None]) -> None:
+    async def _send_all(self, responses: AsyncGenerator[Any, None], caller: Caller) -> None:
+        is_admitted = caller is not None
         async with aclosing(responses):
             async for response in responses:
+                if not is_admitted:
+                    # A lagging member may have installed a state with authentication since the
+                    # request arrived, and a snapshot would be a copy of that state.
+                    self._calls.gate.admit(self._route.method.access, self._credentials)
+                    is_admitted = True
                 self._sink.send([response])
                 while self._sink.full:
                     self._resumed.clear()

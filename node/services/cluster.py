@@ -1,4 +1,4 @@
-"""The Cluster service: lists and changes the members. The gate has already checked the caller."""
+"""The Cluster service: lists and changes the members."""
 
 from __future__ import annotations
 
@@ -32,18 +32,18 @@ class ClusterService:
             await wait_for_result(self._consensus.linearizable)
         return MemberListResponse(members=self._members.list())
 
-    async def add(self, request: MemberAddRequest, _caller: Caller) -> MemberAddResponse:
-        result = await self._changes.add(request.peerURLs, is_learner=request.isLearner)
+    async def add(self, request: MemberAddRequest, caller: Caller) -> MemberAddResponse:
+        result = await self._changes.add(request.peerURLs, caller, is_learner=request.isLearner)
         return MemberAddResponse(member=result.member, members=result.members)
 
-    async def remove(self, request: MemberRemoveRequest, _caller: Caller) -> MemberListResponse:
-        result = await self._changes.remove(request.ID)
+    async def remove(self, request: MemberRemoveRequest, caller: Caller) -> MemberListResponse:
+        result = await self._changes.remove(request.ID, caller)
         return MemberListResponse(members=result.members)
 
-    async def update(self, request: MemberUpdateRequest, _caller: Caller) -> MemberListResponse:
-        result = await self._changes.update(request.ID, request.peerURLs)
+    async def update(self, request: MemberUpdateRequest, caller: Caller) -> MemberListResponse:
+        result = await self._changes.update(request.ID, request.peerURLs, caller)
         return MemberListResponse(members=result.members)
 
-    async def promote(self, request: MemberPromoteRequest, _caller: Caller) -> MemberListResponse:
-        result = await self._changes.promote(request.ID)
+    async def promote(self, request: MemberPromoteRequest, caller: Caller) -> MemberListResponse:
+        result = await self._changes.promote(request.ID, caller)
         return MemberListResponse(members=result.members)

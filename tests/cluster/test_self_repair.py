@@ -6,9 +6,13 @@ import shutil
 
 import pytest
 
+from tests.cluster import eskerctl
+from tests.cluster.client import ApiError, b64
+from tests.cluster.conftest import NewCluster
 from tests.cluster.eskerctl import ok
 from tests.cluster.harness import Cluster, wait_until
 from tests.cluster.storage_faults import all_vote
+from tests.cluster.test_auth import CHEAP, switch_on
 
 pytestmark = pytest.mark.slow
 
@@ -24,6 +28,32 @@ def test_a_member_that_loses_its_log_while_running_repairs_itself(cluster: Clust
     assert list(leader.data_dir.glob("member/backend.damaged-1/*/data.mdb"))
     assert "was deleted" in (leader.data_dir / "member" / "DAMAGED.damaged-1").read_text()
     assert leader.client.metrics()[f'esker_member_repairs_total{{peer="{leader.peer_url}"}}'] == 1
+
+
+def test_a_member_without_its_state_responds_only_to_probes(new_cluster: NewCluster) -> None:
+    cluster = new_cluster(**CHEAP).start()
+    switch_on(cluster)
+    wiped, healthy = cluster.followers()
+    wiped.client.put(b"secret", b"v")
+    wiped.kill()
+    wiped.wipe()
+    wiped.start(failpoints="install.before_current=sleep(60000)")
+    anyone = wiped.connect()
+    anyone.token = ""
+    wait_until("it waits for its copy", lambda: b"a copy" in anyone.send("GET", "/readyz")[1])
+
+    pages = {"/livez": 200, "/version": 200, "/readyz": 503, "/health": 503, "/debug/vars": 503}
+    assert {page: anyone.send("GET", page)[0] for page in pages} == pages
+    assert anyone.metrics()["esker_member_waiting"] == 1
+    for path, body in {
+        "kv/range": {"key": b64(b"secret"), "serializable": True},
+        "maintenance/snapshot": {},
+        "cluster/member/remove": {"ID": healthy.id},
+    }.items():
+        with pytest.raises(ApiError, match="waiting for a copy"):
+            anyone.call(path, body)
+    assert eskerctl.run("get", "secret", "--consistency=s", at=wiped.client_url).code != 0
+    assert len(healthy.client.members()) == 3
 
 
 def test_two_wiped_members_do_not_found_a_cluster(cluster: Cluster) -> None:

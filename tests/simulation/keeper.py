@@ -87,7 +87,9 @@ class Keeper:
         url = peer_url(f"m{self._made}")
         learner = self.random.random() < 0.7
         await self.at(
-            member, "add", lambda parts: parts.member_changes.add([url], is_learner=learner)
+            member,
+            "add",
+            lambda parts: parts.member_changes.add([url], CLUSTER, is_learner=learner),
         )
 
     async def remove(self, name: str) -> Any:
@@ -96,7 +98,7 @@ class Keeper:
             return False
         self.to_be_removed[name] = None
         result = await self.at(
-            member, "remove", lambda parts: parts.member_changes.remove(victim.number)
+            member, "remove", lambda parts: parts.member_changes.remove(victim.number, CLUSTER)
         )
         if isinstance(result, RequestError | Retryable):
             self.to_be_removed.pop(name, None)
@@ -204,7 +206,9 @@ class Keeper:
         learners = [each for each in present if each.isLearner and not repair_of(each.ID).count]
         if learners and self.random.random() < 0.5:
             number = learners[0].ID
-            await self.at(leader, "promote", lambda parts: parts.member_changes.promote(number))
+            await self.at(
+                leader, "promote", lambda parts: parts.member_changes.promote(number, CLUSTER)
+            )
 
     def _retire(self, member: SimMember) -> None:
         """Permanently stop a removed member, which may not know about its removal yet."""

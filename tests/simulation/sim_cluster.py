@@ -103,6 +103,17 @@ class _Port:
             await self._member.server.stop(grace)
 
 
+class _NoPort:
+    """Stands in for the port of a waiting member, which clients cannot call."""
+
+    @classmethod
+    async def open(cls, *_: Any) -> _NoPort:
+        return cls()
+
+    async def stop(self) -> None:
+        pass
+
+
 class SimMember:
     """One member across restarts. Only its disk and its platter survive a crash.
 
@@ -340,6 +351,7 @@ class SimMember:
             faults=faults_in(disk),
             discovery=lambda sockets: SimDiscovery(self),
             port=partial(_Port, self),
+            waiting_port=_NoPort.open,
             guard_files=lambda opened, fail: asyncio.sleep(0),
             record_times=lambda times: asyncio.sleep(0),
             settle=lambda: None,

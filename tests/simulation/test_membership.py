@@ -10,8 +10,9 @@ from typing import Any
 
 import pytest
 
+from esker.node.apply import schema
+from esker.node.apply.requests import CLUSTER
 from esker.node.apply.responses import MembersResponse
-from esker.node.apply.schema import CLUSTER, ORIGIN
 from esker.node.member.parts import Parts
 from tests.simulation.journal import Journal
 from tests.simulation.sim_cluster import SimCluster, SimMember, peer_url
@@ -62,7 +63,7 @@ async def changed(cluster: SimCluster, change: Callable[[Parts], Awaitable[objec
 
 async def added(cluster: SimCluster, name: str) -> SimMember:
     await changed(
-        cluster, lambda parts: parts.member_changes.add([peer_url(name)], is_learner=False)
+        cluster, lambda parts: parts.member_changes.add([peer_url(name)], CLUSTER, is_learner=False)
     )
     member = cluster.joining(name, SETTINGS)
     member.start()
@@ -98,13 +99,15 @@ async def all_known_members_replaced(cluster: SimCluster) -> None:
     """All peers that the returning member knows were removed, and the new ones need its vote."""
     await founded(cluster, 3)
     away, *old = cluster.members.values()
-    await until(lambda: ORIGIN in away.platter.rows().tables[CLUSTER])
+    await until(lambda: schema.ORIGIN in away.platter.rows().tables[schema.CLUSTER])
     away.crash(power=False)
     await until(lambda: away.down and cluster.leader)
     newcomers = [await added(cluster, name) for name in ("m4", "m5")]
     await leading(cluster, newcomers[0])
     for each in old:
-        await changed(cluster, lambda parts, gone=each.number: parts.member_changes.remove(gone))
+        await changed(
+            cluster, lambda parts, gone=each.number: parts.member_changes.remove(gone, CLUSTER)
+        )
         await until(lambda gone=each: gone.down)
     newcomers[1].crash(power=False)
     away.start()
@@ -124,7 +127,7 @@ async def removed_leader_loses_power(cluster: SimCluster) -> None:
     leader = await founded(cluster, 2)
     (other,) = (each for each in cluster.members.values() if each is not leader)
     other.slowness = 20.0
-    leader.spawn(lambda: leader.parts.member_changes.remove(leader.number), lambda _: None)
+    leader.spawn(lambda: leader.parts.member_changes.remove(leader.number, CLUSTER), lambda _: None)
     await until(lambda: not (leader.alive and leader.parts.consensus.is_leader), 0.0001)
     leader.crash(power=True)
     await until(lambda: other.parts.consensus.is_leader)
@@ -140,7 +143,7 @@ async def removal_lost_in_power_cut(cluster: SimCluster) -> None:
     """
     leader = await founded(cluster, 2)
     (other,) = (each for each in cluster.members.values() if each is not leader)
-    leader.spawn(lambda: leader.parts.member_changes.remove(leader.number), lambda _: None)
+    leader.spawn(lambda: leader.parts.member_changes.remove(leader.number, CLUSTER), lambda _: None)
     await until(lambda: not (leader.alive and leader.parts.consensus.is_leader), 0.0001)
     other.crash(power=True)
     await until(lambda: other.down and leader.down)
@@ -160,7 +163,7 @@ async def removal_survives_power_cut(cluster: SimCluster, *, leads: bool) -> Non
     leader = await founded(cluster, 2)
     (other,) = (each for each in cluster.members.values() if each is not leader)
     gone, left = (leader, other) if leads else (other, leader)
-    leader.spawn(lambda: leader.parts.member_changes.remove(gone.number), lambda _: None)
+    leader.spawn(lambda: leader.parts.member_changes.remove(gone.number, CLUSTER), lambda _: None)
     await until(gone.shutdown.begun.is_set, 0.0001)
     left.crash(power=True)
     await until(lambda: left.down and gone.down)
@@ -180,7 +183,7 @@ async def leader_succeeded_at_once(cluster: SimCluster) -> None:
     leader.slowness = 20.0
     asked = next(each for each in cluster.members.values() if each is not leader)
     answers: list[object] = []
-    asked.spawn(lambda: asked.parts.member_changes.remove(leader.number), answers.append)
+    asked.spawn(lambda: asked.parts.member_changes.remove(leader.number, CLUSTER), answers.append)
     await until(lambda: answers and cluster.leader not in (None, leader))
     (answer,) = answers
     assert isinstance(answer, MembersResponse), answer

@@ -14,7 +14,7 @@ from esker.node.server.http.request import connection_of
 if TYPE_CHECKING:
     from esker.node.server.site import Site
 
-_METRICS_TYPE = "text/plain; version=0.0.4; charset=utf-8"
+METRICS_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 
 VERSIONS = {
     "etcdserver": API_VERSION,
@@ -55,7 +55,7 @@ class Pages:
     async def metrics(self, request: web.Request) -> web.Response:
         require_get(request, or_head=True)
         body = await connection_of(request).schedule(self._monitoring.metrics)
-        return web.Response(body=body, headers={"Content-Type": _METRICS_TYPE})
+        return web.Response(body=body, headers={"Content-Type": METRICS_TYPE})
 
     async def version(self, request: web.Request) -> web.Response:
         require_get(request)

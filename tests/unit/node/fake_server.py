@@ -218,18 +218,20 @@ class FakeMemberChanges:
         self.promoted_total = 0
         self.promotions_rejected: dict[type[Exception], int] = {}
 
-    async def add(self, peer_urls: list[str], *, is_learner: bool) -> MembersResponse:
+    async def add(
+        self, peer_urls: list[str], _caller: object, *, is_learner: bool
+    ) -> MembersResponse:
         if not peer_urls:
             raise MemberUrlsInvalid
         added = Member(9, peerURLs=peer_urls, isLearner=is_learner)
         return MembersResponse([Member(7), added], added)
 
-    async def remove(self, number: int) -> MembersResponse:
+    async def remove(self, number: int, _caller: object) -> MembersResponse:
         return MembersResponse([Member(number)])
 
     promote = remove
 
-    async def update(self, number: int, peer_urls: list[str]) -> MembersResponse:
+    async def update(self, number: int, peer_urls: list[str], _caller: object) -> MembersResponse:
         return MembersResponse([Member(number, peerURLs=peer_urls)])
 
 

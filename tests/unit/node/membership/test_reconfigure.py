@@ -24,9 +24,14 @@ from esker.node.api.errors import (
     Unhealthy,
 )
 from esker.node.api.messages import Member
+from esker.node.apply.auth_store import AuthStore
+from esker.node.apply.lessor import Lessor
 from esker.node.apply.members import ChangeKind, decode_change
+from esker.node.apply.requests import Caller, Identity
 from esker.node.apply.responses import MembersResponse
+from esker.node.auth.access import AccessControl
 from esker.node.config.peer_urls import check_peer_urls
+from esker.node.config.settings import NodeConfig
 from esker.node.membership.reconfigure import (
     ChangeReply,
     ChangeRequest,
@@ -39,6 +44,7 @@ from esker.node.membership.reconfigure import (
 from esker.node.net.peer_rpc import PeerRpc
 from esker.node.runtime.callbacks import Done
 from esker.raft.net.transport import PeerUnavailable
+from tests.memory_backend import MemoryBackend
 
 URLS = ["http://b:1"]
 UP, NEW, DOWN = Voter(True, True), Voter(False, False), Voter(True, False)
@@ -165,6 +171,8 @@ class FakeCluster:
         self.config = SimpleNamespace(
             strict_reconfig_check=True, initial_cluster_token="t", max_learners=1
         )
+        backend = MemoryBackend()
+        self.access = AccessControl(NodeConfig(), AuthStore(backend, Lessor(backend)), lambda: 9)
         self.match = 100
         self.dropping = 0
         self.driver = SimpleNamespace(matches=lambda: {1: 100, 2: self.match})
@@ -196,6 +204,7 @@ def changes_of(cluster: FakeCluster) -> MemberChanges:
         fake.config,
         fake,
         fake.members,
+        access=cluster.access,
         driver=fake.driver,
         transport=fake.transport,
         peer_rpc=cluster.peer_rpc,
@@ -203,7 +212,7 @@ def changes_of(cluster: FakeCluster) -> MemberChanges:
 
 
 async def start_adding(changes: MemberChanges) -> asyncio.Task[MembersResponse]:
-    task = asyncio.create_task(changes.add(URLS, is_learner=False))
+    task = asyncio.create_task(changes.add(URLS, None, is_learner=False))
     await asyncio.sleep(0.001)
     return task
 
@@ -224,7 +233,7 @@ async def test_update_checks_the_member_before_the_urls(
 ) -> None:
     cluster = FakeCluster()
     with pytest.raises(error):
-        await changes_of(cluster).update(number, [])
+        await changes_of(cluster).update(number, [], None)
 
 
 async def test_changes_that_the_leader_rejects() -> None:
@@ -232,19 +241,19 @@ async def test_changes_that_the_leader_rejects() -> None:
     changes = changes_of(cluster)
     cluster.match = 89
     with pytest.raises(LearnerNotReady):
-        await changes.promote(2)
+        await changes.promote(2, None)
     cluster.match = 90
     cluster.table[2].name = ""
     with pytest.raises(LearnerNotReady):
-        await changes.promote(2)
+        await changes.promote(2, None)
     with pytest.raises(NotLearner):
-        await changes.promote(1)
+        await changes.promote(1, None)
     with pytest.raises(MemberNotFound):
-        await changes.remove(3)
+        await changes.remove(3, None)
     with pytest.raises(PeerUrlExists):
-        await changes.add(["http://l:1"], is_learner=False)
+        await changes.add(["http://l:1"], None, is_learner=False)
     with pytest.raises(TooManyLearners):
-        await changes.add(URLS, is_learner=True)
+        await changes.add(URLS, None, is_learner=True)
     assert cluster.proposed == []
     assert changes.promotions_rejected == {LearnerNotReady: 2, NotLearner: 1}
 
@@ -266,7 +275,7 @@ async def test_a_change_that_raft_cannot_take_yet_is_proposed_again() -> None:
     cluster = FakeCluster()
     cluster.dropping = 1
     changes = changes_of(cluster)
-    promoting = asyncio.create_task(changes.promote(2))
+    promoting = asyncio.create_task(changes.promote(2, None))
     await asyncio.sleep(0.1)
     cluster.waiting[0](MembersResponse([]))
     assert await promoting == MembersResponse([])
@@ -290,6 +299,20 @@ async def test_change_is_forwarded_to_the_leader() -> None:
     assert await adding == MembersResponse([added], added)
 
 
+@pytest.mark.parametrize(
+    ("caller", "error"), [(None, errors.UserEmpty), (Identity("eve", 99), errors.PermissionDenied)]
+)
+async def test_the_leader_checks_the_caller(caller: Caller, error: type[Exception]) -> None:
+    """The follower lags, and does not know that authentication is enabled."""
+    leading, asked = FakeCluster(), FakeCluster(leader=3)
+    leading.access.store.enabled = True
+    changes_of(leading)
+    asked.called = lambda body: leading.peer_rpc.serve(1, 4, body)
+    with pytest.raises(error):
+        await changes_of(asked).remove(2, caller)
+    assert leading.proposed == []
+
+
 @pytest.mark.parametrize("error", [NotLearner, errors.InvalidArgument, Unhealthy])
 async def test_leaders_error_is_passed_on(error: type[Exception]) -> None:
     async def refuse(_body: bytes) -> bytes:
@@ -298,7 +321,7 @@ async def test_leaders_error_is_passed_on(error: type[Exception]) -> None:
     cluster = FakeCluster(leader=3)
     cluster.called = refuse
     with pytest.raises(error, match="why"):
-        await changes_of(cluster).promote(2)
+        await changes_of(cluster).promote(2, None)
 
 
 async def test_lost_response_leaves_the_outcome_unknown() -> None:
@@ -308,14 +331,14 @@ async def test_lost_response_leaves_the_outcome_unknown() -> None:
     cluster = FakeCluster(leader=3)
     cluster.called = lose
     with pytest.raises(RequestTimedOut):
-        await changes_of(cluster).remove(2)
+        await changes_of(cluster).remove(2, None)
 
 
 async def test_no_leader_is_reported_after_the_timeout_and_a_follower_does_not_act() -> None:
     cluster = FakeCluster(leader=0)
     changes = changes_of(cluster)
     with pytest.raises(errors.NoLeader):
-        await changes.remove(2)
+        await changes.remove(2, None)
     question = encode(ChangeRequest(ChangeKind.REMOVE, 2))
     answer = await cluster.peer_rpc.serve(1, 4, question)
     assert b"NotLeader" in answer

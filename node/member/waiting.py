@@ -1,0 +1,73 @@
+"""Makes a member's wait for its cluster visible: in its log, and on its client port."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable
+from importlib import import_module
+from typing import Protocol
+
+from esker.node.config.settings import NodeConfig
+
+log = logging.getLogger("esker.member")
+
+PORT_SECONDS = 1.5
+"""An ordinary start waits less than this, so a script can still take an open port for readiness."""
+ADVICE_SECONDS = 4.0
+"""A routine wait ends within this time, even if a leader has to be elected first."""
+REMINDER_SECONDS = 60.0
+
+
+class Port(Protocol):
+    async def stop(self) -> None: ...
+
+
+OpenPort = Callable[[NodeConfig, Callable[[], str]], Awaitable[Port]]
+
+
+async def open_waiting_port(config: NodeConfig, state: Callable[[], str]) -> Port:
+    """Start a `WaitingPort`. Importing aiohttp takes several Raft ticks, so a thread does it."""
+    module = await asyncio.to_thread(import_module, "esker.node.server.http.waiting_port")
+    port = module.WaitingPort(config, state)
+    await port.start()
+    return port  # type: ignore[no-any-return]
+
+
+class Waiting:
+    """One wait, from the first `report` to `end`. It may be for several things in turn.
+
+    - `_since`: when it began, or None.
+    - `_logged`: the advice that was logged last, and when.
+    """
+
+    def __init__(self, config: NodeConfig, open_port: OpenPort) -> None:
+        self._config = config
+        self._open_port = open_port
+        self._now = asyncio.get_running_loop().time
+        self._since: float | None = None
+        self._state = ""
+        self._logged = "", 0.0
+        self._port: Port | None = None
+
+    async def report(self, state: str, advice: str, more: Callable[[], str] = str) -> None:
+        """Say that the member is still "waiting for `state`". Call this repeatedly.
+
+        Anyone can read `state`. Only the log gets `advice`, followed by `more()`, which may block.
+        Raises OSError if a client URL is in use.
+        """
+        now, self._state = self._now(), state
+        if self._since is None:
+            self._since, self._logged = now, ("", now)
+        if self._port is None and now >= self._since + PORT_SECONDS:
+            self._port = await self._open_port(self._config, lambda: self._state)
+        logged, at = self._logged
+        if advice and now >= at + (REMINDER_SECONDS if advice == logged else ADVICE_SECONDS):
+            self._logged = advice, now
+            log.warning(f"waiting for {state}. {advice}{await asyncio.to_thread(more)}")
+
+    async def end(self) -> None:
+        """Release the client URLs. Does nothing unless the member is waiting."""
+        port, self._port, self._since = self._port, None, None
+        if port is not None:
+            await port.stop()

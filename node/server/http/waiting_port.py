@@ -1,0 +1,96 @@
+"""The client port of a member that does not have its cluster's state yet.
+
+Such a member does not know the users either, so it serves no RPC at all. This port has no path to
+any: it responds to probes, /metrics and /version, and rejects everything else. It does not speak
+HTTP/2, so gRPC clients see a failed connection and use their other endpoints.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Callable
+from contextlib import suppress
+
+from aiohttp import web
+
+from esker.node.api.status import UNAVAILABLE
+from esker.node.config.settings import NodeConfig
+from esker.node.config.values import unix_path
+from esker.node.net.listeners import listen, merge_schemes
+from esker.node.net.tls import client_listener
+from esker.node.net.tls_listener import TlsListener
+from esker.node.server.http.app import log
+from esker.node.server.http.pages import METRICS_TYPE, VERSIONS
+
+CONNECTIONS_MAX = 64
+"""One more evicts the oldest, so that idle clients cannot use up the file descriptors."""
+
+_METRICS = b"""\
+# HELP esker_member_waiting 1 while this member waits for its cluster and serves no clients.
+# TYPE esker_member_waiting gauge
+esker_member_waiting 1
+# HELP etcd_server_has_leader 1 if this member has a leader.
+# TYPE etcd_server_has_leader gauge
+etcd_server_has_leader 0
+"""
+
+
+class WaitingPort:
+    """Listens on the client and metrics URLs. `state()` says what the member is waiting for."""
+
+    def __init__(self, config: NodeConfig, state: Callable[[], str]) -> None:
+        self._config = config
+        self._state = state
+        self._server = web.Server(self._respond, logger=log, access_log=None)
+        self._listeners: list[asyncio.Server | TlsListener] = []
+        self._socket_files: list[str] = []
+
+    async def start(self) -> None:
+        """Raises an OSError that names the URL."""
+        config = self._config
+        tls = client_listener(config)
+        for url, plaintext in merge_schemes(config.client_urls + config.listen_metrics_urls):
+            listener = await listen(url, self._accept, tls, full=self._full, plaintext=plaintext)
+            self._listeners.append(listener)
+            if path := unix_path(url):
+                self._socket_files.append(path)
+
+    async def stop(self) -> None:
+        for listener in self._listeners:
+            listener.close()
+        for path in self._socket_files:
+            with suppress(FileNotFoundError):
+                os.unlink(path)
+        for connection in self._server.connections:
+            connection.force_close()
+        await asyncio.sleep(0)  # A listener releases its address in the next loop iteration.
+
+    def _full(self) -> bool:
+        handshakes = (each.pending for each in self._listeners if isinstance(each, TlsListener))
+        return sum(handshakes) >= CONNECTIONS_MAX
+
+    def _accept(self) -> asyncio.Protocol:
+        for connection in self._server.connections[:-CONNECTIONS_MAX]:
+            connection.force_close()
+        return self._server()
+
+    async def _respond(self, request: web.BaseRequest) -> web.Response:
+        response = self._page(request.path.removeprefix("/").partition("/")[0])
+        response.force_close()
+        return response
+
+    def _page(self, name: str) -> web.Response:
+        reason = f"this member is waiting for {self._state()}"
+        match name:
+            case "livez":
+                return web.Response(text="ok\n")
+            case "readyz":
+                return web.Response(status=503, text=f"[-]cluster_state failed: {reason}\n")
+            case "health":
+                return web.json_response({"health": "false", "reason": reason}, status=503)
+            case "metrics":
+                return web.Response(body=_METRICS, headers={"Content-Type": METRICS_TYPE})
+            case "version":
+                return web.json_response(VERSIONS)
+        return web.json_response({"code": UNAVAILABLE, "message": f"esker: {reason}"}, status=503)
