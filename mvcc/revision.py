@@ -87,3 +87,22 @@ def first_row_key(main: int) -> bytes:
     True
     """
     return _MAIN.pack(main)
+
+
+def last_gap(before: Revision, keys: Iterable[bytes]) -> int:
+    """Return the last revision in which a row does not follow the one `before` it, or 0.
+
+    `keys` are valid row keys. Without a gap, each is the next change of the same transaction or
+    the first of the next one.
+
+    >>> last_gap(Revision(4, 7), [row_key(5, 0), row_key(5, 1), row_key(6, 0)])
+    0
+    >>> last_gap(Revision(4, 7), [row_key(6, 0), row_key(7, 1), row_key(8, 0)])
+    7
+    """
+    gap, (last_main, last_sub) = 0, before
+    for main, _, sub in map(_ROW_KEY.unpack_from, keys):
+        if (main, sub) != ((last_main, last_sub + 1) if sub else (last_main + 1, 0)):
+            gap = main
+        last_main, last_sub = main, sub
+    return gap

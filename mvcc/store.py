@@ -15,7 +15,14 @@ from esker.mvcc.hash_kv import HashKV, hash_rows
 from esker.mvcc.kv import Event, RangeOptions, RangeResult
 from esker.mvcc.record import decode_event
 from esker.mvcc.restore import IndexRestore
-from esker.mvcc.revision import first_row_key
+from esker.mvcc.revision import (
+    ROW_KEY_BYTES,
+    Revision,
+    decode_row_key,
+    first_row_key,
+    last_gap,
+    row_key,
+)
 from esker.mvcc.schema import (
     FINISHED_COMPACTED_REV,
     SCHEDULED_COMPACTED_REV,
@@ -45,12 +52,17 @@ class StoreStatus(NamedTuple):
 
 
 class Store(StoreState):
-    """The store. Not thread-safe. StoreState documents the fields."""
+    """The store. Not thread-safe. StoreState documents the fields.
+
+    `_last_stored_gap` is the last gap in the history that `restore` found. The file was verified
+    whole, so that is not damage: it may have come from a tool that deletes rows.
+    """
 
     def __init__(self, backend: Backend, hit: Callable[[str], None] = lambda name: None) -> None:
         super().__init__(backend, hit)
         self._observer: Callable[[WriteTxn], None] = lambda txn: None
         self._writing: WriteTxn | None = None
+        self._last_stored_gap = FIRST_REV + 1
 
     # Reading
 
@@ -101,9 +113,18 @@ class Store(StoreState):
 
         `row` is an earlier cursor or a `first_row_key`. The limit may cut the last transaction
         short. The history below `compact_rev` has gaps, so the caller must validate its start.
+
+        Raises CorruptionError if a later row is missing. A stale page can cause that, although all
+        of its rows are intact.
         """
         rows = self.backend.range(KEY, row, first_row_key(self.current_rev + 1), limit)
         events = [decode_event(key, value) for key, value in rows]
+        keys = [key for key, _ in rows]
+        if not limit or len(rows) < limit:
+            keys.append(row_key(self.current_rev + 1, 0))  # This reveals missing rows at the end.
+        gap = last_gap(_revision_before(row), keys)
+        if gap > max(self.compact_rev + 1, self._last_stored_gap):
+            raise self.backend.damaged(f"rows are missing from the history before revision {gap}")
         return events, rows[-1][0] + b"\x00" if rows else row
 
     def status(self) -> StoreStatus:
@@ -203,13 +224,17 @@ class Store(StoreState):
         The store looks empty until the last step. Afterwards, check `pending_compaction`.
         """
         restore = IndexRestore()
-        start = b"\x00"
+        start, before = b"\x00", Revision(FIRST_REV, 0)
         while rows := self.backend.range(KEY, start, _ROWS_END, RESTORE_ROWS):
             try:
                 restore.add(rows)
             except CorruptionError as error:
                 raise self.backend.damaged(error.reason) from None
-            start = rows[-1][0] + b"\x00"
+            last = decode_row_key(rows[-1][0])
+            if last != (before.main + len(rows), 0):  # Most transactions have a single row.
+                gap = last_gap(before, [key for key, _ in rows])
+                self._last_stored_gap = max(self._last_stored_gap, gap)
+            start, before = rows[-1][0] + b"\x00", last
             yield
         yield from restore.finish()
         scheduled = _meta(self.backend, SCHEDULED_COMPACTED_REV)
@@ -231,6 +256,13 @@ class Store(StoreState):
         assert self._writing is not None or self.index.modified <= self.current_rev
         assert all(lease and self.index.get(key) for key, lease in self.leases.items())
         self.index.check_invariants()
+
+
+def _revision_before(row: bytes) -> Revision:
+    """The row that precedes a cursor or a `first_row_key`."""
+    if len(row) > ROW_KEY_BYTES:
+        return decode_row_key(row[:-1])
+    return Revision(int.from_bytes(row) - 1, 0)
 
 
 def _meta(source: Backend | ReadSnapshot, name: bytes) -> int:

@@ -7,7 +7,10 @@ from __future__ import annotations
 
 import pytest
 
+from esker.mvcc.backend import KEY
+from esker.mvcc.errors import CorruptionError
 from esker.mvcc.kv import WatchMessage, WatchOptions
+from esker.mvcc.revision import first_row_key, row_key
 from esker.mvcc.store import Store
 from esker.mvcc.watch.watcher import Limits
 from tests.memory_backend import MemoryBackend
@@ -20,6 +23,33 @@ def rig() -> Rig:
 
 
 # Catching up
+
+
+@pytest.mark.parametrize("slice_rows", [1, 3, 1000])
+@pytest.mark.parametrize("missing", [(4, 0), (5, 0), (8, 0), (12, 0), (12, 1), (13, 0)])
+def test_a_replay_never_skips_a_missing_row(missing: tuple[int, int], slice_rows: int) -> None:
+    """A stale page lacks rows, although those that it has are intact."""
+    rig = Rig(Limits(slice_rows=slice_rows))
+    rig.puts(10)
+    txn = rig.store.write()
+    for key in (b"a", b"b", b"c"):
+        txn.put(key, b"")
+    txn.end()
+    rig.puts(1)
+    rig.store.backend.delete(KEY, row_key(*missing))
+    rig.watch(b"a", start_rev=4)
+    with pytest.raises(CorruptionError, match="rows are missing"):
+        rig.settle()
+
+
+def test_a_gap_in_a_verified_file_is_not_damage(rig: Rig) -> None:
+    """Every member would have it, and one watch would stop them all."""
+    rig.puts(10)
+    rig.store.backend.delete(KEY, row_key(5, 0))
+    store = Store(rig.store.backend)
+    list(store.restore())
+    events, _ = store.read_events(first_row_key(2), 0)
+    assert [event.kv.mod_revision for event in events] == [2, 3, 4, *range(6, 12)]
 
 
 def test_a_watcher_far_behind_does_not_delay_the_others() -> None:
