@@ -206,7 +206,9 @@ class Model:
         before = self.state(key, self._now)
         self.versions.setdefault(key, []).append(Version(self._main, self._sub, kv))
         shown = kv or KeyValue(key, mod_revision=self._main)
-        self.events.append(Event(EventType.PUT if kv else EventType.DELETE, shown, before))
+        # As in etcd, an event's previous value is from before its whole transaction.
+        previous = self.state(key, self._main - 1)
+        self.events.append(Event(EventType.PUT if kv else EventType.DELETE, shown, previous))
         self._sub += 1
         return before
 
