@@ -10,6 +10,7 @@ SIGTERM shuts the members down gracefully, one at a time.
 
 from __future__ import annotations
 
+import json
 import shutil
 import signal
 import socket
@@ -18,7 +19,7 @@ import tempfile
 import time
 import tomllib
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from types import MappingProxyType
 from typing import Any
@@ -58,6 +59,10 @@ BACKOFF_INITIAL_SECONDS = 0.5
 BACKOFF_MAX_SECONDS = 15.0
 BACKOFF_RESET_SECONDS = 30.0
 """A member that has run this long gets the initial backoff again."""
+
+Repairs = Mapping[str, Mapping[str, int]]
+"""`repairs` in /debug/vars: by peer URL, their `count` and whether one is `active`."""
+NO_REPAIR = {"count": 0, "active": False}
 
 console = Console(highlight=False, width=max(120, shutil.get_terminal_size().columns))
 
@@ -208,8 +213,8 @@ class Supervisor:
         return table
 
     def watch(self) -> None:
-        """Restart members that exit and report leader changes, until `stopping` is set."""
-        leader = self._leader()
+        """Restart members that exit, and report leader changes and repairs, until `stopping`."""
+        leader, repairs = self._leader(), self._repairs()
         next_poll = time.monotonic() + LEADER_POLL_SECONDS
         while not self.stopping:
             now = time.monotonic()
@@ -217,11 +222,31 @@ class Supervisor:
                 self._restart_if_down(child, now)
             if now >= next_poll:
                 next_poll = now + LEADER_POLL_SECONDS
+                before, repairs = repairs, self._repairs() or repairs
+                self._report_repairs(before, repairs)
                 found = self._leader()
                 if found and found != leader:
                     console.print(f"{found} is now the leader")
                     leader = found
             time.sleep(POLL_SECONDS)
+
+    def _repairs(self) -> Repairs:
+        """The leader's record of repairs, by peer URL. Empty if there is no leader."""
+        for child in self.children:
+            with suppress(CallError):
+                if child.role() == "leader":
+                    page = child.client.get_page("/debug/vars", child.client_url)
+                    return dict(json.loads(page)["repairs"])
+        return {}
+
+    def _report_repairs(self, before: Repairs, now: Repairs) -> None:
+        for child in self.children:
+            old = before.get(child.peer_url, NO_REPAIR)
+            new = now.get(child.peer_url, old)
+            if new["count"] > old["count"]:
+                console.print(f"{child.name} has lost its data; repairing (log: {child.log_path})")
+            if new != old and not new["active"]:
+                console.print(f"{child.name} is repaired")
 
     def _leader(self) -> str:
         return next((child.name for child in self.children if child.role() == "leader"), "")

@@ -283,6 +283,9 @@ class Cluster:
     def _start(self) -> None:
         self._temporary = Path(tempfile.mkdtemp(prefix="esker-test-"))
         self._create_members(self._temporary, token=self._temporary.name)
+        if self._size == 1 and "initial-cluster" not in self._flags:
+            # With this flag, a lone member would first listen for former peers.
+            del self.members[0].flags["initial-cluster"]
         with ExitStack() as sockets:
             starting = [
                 (member, sockets.enter_context(member._launch_with_notify_socket()))

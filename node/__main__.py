@@ -17,9 +17,9 @@ from esker.mvcc.errors import MvccError
 from esker.node.api.version import API_VERSION, VERSION
 from esker.node.config.load import ConfigError, load
 from esker.node.config.settings import NodeConfig
-from esker.node.member.lifecycle import Restart, run_member
+from esker.node.member.lifecycle import run_member
 from esker.node.member.seams import Seams
-from esker.node.member.shutdown import Shutdown
+from esker.node.member.shutdown import Restart, Shutdown
 from esker.node.runtime import logs
 from esker.node.runtime.failpoint import Hit, UnknownFailpoint, read_failpoints
 from esker.node.runtime.process import LimitTooLow, prepare_process
@@ -30,6 +30,9 @@ from esker.raft.core.errors import RaftError
 log = logging.getLogger("esker")
 
 _EXPECTED = (BootstrapError, RaftError, MvccError, OSError, ValueError)
+
+_SUSPICION = "_ESKER_SUSPICION"
+"""The environment variable that carries `Restart.suspicion` across the restart."""
 
 _VERSIONS = f"""\
 etcd Version: {API_VERSION}
@@ -95,10 +98,11 @@ def run(config: NodeConfig, hit: Hit) -> int:
     try:
         with asyncio.Runner(loop_factory=_loop_factory()) as runner:
             runner.run(_serve(config, hit))
-    except Restart as damage:
-        log.critical("the data is damaged; restarting to repair it", extra={"error": str(damage)})
+    except Restart as restart:
+        log.warning("restarting, to check the data or repair it", extra={"reason": str(restart)})
         logging.shutdown()
-        os.execv(sys.executable, [sys.executable, *sys.orig_argv[1:]])
+        environment = {**os.environ, _SUSPICION: restart.suspicion.replace("\0", "")}
+        os.execve(sys.executable, [sys.executable, *sys.orig_argv[1:]], environment)
     except _EXPECTED as error:
         kind = "" if isinstance(error, OSError) else f"{type(error).__name__}: "
         log.critical("exiting on error", extra={"error": f"{kind}{logs.reason(error)}"})
@@ -115,6 +119,8 @@ async def _serve(config: NodeConfig, hit: Hit) -> None:
         shutdown,
         opened=lambda _: _on_stop_signal(shutdown.stop),
         serving=notify_ready,
+        stopped=lambda: _on_stop_signal(_exit_during_startup),
+        suspicion=os.environ.pop(_SUSPICION, ""),
     )
 
 

@@ -8,8 +8,10 @@ from __future__ import annotations
 
 import re
 import time
+from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
@@ -57,13 +59,17 @@ def doctor(seconds: float) -> None:
         # all of them have.
         revision = min((member.revision for member in second if not member.error), default=0)
         second = list(pool.map(partial(_with_details, client, revision), members, second))
+    second = _with_repairs(client, members, second)
+    clusters = _clusters(client, members, second)
     skipped, own = _skipped(second), {}
     try:
         own = _own_certificates(client)
     except OSError as error:
         skipped.append(f"eskerctl's certificates ({error})")
     member_headrooms = headrooms(first, second)
-    problems = examine(first, second, own_certificates=own, unix_time=time.time())
+    problems = examine(
+        first, second, own_certificates=own, unix_time=time.time(), clusters=clusters
+    )
     emit(
         simple=_lines(member_headrooms, problems, skipped, len(members)),
         json=lambda: {
@@ -180,14 +186,60 @@ def _optional(
         return facts._replace(skipped=(*facts.skipped, f"{what} ({reason})"))
 
 
-def _with_metrics(facts: MemberFacts, page: bytes) -> MemberFacts:
+def _series(page: bytes, name: str) -> dict[str, float]:
+    """Return a metric's values by the value of its only label, or under "" without one."""
     text = page.decode(errors="replace")
+    found = re.findall(rf'^{name}(?:{{\w+="(.*)"}})? (\S+)', text, re.MULTILINE)
+    return {_ESCAPE.sub(r"\1", label): float(value) for label, value in found}
 
-    def series(name: str) -> dict[str, float]:
-        """Return a metric's values by the value of its only label, or under "" without one."""
-        found = re.findall(rf'^{name}(?:{{\w+="(.*)"}})? (\S+)', text, re.MULTILINE)
-        return {_ESCAPE.sub(r"\1", label): float(value) for label, value in found}
 
+def _metrics(client: Client, url: str) -> bytes:
+    """Return /metrics, or nothing if that fails. `_sample` reports such a failure."""
+    try:
+        return client.get_page("/metrics", url)
+    except CallError:
+        return b""
+
+
+def _with_repairs(
+    client: Client, members: Sequence[Member], facts: Sequence[MemberFacts]
+) -> list[MemberFacts]:
+    """Add each member's repairs. One that is being repaired cannot report them itself."""
+    newest = max(facts, key=lambda each: each.applied, default=None)
+    page = _metrics(client, newest.endpoint) if newest and newest.is_esker else b""
+    counts = _series(page, "esker_member_repairs_total")
+    active = _series(page, "esker_member_repairing")
+    peers = [member.get("peerURLs", [""])[0] for member in members]
+    return [
+        each._replace(repairs=int(counts.get(peer, 0)), is_repairing=bool(active.get(peer)))
+        for peer, each in zip(peers, facts, strict=True)
+    ]
+
+
+def _clusters(
+    client: Client, members: Sequence[Member], facts: Sequence[MemberFacts]
+) -> list[list[str]]:
+    """Group the endpoints and the members' URLs by the cluster that responds there.
+
+    Clusters that were started with the same flags have the same ID. esker tells them apart by
+    their origin. With etcd, it shows only if a member is missing from the list.
+    """
+    listed, found = {member.get("ID") for member in members}, {}
+    reached = [each.endpoint for each in facts if not each.error]
+    for url in dict.fromkeys([*client.settings.endpoints, *reached]):
+        with suppress(CallError):  # Other checks report a member that is down.
+            header = client.call("maintenance/status", {}, url)["header"]
+            origin = tuple(_series(_metrics(client, url), "esker_cluster_origin"))
+            found[url] = header.get("cluster_id"), origin, header.get("member_id") in listed
+    has_origins = all(origin for _, origin, _ in found.values())
+    clusters = defaultdict(list)
+    for url, (cluster_id, origin, is_listed) in found.items():
+        clusters[cluster_id, origin if has_origins else is_listed].append(url)
+    return list(clusters.values())
+
+
+def _with_metrics(facts: MemberFacts, page: bytes) -> MemberFacts:
+    series = partial(_series, page)
     compacts = series("esker_auto_compaction_enabled")
     fsyncs = series("etcd_disk_wal_fsync_duration_seconds_bucket")
     used = {unit: series(f"esker_prefix_quota_used_{unit}") for unit in ("bytes", "keys")}

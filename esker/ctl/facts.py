@@ -33,6 +33,7 @@ class MemberFacts(NamedTuple):
     - `auto_compaction`: None if unknown. etcd does not report it.
     - `compacts_by_space`: the member compacts whenever history takes too much of the quota.
     - `certificates`: expiry in Unix seconds, by the name of the flag that sets the file.
+    - `repairs`, `is_repairing`: how often it was replaced, and whether it is catching up from that.
     - `skipped`: the checks that could not be made, each with its reason.
     """
 
@@ -60,6 +61,8 @@ class MemberFacts(NamedTuple):
     auto_compaction: bool | None = None
     compacts_by_space: bool = False
     certificates: Mapping[str, float] = MappingProxyType({})
+    repairs: int = 0
+    is_repairing: bool = False
     skipped: tuple[str, ...] = ()
 
     @property

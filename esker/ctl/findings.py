@@ -52,9 +52,12 @@ class Severity(Enum):
 class Check(Enum):
     """The checks, by the stable names that reports and the documentation use."""
 
+    SEPARATE_CLUSTERS = "separate-clusters"
     QUORUM_LOST = "quorum-lost"
     MEMBER_DOWN = "member-down"
     MEMBER_NOT_STARTED = "member-not-started"
+    REPAIRING = "repairing"
+    REPEATED_REPAIRS = "repeated-repairs"
     NO_LEADER = "no-leader"
     TWO_MEMBERS = "two-members"
     LAG = "lag"
@@ -97,13 +100,22 @@ def headrooms(before: Members, now: Members) -> list[Headroom]:
 
 
 def examine(
-    before: Members, now: Members, *, own_certificates: Mapping[str, float], unix_time: float
+    before: Members,
+    now: Members,
+    *,
+    own_certificates: Mapping[str, float],
+    unix_time: float,
+    clusters: Sequence[Sequence[str]] = (),
 ) -> list[Problem]:
-    """Return the problems, most urgent first. `own_certificates` are eskerctl's, by flag."""
+    """Return the problems, most urgent first. `own_certificates` are eskerctl's, by flag.
+    `clusters` has the endpoints that respond, grouped by the cluster that they belong to.
+    """
     samples = _responding(before, now)
     running = [member for _, member in samples]
     problems = [
+        *_separate(clusters),
         *_availability(now),
+        *_repairs(now),
         *_corruption(running),
         *_space(running, headrooms(before, now)),
         *_prefix_quotas(running),
@@ -115,10 +127,43 @@ def examine(
     return sorted(problems, key=lambda problem: problem.severity.value)
 
 
+def _separate(clusters: Sequence[Sequence[str]]) -> Iterator[Problem]:
+    if len(clusters) > 1:
+        yield Problem(
+            Check.SEPARATE_CLUSTERS,
+            Severity.CRITICAL,
+            f"The endpoints belong to {len(clusters)} separate clusters, so a client sees different"
+            f" data on each: {'; '.join(', '.join(endpoints) for endpoints in clusters)}.",
+            "If they should be one, compare their keys and choose the one to keep. Stop the other"
+            " members, move their data directories away, and add them with `eskerctl member add`.",
+            [endpoint for endpoints in clusters for endpoint in endpoints],
+        )
+
+
+def _repairs(members: Members) -> Iterator[Problem]:
+    if repairing := [member for member in members if member.is_repairing]:
+        yield Problem(
+            Check.REPAIRING,
+            Severity.ADVICE,
+            f"{_count(repairing)} being repaired, and will vote again once it has a copy.",
+            "Wait. If that takes long, check that the member is running, and read its log.",
+            _endpoints(repairing),
+        )
+    if repeated := [member for member in members if member.repairs > 1]:
+        yield Problem(
+            Check.REPEATED_REPAIRS,
+            Severity.ADVICE,
+            f"A member has needed {max(member.repairs for member in repeated)} repairs.",
+            "Check its disk and its memory. The last reason is in member/DAMAGED.damaged-* in its"
+            " data directory.",
+            _endpoints(repeated),
+        )
+
+
 def _availability(members: Members) -> Iterator[Problem]:
     voters = [member for member in members if not member.is_learner]
     up, quorum = sum(not member.error for member in voters), len(voters) // 2 + 1
-    down = [member for member in members if member.error]
+    down = [member for member in members if member.error and not member.is_repairing]
     # A member that has a leader proves that there is a quorum, whatever can be reached from here.
     if up < quorum and not any(member.leader for member in members):
         yield Problem(
@@ -143,13 +188,12 @@ def _availability(members: Members) -> Iterator[Problem]:
             " cannot: look for a firewall, a rejected peer certificate or a stalled disk.",
             _endpoints(leaderless),
         )
-    if len(voters) == 2:
-        unless = " One that is repairing itself is promoted automatically." if is_esker else ""
+    if len(voters) == 2 and not any(member.is_repairing for member in members):
         yield Problem(
             Check.TWO_MEMBERS,
             Severity.WARNING,
             "A cluster with two voting members loses quorum if either fails.",
-            f"Promote a learner: `eskerctl member promote`.{unless}"
+            "Promote a learner: `eskerctl member promote`."
             if len(members) > 2
             else "Add a third member: `eskerctl member add`.",
         )
@@ -172,11 +216,6 @@ def _absent(down: Members, *, spare: int, is_esker: bool) -> Iterator[Problem]:
             "Start it with the settings that `member add` printed, or undo that with"
             " `eskerctl member remove`. Unless it is a learner, it counts as a failed member."
         )
-        if is_esker and any(member.is_learner for member in unstarted):
-            solution = (
-                "If its log says that it is repairing itself, wait: it is getting a fresh copy of"
-                f" the data. If not: {solution}"
-            )
         yield Problem(
             Check.MEMBER_NOT_STARTED,
             Severity.ADVICE if all(each.is_learner for each in unstarted) else Severity.WARNING,

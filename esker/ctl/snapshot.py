@@ -414,8 +414,8 @@ def restore(
     if mark_compacted != (flags["bump_revision"] > 0):
         fail("--mark-compacted required if --revision-bump > 0", BAD_ARGUMENTS)
     # Imported lazily: most commands need none of the server's storage code.
+    from esker.node.storage.bootstrap import BUILDING
     from esker.node.storage.restore import (
-        BUILDING,
         RestoreError,
         needs_revision_bump,
         restore_snapshot,

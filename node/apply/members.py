@@ -68,10 +68,15 @@ class MemberChange(msgspec.Struct, omit_defaults=True):
 
 
 class Repair(msgspec.Struct):
-    """How often a member and its predecessors were replaced, and whether it should vote again."""
+    """How often a member and its predecessors were replaced, and whether it should vote again.
+
+    `name` and `clientURLs` are those that it had before, for use until it publishes its own.
+    """
 
     count: int = 0
     was_voter: bool = False
+    name: str = ""
+    clientURLs: list[str] = []
 
 
 def encode_change(change: MemberChange) -> bytes:
@@ -136,6 +141,7 @@ class Members:
         self._members: dict[int, Member] = {}
         self._removed: set[int] = set()
         self._versions: dict[int, int] = {}
+        self._repairs: dict[int, Repair] = {}
         self.cluster_id = 0
         self.origin = 0
         self.conf_state = ConfState()
@@ -163,6 +169,10 @@ class Members:
         self.origin = 0 if row is None else member_id_of(row)
         row = backend.get(CLUSTER, VERSIONS)
         self._versions = {} if row is None else _DECODE_VERSIONS(row)
+        repairs = {
+            number: backend.get(CLUSTER, REPAIR + id_key(number)) for number in self._members
+        }
+        self._repairs = {number: _DECODE_REPAIR(row) for number, row in repairs.items() if row}
         row = backend.get(META, CONF_STATE)
         self.conf_state = ConfState() if row is None else _DECODE_CONF_STATE(row)
         self._changed()
@@ -229,8 +239,7 @@ class Members:
         return member is not None and not member.isLearner
 
     def repair_of(self, number: int) -> Repair:
-        row = self._backend.get(CLUSTER, REPAIR + id_key(number))
-        return Repair() if row is None else _DECODE_REPAIR(row)
+        return self._repairs.get(number) or Repair()
 
     def check(self, change: MemberChange) -> None:
         """Raise an error if `change` is invalid:
@@ -264,9 +273,11 @@ class Members:
         member = change.member
         if change.kind == ChangeKind.ADD:
             if old := change.replaces:
-                before = self.repair_of(old)
-                repair = Repair(before.count + 1, before.was_voter or self.is_voter(old))
+                before, known = self.repair_of(old), _as_listed(self, self._members[old])
+                was_voter = before.was_voter or self.is_voter(old)
+                repair = Repair(before.count + 1, was_voter, known.name, known.clientURLs)
                 self._remove(old)
+                self._repairs[member.ID] = repair
                 self._backend.put(CLUSTER, REPAIR + id_key(member.ID), _ENCODE(repair))
             self._write(member)
         elif change.kind == ChangeKind.REMOVE:
@@ -275,7 +286,7 @@ class Members:
             current = self._members[member.ID]
             self._write(msgspec.structs.replace(current, isLearner=False))
         self._changed()
-        return MembersResponse(self.list(), member if change.kind == ChangeKind.ADD else None)
+        return MembersResponse(listed(self), member if change.kind == ChangeKind.ADD else None)
 
     def update(self, request: MemberUpdateRequest) -> MembersResponse:
         """Replace a member's peer URLs. Raises MemberNotFound, MemberUrlsInvalid, PeerUrlExists."""
@@ -283,7 +294,7 @@ class Members:
         self._check_urls(request.ID, request.peerURLs)
         self._write(msgspec.structs.replace(current, peerURLs=request.peerURLs))
         self._changed()
-        return MembersResponse(self.list())
+        return MembersResponse(listed(self))
 
     def publish(self, request: MemberAttributesRequest) -> MembersResponse:
         """Store a started member's name, client URLs and version. Raises MemberNotFound.
@@ -303,7 +314,7 @@ class Members:
             self.origin = request.origin
             self._backend.put(CLUSTER, ORIGIN, id_key(self.origin))
         self._changed()
-        return MembersResponse(self.list())
+        return MembersResponse(listed(self))
 
     def put_conf_state(self, conf_state: ConfState) -> None:
         """Store Raft's configuration as of the current entry."""
@@ -334,13 +345,34 @@ class Members:
         del self._members[number]
         self._removed.add(number)
         self._backend.delete(MEMBERS, id_key(number))
-        if self.repair_of(number).count:
+        if self._repairs.pop(number, None):
             self._backend.delete(CLUSTER, REPAIR + id_key(number))
         self._backend.put(MEMBERS_REMOVED, id_key(number), b"")
 
     def _write(self, member: Member) -> None:
         self._members[member.ID] = member
         self._backend.put(MEMBERS, id_key(member.ID), _ENCODE(member))
+
+
+def listed(members: Members) -> list[Member]:
+    """The members as clients and peers see them, sorted by ID.
+
+    One that is being repaired keeps its name, because Cluster API removes members that have none.
+    """
+    return [_as_listed(members, member) for member in members.list()]
+
+
+def is_under_repair(members: Members, member: Member) -> bool:
+    """Whether a repair has added `member`, and it is not what it was before yet."""
+    repair = members.repair_of(member.ID)
+    return repair.count > 0 and (not member.name or (repair.was_voter and member.isLearner))
+
+
+def _as_listed(members: Members, member: Member) -> Member:
+    if member.name:
+        return member
+    repair = members.repair_of(member.ID)
+    return msgspec.structs.replace(member, name=repair.name, clientURLs=repair.clientURLs)
 
 
 _ENCODE = msgspec.msgpack.Encoder().encode

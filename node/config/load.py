@@ -61,6 +61,7 @@ def _build(raw: RawSettings) -> NodeConfig:
     settings: dict[str, Any] = {name.replace("-", "_"): value for name, value in parsed.items()}
     name = settings.get("name", "default")
     settings["data_dir"] = settings.get("data_dir") or f"{name}.esker"
+    settings["has_initial_cluster"] = "initial_cluster" in settings
     settings.setdefault(
         "initial_cluster", {name: settings.get("initial_advertise_peer_urls", LOCAL_PEER)}
     )

@@ -28,6 +28,7 @@ LEASE_CHECKPOINT_MS = 300_000
 FLOOR_MS = 10_000
 """In space mode, the history that is always kept, unless a retention is set."""
 
+DEFAULT_TOKEN = "etcd-cluster"
 LOCAL_PEER = ("http://localhost:2380",)
 LOCAL_CLIENT = ("http://localhost:2379",)
 
@@ -124,7 +125,7 @@ class NodeConfig:
         values.choice("new", "existing"), "new", "new: bootstrap a cluster; existing: join one"
     )
     initial_cluster_token: str = _cluster(
-        values.name, "etcd-cluster", "distinguishes clusters that have the same peer URLs"
+        values.name, DEFAULT_TOKEN, "distinguishes clusters that have the same peer URLs"
     )
     strict_reconfig_check: bool = _cluster(
         values.boolean, True, "reject membership changes that would lose quorum"
@@ -328,6 +329,8 @@ class NodeConfig:
         "level of detail of /metrics: basic or extensive",
     )
 
+    has_initial_cluster: bool = False
+    """Whether --initial-cluster was given, rather than derived from the name."""
     notes: tuple[str, ...] = ()
     """Warnings for the operator, logged once logging is configured."""
 

@@ -24,7 +24,7 @@ def find_errors(config: NodeConfig) -> Iterator[str]:
         yield from _certificate_errors(config, prefix)
     yield from _tls_choice_errors(config)
     if not config.has_data:
-        yield from _bootstrap_errors(config)
+        yield from bootstrap_errors(config)
 
 
 def find_warnings(config: NodeConfig) -> Iterator[str]:
@@ -157,7 +157,8 @@ def _tls_choice_errors(config: NodeConfig) -> Iterator[str]:
         yield "--cipher-suites: TLS 1.3 cipher suites are not configurable"
 
 
-def _bootstrap_errors(config: NodeConfig) -> Iterator[str]:
+def bootstrap_errors(config: NodeConfig) -> Iterator[str]:
+    """Yield the problems with the flags that matter only to a member without data."""
     cluster, own = config.initial_cluster, config.initial_advertise_peer_urls
     if config.name not in cluster:
         known = ", ".join(sorted(cluster)) or "no members"

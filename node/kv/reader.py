@@ -18,11 +18,12 @@ from collections.abc import Callable
 from time import perf_counter
 from typing import Any
 
-from esker.mvcc.errors import Compacted, FutureRevision
+from esker.mvcc.errors import Compacted, CorruptionError, FutureRevision
 from esker.mvcc.pairs import bytes_of
 from esker.mvcc.steps import SLICE_BYTES, LongWork
 from esker.mvcc.store import Store
 from esker.node.api import errors
+from esker.node.api.errors import Stopped
 from esker.node.api.messages import (
     AlarmType,
     DeleteRangeResponse,
@@ -226,7 +227,8 @@ class _Read:
     def _fail(self, error: Exception) -> None:
         """Stop the member. If the error reached the event loop instead, it would only be logged."""
         self._reader.fail(error)
-        self._finish(error)
+        # Damage is no bug, and another member can serve the read.
+        self._finish(Stopped() if isinstance(error, CorruptionError) else error)
 
     def _finish(self, result: object) -> None:
         scan, done, replica = self._scan, self._done, self._reader.replica

@@ -1,15 +1,16 @@
 """Opens a member's data directory and assembles the member.
 
 The order matters: certificates, disk, store and applier, network, Raft, services. When
-`open_member` returns, the member has sent no Raft messages and is not serving clients.
+`Builder.assemble` returns, the member has sent no Raft messages and is not serving clients.
 """
 
 from __future__ import annotations
 
 import asyncio
 import resource
+from collections.abc import Callable
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple
 
 from esker.mvcc.lmdb.backend import BatchLimits, LmdbBackend
 from esker.mvcc.store import Store
@@ -28,10 +29,11 @@ from esker.node.member.seams import Seams
 from esker.node.member.shutdown import Shutdown
 from esker.node.member.step_down import StepDown
 from esker.node.member.waiting import Waiting
-from esker.node.membership.join import find_cluster
-from esker.node.membership.peers import Peers
+from esker.node.membership.decision import Decision
+from esker.node.membership.facts import Condition, Directory, Flags, Heard
+from esker.node.membership.lookout import Lookout
+from esker.node.membership.peers import Peers, description_of
 from esker.node.membership.repair import Repairs
-from esker.node.net.auto_tls import with_auto_tls
 from esker.node.net.peer_rpc import PeerRpc
 from esker.node.net.peer_sockets import TlsSockets, peer_sockets
 from esker.node.net.tls import client_listener
@@ -43,18 +45,20 @@ from esker.node.runtime.process import soft_limit
 from esker.node.runtime.scheduler import Scheduler
 from esker.node.runtime.sizes import NO_QUOTA_BYTES
 from esker.node.storage.bootstrap import (
+    Directories,
     MemberIdentity,
     Opened,
     Opener,
-    check_wal_not_lost,
     open_data,
 )
 from esker.node.storage.compactor import Compactor
-from esker.node.storage.divergence import record_divergence
+from esker.node.storage.damage import DamagedFiles
+from esker.node.storage.divergence import lost_writes_message, record_divergence
 from esker.raft.core.config import Config
 from esker.raft.core.errors import Diverged
 from esker.raft.driver.config import DriverConfig
 from esker.raft.driver.driver import RaftDriver
+from esker.raft.net.discovery import Discovery
 from esker.raft.net.handshake import PeerIdentity
 from esker.raft.net.tcp_transport import TcpTransport
 from esker.raft.wal.thread import WalThread
@@ -73,18 +77,11 @@ _MAP_BYTES_MAX = 16 << 40
 """
 
 
-async def open_member(
-    config: NodeConfig, seams: Seams, shutdown: Shutdown, joining: MemberIdentity | None = None
-) -> RunningMember:
-    """Open the member that `config` describes, creating it if needed.
+class Loaded(NamedTuple):
+    """An open data directory, and the state in it."""
 
-    `joining` is its identity, if the cluster has just given it a new one.
-
-    Raises OSError, BootstrapError or CorruptWal, among others.
-    """
-    asyncio.get_running_loop().set_exception_handler(partial(_unhandled, shutdown))
-    config = with_auto_tls(config)
-    return await _Builder(config, seams, shutdown).member(joining)
+    opened: Opened
+    replica: Replica
 
 
 def _unhandled(
@@ -100,39 +97,66 @@ def _unhandled(
         loop.default_exception_handler(context)
 
 
-class _Builder:
-    """The steps of `open_member`."""
+class Builder:
+    """Builds a member in two steps: `load` its state, and `assemble` the rest around it.
+
+    `process` is a random number that identifies this process to its peers.
+    """
 
     def __init__(self, config: NodeConfig, seams: Seams, shutdown: Shutdown) -> None:
+        """Raises OSError for a bad certificate, before anything is written."""
         self._config = config
         self._seams = seams
         self._shutdown = shutdown
         self._histograms = Histograms()
         self._loop = asyncio.get_running_loop()
+        self._loop.set_exception_handler(partial(_unhandled, shutdown))
         self._first_id = seams.jitter(1 << COUNTER_BITS) // 2
-
-    async def member(self, joining: MemberIdentity | None) -> RunningMember:
-        config, seams = self._config, self._seams
-        # Load the certificates first, so that a bad one fails startup before anything is written.
-        tls, sockets = client_listener(config), peer_sockets(config)
-        opener = Opener(
+        self._tls, self._sockets = client_listener(config), peer_sockets(config)
+        self.process = seams.jitter(1 << 63) + 1
+        self.discovery: Discovery = seams.discovery(self._sockets)
+        self.opener = Opener(
             seams.disk,
             self._open_backend,
             seams.wal,
             seams.faults,
             hit=seams.hit,
             observe_snapshot=self._histograms.observe_snapshot,
+            make_room=DamagedFiles(seams.disk, Directories.of(config)).make_room,
+            uses_thread=True,
         )
-        discovery = seams.discovery(sockets)
-        check_wal_not_lost(config, opener)
-        joining = joining or await find_cluster(config, seams.disk, discovery)
-        opened = await open_data(config, opener, joining=joining)
-        replica = await self._restore(opened)
+
+    async def load(self, config: NodeConfig, joining: MemberIdentity | None = None) -> Loaded:
+        """Open or create the data directory; see `open_data`. After an error, it is closed."""
+        opened = await open_data(config, self.opener, joining=joining)
+        try:
+            return Loaded(opened, await self._restore(opened))
+        except Exception:
+            opened.close()
+            raise
+
+    def directory_of(self, loaded: Loaded) -> Directory:
+        """What the data directory holds at present."""
+        state = description_of(loaded.replica, loaded.opened.identity, self.process)
+        return Directory(Condition.INTACT, state, removed=loaded.replica.applier.members.removed())
+
+    def assemble(
+        self,
+        loaded: Loaded,
+        flags: Flags,
+        heard: Heard,
+        waiting: Waiting,
+        stop: Callable[[Directory, Decision], None],
+    ) -> RunningMember:
+        """`stop` is called if the running member finds that it must not run."""
+        config, seams, sockets = self._config, self._seams, self._sockets
+        opened, replica = loaded
         step_down = StepDown(config, self._shutdown)
         peers = Peers(
             replica.applier.members,
             opened.identity,
             lambda: replica.applied_index,
+            description=partial(description_of, replica, opened.identity, self.process),
             lineage=replica.applier.lineage,
             diverged=self._fail,
             removed_by_log=step_down.removed_by_log,
@@ -145,28 +169,32 @@ class _Builder:
             observe=self._histograms.observe_round_trip,
         )
         parts, wal = self._join_raft(opened, replica, transport)
-        roles = tls, *(sockets.roles if isinstance(sockets, TlsSockets) else ())
+        roles = self._tls, *(sockets.roles if isinstance(sockets, TlsSockets) else ())
         parts = parts._replace(certificates=CertificateExpiry([r.expiry for r in roles if r]))
-        repairs = Repairs(
-            parts.consensus,
-            replica.applier.members,
-            parts.member_changes,
+        repairs = Repairs(parts.consensus, replica.applier.members, parts.member_changes)
+        lookout = Lookout(
+            flags,
+            partial(self.directory_of, loaded),
+            peers,
+            repairs,
+            reports=heard.reports,
             transport=transport,
-            discovery=discovery,
-            description=peers.describe,
+            discovery=self.discovery,
+            stop=stop,
         )
         seams.settle()
         return RunningMember(
             parts,
             wal=wal,
             port=seams.port(parts),
-            waiting=Waiting(config, seams.waiting_port),
-            tls=tls,
+            waiting=waiting,
+            lookout=lookout,
+            tls=self._tls,
             shutdown=self._shutdown,
             step_down=step_down,
             jitter=seams.jitter,
             tasks=(
-                partial(seams.guard_files, opened, self._shutdown.fail),
+                partial(seams.guard_files, config, opened, self._shutdown.fail),
                 partial(seams.record_times, parts.revision_times),
                 repairs.run,
             ),
@@ -174,7 +202,9 @@ class _Builder:
 
     def _fail(self, error: BaseException) -> None:
         if isinstance(error, Diverged):
-            error = record_divergence(self._seams.disk, self._config, error)
+            disk, config = self._seams.disk, self._config
+            error = Diverged(lost_writes_message(disk, config, str(error)))
+            record_divergence(disk, config, str(error))
         self._shutdown.fail(error)
 
     def _open_backend(self, path: str) -> LmdbBackend:

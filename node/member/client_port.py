@@ -13,6 +13,7 @@ from math import inf
 
 from esker.node.activity.call_log import CallLog
 from esker.node.activity.observer import Observer
+from esker.node.apply.members import is_under_repair
 from esker.node.codec.json_codec import JsonCodec
 from esker.node.codec.protobuf_codec import ProtobufCodec
 from esker.node.member.history import History, read
@@ -164,7 +165,14 @@ class ClientPort:
     def _values(self) -> Mapping[str, object]:
         """The values that /debug/vars shows."""
         consensus, store = self._parts.consensus, self._parts.replica.store
+        members = self._parts.replica.applier.members
+        repairs = {
+            member.peerURLs[0]: {"count": count, "active": is_under_repair(members, member)}
+            for member in members.list()
+            if (count := members.repair_of(member.ID).count)
+        }
         return {
+            "repairs": repairs,
             "raft.term": consensus.term,
             "raft.leader": f"{consensus.leader:x}",
             "mvcc.revision": store.current_rev,

@@ -1,10 +1,11 @@
-"""One start of a member: opens its data, or has it replaced if it is damaged, and runs.
+"""One start of a member: decides who it is, prepares its data directory accordingly, and runs.
 
-    start ──► is there a marker? ── no ──► open ──► run ──► damage ──► write the marker, restart
-                   │ yes                    ▲
-                   └──► wait for a new ID ──┴─ move the files aside
+    examine the files ──► decide ── open, found or join ──► run ── damage ──► restart
+           ▲                 │ wait, or be replaced
+           └── ask the peers ┘
 
-The restart gives the repair a process without the threads, locks and memory maps of the old data.
+The rules are in `node.membership.decision`; this module only carries them out. The restart gives a
+repair a process without the threads, locks and memory maps of the old data.
 """
 
 from __future__ import annotations
@@ -12,30 +13,34 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable
+from functools import partial
 
 from esker.node.config.settings import NodeConfig
-from esker.node.member.build import open_member
+from esker.node.config.validate import bootstrap_errors
+from esker.node.member.build import Builder
+from esker.node.member.data_directory import DataDirectory
 from esker.node.member.run import RunningMember
 from esker.node.member.seams import Seams
-from esker.node.member.shutdown import Shutdown
-from esker.node.membership.join import check_superseded, other_urls
-from esker.node.membership.repair import wait_for_replacement
+from esker.node.member.shutdown import Restart, Shutdown
+from esker.node.member.waiting import Waiting
+from esker.node.membership.advice import Advice, advise, finding_of
+from esker.node.membership.decision import Action, Decision, Reason, decide
+from esker.node.membership.facts import Condition, Directory, Flags, Heard
+from esker.node.membership.survey import Survey
 from esker.node.net.auto_tls import with_auto_tls
-from esker.node.net.peer_sockets import peer_sockets
-from esker.node.storage.bootstrap import BootstrapError, Directories, MemberIdentity
-from esker.node.storage.damage import Damage, Marker, damage_in, salvage_advice
-from esker.node.storage.divergence import reject_if_diverged
-from esker.raft.net.discovery import Discovery
+from esker.node.storage.bootstrap import BootstrapError, MemberIdentity
+from esker.node.storage.damage import damage_in, salvage_advice
+from esker.node.storage.divergence import record_divergence
+from esker.node.storage.file_guard import FilesGone
+from esker.raft.core.errors import EntriesLost
 
 log = logging.getLogger("esker.repair")
 
-PATIENCE_SECONDS = 4.0
-"""A leader contacts a damaged member within this time, even if it has to be elected first."""
-REMINDER_SECONDS = 60.0
-
-
-class Restart(Exception):
-    """The member has found damage and recorded it. Starting it again repairs it."""
+POLL_SECONDS = 0.5
+_EARLY_POLL_SECONDS, _EARLY_SECONDS = 0.05, 2.0
+"""The members of a new cluster usually start together, and should find each other quickly."""
+DELETED_SECONDS = 5.0
+"""How long an operator who has deleted the data directory gets to put another in its place."""
 
 
 async def run_member(
@@ -45,100 +50,195 @@ async def run_member(
     *,
     opened: Callable[[RunningMember], None],
     serving: Callable[[], None] = lambda: None,
+    stopped: Callable[[], None] = lambda: None,
+    suspicion: str = "",
 ) -> None:
-    """Run a member until `shutdown`. Call `opened` before it joins Raft, and `serving` once it
-    accepts clients.
+    """Run a member until `shutdown`. Call `opened` before it joins Raft, `serving` once it accepts
+    clients, and `stopped` once it has closed its files. `suspicion` comes from a `Restart`.
 
-    Raises Restart, BootstrapError if the data is damaged and cannot be repaired, or whatever else
-    stopped the member.
+    Raises Restart, BootstrapError with advice for the operator, or whatever stopped the member.
     """
-    reject_if_diverged(seams.disk, config)
-    marker, member = Marker(seams.disk, Directories.of(config)), None
+    life = _Lifecycle(with_auto_tls(config), seams, shutdown, suspicion)
     try:
-        member = await _open(config, seams, shutdown, marker)
+        member = await life.start()
         opened(member)
-        await member.run(serving)
+        try:
+            await member.run(serving)
+        except Exception as error:
+            stopped()
+            await life.after_error(member, error)
+            raise
         if member.was_removed:
-            parts = member.parts
-            own, known = parts.consensus.member_id, parts.replica.applier.members.list()
-            await check_superseded(config, _discovery(config, seams), parts.cluster_id, own, known)
-    except Exception as error:
+            stopped()
+            await life.after_removal(member)
+    finally:
+        await life.end()
+
+
+class _Lifecycle:
+    """The steps of `run_member`."""
+
+    def __init__(
+        self, config: NodeConfig, seams: Seams, shutdown: Shutdown, suspicion: str
+    ) -> None:
+        self._config = config
+        self._seams = seams
+        self._shutdown = shutdown
+        self._builder = builder = Builder(config, seams, shutdown)
+        self._files = DataDirectory(config, seams, builder, suspicion)
+        self._waiting = Waiting(config, seams.waiting_port)
+        self._survey = Survey(
+            Flags.of(config),
+            builder.discovery,
+            seams.same_addresses,
+            process=builder.process,
+            new_id=seams.jitter((1 << 64) - 1) + 1,
+        )
+
+    # -- starting
+
+    async def start(self) -> RunningMember:
+        """Wait until this member knows who it is, and build it. Raises BootstrapError."""
+        files, heard = self._files, Heard()
+        await files.examine()
+        decision = self._decide(heard)
+        if decision.action in (Action.WAIT, Action.REPLACE):
+            # Listening also catches a wrong address in time. The first start persists every
+            # member's peer URLs, so fixing the flag afterwards would have no effect.
+            async with self._survey.listening(self._config.listen_peer_urls):
+                decision, heard = await self._wait()
+        if decision.action is Action.EXIT:
+            raise await self._exit(files.found, decision, heard)
+        if decision.action is Action.OPEN:
+            loaded = await files.open()
+        elif decision.action is Action.FOUND:
+            if heard.former is not None:
+                log.warning("no member has any data left; starting a new, empty cluster")
+            loaded = await files.create(None)
+        else:
+            loaded = await files.create(self._prepare_join(decision))
+        return self._builder.assemble(loaded, self._survey.flags, heard, self._waiting, self._stop)
+
+    def _decide(self, heard: Heard) -> Decision:
+        config, found = self._config, self._files.found
+        # These flags were not validated if there was a directory, but it has turned out empty.
+        if found.condition is Condition.EMPTY and (errors := list(bootstrap_errors(config))):
+            raise BootstrapError(f"{config.data_dir} has no data, and {'; '.join(errors)}")
+        decision = decide(self._survey.flags, found, heard)
+        self._survey.announce(found, decision)
+        return decision
+
+    async def _wait(self) -> tuple[Decision, Heard]:
+        files, has_offered = self._files, False
+        while True:
+            heard = await self._survey.ask(files.found)
+            if files.is_changing():
+                self._survey.withdraw()
+                await self._waiting.report("its files to stop changing", "")
+                await files.examine_when_settled()
+                await asyncio.sleep(_EARLY_POLL_SECONDS)
+                continue
+            decision = self._decide(heard)
+            if decision.action not in (Action.WAIT, Action.REPLACE):
+                return decision, heard
+            if decision.action is Action.REPLACE and not has_offered:
+                has_offered, finding = True, finding_of(self._config, files.found, decision)
+                log.warning("asking the cluster to replace this member", extra={"reason": finding})
+            advice = self._advise(files.found, decision, heard)
+            await self._waiting.report(advice.state, advice.text, partial(self._salvage, advice))
+            is_early = heard.seconds < _EARLY_SECONDS
+            await asyncio.sleep(_EARLY_POLL_SECONDS if is_early else POLL_SECONDS)
+            await files.recheck()
+
+    def _prepare_join(self, decision: Decision) -> MemberIdentity:
+        assert decision.cluster is not None and decision.seat is not None
+        files, state, own = self._files, decision.cluster.state, decision.seat.ID
+        has_quorum = decision.reason is Reason.REPLACED or decision.cluster.has_leader
+        files.set_aside(finding_of(self._config, files.found, decision), has_quorum=has_quorum)
+        log.info("joining", extra={"cluster": f"{state.cluster:x}", "member": f"{own:x}"})
+        peers = [(member.ID, member.peerURLs) for member in state.members]
+        return MemberIdentity(own, state.cluster, self._config.initial_cluster_token, peers)
+
+    # -- stopping
+
+    def _advise(self, directory: Directory, decision: Decision, heard: Heard) -> Advice:
+        return advise(self._config, directory, decision, heard, self._builder.discovery.failures)
+
+    def _salvage(self, advice: Advice) -> str:
+        return salvage_advice(self._config) if advice.salvage else ""
+
+    async def _exit(self, directory: Directory, decision: Decision, heard: Heard) -> Exception:
+        advice = self._advise(directory, decision, heard)
+        return BootstrapError(advice.text + await asyncio.to_thread(self._salvage, advice))
+
+    def _stop(self, directory: Directory, decision: Decision) -> None:
+        """Stop the running member because of what it has heard."""
+        if self._shutdown.error is not None:
+            return
+        if decision.action is not Action.EXIT:
+            self._shutdown.fail(Restart("it has learned that these files may not be its own"))
+            return
+        text = self._advise(directory, decision, Heard()).text
+        if decision.reason is Reason.TWIN:
+            record_divergence(self._seams.disk, self._config, text)
+        self._shutdown.fail(BootstrapError(text))
+
+    async def after_error(self, member: RunningMember, error: Exception) -> None:
+        """Raise Restart if that can repair what has stopped the member, or advice if it cannot."""
         damage = damage_in(error)
         if damage is None:
-            raise
-        members = member.parts.replica.applier.members.list() if member else []
-        # With --force-new-cluster, a restart would use the same data again, forever.
-        if len(members) == 1 or config.force_new_cluster:
-            raise BootstrapError(f"{damage}. {salvage_advice(config)}") from damage
-        if not config.self_repair:
-            raise _not_repaired(str(damage), config) from damage
-        marker.write(Damage(str(damage), has_peers=bool(members or other_urls(config))))
-        if shutdown.is_requested and not (member and member.was_removed):
-            raise BootstrapError(f"{damage}. The next start repairs this member") from damage
-        raise Restart(str(damage)) from damage
+            return
+        is_alone = len(member.parts.replica.applier.members.list()) == 1
+        may_repair = self._survey.flags.may_repair and not is_alone
+        is_restarting = not self._shutdown.is_requested
+        if isinstance(damage, FilesGone) and (damage.was_moved or may_repair) and is_restarting:
+            await self._wait_for_files(damage)
+            if is_alone:  # Nobody could tell it that the new files are older.
+                raise BootstrapError(f"{damage}. Start it again to use the new files") from damage
+            raise Restart(str(damage)) from damage
+        if isinstance(damage, EntriesLost):
+            self._files.mark_forgetful(str(damage))
+        if not may_repair:
+            decision = Decision(Action.EXIT, Reason.NO_PEERS if is_alone else Reason.NO_REPAIR)
+            directory = Directory(Condition.DAMAGED, finding=str(damage))
+            raise await self._exit(directory, decision, Heard()) from damage
+        if not is_restarting:
+            raise BootstrapError(f"{damage}. The next start checks the files again") from damage
+        raise Restart(str(damage), suspicion=str(damage)) from damage
 
+    async def _wait_for_files(self, gone: FilesGone) -> None:
+        """The operator is probably putting other files there, so create nothing in the meantime."""
+        now, files = asyncio.get_running_loop().time, self._files
+        deadline = now() + DELETED_SECONDS
+        advice = (
+            f"{gone}. Move it back, or put a restored directory in its place. For a fresh copy from"
+            f" the cluster, run `{gone.recreate_command}`"
+        )
+        while not files.has_settled() or (
+            not self._seams.disk.exists(gone.path) and (gone.was_moved or now() < deadline)
+        ):
+            await self._waiting.report("its data directory", advice if gone.was_moved else "")
+            await asyncio.sleep(POLL_SECONDS / 2)
 
-async def _open(
-    config: NodeConfig, seams: Seams, shutdown: Shutdown, marker: Marker
-) -> RunningMember:
-    damage = marker.read()
-    if damage is not None and config.force_new_cluster:
-        marker.remove()  # The operator wants this data. Opening it shows whether it is usable.
-        damage = None
-    if damage is None:
-        return await open_member(config, seams, shutdown)
-    if not config.self_repair:
-        raise _not_repaired(f"{damage.reason} (recorded in {marker.path})", config)
-    identity = await _new_identity(config, seams, marker, damage)
-    suffix = marker.move_data_aside()
-    log.warning(
-        "moved the damaged files aside; getting a fresh copy from the cluster",
-        extra={"suffix": suffix, "member": f"{identity.member_id:x}"},
-    )
-    member = await open_member(config, seams, shutdown, identity)
-    marker.retire(suffix)
-    return member
+    async def after_removal(self, member: RunningMember) -> None:
+        """Raise Restart if the files are an older copy, whose member was replaced long ago.
 
-
-async def _new_identity(
-    config: NodeConfig, seams: Seams, marker: Marker, damage: Damage
-) -> MemberIdentity:
-    """Wait until the cluster has replaced this member, and give advice if that takes long."""
-    log.warning("waiting for the cluster to replace this member", extra={"reason": damage.reason})
-    discovery = _discovery(config, seams)
-    new_id = seams.jitter((1 << 64) - 1) + 1
-    waiting = asyncio.ensure_future(wait_for_replacement(config, discovery, new_id))
-    try:
-        await asyncio.wait([waiting], timeout=PATIENCE_SECONDS)
-        advice = ""
-        if not waiting.done():
-            advice = await asyncio.to_thread(salvage_advice, config)
-        if not waiting.done() and not damage.has_peers:
-            marker.remove()
-            raise BootstrapError(f"{damage.reason}. {advice}")
-        while not waiting.done():
-            log.error(
-                f"this member is damaged, and no leader has replaced it yet: {damage.reason}. Its"
-                " files are untouched. A repair needs a quorum of the other members, so start them."
-                " If only one is intact, restart it with --force-new-cluster, add this one with"
-                " `eskerctl member add --learner`, and promote it once it serves. If none is: "
-                f"{advice}. If you repair the files yourself, delete {marker.path}"
+        As in etcd, it is an error to start as a removed member, but not to be removed.
+        """
+        directory = member.lookout.directory()._replace(condition=Condition.REMOVED)
+        heard = await self._survey.ask(directory)
+        decision = decide(self._survey.flags, directory, heard)
+        if decision.action is Action.REPLACE and decision.seat is not None:
+            finding = (
+                f"{self._config.data_dir} is an older copy: it belongs to member"
+                f" {directory.state.member:x}, which member {decision.seat.ID:x} has replaced"
             )
-            await asyncio.wait([waiting], timeout=REMINDER_SECONDS)
-        return waiting.result()
-    finally:
-        waiting.cancel()
-        await asyncio.wait([waiting])
+            self._files.mark_forgetful(finding)
+            raise Restart(finding)
+        if not member.parts.replica.leader_changes:
+            raise await self._exit(directory, decision, heard)
+        log.warning(self._advise(directory, decision, heard).text)
 
-
-def _discovery(config: NodeConfig, seams: Seams) -> Discovery:
-    discovery: Discovery = seams.discovery(peer_sockets(with_auto_tls(config)))
-    return discovery
-
-
-def _not_repaired(reason: str, config: NodeConfig) -> BootstrapError:
-    return BootstrapError(
-        f"{reason}. Self-repair is off. If the other members have a quorum, turn it on, or move the"
-        f" data directory away and run `eskerctl member replace`. If not:"
-        f" {salvage_advice(config)}"
-    )
+    async def end(self) -> None:
+        await self._waiting.end()
+        self._files.close()

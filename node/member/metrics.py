@@ -19,6 +19,7 @@ from prometheus_client.registry import Collector
 
 from esker.node.api.status import CODE_NAMES, status_of
 from esker.node.api.version import API_VERSION, CLUSTER_VERSION
+from esker.node.apply.members import is_under_repair
 from esker.node.member.parts import Parts
 from esker.node.runtime.histograms import Durations
 from esker.node.server.counters import ApiCounters
@@ -116,6 +117,31 @@ def _raft(parts: Parts) -> Iterator[Metric]:
     )
 
 
+def _repairs(parts: Parts) -> Iterator[Metric]:
+    members = parts.replica.applier.members
+    repairs = CounterMetricFamily(
+        "esker_member_repairs", "Times that a damaged member was replaced.", labels=["peer"]
+    )
+    repairing = GaugeMetricFamily(
+        "esker_member_repairing", "1 while a replaced member catches up.", labels=["peer"]
+    )
+    for member in members.list():
+        repairs.add_metric(member.peerURLs[:1], members.repair_of(member.ID).count)
+        repairing.add_metric(member.peerURLs[:1], is_under_repair(members, member))
+    yield from (repairs, repairing)
+    yield _gauge(
+        "esker_member_waiting",
+        "1 while this member waits for its cluster and serves no clients.",
+        0,
+    )
+    yield _info(
+        "esker_cluster_origin",
+        "A random number that tells apart clusters that have the same ID.",
+        "origin",
+        f"{members.origin:x}",
+    )
+
+
 def _member(parts: Parts) -> Iterator[Metric]:
     changes, name = parts.member_changes, "etcd_server_"
     yield _counter(
@@ -129,18 +155,7 @@ def _member(parts: Parts) -> Iterator[Metric]:
     for error, count in changes.promotions_rejected.items():
         rejected.add_metric([status_of(error()).text], count)
     yield rejected
-    members = parts.replica.applier.members
-    repairs = CounterMetricFamily(
-        "esker_member_repairs", "Times that a damaged member was replaced.", labels=["peer"]
-    )
-    for member in members.list():
-        repairs.add_metric(member.peerURLs[:1], members.repair_of(member.ID).count)
-    yield repairs
-    yield _gauge(
-        "esker_member_waiting",
-        "1 while this member waits for its cluster and serves no clients.",
-        0,
-    )
+    yield from _repairs(parts)
     yield _gauge(name + "quota_backend_bytes", "Database quota in bytes.", parts.quota.bytes)
     budget = parts.budget
     yield _gauge("esker_client_memory_bytes", "Memory held for clients.", budget.used)

@@ -11,6 +11,7 @@ import asyncio
 import contextlib
 import logging
 from collections.abc import Callable, Coroutine, Sequence
+from math import inf
 from typing import Any
 
 from esker.mvcc.errors import BackendFailed, CorruptionError
@@ -21,15 +22,17 @@ from esker.node.member.parts import Parts
 from esker.node.member.shutdown import Shutdown
 from esker.node.member.step_down import StepDown
 from esker.node.member.waiting import Waiting
+from esker.node.membership.lookout import Lookout
 from esker.node.membership.publish import publish
 from esker.node.net.tls import Tls
+from esker.node.runtime.callbacks import wait_until_true
 from esker.raft.wal.thread import WalThread
 
 log = logging.getLogger("esker.member")
 
 _SWEEP_SECONDS = 0.05
 _PUBLISH_WAIT_SECONDS = 5.0
-_REPORT_SECONDS = 0.25
+_POLL_SECONDS = 0.25
 _COPY_ADVICE = "That takes a while for a large database. A failed transfer is logged, and retried"
 _LEADER_ADVICE = (
     "This member serves no clients before it has been part of a quorum. Start the other members,"
@@ -49,6 +52,7 @@ class RunningMember:
         wal: WalThread,
         port: ClientPort,
         waiting: Waiting,
+        lookout: Lookout,
         tls: Tls | None,
         shutdown: Shutdown,
         step_down: StepDown,
@@ -62,6 +66,7 @@ class RunningMember:
         self._wal = wal
         self._port = port
         self._waiting = waiting
+        self.lookout = lookout
         self._tls = tls
         self._shutdown = shutdown
         self._step_down = step_down
@@ -111,6 +116,7 @@ class RunningMember:
             parts.corruption_check.run(),
             parts.scrubber.run(),
             parts.certificates.run(),
+            self.lookout.run(),
             *(task() for task in self._tasks),
             self._publish(),
             self._serve_clients(serving),
@@ -119,6 +125,10 @@ class RunningMember:
 
     async def _publish(self) -> None:
         parts, published = self.parts, self._published.set
+        members, own = parts.replica.applier.members, parts.consensus.member_id
+        if self.lookout.is_repair:
+            # Its name tells the leader to promote it, which should wait until it has its copy.
+            await wait_until_true(lambda: members.get(own) is not None, inf)
         await publish(parts.config, parts.consensus, parts.replica, self._jitter, published)
 
     async def _sweep(self) -> None:
@@ -163,20 +173,28 @@ class RunningMember:
         serving()
 
     async def _wait_for_state(self) -> None:
-        """Wait until the applied state has this member's name.
+        """Wait until the applied state has this member's name, and the users if there are any.
 
         A member publishes its name after it has started, so that state has everything that was
         committed before. An earlier one may lack the users, and would let anyone in.
         """
         consensus, members = self.parts.consensus, self.parts.replica.applier.members
-        while not ((own := members.get(consensus.member_id)) and own.name):
+
+        def has_name() -> bool:
+            own = members.get(consensus.member_id)
+            return own is not None and bool(own.name)
+
+        changed = asyncio.Event()
+        members.observe(changed.set)
+        while not has_name() or self.lookout.lacks_users():
             if consensus.leader:
                 await self._waiting.report("a copy of the data from the leader", _COPY_ADVICE)
             else:
                 await self._waiting.report("a leader", _LEADER_ADVICE)
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(_REPORT_SECONDS):
-                    await self._published.wait()
+                async with asyncio.timeout(_POLL_SECONDS):
+                    await changed.wait()
+            changed.clear()
 
     async def _close(self) -> None:
         parts = self.parts

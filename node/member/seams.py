@@ -12,13 +12,16 @@ from typing import Any, NamedTuple
 
 from esker.mvcc.lmdb.backend import LmdbBackend
 from esker.mvcc.watch.watcher import Limits
+from esker.node.config.peer_urls import same_addresses
+from esker.node.config.settings import NodeConfig
 from esker.node.maintenance.revision_times import RevisionTimes
 from esker.node.member.client_port import ClientPort
 from esker.node.member.parts import Parts
 from esker.node.member.waiting import OpenPort, open_waiting_port
+from esker.node.membership.survey import SameAddresses
 from esker.node.runtime.interpreter import settle
 from esker.node.storage.bootstrap import check_snapshot_file
-from esker.node.storage.file_guard import guard_files
+from esker.node.storage.file_guard import fingerprint, guard_files
 from esker.node.storage.peer_snapshot import copy_state
 from esker.raft.core.types import Snapshot
 from esker.raft.net.discovery import Discovery
@@ -51,7 +54,9 @@ class Seams(NamedTuple):
     copy_state: Callable[[Any], SnapshotSource] = copy_state
     faults: Callable[[str, Snapshot], list[str]] = check_snapshot_file
     discovery: Callable[..., Any] = Discovery
+    same_addresses: SameAddresses = same_addresses
     guard_files: Callable[..., Any] = guard_files
+    fingerprint: Callable[[NodeConfig], object] = fingerprint
     record_times: Callable[[RevisionTimes], Any] = RevisionTimes.run
     port: Callable[[Parts], Any] = ClientPort
     waiting_port: OpenPort = open_waiting_port

@@ -9,17 +9,26 @@ from __future__ import annotations
 import asyncio
 import logging
 
-from esker.mvcc.errors import BackendFailed, CorruptionError
+from esker.mvcc.errors import BackendFailed
 from esker.node.maintenance.corruption_check import CorruptMember
 from esker.node.runtime import logs
+from esker.node.storage.bootstrap import BootstrapError
 from esker.node.storage.damage import damage_in
 from esker.raft.core.errors import Diverged
 from esker.raft.wal.replay import WalError
 
 log = logging.getLogger("esker.member")
 
-_EXTERNAL_ERRORS = (OSError, WalError, BackendFailed, CorruptionError, CorruptMember, Diverged)
+_EXTERNAL_ERRORS = (OSError, WalError, BackendFailed, BootstrapError, CorruptMember, Diverged)
 """Disk, network and data errors. They are logged without a traceback, which would not help."""
+
+
+class Restart(Exception):
+    """The member must start again. `suspicion` is the damage that its next start may not find."""
+
+    def __init__(self, reason: str, suspicion: str = "") -> None:
+        super().__init__(reason)
+        self.suspicion = suspicion
 
 
 class Shutdown:
@@ -43,6 +52,11 @@ class Shutdown:
         """Shut down because of a fatal error."""
         if self.error is None:
             self.error = error
-            trace = None if isinstance(error, _EXTERNAL_ERRORS) or damage_in(error) else error
-            log.critical("stopping on error", exc_info=trace, extra={"error": logs.reason(error)})
+            fields = {"error": logs.reason(error)}
+            if damage_in(error) or isinstance(error, Restart):
+                # Usually a repair follows. If not, the exit is logged as fatal.
+                log.warning("stopping, because the data cannot be used", extra=fields)
+            else:
+                trace = None if isinstance(error, _EXTERNAL_ERRORS) else error
+                log.critical("stopping on error", exc_info=trace, extra=fields)
         self.begun.set()

@@ -62,7 +62,7 @@ class StepDown:
 
     def removed_by_peer(self) -> None:
         """A peer has confirmed the removal, or the timeout has passed: stop."""
-        log.error("this member was removed from the cluster; stopping")
+        log.warning("this member was removed from the cluster; stopping")
         self._confirmed = True
         self._shutdown.stop()
 

@@ -17,29 +17,67 @@ from typing import Annotated
 
 import msgspec
 
+from esker.node.api.errors import ApplyError
 from esker.node.api.messages import Member
 from esker.node.apply.lineage import Lineage, Summary, conflict
-from esker.node.apply.members import Members
+from esker.node.apply.members import Members, listed
+from esker.node.config.peer_urls import check_peer_urls
+from esker.node.replication.replica import Replica
 from esker.node.storage.bootstrap import MemberIdentity
 from esker.raft.core.errors import Diverged
+from esker.raft.core.types import NONE
 
 
 class Description(msgspec.Struct):
-    """The member list as of log entry `index`. `origin` is the cluster's random identifier (see
-    `node.apply.members.Members`), and `cluster` its ID.
+    """What a process says about itself and its cluster. A field that it does not know is zero.
 
-    A process that has no data lists no members. If it is waiting for a repair, `new_id` is the ID
-    that it offers (`repair.py`), and `name` its own. `repaired` lists the IDs made that way.
+    - `members`: the member list as of log entry `index`. Empty unless it runs Raft and has a state.
+    - `cluster`, `origin`: the cluster's ID and random identifier (`node.apply.members.Members`).
+    - `repaired`: the IDs that repairs have added.
+    - `member`, `process`: its member ID, and a random number that identifies the process.
+    - `founds`: if its directory is empty, the ID of the cluster that its flags describe.
+    - `new_id`, `replaces`: it asks the leader to replace one member ID with the other.
     """
 
     index: int
     members: list[Member]
     origin: int = 0
     cluster: int = 0
-    new_id: Annotated[int, msgspec.Meta(ge=0)] = 0
-    name: str = ""
     repaired: list[int] = []
     lineage: Summary = Summary()
+    member: int = 0
+    process: int = 0
+    token: str = ""
+    revision: int = 0
+    has_leader: bool = False
+    has_auth: bool = False
+    is_damaged: bool = False
+    founds: int = 0
+    new_id: Annotated[int, msgspec.Meta(ge=0)] = 0
+    replaces: int = 0
+
+    def is_same_cluster(self, other: Description) -> bool:
+        """A cluster has no origin until its first member has published its name."""
+        has_origins = self.origin and other.origin
+        return self.cluster == other.cluster and (not has_origins or self.origin == other.origin)
+
+
+def description_of(replica: Replica, identity: MemberIdentity, process: int) -> Description:
+    applier, members = replica.applier, replica.applier.members
+    return Description(
+        replica.applied_index,
+        listed(members),
+        members.origin,
+        identity.cluster_id,
+        repaired=[each.ID for each in members.list() if members.repair_of(each.ID).count],
+        lineage=applier.lineage.summary(),
+        member=identity.member_id,
+        process=process,
+        token=identity.token,
+        revision=replica.store.current_rev,
+        has_leader=replica.leader != NONE,
+        has_auth=applier.auth.enabled,
+    )
 
 
 describe = msgspec.msgpack.Encoder().encode
@@ -49,9 +87,14 @@ _DECODE = msgspec.msgpack.Decoder(Description).decode
 def read_description(data: bytes) -> Description:
     """Raises ValueError if `data` is not a description."""
     try:
-        return _DECODE(data)
+        description = _DECODE(data)
+        for member in description.members:
+            check_peer_urls(member.peerURLs)
     except RecursionError as error:
         raise ValueError("sent a description that is nested too deeply") from error
+    except ApplyError as error:
+        raise ValueError(f"sent a description with invalid peer URLs: {error!r}") from error
+    return description
 
 
 class Peers:
@@ -61,6 +104,7 @@ class Peers:
       member starts with the members that it discovered.
     - `_heard`: each peer's latest description.
     - `applied()`: the index of the last entry reflected in `members`.
+    - `told_observers`: get the descriptions of processes that want no stream.
     """
 
     def __init__(
@@ -69,6 +113,7 @@ class Peers:
         identity: MemberIdentity,
         applied: Callable[[], int],
         *,
+        description: Callable[[], Description],
         lineage: Lineage,
         diverged: Callable[[Diverged], None],
         removed_by_log: Callable[[], None],
@@ -80,6 +125,8 @@ class Peers:
         """
         self.peers: dict[int, list[str]] = {}
         self.was_removed = removed_by_peer
+        self.told_observers: list[Callable[[bytes], None]] = []
+        self._description = description
         self._members = members
         self._own = identity.member_id
         self._applied = applied
@@ -103,11 +150,11 @@ class Peers:
         self._observers.append(changed)
 
     def describe(self) -> bytes:
-        members = self._members
-        own = Description(self._applied(), members.list(), members.origin, members.cluster_id)
-        own.repaired = [each.ID for each in own.members if members.repair_of(each.ID).count]
-        own.lineage = self._lineage.summary()
-        return describe(own)
+        return describe(self._description())
+
+    def told(self, description: bytes) -> None:
+        for observer in self.told_observers:
+            observer(description)
 
     def learn(self, sender: int, description: bytes) -> None:
         """Adopt `sender`'s description if it is newer than the local log.

@@ -21,7 +21,14 @@ import msgspec
 
 from esker.node.api import errors
 from esker.node.api.messages import Member, MemberUpdateRequest
-from esker.node.apply.members import ChangeKind, MemberChange, Members, encode_change, new_id
+from esker.node.apply.members import (
+    ChangeKind,
+    MemberChange,
+    Members,
+    encode_change,
+    listed,
+    new_id,
+)
 from esker.node.apply.requests import Caller
 from esker.node.apply.responses import MembersResponse
 from esker.node.auth.access import AccessControl
@@ -36,7 +43,7 @@ from esker.raft.driver.driver import RaftDriver
 from esker.raft.net.transport import CallFailed, PeerUnavailable, Transport
 
 _CONNECTED_SECONDS = 5.0
-"""A peer counts as connected once its stream has been open this long."""
+"""To add or remove a voter, a peer counts as connected once its stream has been open this long."""
 _CAUGHT_UP_SHARE = 0.9
 """A learner has caught up when it has this share of the leader's log."""
 _RETRY_SECONDS = 0.05
@@ -196,7 +203,7 @@ class MemberChanges:
             # The leader is removing itself. Its peers disconnect as soon as they apply the change,
             # possibly before it has responded.
             await self._until(lambda: self._members.is_removed(leader))
-            return MembersResponse(self._members.list())
+            return MembersResponse(listed(self._members))
         if reply.refusal:
             raise _ERRORS.get(reply.refusal, errors.RequestTimedOut)(reply.why)
         await self._until(lambda: self._consensus.applied_index >= reply.index)
@@ -265,8 +272,9 @@ class MemberChanges:
             if not member.name or not self._caught_up(member_id):
                 raise errors.LearnerNotReady
             if self._config.strict_reconfig_check:
-                reachable = self._transport.active_since(member_id) is not None
-                check_promoting(self._voters(), reachable=reachable)
+                # A voter that was promoted a moment ago counts: the learner is running already.
+                reachable = self._connected(member_id, 0.0)
+                check_promoting(self._voters(seconds=0.0), reachable=reachable)
             response = await self._change(ChangeKind.PROMOTE, member)
         except errors.ApplyError as error:
             self.promotions_rejected[type(error)] += 1
@@ -280,18 +288,18 @@ class MemberChanges:
             raise errors.MemberNotFound
         return member
 
-    def _voters(self, without: int = NONE) -> list[Voter]:
+    def _voters(self, without: int = NONE, seconds: float = _CONNECTED_SECONDS) -> list[Voter]:
         return [
-            Voter(bool(member.name), self._connected(member.ID))
+            Voter(bool(member.name), self._connected(member.ID, seconds))
             for member in self._members.list()
             if not member.isLearner and without != member.ID
         ]
 
-    def _connected(self, member_id: int) -> bool:
+    def _connected(self, member_id: int, seconds: float) -> bool:
         if member_id == self._consensus.member_id:
             return True
         since = self._transport.active_since(member_id)
-        return since is not None and self._loop.time() - since >= _CONNECTED_SECONDS
+        return since is not None and self._loop.time() - since >= seconds
 
     def _caught_up(self, member_id: int) -> bool:
         matches = self._driver.matches()

@@ -59,7 +59,8 @@ class Replica:
     They are too short for the loop's clock, which counts milliseconds. `_spent` is the time of the
     unfinished entry's slices so far.
 
-    `_lost_term` is the latest term whose leader's process is known to have exited.
+    `leader` is the known leader, or NONE. `_lost_term` is the latest term whose leader's process is
+    known to have exited.
 
     Except during an installation, the applier writes to `store`, and the database's applied index
     never exceeds `applied_index`.
@@ -96,7 +97,7 @@ class Replica:
         self._copy_state = copy_state
         self._hit = hit
         self._loop = asyncio.get_running_loop()
-        self._known_leader = NONE
+        self.leader = NONE
         self._lost_term = 0
         self._applied_term = 0
         applier.compaction_observers.append(compactor.submit)
@@ -193,8 +194,8 @@ class Replica:
         return self.backend.durable_index
 
     def role_changed(self, soft: SoftState, term: int) -> None:
-        if soft.leader != self._known_leader:
-            self._known_leader = soft.leader
+        if soft.leader != self.leader:
+            self.leader = soft.leader
             if soft.leader != NONE:
                 self.leader_changes += 1
         log.info(

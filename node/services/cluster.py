@@ -11,7 +11,7 @@ from esker.node.api.messages import (
     MemberRemoveRequest,
     MemberUpdateRequest,
 )
-from esker.node.apply.members import Members
+from esker.node.apply.members import Members, listed
 from esker.node.apply.requests import Caller
 from esker.node.membership.reconfigure import MemberChanges
 from esker.node.replication.consensus import Consensus
@@ -30,7 +30,7 @@ class ClusterService:
         """Without `linearizable`, the list is this member's view and may be stale."""
         if request.linearizable:
             await wait_for_result(self._consensus.linearizable)
-        return MemberListResponse(members=self._members.list())
+        return MemberListResponse(members=listed(self._members))
 
     async def add(self, request: MemberAddRequest, caller: Caller) -> MemberAddResponse:
         result = await self._changes.add(request.peerURLs, caller, is_learner=request.isLearner)

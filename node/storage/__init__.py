@@ -5,5 +5,6 @@ restore            creates it from a snapshot file; `etcd_files` converts etcd's
 force_new_cluster  recovers from permanent quorum loss
 compactor          deletes compacted revisions in the background
 peer_snapshot      copies the database for a lagging peer
-file_guard         stops the member if its files are deleted
+damage             keeps damaged files; `divergence` keeps a member with conflicting data down
+file_guard         stops the member if its files are moved or deleted
 """

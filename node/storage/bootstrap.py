@@ -14,10 +14,11 @@ next start repeats both steps. So if the WAL exists, the database has the initia
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import logging
 import os
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Any, NamedTuple
 
 import msgpack
@@ -31,7 +32,7 @@ from esker.node.config.settings import NodeConfig
 from esker.node.runtime.callbacks import wait_for_result
 from esker.node.storage.force_new_cluster import force_new_cluster
 from esker.raft.core.types import ConfState, HardState, Snapshot
-from esker.raft.wal.disk import Disk
+from esker.raft.wal.disk import Disk, DiskLock
 from esker.raft.wal.replay import WalState
 from esker.raft.wal.snapshotter import SnapshotFile, Snapshotter
 from esker.raft.wal.wal import Wal
@@ -40,6 +41,8 @@ log = logging.getLogger("esker.bootstrap")
 
 FIRST_INDEX = 1
 FIRST_TERM = 1
+BUILDING = "restoring"
+"""The subdirectory of the data directory in which a restore builds the member."""
 ETCD_DATABASE = "db"
 """The name of etcd's database file in member/snap/."""
 
@@ -88,6 +91,11 @@ class Opened(NamedTuple):
     backend: LmdbBackend
     snapshotter: Snapshotter
 
+    def close(self) -> None:
+        """Close files that no member has used, or that it has failed to start on."""
+        self.wal.close()
+        _close_quietly(self.backend)
+
 
 class Directories(NamedTuple):
     """The paths of a member's directories.
@@ -99,6 +107,18 @@ class Directories(NamedTuple):
     wal: str
     snap: str
     backend: str
+
+    @property
+    def member(self) -> str:
+        return os.path.dirname(self.backend)
+
+    @property
+    def damage_marker(self) -> str:
+        return os.path.join(self.member, "DAMAGED")
+
+    @property
+    def divergence_marker(self) -> str:
+        return os.path.join(self.member, "DIVERGED")
 
     @classmethod
     def of(cls, config: NodeConfig) -> Directories:
@@ -119,6 +139,7 @@ class Opener(NamedTuple):
 
     `faults(path, snapshot)` lists the problems with a received database. `observe_snapshot` gets
     two durations for each received snapshot, in seconds: its fsync, and first byte to durable.
+    `make_room(size)` is called before a snapshot of that many bytes is received.
     """
 
     disk: Disk
@@ -127,10 +148,22 @@ class Opener(NamedTuple):
     faults: Callable[[str, Snapshot], list[str]]
     hit: Callable[[str], None] = lambda name: None
     observe_snapshot: Callable[[float, float], None] = lambda synced, whole: None
+    make_room: Callable[[int], None] = lambda size: None
+    uses_thread: bool = False
+
+    async def verified_backend(self, path: str) -> LmdbBackend:
+        """Verifying takes a second per million rows, and a waiting member must keep responding."""
+        if self.uses_thread:
+            return await asyncio.to_thread(self.backend, path)
+        return self.backend(path)
 
     def snapshotter(self, directories: Directories) -> Snapshotter:
         return Snapshotter(
-            self.disk, directories.snap, faults=self.faults, observe=self.observe_snapshot
+            self.disk,
+            directories.snap,
+            faults=self.faults,
+            observe=self.observe_snapshot,
+            make_room=self.make_room,
         )
 
 
@@ -144,46 +177,40 @@ async def open_data(
     `joining` is this member's identity in a running cluster. `source` is the digest of the snapshot
     that a new cluster is restored from. Both are ignored if a WAL exists.
 
-    The directory stays locked until the WAL, which has its own lock, is open. This keeps two
-    processes from creating the same member.
+    The caller must hold `lock_member` if another process might use the directory.
     """
     disk, directories = opener.disk, Directories.of(config)
-    if disk.exists(os.path.join(directories.snap, ETCD_DATABASE)):
-        raise BootstrapError(
-            f"{config.data_dir} contains etcd data. Convert it into a new directory with"
-            f" `eskerctl snapshot restore {os.path.join(directories.snap, ETCD_DATABASE)}"
-            " --skip-hash-check --data-dir ...`, or copy the keys from the running etcd with"
-            " `eskerctl make-mirror`"
-        )
+    reject_etcd_data(config, disk)
     make_directory(disk, os.path.dirname(directories.wal))
     make_directory(disk, directories.backend)
-    with _locked(config, disk):
-        if disk.exists(directories.wal):
-            return await _reopen(config, opener, directories)
-        return _create(config, opener, directories, joining, source)
+    if disk.exists(directories.wal):
+        return await _reopen(config, opener, directories)
+    return _create(config, opener, directories, joining, source)
 
 
-def check_wal_not_lost(config: NodeConfig, opener: Opener) -> None:
-    """Raise DataLost if there is a used database but no WAL.
+def reject_etcd_data(config: NodeConfig, disk: Disk) -> None:
+    """Raise BootstrapError if the data directory is etcd's."""
+    database = os.path.join(Directories.of(config).snap, ETCD_DATABASE)
+    if disk.exists(database):
+        raise BootstrapError(
+            f"{config.data_dir} contains etcd data. Convert it into a new directory with"
+            f" `eskerctl snapshot restore {database} --skip-hash-check --data-dir ...`, or copy the"
+            " keys from the running etcd with `eskerctl make-mirror`"
+        )
 
-    Call this before talking to peers. Such a member must not tell them that it has no data, or they
-    could found an empty cluster.
+
+def lock_member(config: NodeConfig, disk: Disk) -> DiskLock:
+    """Lock the existing `member` folder. Raises BootstrapError if another process has.
+
+    The WAL's lock is not enough: a process with another --wal-dir would open the live database.
     """
-    disk, directories = opener.disk, Directories.of(config)
-    if disk.exists(directories.backend) and not disk.exists(directories.wal):
-        with _locked(config, disk):
-            if not disk.exists(directories.wal):  # Another process may just have created it.
-                _open_unused(opener, directories).close()
-
-
-@contextlib.contextmanager
-def _locked(config: NodeConfig, disk: Disk) -> Iterator[None]:
     try:
-        lock = disk.lock(os.path.dirname(Directories.of(config).backend))
+        return disk.lock(Directories.of(config).member)
     except BlockingIOError as error:
-        raise BootstrapError(f"{config.data_dir} is in use by another process") from error
-    with contextlib.closing(lock):
-        yield
+        raise BootstrapError(
+            f"{config.data_dir} is in use by another process. Stop that one, or use another"
+            " --data-dir"
+        ) from error
 
 
 def _open_unused(opener: Opener, directories: Directories) -> LmdbBackend:
@@ -267,7 +294,7 @@ async def _reopen(config: NodeConfig, opener: Opener, directories: Directories) 
     with contextlib.ExitStack() as on_error:
         on_error.callback(wal.close)
         identity = MemberIdentity.unpack(state.metadata)
-        backend = opener.backend(directories.backend)
+        backend = await opener.verified_backend(directories.backend)
         on_error.callback(_close_quietly, backend)
         snapshotter = opener.snapshotter(directories)
         await _adopt_snapshot(state, directories, backend, snapshotter)
@@ -277,7 +304,8 @@ async def _reopen(config: NodeConfig, opener: Opener, directories: Directories) 
         if members.cluster_id not in (0, identity.cluster_id):
             raise BootstrapError(
                 f"{directories.backend} belongs to cluster {members.cluster_id:x}, but the WAL in"
-                f" {directories.wal} belongs to cluster {identity.cluster_id:x}"
+                f" {directories.wal} belongs to cluster {identity.cluster_id:x}. Check --data-dir"
+                " and --wal-dir, and that their volumes are mounted"
             )
         if state.snapshot.index == 0 and backend.applied()[0] == FIRST_INDEX and not state.entries:
             # The first start crashed between creating the WAL and writing the initial state to it.
@@ -317,7 +345,7 @@ def check_log_covers(state: WalState, applied: tuple[int, int], directories: Dir
 
 
 def _close_quietly(backend: LmdbBackend) -> None:
-    with contextlib.suppress(BackendFailed):  # Startup has already failed for another reason.
+    with contextlib.suppress(BackendFailed, CorruptionError):  # Nothing in it is needed.
         backend.close()
 
 

@@ -1,37 +1,39 @@
-"""Records that a member's data is damaged, moves it aside, and says what can still be saved.
+"""Keeps a member's damaged files, and says what can still be saved from them.
 
-    member/DAMAGED              why; while it exists, the data must not be used
+    member/DAMAGED              the files lack promises, although they pass every check
     member/wal.damaged-1        the files, once the cluster has agreed to replace the member
-    member/DAMAGED.damaged-1    the marker, once the new member has a log
+    member/DAMAGED.damaged-1    why they were moved aside
 
-docs/self-repair.md has the procedure and why it is safe.
+Other damage is not recorded: every start looks for it again. docs/self-repair.md has the procedure
+and why it is safe.
 """
 
 from __future__ import annotations
 
+import errno
+import logging
 import os
+import re
 import shlex
 from contextlib import closing
 from itertools import count
 
-import msgspec
-
 from esker.mvcc.errors import CorruptionError
 from esker.node.config.settings import NodeConfig
-from esker.node.storage.bootstrap import DataLost, Directories, make_directory
+from esker.node.storage.bootstrap import DataLost, Directories
 from esker.node.storage.verification import salvageable_database
 from esker.raft.core.errors import EntriesLost
 from esker.raft.wal.disk import Disk
 from esker.raft.wal.replay import CorruptWal
+from esker.raft.wal.wal import RESERVE_BYTES, SEGMENT_BYTES
+
+log = logging.getLogger("esker.repair")
+
+WAL_BYTES = 2 * SEGMENT_BYTES + RESERVE_BYTES
+"""The space that a WAL needs: its segment, the next one, and its reserve."""
 
 _DAMAGE = (CorruptionError, CorruptWal, EntriesLost, DataLost)
-
-
-class Damage(msgspec.Struct):
-    """The marker's contents. Without `has_peers`, the member may be the only one."""
-
-    reason: str
-    has_peers: bool = True
+_SUFFIX = re.compile(r"(?:DAMAGED|wal|snap|backend)\.damaged-(\d{1,9})", re.ASCII)
 
 
 def damage_in(error: BaseException) -> Exception | None:
@@ -41,49 +43,120 @@ def damage_in(error: BaseException) -> Exception | None:
     return error if isinstance(error, _DAMAGE) else None
 
 
-class Marker:
-    """The marker file of one data directory. All methods block, and may raise OSError."""
+def write_note(disk: Disk, path: str, text: str) -> None:
+    """Durably create a file with one line of text, unless it exists. Raises OSError."""
+    if not disk.exists(path):
+        with closing(disk.open(path, create=True)) as file:
+            file.write_at(0, f"{text}\n".encode(errors="replace"))
+            file.sync()
+    disk.sync_dir(os.path.dirname(path))
+
+
+def read_note(disk: Disk, path: str) -> str:
+    """Return the text of a note, or "" if there is none. A crash may have left it empty."""
+    if not disk.exists(path):
+        return ""
+    text = disk.read(path).decode(errors="replace").strip("\0\n")
+    return text or f"see the log from before {path} was written"
+
+
+def remove_note(disk: Disk, path: str) -> None:
+    if disk.exists(path):
+        disk.remove(path)
+        disk.sync_dir(os.path.dirname(path))
+
+
+class DamagedFiles:
+    """The marker and the damaged set of one member. All methods block, and may raise OSError."""
 
     def __init__(self, disk: Disk, directories: Directories) -> None:
         self._disk = disk
         self._directories = directories
-        self._parent = os.path.dirname(directories.backend)
-        self.path = os.path.join(self._parent, "DAMAGED")
+        self._marker = directories.damage_marker
 
-    def read(self) -> Damage | None:
-        if not self._disk.exists(self.path):
-            return None
-        try:
-            return msgspec.json.decode(self._disk.read(self.path), type=Damage)
-        except msgspec.DecodeError:  # A crash interrupted `write`. The file's existence counts.
-            return Damage(f"see the log from before {self.path} was written")
+    def read_marker(self) -> str:
+        text = read_note(self._disk, self._marker)
+        return text and f"{text} (recorded in {self._marker})"
 
-    def write(self, damage: Damage) -> None:
-        make_directory(self._disk, self._parent)
-        if not self._disk.exists(self.path):
-            with closing(self._disk.open(self.path, create=True)) as file:
-                file.write_at(0, msgspec.json.encode(damage) + b"\n")
-                file.sync()
-        self._disk.sync_dir(self._parent)
+    def write_marker(self, finding: str) -> None:
+        write_note(self._disk, self._marker, finding)
 
-    def remove(self) -> None:
-        self._disk.remove(self.path)
-        self._disk.sync_dir(self._parent)
+    def remove_marker(self) -> None:
+        remove_note(self._disk, self._marker)
 
-    def move_data_aside(self) -> str:
-        """Rename the member's directories, and return the suffix that they got."""
-        disk, paths = self._disk, (*self._directories, self.path)
-        suffixes = (f".damaged-{number}" for number in count(1))
-        suffix = next(s for s in suffixes if not any(disk.exists(path + s) for path in paths))
-        for path in filter(disk.exists, self._directories):
+    def suffixes(self) -> list[str]:
+        """The suffixes of the sets in the data directory, oldest first."""
+        return [f".damaged-{number}" for number in self._numbers(self._directories.member)]
+
+    def _numbers(self, *parents: str) -> list[int]:
+        names = [
+            name for path in parents if self._disk.exists(path) for name in self._disk.list(path)
+        ]
+        return sorted({int(found[1]) for name in names if (found := _SUFFIX.fullmatch(name))})
+
+    def _all_numbers(self) -> list[int]:
+        return self._numbers(self._directories.member, os.path.dirname(self._directories.wal))
+
+    def move_aside(self, finding: str, *, delete_older: bool) -> str:
+        """Rename the member's directories. Return their new suffix, or "" if there are none."""
+        disk, older = self._disk, self._all_numbers()
+        present = list(filter(disk.exists, self._directories))
+        if not present:
+            self.remove_marker()
+            return ""
+        suffix = f".damaged-{max(older, default=0) + 1}"
+        for path in present:
             disk.rename(path, path + suffix)
             disk.sync_dir(os.path.dirname(path))
+        self.remove_marker()
+        for number in older if delete_older else ():
+            self._delete(number, *self._directories, self._marker)
+        try:
+            write_note(disk, self._marker + suffix, finding)
+        except OSError as error:
+            if error.errno != errno.ENOSPC:  # The log has the finding too.
+                raise
         return suffix
 
-    def retire(self, suffix: str) -> None:
-        """Keep the marker with the files that it describes."""
-        self._disk.rename(self.path, self.path + suffix)
-        self._disk.sync_dir(self._parent)
+    def make_room(self, copy_bytes: int) -> None:
+        """Delete the damaged files unless there is room for a WAL and for a database of
+        `copy_bytes` to double in size. Call this only while the cluster has a quorum.
+        """
+        directories = self._directories
+        parents = filter(self._disk.exists, (directories.member, os.path.dirname(directories.wal)))
+        if any(self._disk.free_bytes(path) < WAL_BYTES + 2 * copy_bytes for path in parents):
+            for number in self._all_numbers():
+                if self._delete(number, *directories):
+                    log.warning("deleted the damaged files: the fresh copy needs their space")
+
+    def _delete(self, number: int, *paths: str) -> bool:
+        present = list(filter(self._disk.exists, (f"{path}.damaged-{number}" for path in paths)))
+        for path in present:
+            _remove_tree(self._disk, path)
+            self._disk.sync_dir(os.path.dirname(path))
+        return bool(present)
+
+
+def _remove_tree(disk: Disk, path: str) -> None:
+    try:
+        for name in disk.list(path):
+            _remove_tree(disk, f"{path}/{name}")
+        disk.remove_dir(path)
+    except NotADirectoryError:
+        disk.remove(path)
+
+
+def move_away_command(config: NodeConfig) -> str:
+    """A shell command that empties the data directory, and keeps the files.
+
+    It moves the folders inside, because the directory itself may be a mount point.
+    """
+    directories = Directories.of(config)
+    paths = [directories.member, directories.wal] if config.wal_dir else [directories.member]
+    suffixes = (f".old-{number}" for number in count(1))
+    suffix = next(s for s in suffixes if not any(os.path.lexists(path + s) for path in paths))
+    present = [path for path in paths if os.path.lexists(path)] or paths
+    return " && ".join(shlex.join(["mv", path, path + suffix]) for path in present)
 
 
 def salvage_advice(config: NodeConfig) -> str:

@@ -51,6 +51,7 @@ from esker.node.apply.schema import (
 from esker.node.config.load import ConfigError, load
 from esker.node.config.settings import NodeConfig
 from esker.node.storage.bootstrap import (
+    BUILDING,
     BootstrapError,
     Directories,
     Opener,
@@ -62,8 +63,6 @@ from esker.raft.wal.disk import OsDisk
 from esker.raft.wal.wal import Wal
 
 GENERATION = "00000001"
-BUILDING = "restoring"
-"""The temporary subdirectory of the data directory."""
 
 _SAMPLE_ROWS = 10_000
 

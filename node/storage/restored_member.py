@@ -6,6 +6,7 @@ import asyncio
 import os
 import shutil
 from collections.abc import Iterable
+from contextlib import closing
 
 import lmdb
 
@@ -20,10 +21,16 @@ from esker.mvcc.schema import SCHEDULED_COMPACTED_REV, encode_int
 from esker.node.apply.members import Members
 from esker.node.apply.schema import END, FIRST, LEASE
 from esker.node.config.load import load
-from esker.node.storage.bootstrap import FIRST_TERM, BootstrapError, Directories, open_data
+from esker.node.storage.bootstrap import (
+    BUILDING,
+    FIRST_TERM,
+    BootstrapError,
+    Directories,
+    lock_member,
+    open_data,
+)
 from esker.node.storage.etcd_files.rows import FROM_ETCD, TO_ETCD, Row
 from esker.node.storage.restore import (
-    BUILDING,
     OPENER,
     RestoreError,
     bootstrap,
@@ -63,13 +70,12 @@ class RestoredMember:
     async def _read_membership(self) -> tuple[int, list[str]]:
         """Return the cluster ID, and the flags that the member was restored with."""
         config = load([f"--data-dir={self._data_dir}", f"--wal-dir={self._wal_dir}"], {})
-        opened = await open_data(config, OPENER, joining=None)
-        try:
+        with (
+            closing(lock_member(config, OPENER.disk)),
+            closing(await open_data(config, OPENER, joining=None)) as opened,
+        ):
             members = Members(opened.backend)
             members.restore()
-        finally:
-            opened.wal.close()
-            opened.backend.close()
         own = members.get(opened.identity.member_id)
         if own is None or opened.wal_state.entries or opened.wal_state.hard_state.term > FIRST_TERM:
             raise RestoreError(f"a member has already run on {self._data_dir}. Restore it again")

@@ -50,8 +50,8 @@ class Runner:
             return
         self.failed = True
         self.running = False
-        # Only the owner knows whether its own errors are bugs, so it logs the traceback.
-        log.critical("raft stops: %s", error)
+        # Only the owner knows whether this is a bug, or even fatal.
+        log.warning("raft stops: %s", error)
         self._on_fatal(error)
 
     def wake(self) -> None:

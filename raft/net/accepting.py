@@ -161,7 +161,7 @@ class IncomingHandshake(asyncio.Protocol):
         self._transport.write(reply.pack())
         if verdict != Verdict.ACCEPTED:
             self._warn(explain(self._acceptor.identity, hello, verdict))
-        if hello.kind == StreamKind.DISCOVER or verdict not in CONFIRMED:
+        if verdict not in CONFIRMED:
             self._transport.close()
         else:
             self._received = self._received[HELLO_BYTES:]
@@ -175,6 +175,10 @@ class IncomingHandshake(asyncio.Protocol):
         if confirmation.response != reply.challenge:
             raise NotAPeer(OLD_RESPONSE)
         hello = self._hello
+        if hello.kind == StreamKind.DISCOVER:
+            self._acceptor.identity.membership.told(confirmation.description)
+            self.abort()
+            return
         self._acceptor.identity.membership.learn(hello.sender, confirmation.description)
         # Check the Hello again, because the membership may have changed since our reply.
         if reply.verdict == self._acceptor.verdict(hello) == Verdict.ACCEPTED:

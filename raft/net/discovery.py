@@ -2,14 +2,15 @@
 
 A member that is joining, or has lost its disk, knows only its peers' addresses. It sends a DISCOVER
 Hello, whose reply carries the IDs and a cluster description as in any other handshake. Until it has
-an identity, it responds to such Hellos itself, and to no others.
+an identity, it responds to such Hellos itself, and to no others. The dialing side may send its own
+description in a Confirmation.
 """
 
 from __future__ import annotations
 
 import asyncio
 import secrets
-from collections.abc import AsyncIterator, Callable, Iterable
+from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from contextlib import ExitStack, asynccontextmanager
 from functools import partial
 from typing import Any
@@ -39,14 +40,13 @@ class Discovery:
         self._sockets = sockets
         self.failures: dict[str, str] = {}
 
-    async def ask(self, urls: Iterable[str], *, tell: bytes = b"") -> list[HelloReply]:
-        """Query all URLs concurrently, and return the replies that arrive in time, in URL order.
+    async def ask(self, urls: Sequence[str], *, tell: bytes = b"") -> dict[str, HelloReply]:
+        """Query all URLs concurrently, and return the replies that arrive in time, by URL.
 
-        Those that have no member ID are sent the description `tell`. Raises ValueError for an
-        invalid URL.
+        Each of them is sent the description `tell`. Raises ValueError for an invalid URL.
         """
-        queries = [self._query(url, tell) for url in urls]
-        return [reply for reply in await asyncio.gather(*queries) if reply is not None]
+        replies = await asyncio.gather(*(self._query(url, tell) for url in urls))
+        return {url: reply for url, reply in zip(urls, replies, strict=True) if reply is not None}
 
     async def _query(self, url: str, tell: bytes) -> HelloReply | None:
         address = PeerUrl.parse(url)
@@ -56,7 +56,7 @@ class Discovery:
         except (OSError, HandshakeRejected) as error:
             self.failures[url] = str(error) or type(error).__name__
             return None
-        if tell and not reply.member and not transport.is_closing():
+        if tell and not transport.is_closing():
             transport.write(Confirmation(reply.challenge, tell).pack())
             transport.close()
         else:
@@ -65,10 +65,10 @@ class Discovery:
 
     @asynccontextmanager
     async def answering(
-        self, urls: Iterable[str], description: bytes, told: Callable[[bytes], None]
+        self, urls: Iterable[str], description: Callable[[], bytes], told: Callable[[bytes], None]
     ) -> AsyncIterator[None]:
-        """Listen at `urls`, and reply with `description`. `told` gets the description that an asker
-        sends in return, and may reject it with ValueError.
+        """Listen at `urls`, and reply with `description()`. `told` gets the description that the
+        other side sends in return, and may reject it with ValueError.
 
         Raises OSError if a port is in use.
         """
@@ -82,7 +82,7 @@ class Discovery:
 class _Answer(asyncio.Protocol):
     """Responds to one DISCOVER Hello. A peer that wants a Raft stream is cut off, and retries."""
 
-    def __init__(self, description: bytes, told: Callable[[bytes], None]) -> None:
+    def __init__(self, description: Callable[[], bytes], told: Callable[[bytes], None]) -> None:
         self._description = description
         self._told = told
         self._received = self._challenge = b""
@@ -111,5 +111,5 @@ class _Answer(asyncio.Protocol):
             self._transport.abort()
             return
         self._challenge = secrets.token_bytes(CHALLENGE_BYTES)
-        fields = hello.challenge, self._challenge, self._description
+        fields = hello.challenge, self._challenge, self._description()
         self._transport.write(HelloReply(VERSION, Verdict.ACCEPTED, 0, 0, *fields).pack())

@@ -55,7 +55,7 @@ class StreamKind(IntEnum):
     MESSAGES = 1
     SNAPSHOT = 2
     DISCOVER = 3
-    """The dialing side only wants the reply. It sends zeros if it has no IDs yet."""
+    """The two sides only exchange descriptions. The Hello has no IDs; confirming is optional."""
 
 
 class Verdict(IntEnum):

@@ -122,6 +122,12 @@ class Membership(Protocol):
         of another cluster or of a conflicting log.
         """
 
+    def told(self, description: bytes) -> None:
+        """Take in a description from a process that wants no stream, and may belong to any cluster.
+
+        Raises ValueError if it is malformed.
+        """
+
     def was_removed(self) -> None:
         """A peer has reported that this member was removed."""
 

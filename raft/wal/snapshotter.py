@@ -70,14 +70,17 @@ class Snapshotter:
         *,
         faults: Callable[[str, Snapshot], list[str]] = lambda path, snapshot: [],
         observe: Callable[[float, float], None] = lambda synced, whole: None,
+        make_room: Callable[[int], None] = lambda size: None,
     ) -> None:
         """Create the directory if necessary, and delete the files of unfinished transfers.
 
         `faults(path, snapshot)` verifies a received file and returns its problems; it may block.
         After each successful transfer, `observe` gets the fsync time and the total time in seconds.
+        Before a transfer, `make_room` gets its size, and may delete dispensable files.
         """
         self.faults = faults
         self.observe = observe
+        self._make_room = make_room
         self._disk = disk
         self._path = path
         self._receiving: dict[str, SnapshotWriter] = {}
@@ -93,6 +96,7 @@ class Snapshotter:
 
         An earlier transfer of the same snapshot is aborted.
         """
+        self._make_room(size)
         free = self._disk.free_bytes(self._path)
         if size > free:
             raise NoRoom(f"the snapshot needs {size} bytes, but only {free} are free")

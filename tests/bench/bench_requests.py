@@ -25,6 +25,7 @@ import threading
 import time
 from base64 import b64encode
 from collections.abc import Iterator
+from functools import partial
 from http.client import HTTPConnection
 from typing import Any, NamedTuple
 
@@ -33,7 +34,7 @@ import uvloop
 from esker.node.api.messages import LeaseGrantRequest, PutRequest, RequestOp, TxnRequest
 from esker.node.apply.requests import Request
 from esker.node.config.load import load
-from esker.node.member.build import open_member
+from esker.node.member.lifecycle import run_member
 from esker.node.member.seams import Seams
 from esker.node.member.shutdown import Shutdown
 from esker.node.runtime.interpreter import settle
@@ -146,8 +147,8 @@ class Bench:
 
     async def run(self, keys: int, wanted: str) -> None:
         ending = Shutdown()
-        self.member = await open_member(self._config, Seams(hit=lambda name: None), ending)
-        running = asyncio.create_task(self.member.run())
+        seams, opened = Seams(hit=lambda name: None), partial(setattr, self, "member")
+        running = asyncio.create_task(run_member(self._config, seams, ending, opened=opened))
         while not await asyncio.to_thread(self._is_up):  # noqa: ASYNC110 (another port tells)
             await asyncio.sleep(0.1)
         await self._fill(keys)

@@ -171,3 +171,17 @@ def test_outdated_keys_are_marked(new_cluster: NewCluster, page: Page) -> None:
     page.click("Reload", ".tools button")
     page.shows("size", ".rows")
     page.hides("Listed at", ".tools")
+
+
+def test_a_repair(cluster: Cluster, page: Page) -> None:
+    leader, victim = cluster.wait_leader(), cluster.followers()[0]
+    page.open(leader)
+    page.shows("All three members are healthy.", "h1")
+    victim.kill()
+    victim.wipe()
+    victim.start(failpoints="install.before_current=sleep(4000)")
+    page.shows(f"{victim.name} is being repaired.", "h1")
+    page.shows("All three members are healthy.", "h1")
+    page.shows("1 repair", ".members")
+    page.shows(f"{victim.name} is repaired", ".events")
+    assert "has left" not in page.text(".events")

@@ -268,6 +268,6 @@ def test_moving_from_etcd_by_replaying_the_tail(new_servers: NewServers, tmp_pat
     assert target[0].client.call("lease/timetolive", {"ID": 5})["grantedTTL"] == "777"
 
     replay = ("backup", "replay", backup.destination, f"--data-dir={target[0].data_dir}")
-    assert "another process uses" in run(*replay).err
+    assert "in use by another process" in run(*replay).err
     target.end()
     assert "has already run" in run(*replay).err

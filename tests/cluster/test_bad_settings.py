@@ -179,7 +179,7 @@ def test_two_processes_bootstrap_one_data_directory(tmp_path: Path) -> None:
         fill(winner)
         check_filled(winner)
         assert "Traceback" not in loser.log()
-        assert "another process" in loser.log()
+        assert "another process" in loser.log() or "already in use" in loser.log()
     finally:
         first.end()
         second.end()

@@ -40,7 +40,7 @@ def test_one_survivor_forms_a_new_cluster_that_grows_again(
     survivor.start()
     survivor.wait_healthy()
     assert [int(member["ID"]) for member in survivor.client.members()] == [ids[2]]
-    assert cluster[0].wait_exit() == 0
+    assert cluster[0].wait_exit() == 1
     assert "removed from the cluster" in cluster[0].log()
     grow(survivor, Member("n5", tmp_path / "n5"))
 

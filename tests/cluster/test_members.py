@@ -164,7 +164,7 @@ def test_a_removed_member_exits_and_can_rejoin_with_a_new_id(tmp_path: Path) -> 
         gone.wait_exit()
         assert "removed from the cluster" in gone.log()
         gone.start()
-        assert gone.wait_exit() == 0
+        assert gone.wait_exit() == 1
         # The removed member is rejected with its old data, but can rejoin empty under a new ID.
         gone.wipe()
         gone.flags["initial-cluster-state"] = "existing"
@@ -330,6 +330,7 @@ def test_a_cluster_is_created_beside_a_member_of_an_older_one(tmp_path: Path) ->
         old.pause()
         for member in (one, two):
             member.wait_healthy()
+        one.client.put(b"new", b"1")  # A cluster without any writes would give way.
         old.resume()
         wait_until("it is refused", lambda: "belongs to another cluster" in old.log())
         leader, left = (one, two) if one.leads else (two, one)

@@ -102,14 +102,11 @@ def test_half_handshakes_are_ended(cluster: Cluster) -> None:
 
 def test_a_member_of_another_cluster(new_cluster: NewCluster) -> None:
     """Two clusters that each list a member of the other."""
-    one, two = new_cluster(3), new_cluster(3)
+    one, two = new_cluster(3).start(), new_cluster(3).start()
     for ours, theirs in ((one, two), (two, one)):
-        urls = [(m.name, m.peer_url) for m in ours.members[:2]] + [("n3", theirs[0].peer_url)]
-        for member in ours:
-            member.flags["initial-cluster"] = ",".join(f"{name}={url}" for name, url in urls)
-        ours.members.pop()
-    for member in (*one, *two):
-        member.start()
+        moved = {"ID": ours[2].id, "peerURLs": [theirs[0].peer_url]}
+        ours[0].client.call("cluster/member/update", moved)
+        ours.members.pop().end()
     for cluster in (one, two):
         cluster.wait_healthy()
         cluster[0].client.put(b"key", cluster[0].peer_url.encode())

@@ -9,10 +9,10 @@ import pytest
 from tests.cluster import eskerctl
 from tests.cluster.client import ApiError, b64
 from tests.cluster.conftest import NewCluster
-from tests.cluster.eskerctl import ok
 from tests.cluster.harness import Cluster, wait_until
 from tests.cluster.storage_faults import all_vote
 from tests.cluster.test_auth import CHEAP, switch_on
+from tests.cluster.test_operator import follow, says
 
 pytestmark = pytest.mark.slow
 
@@ -26,7 +26,7 @@ def test_a_member_that_loses_its_log_while_running_repairs_itself(cluster: Clust
     found = leader.client.get(b"k", serializable=True)
     assert found is not None and found.value == b"v"
     assert list(leader.data_dir.glob("member/backend.damaged-1/*/data.mdb"))
-    assert "was deleted" in (leader.data_dir / "member" / "DAMAGED.damaged-1").read_text()
+    assert "no WAL" in (leader.data_dir / "member" / "DAMAGED.damaged-1").read_text()
     assert leader.client.metrics()[f'esker_member_repairs_total{{peer="{leader.peer_url}"}}'] == 1
 
 
@@ -64,7 +64,9 @@ def test_two_wiped_members_do_not_found_a_cluster(cluster: Cluster) -> None:
     for member in wiped:
         member.wipe()
         member.start()
-    wait_until("they wait", lambda: all(f"missing={third.name}" in each.log() for each in wiped))
+    wait_until(
+        "they wait", lambda: all(f"{third.name} does not respond" in each.log() for each in wiped)
+    )
     third.start()
     wait_until("they ask for help", lambda: all("--force-new-cluster" in m.log() for m in wiped))
     assert not any((member.data_dir / "member" / "wal").exists() for member in wiped)
@@ -72,13 +74,11 @@ def test_two_wiped_members_do_not_found_a_cluster(cluster: Cluster) -> None:
 
     # Follow the advice. The waiting member keeps running.
     waiting = wiped[0]
-    assert "member add --learner" in waiting.log()
     third.stop()
     third.flags["force-new-cluster"] = "true"
     third.start()
     third.wait_healthy()
-    urls = f"--peer-urls={waiting.peer_url}"
-    ok("member", "add", waiting.name, urls, "--learner", at=third.client_url)
+    follow(says(waiting, "no leader has replaced it"), "eskerctl member add", third)
     wait_until("it has a copy", lambda: bool(waiting.client.get(b"k", serializable=True)), 60)
 
 
@@ -93,6 +93,7 @@ def test_a_member_without_its_log_does_not_help_to_found_a_cluster(cluster: Clus
         member.wipe()
     for member in cluster:
         member.start()
-    wait_until("they ask for help", lambda: all("--force-new-cluster" in m.log() for m in cluster))
-    assert "The database is intact" in third.log()
+    for member in wiped:
+        says(member, f"{third.name} has files")
+    says(third, "The database is intact")
     assert not any((member.data_dir / "member" / "wal").exists() for member in cluster)

@@ -110,7 +110,8 @@ def test_repeated_repairs_back_off(new_cluster: NewCluster) -> None:
         FAULTS["deleted log"](victim)
         assert restart(cluster, victim, LOG, 90).seconds is not None
         repairs += 1
-    assert len(list(victim.data_dir.glob("member/backend.damaged-*"))) == repairs
+    kept = {path.suffix for path in victim.data_dir.glob("member/*.damaged-*")}
+    assert kept == {f".damaged-{repairs}"}
     metric = f'esker_member_repairs_total{{peer="{victim.peer_url}"}}'
     assert [member.client.metrics()[metric] for member in cluster] == [repairs] * 3
 

@@ -1,4 +1,4 @@
-"""Checks that damaged files are never deleted, and stay in place until the member is replaced."""
+"""Checks that damaged files stay in place until the member is replaced, and are then kept."""
 
 from __future__ import annotations
 
@@ -10,39 +10,37 @@ from tests.simulation.sim_cluster import SimMember
 
 
 class Evidence:
-    """The directories of a member that has just reported damage, and their durable files."""
+    """The directories of a member whose data has just been damaged."""
 
     def __init__(self, member: SimMember) -> None:
         self._name = member.name
         self._parent = member.disk.directory(f"/{member.name}/member")
         self._number = member.number
-        self._files = {
-            name: (directory, directory.names.items() & directory.durable.items())
+        self._directories = {
+            name: directory
             for name, directory in self._parent.names.items()
-            if name in ("wal", "snap", "backend") and isinstance(directory, Directory)
+            if name in ("wal", "backend") and isinstance(directory, Directory)
+            if self._parent.durable.get(name) is directory
         }
-        self._is_replaced = False
 
-    def excuse(self, name: str) -> None:
-        """A fault is about to delete the directory that is now called `name`."""
-        if name in self._files and self._files[name][0] is self._parent.names.get(name):
-            del self._files[name]
-
-    def check(self, history: History) -> None:
-        """Raises Violation."""
-        for name, (directory, files) in self._files.items():
-            if directory not in self._parent.names.values() or files - directory.names.items():
-                raise Violation(f"evidence: {self._name} has deleted files of its damaged {name}")
-            is_in_place = self._parent.names.get(name) is directory
-            if is_in_place and "DAMAGED" not in self._parent.names:
-                raise Violation(f"evidence: {self._name} has no marker for its damaged {name}")
-            if not is_in_place and not self._was_replaced(history):
+    def check(self, history: History, *, may_be_full: bool) -> None:
+        """Raises Violation. A second repair may delete the files, and so may a full disk."""
+        names = self._parent.names
+        for name, directory in self._directories.items():
+            if names.get(name) is directory:
+                continue
+            replacements = self._replacements(history)
+            if not replacements:
                 raise Violation(f"evidence: {self._name} moved its {name} before it was replaced")
+            if directory not in names.values() and replacements == 1 and not may_be_full:
+                raise Violation(f"evidence: {self._name} has deleted its damaged {name}")
 
-    def _was_replaced(self, history: History) -> bool:
-        self._is_replaced = self._is_replaced or any(
-            entry.type == EntryType.CONF_CHANGE
-            and decode_conf_change(entry.data).replaces == self._number
-            for entry in history.entries.values()
-        )
-        return self._is_replaced
+    def _replacements(self, history: History) -> int:
+        """How often the member and its successors have been replaced."""
+        count, number = 0, self._number
+        for _, entry in sorted(history.entries.items()):
+            if entry.type == EntryType.CONF_CHANGE:
+                change = decode_conf_change(entry.data)
+                if change.replaces == number:
+                    count, number = count + 1, change.member
+        return count

@@ -12,19 +12,20 @@ from typing import Any
 from esker.node.api.errors import RequestError, Retryable
 from esker.node.api.messages import AlarmAction, AlarmRequest, AlarmType
 from esker.node.apply.requests import CLUSTER
-from esker.node.member.lifecycle import Restart
 from esker.node.member.parts import Parts
+from esker.node.member.shutdown import Restart
 from esker.raft.wal.replay import WalError
 from tests.simulation.evidence import Evidence
 from tests.simulation.history import History, Violation
-from tests.simulation.sim_cluster import SimCluster, SimMember, peer_url
-from tests.simulation.sim_network import LinkFaults
+from tests.simulation.sim_cluster import SimCluster, SimMember
+from tests.simulation.sim_network import LinkFaults, host_of, peer_url
 from tests.simulation.swarm import Options
 from tests.simulation.workload import LOST, Client
 
 _KEEPER_SECONDS = 0.1
 _EXISTING = "--initial-cluster-state=existing"
 _STALE_FLAG = "no such peer URL"
+_REMOVED = "was removed from the cluster"
 ROOM = 1 << 40
 
 
@@ -35,7 +36,7 @@ class Keeper:
     - `broken`: members whose disk lost or changed data, each with the last index at that time. They
       must recover without the keeper, which only restarts them.
     - `held`: members that stay down until a condition holds.
-    - `evidence`: the files that each member has reported as damaged.
+    - `evidence`: the files that each member has last reported as damaged.
     - `unmounted`: whether most members are running on the wrong, empty directories.
     - `to_be_removed`: members that may be removed at any time.
     - `asked_to_stop`: members that are expected to exit.
@@ -53,7 +54,7 @@ class Keeper:
         self.hurt: dict[str, str] = {}
         self.broken: dict[str, int] = {}
         self.held: dict[str, Callable[[], bool]] = {}
-        self.evidence: dict[str, list[Evidence]] = {}
+        self.evidence: dict[str, Evidence] = {}
         self.unmounted = False
         self.to_be_removed: dict[str, None] = {}
         self.asked_to_stop: dict[str, None] = {}
@@ -110,8 +111,8 @@ class Keeper:
             await asyncio.sleep(_KEEPER_SECONDS)
             now = self.cluster.loop.time()
             for member in list(self.cluster.members.values()):
-                for each in self.evidence.get(member.name, []):
-                    each.check(self.history)
+                if evidence := self.evidence.get(member.name):
+                    evidence.check(self.history, may_be_full="no space" in self.options.faults)
                 if member.down and member.name not in self._retired:
                     self._keep_one(member, now)
             if now >= self._churn_at:
@@ -134,6 +135,12 @@ class Keeper:
 
     def damaged(self, member: SimMember) -> None:
         self.broken[member.name] = self.history.last_index
+        self.evidence.pop(member.name, None)
+
+    def keep_evidence(self, member: SimMember) -> None:
+        """The files of the stopped `member` are damaged, and must stay until it is replaced."""
+        if member.disk.exists(f"/{member.name}/member"):
+            self.evidence[member.name] = Evidence(member)
 
     def forgot(self, member: SimMember) -> None:
         """`member` has lost promises and cannot tell. Keep it down until the other intact members
@@ -191,7 +198,7 @@ class Keeper:
         present = leader.members.list()
         urls = {each.peerURLs[0] for each in present}
         for each in present:
-            name = each.peerURLs[0].removeprefix("http://").removesuffix(":2380")
+            name = host_of(each.peerURLs[0])
             if name not in self.cluster.members and name not in self._retired:
                 self.cluster.joining(name, self.options.settings).start()
         for member in list(self.cluster.members.values()):
@@ -221,7 +228,7 @@ class Keeper:
     def explains(self, member: SimMember) -> None:
         """Raise Violation if a process exited and no injected fault explains it."""
         failure, name = member.failure, member.name
-        if failure is None:
+        if failure is None or _REMOVED in str(failure):
             number = member.number
             removed = any(each.members.is_removed(number) for each in self.cluster.living()) or (
                 member.state is not None and member.state.replica.applier.members.is_removed(number)
@@ -232,7 +239,7 @@ class Keeper:
         hurt = name in self.hurt and isinstance(failure, WalError | OSError)
         damaged = name in self.broken and isinstance(failure, Restart)
         if damaged:
-            self.evidence.setdefault(name, []).append(Evidence(member))
+            self.keep_evidence(member)
         reasons = ("has no member", "no member responds", _STALE_FLAG)
         left_out = any(text in str(failure) for text in reasons)
         if not (hurt or damaged or left_out):

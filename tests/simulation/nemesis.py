@@ -18,6 +18,7 @@ from tests.simulation.history import History
 from tests.simulation.keeper import ROOM, Keeper
 from tests.simulation.sabotage import Saboteur
 from tests.simulation.sim_cluster import SimCluster, SimMember
+from tests.simulation.sim_network import Link
 from tests.simulation.swarm import Options
 from tests.simulation.workload import KvClient, Lessee
 
@@ -120,30 +121,25 @@ class Nemesis:
 
     # -- the network
 
-    def _ids(self) -> list[int]:
-        return [member.number for member in self.cluster.members.values()]
-
-    async def _cut(self, links: list[tuple[int, int]], seconds: float) -> None:
+    async def _cut(self, links: list[Link], seconds: float) -> None:
         network = self.cluster.network
-        for link in links:
-            network.cut_link(*link)
+        network.cut.update(links)
         self.history.journal.note("cut", "network", links)
         try:
             await asyncio.sleep(seconds)
         finally:
-            for link in links:
-                network.cut.discard(network.link(*link))
+            network.cut.difference_update(links)
 
     def _seconds(self) -> float:
         return self.random.choice((0.1, 0.5, 1.0, 4.0))
 
-    def _halves(self) -> list[tuple[int, int]]:
-        ids = self._ids()
-        side = self.random.sample(ids, self.random.randint(1, max(1, len(ids) - 1)))
+    def _halves(self) -> list[Link]:
+        hosts = list(self.cluster.members)
+        side = self.random.sample(hosts, self.random.randint(1, max(1, len(hosts) - 1)))
         leader = self.cluster.leader
         if leader is not None and self.random.random() < 0.4:
-            side = [leader.number]
-        return [(a, b) for a in ids for b in ids if (a in side) != (b in side)]
+            side = [leader.name]
+        return [(a, b) for a in hosts for b in hosts if (a in side) != (b in side)]
 
     async def _partition(self) -> None:
         await self._cut(self._halves(), self._seconds())
@@ -160,7 +156,7 @@ class Nemesis:
             await asyncio.sleep(0.3 * self.random.random())
 
     async def _clog(self) -> None:
-        network, link = self.cluster.network, self.random.choice(self._halves() or [(0, 0)])
+        network, link = self.cluster.network, self.random.choice(self._halves() or [("", "")])
         network.clogged[link] = self.random.choice((0.05, 0.3, 1.0))
         await asyncio.sleep(self._seconds())
         network.clogged.pop(link, None)
@@ -173,10 +169,10 @@ class Nemesis:
         client.timeout = timeout
         return client
 
-    def _around(self, member: SimMember) -> list[tuple[int, int]]:
+    def _around(self, member: SimMember) -> list[Link]:
         """All links to and from `member`."""
-        own = member.number
-        return [link for n in self._ids() if n != own for link in ((own, n), (n, own))]
+        own = member.name
+        return [link for n in self.cluster.members if n != own for link in ((own, n), (n, own))]
 
     async def _depose(self) -> Any:
         """Depose a leader without its knowledge.

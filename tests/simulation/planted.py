@@ -36,7 +36,7 @@ from tests.simulation import (
 )
 from tests.simulation.planted_bugs import Bug, Change
 from tests.simulation.simulator import NoEnd, Report, run_bounded
-from tests.simulation.swarm import REPAIR_SEEDS, draw
+from tests.simulation.swarm import OPERATOR_SEEDS, REPAIR_SEEDS, draw
 
 BUGS: dict[str, Bug] = {
     **planted_bugs.BUGS,
@@ -79,6 +79,7 @@ _INVARIANTS = (
     ("request ids:", "an id names one request"),
     ("evidence:", "damaged files are kept"),
     ("founding:", "one cluster"),
+    *((f"rule {number}:", f"the operator's rule {number}") for number in (1, 2, 3, 5)),
     ("liveness:", "liveness"),
     (" ended: ", "members' own assertions"),
     (" ended by itself", "members' own assertions"),
@@ -186,6 +187,8 @@ def seeds_of(bug: Bug, *, known: bool) -> list[int]:
     seeds = list(range(bug.within))
     if bug.needs == "repairs":
         seeds = [REPAIR_SEEDS + seed for seed in seeds]
+    elif bug.needs == "operator":
+        seeds = [OPERATOR_SEEDS + seed for seed in seeds]
     elif bug.needs:
         seeds = [seed for seed in seeds if getattr(draw(seed, Random(seed)), bug.needs)]
     if not known:

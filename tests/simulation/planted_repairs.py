@@ -7,27 +7,20 @@ from tests.simulation.planted_bugs import Bug, bug
 _REPAIRS = (
     bug(
         "wiped-keeps-id",
-        "a wiped founder starts again under its old ID",
-        ("node.membership.join:_meet_founders", "raise _data_lost(config, found, member)", "pass"),
-        seed=1_000_000_001,
-        within=200,
-    ),
-    bug(
-        "wiped-joins-again",
-        "a wiped member with --initial-cluster-state=existing joins again under its old ID",
-        ("node.membership.join:_join", "if found.has_started(member):", "if False:"),
-        seed=1_000_000_027,
+        "a wiped member starts again under its old ID",
+        ("node.membership.decision:_without_files", "if cluster.has_started(seat):", "if False:"),
+        seed=1_000_000_000,
         within=200,
     ),
     bug(
         "founded-by-quorum",
         "a quorum of members without data founds a cluster",
         (
-            "node.membership.join:_meet_founders",
-            "while missing:",
-            "while len(missing) > (len(config.initial_cluster) - 1) // 2:",
+            "node.membership.decision:_missing_founders",
+            "return missing",
+            "return missing if len(missing) > len(flags.peers) // 2 else []",
         ),
-        seed=1_000_000_215,
+        seed=1_000_000_000,
         within=400,
     ),
     bug(
@@ -45,11 +38,11 @@ _REPAIRS = (
         "new-id-repeated",
         "every attempt at a repair offers the same ID",
         (
-            "node.member.lifecycle:_new_identity",
+            "node.member.lifecycle:_Lifecycle.__init__",
             "seams.jitter((1 << 64) - 1) + 1",
             "int.from_bytes(config.name.encode())",
         ),
-        seed=1_000_000_006,
+        seed=1_000_000_000,
         within=100,
     ),
     bug(
@@ -74,35 +67,19 @@ _REPAIRS = (
         "moved-before-commit",
         "the files are moved aside before the replacement is committed",
         (
-            "node.member.lifecycle:_open",
-            "identity = await _new_identity(",
-            "marker.move_data_aside()\n    identity = await _new_identity(",
+            "node.member.lifecycle:_Lifecycle._wait",
+            "files, has_offered = self._files, False",
+            'files, has_offered = self._files, False\n    files.set_aside("", has_quorum=False)',
         ),
         seed=1_000_000_000,
         within=20,
     ),
     bug(
-        "evidence-overwritten",
-        "a second repair overwrites the files that the first one moved aside",
-        (
-            "node.storage.damage:Marker.move_data_aside",
-            "for s in suffixes if",
-            "for s in suffixes if s or",
-        ),
-        seed=1_000_000_001,
-        within=200,
-    ),
-    bug(
-        "marker-retired-early",
-        "the marker is retired while the damaged files are still in place",
-        (
-            "node.member.lifecycle:_new_identity",
-            "discovery = _discovery(config, seams)",
-            "discovery = _discovery(config, seams)\n    marker.remove()",
-        ),
-        ("node.member.lifecycle:_open", "marker.retire(suffix)", "pass"),
+        "evidence-deleted",
+        "a repair deletes the damaged files, although there is room for them",
+        ("node.storage.damage:DamagedFiles.make_room", "if any(", "if True or any("),
         seed=1_000_000_000,
-        within=200,
+        within=20,
     ),
     bug(
         "older-id-gives-up",
@@ -113,4 +90,151 @@ _REPAIRS = (
     ),
 )
 
-BUGS: dict[str, Bug] = {each.name: each._replace(needs="repairs") for each in _REPAIRS}
+_OPERATOR = (
+    bug(
+        "serves-before-its-copy",
+        "rule 1: a member without its state opens the client port",
+        ("node.member.run:RunningMember._serve_clients", "await self._wait_for_state()", "pass"),
+        seed=2_000_000_000,
+        within=100,
+    ),
+    bug(
+        "serves-without-users",
+        "rule 1: a member from before authentication opens the client port",
+        (
+            "node.membership.lookout:Lookout.lacks_users",
+            "return not own.has_auth and",
+            "return False and",
+        ),
+        seed=2_000_000_000,
+        within=100,
+    ),
+    bug(
+        "leader-trusts-follower",
+        "rule 1: the leader does not check the caller of a forwarded change",
+        (
+            "node.membership.reconfigure:MemberChanges._lead",
+            "self._access.require_root(self._access.current(request.caller))",
+            "pass",
+        ),
+        seed=2_000_000_000,
+        within=100,
+    ),
+    bug(
+        "founds-without-listening",
+        "rule 2: a member that lists only itself founds a cluster immediately",
+        ("node.membership.decision:_has_listened", "not flags.listens or", "True or"),
+        seed=2_000_000_000,
+        within=100,
+    ),
+    bug(
+        "twin-keeps-running",
+        "rule 2: an empty cluster does not stop when it meets the real one",
+        (
+            "node.membership.decision:_with_intact_files",
+            "if _gives_way(flags, directory, other):",
+            "if False:",
+        ),
+        seed=2_000_000_000,
+        within=100,
+    ),
+    bug(
+        "founds-beside-a-peer",
+        "rule 2: any response from the listed peers is enough to found a cluster",
+        (
+            "node.membership.decision:_without_seat",
+            "if _has_listed_peer(flags, cluster):",
+            "if False:",
+        ),
+        (
+            "node.membership.decision:_missing_founders",
+            "0 if state is None else state.founds",
+            "0 if state is None else flags.cluster_id",
+        ),
+        seed=2_000_000_000,
+        within=100,
+    ),
+    bug(
+        "founds-beside-a-restore",
+        "rule 2: empty members found a cluster instead of joining a restored one",
+        (
+            "node.membership.decision:_take_unused_seat",
+            "if cluster.state.cluster == flags.cluster_id:",
+            "if True:",
+        ),
+        seed=2_000_000_000,
+        within=100,
+    ),
+    bug(
+        "adopted-by-a-stranger",
+        "rule 3: any cluster that lists a member's address is its own",
+        ("node.membership.decision:_find_home", " and _is_own(flags, files, cluster, seat)", ""),
+        seed=2_000_000_000,
+        within=100,
+    ),
+    bug(
+        "copy-runs-as-its-peer",
+        "rule 3: a member runs on a copy of a peer's directory",
+        (
+            "node.membership.decision:_with_intact_files",
+            "if copy := _as_copy(flags, directory, heard, own):",
+            "if copy := None:",
+        ),
+        seed=2_000_000_000,
+        within=100,
+    ),
+    bug(
+        "damage-is-permanent",
+        "rule 4: a fault that has passed still counts as damage",
+        (
+            "node.member.data_directory:DataDirectory.examine",
+            "self.found = await self._find()",
+            "self.found = await self._find()\n    if self.found.condition is Condition.DAMAGED:\n"
+            "        self.mark_forgetful(self.found.finding)",
+        ),
+        seed=2_000_000_000,
+        within=100,
+    ),
+    bug(
+        "never-founds-again",
+        "rule 4: a member that has heard of its old cluster waits for it forever",
+        (
+            "node.membership.survey:announcement",
+            "is Condition.EMPTY:",
+            "is Condition.EMPTY and heard.former is None:",
+        ),
+        seed=2_000_000_000,
+        within=100,
+    ),
+    bug(
+        "keeps-the-space",
+        "rule 5: the damaged files keep the space that the copy needs",
+        ("node.storage.damage:DamagedFiles.make_room", "if any(", "if False and any("),
+        seed=2_000_000_000,
+        within=100,
+    ),
+    bug(
+        "repair-without-name",
+        "rule 5: a member under repair is listed without its name",
+        ("node.apply.members:_as_listed", "if member.name:", "if True:"),
+        seed=2_000_000_000,
+        within=100,
+    ),
+    bug(
+        "promotion-needs-a-pause",
+        "rule 5: a voter counts for a promotion only after five seconds",
+        (
+            "node.membership.reconfigure:MemberChanges._lead_promote",
+            "self._voters(seconds=0.0)",
+            "self._voters()",
+        ),
+        seed=2_000_000_000,
+        within=100,
+    ),
+)
+"""Each reverts the fix for one of the operator's moves in `moves.py`."""
+
+BUGS: dict[str, Bug] = {
+    **{each.name: each._replace(needs="repairs") for each in _REPAIRS},
+    **{each.name: each._replace(needs="operator") for each in _OPERATOR},
+}

@@ -15,7 +15,8 @@ from esker.raft.wal.replay import CorruptWal, replay_directory
 from tests.faulty_disk import SECTOR
 from tests.memory_backend import MemoryBackend
 from tests.simulation.keeper import Keeper
-from tests.simulation.sim_cluster import SimMember, Volume, peer_url
+from tests.simulation.sim_cluster import SimMember, Volume
+from tests.simulation.sim_network import peer_url
 
 KINDS = (
     *("rot at run time", "rot", "delete database", "flip log", "zero log", "zero log tail"),
@@ -63,6 +64,7 @@ class Saboteur:
             await asyncio.sleep(0)
             if not (member.down and self._damage_files(member, kind)):
                 return False
+            keeper.keep_evidence(member)
         keeper.done[f"damage: {kind}"] += 1
         return True
 
@@ -78,8 +80,6 @@ class Saboteur:
             self._keeper.forgot(member)
         elif kind in ("delete log", "delete database"):
             name = "wal" if kind == "delete log" else "backend"
-            for each in self._keeper.evidence.get(member.name, []):
-                each.excuse(name)
             return member.disk.erase(f"{folder}/{name}")
         elif "log" in kind:
             return self._damage_log(member, f"{folder}/wal", kind)

@@ -10,6 +10,7 @@ from types import SimpleNamespace
 from typing import Any, NamedTuple, Protocol
 
 from esker.mvcc.errors import CorruptionError
+from esker.mvcc.lmdb.backend import DEFAULT_LIMITS, BatchLimits
 from esker.mvcc.watch.watcher import Limits
 from esker.node.apply.members import Members
 from esker.node.config.load import load
@@ -19,7 +20,7 @@ from esker.node.member.lifecycle import run_member
 from esker.node.member.parts import Parts
 from esker.node.member.run import RunningMember
 from esker.node.member.seams import Seams
-from esker.node.member.shutdown import Shutdown
+from esker.node.member.shutdown import Restart, Shutdown
 from esker.node.server.sniffer import Sniffer
 from esker.raft.wal.wal import Wal
 from tests.faulty_disk import Directory
@@ -28,7 +29,7 @@ from tests.simulation.sim_backend import Platter, SimBackend, SimStateCopy, faul
 from tests.simulation.sim_discovery import Answer, SimDiscovery
 from tests.simulation.sim_disk import SimDisk
 from tests.simulation.sim_loop import Killed, Life, SimLoop
-from tests.simulation.sim_network import Network, SimTransport
+from tests.simulation.sim_network import Network, SimTransport, peer_url
 from tests.simulation.sim_wal import SimWal
 
 TOKEN = "simulated"
@@ -192,19 +193,21 @@ class SimMember:
         self.down = False
         self.life = Life(self.name)
         self.lives += 1
+        suspicion = self.failure.suspicion if isinstance(self.failure, Restart) else ""
         self.member = self.state = self.failure = self.kill_at = self.answer = None
         self.shutdown = Shutdown()
         self.calls = {}
         self.server = None
         loop = self.cluster.loop
         self.cluster.journal.note("start", self.name, self.lives)
-        loop.create_task(self._run(), context=self.life.context())
+        loop.create_task(self._run(suspicion), context=self.life.context())
 
-    async def _run(self) -> None:
+    async def _run(self, suspicion: str) -> None:
         life = self.life
         try:
             opened = partial(setattr, self, "member")
-            await run_member(self._config(), self._seams(), self.shutdown, opened=opened)
+            config, seams = self.config(), self.seams()
+            await run_member(config, seams, self.shutdown, opened=opened, suspicion=suspicion)
         except Exception as error:
             self.failure = error
         if not life.alive:
@@ -216,7 +219,7 @@ class SimMember:
         left = [str(task.get_coro()) for task in life.unfinished()[1:]]
         cluster.observer.ended(self, left)
         cluster.journal.note("end", self.name, type(self.failure).__name__)
-        cluster.network.ended(self.number, told=True)
+        cluster.network.ended(self.name, told=True)
         cluster.later(self._buried, life, False)
 
     def pause(self, seconds: float) -> bool:
@@ -232,6 +235,11 @@ class SimMember:
         if self.alive:
             self._die(power=power)
 
+    def discard(self) -> None:
+        """End the process at the end of a run, leaving nothing for the garbage collector."""
+        self.crash(power=False)
+        self.life.bury()
+
     def _die(self, *, power: bool) -> None:
         self.cluster.journal.note("power cut" if power else "kill", self.name)
         life = self.life
@@ -244,7 +252,7 @@ class SimMember:
         if self.state is not None:
             backend: Any = self.state.replica.backend
             backend.kill()
-        self.cluster.network.ended(self.number, told=not power)
+        self.cluster.network.ended(self.name, told=not power)
         self.cluster.later(self._buried, life, power)
 
     def _buried(self, life: Life, power: bool) -> None:
@@ -303,21 +311,24 @@ class SimMember:
 
     def opened(self, parts: Parts) -> None:
         self.state = parts
-        number, hosts = parts.consensus.member_id, self.cluster.network.hosts
-        hosts[number] = hosts.get(self.number, number)
-        self.number = number
+        self.number = parts.consensus.member_id
         self.cluster.observer.opened(self, parts)
 
     # -- the seams
 
-    def _config(self) -> NodeConfig:
+    def config(self) -> NodeConfig:
         return load([f"--name={self.name}", f"--data-dir=/{self.name}", *self.settings], {})
 
-    def _seams(self) -> Seams:
+    def seams(self) -> Seams:
         cluster = self.cluster
         random, disk = cluster.random, self.disk
 
-        def backend(path: str, **options: Any) -> SimBackend:
+        def backend(
+            path: str,
+            limits: BatchLimits = DEFAULT_LIMITS,
+            on_commit: Any = lambda stats: None,
+            **_: Any,
+        ) -> SimBackend:
             if not disk.exists(f"{path}/platter"):  # The directory is new, or was moved aside.
                 disk.open(f"{path}/platter", create=True).close()
                 disk.sync_dir(path)
@@ -328,8 +339,8 @@ class SimMember:
                 self.platter,
                 disk,
                 seconds=lambda: self._slowed(cluster.commit_seconds()),
-                batch_seconds=options["limits"].seconds,
-                on_commit=options["on_commit"],
+                batch_seconds=limits.seconds,
+                on_commit=on_commit,
                 hit=self._hit,
             )
 
@@ -352,7 +363,9 @@ class SimMember:
             discovery=lambda sockets: SimDiscovery(self),
             port=partial(_Port, self),
             waiting_port=_NoPort.open,
-            guard_files=lambda opened, fail: asyncio.sleep(0),
+            guard_files=lambda config, opened, fail: asyncio.sleep(0),
+            fingerprint=lambda config: None,
+            same_addresses=lambda urls, others: False,
             record_times=lambda times: asyncio.sleep(0),
             settle=lambda: None,
             watch_limits=cluster.watch_limits,
@@ -404,10 +417,8 @@ class SimCluster:
     def found(self, size: int, settings: list[str]) -> None:
         """Add the initial members, without starting them."""
         names = [f"m{number}" for number in range(1, size + 1)]
-        first = ",".join(f"{name}={peer_url(name)}" for name in names)
         for name in names:
-            own = [*_own(name), f"--initial-cluster={first}", *settings]
-            self.members[name] = SimMember(self, name, own)
+            self.members[name] = SimMember(self, name, self.flags(name, names, "new", settings))
 
     def joining(self, name: str, settings: list[str]) -> SimMember:
         """Add a member whose peer URL the cluster already knows, without starting it."""
@@ -415,8 +426,12 @@ class SimCluster:
         return member
 
     def joining_flags(self, name: str, settings: list[str]) -> list[str]:
-        known = ",".join(f"{each}={peer_url(each)}" for each in {**self.members, name: None})
-        place = [f"--initial-cluster={known}", "--initial-cluster-state=existing"]
+        return self.flags(name, list({**self.members, name: None}), "existing", settings)
+
+    @staticmethod
+    def flags(name: str, listed: list[str], state: str, settings: list[str]) -> list[str]:
+        known = ",".join(f"{each}={peer_url(each)}" for each in listed)
+        place = [f"--initial-cluster={known}", f"--initial-cluster-state={state}"]
         return [*_own(name), *place, *settings]
 
     def later(self, method: Callable[..., Any], *args: Any) -> None:
@@ -444,10 +459,6 @@ class SimCluster:
 
 async def _nothing() -> None:
     pass
-
-
-def peer_url(name: str) -> str:
-    return f"http://{name}:2380"
 
 
 def _own(name: str) -> list[str]:

@@ -37,6 +37,17 @@ _BROKEN_SECONDS = 0.5
 _REDIAL_SECONDS = 1.0
 """How long a rejected member waits before it retries."""
 
+Link = tuple[str, str]
+"""One direction between two hosts."""
+
+
+def peer_url(name: str) -> str:
+    return f"http://{name}:2380"
+
+
+def host_of(url: str) -> str:
+    return url.removeprefix("http://").removesuffix(":2380")
+
 
 @dataclass
 class LinkFaults:
@@ -53,27 +64,18 @@ class LinkFaults:
 
 @dataclass
 class Network:
-    """The simulated members and the links between them."""
+    """The hosts, by name, and the links between them."""
 
     random: Random
     journal: Journal
     faults: LinkFaults = field(default_factory=LinkFaults)
-    cut: set[tuple[int, int]] = field(default_factory=set)
-    clogged: dict[tuple[int, int], float] = field(default_factory=dict)
-    endpoints: dict[int, SimTransport] = field(default_factory=dict)
-    hosts: dict[int, int] = field(default_factory=dict)
-    """Each member's first ID. Links are cut by it, so that a partition outlasts a repair."""
+    cut: set[Link] = field(default_factory=set)
+    clogged: dict[Link, float] = field(default_factory=dict)
+    endpoints: dict[str, SimTransport] = field(default_factory=dict)
     context: contextvars.Context = field(default_factory=contextvars.copy_context)
     """The context for in-flight messages. It belongs to no process, so a message arrives even if
     its sender has died.
     """
-
-    def cut_link(self, sender: int, receiver: int) -> None:
-        """Cut the link in one direction. A full partition cuts both."""
-        self.cut.add(self.link(sender, receiver))
-
-    def link(self, sender: int, receiver: int) -> tuple[int, int]:
-        return self.hosts.get(sender, sender), self.hosts.get(receiver, receiver)
 
     def heal(self) -> None:
         """Heal all links. Delayed messages stay delayed, but no longer hold up later ones."""
@@ -82,21 +84,21 @@ class Network:
         for endpoint in self.endpoints.values():
             endpoint.arrival.clear()
 
-    def ended(self, member: int, *, told: bool) -> None:
-        """Record that `member`'s process has exited.
+    def ended(self, host: str, *, told: bool) -> None:
+        """Record that the process on `host` has exited.
 
         With `told`, its machine is still up and refuses connections, so peers notice immediately.
         """
-        endpoint = self.endpoints.pop(member, None)
+        endpoint = self.endpoints.pop(host, None)
         if endpoint is None or not told:
             return
         for peer in self.endpoints.values():
-            peer.refused(member)
+            peer.refused(host)
 
-    def reaches(self, sender: int, receiver: int) -> bool:
-        return self.link(sender, receiver) not in self.cut and receiver in self.endpoints
+    def reaches(self, sender: str, receiver: str) -> bool:
+        return (sender, receiver) not in self.cut and receiver in self.endpoints
 
-    def latency(self, sender: int, receiver: int) -> float:
+    def latency(self, sender: str, receiver: str) -> float:
         faults, random = self.faults, self.random
         seconds = faults.delay + faults.jitter * random.random()
         if random.random() < faults.slow:
@@ -135,20 +137,20 @@ class SimTransport:
 
     async def start(self, receiver: MessageReceiver) -> None:
         self._receiver = receiver
-        self._network.endpoints[self._member] = self
+        self._network.endpoints[self.name] = self
         self.membership.observe(self._follow)
         self._follow()
 
     async def stop(self) -> None:
-        if self._network.endpoints.get(self._member) is self:
-            del self._network.endpoints[self._member]
+        if self._network.endpoints.get(self.name) is self:
+            del self._network.endpoints[self.name]
         tasks = list(self._tasks)
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
 
     def _follow(self) -> None:
-        """Track the membership. The simulation addresses members by ID, not by URL."""
+        """Track the membership."""
         peers = self.membership.peers
         for member in [each for each in self._peers if each not in peers]:
             del self._peers[member]
@@ -158,6 +160,23 @@ class SimTransport:
         for member in peers:
             self._peers.setdefault(member, self._loop.time())
         self._to_describe = set(peers)
+
+    def _host(self, member: int) -> str:
+        """The host at a peer's URL, or "" if it is not a peer."""
+        urls = self.membership.peers.get(member)
+        return host_of(urls[0]) if urls else ""
+
+    def _verdict(self, peer: SimTransport, to: int) -> Verdict:
+        """What `peer` says when this member dials it to reach member `to`."""
+        hello = Hello(VERSION, StreamKind.MESSAGES, self._identity.cluster, self._member, to)
+        return judge(peer._identity, hello)
+
+    def _process(self, member: int) -> SimTransport | None:
+        """The process at a peer's URL, if it is that peer and has not rejected this member."""
+        peer = self._network.endpoints.get(self._host(member))
+        if peer is None or self._verdict(peer, member) != Verdict.ACCEPTED:
+            return None
+        return peer if self._accepted.get(peer, True) else None
 
     def can_read_snapshot(self, member: int) -> bool:
         return True
@@ -173,15 +192,14 @@ class SimTransport:
             self._send(message.to, message.type, encode_message(message))
 
     def _send(self, to: int, kind: int, data: bytes) -> None:
-        network, random = self._network, self._network.random
+        network, random, host = self._network, self._network.random, self._host(to)
         if to not in self._peers:
             return
-        if not network.reaches(self._member, to) or random.random() < network.faults.loss:
+        if not network.reaches(self.name, host) or random.random() < network.faults.loss:
             network.journal.note("lost", self.name, to, data)
-            self._greet_successor(to)
-            self._loop.call_later(network.latency(self._member, to), self._lost, to)
+            self._loop.call_later(network.latency(self.name, host), self._lost, to)
             return
-        due = self._loop.time() + network.latency(self._member, to)
+        due = self._loop.time() + network.latency(self.name, host)
         if random.random() < network.faults.reorder:
             network.journal.note("reordered", self.name, to)
         else:
@@ -190,58 +208,48 @@ class SimTransport:
         if to in self._to_describe:
             self._to_describe.discard(to)
             description = self.membership.describe()
-        self._on_the_way(due, to, data, description)
+        self._on_the_way(due, host, to, data, description)
         # A forwarded proposal that arrives twice is proposed twice. A TCP stream never duplicates
         # it, so the simulation does not either.
         if kind != MessageType.PROPOSE and random.random() < network.faults.duplicate:
             network.journal.note("duplicated", self.name, to)
-            late = network.latency(self._member, to) * random.choice((1, 1, 10, 100))
-            self._on_the_way(due + late, to, data)
+            late = network.latency(self.name, host) * random.choice((1, 1, 10, 100))
+            self._on_the_way(due + late, host, to, data)
 
-    def _greet_successor(self, to: int) -> None:
-        """A connection to a replaced member reaches the member that now has its URL."""
-        network, cluster = self._network, self._identity.cluster
-        for peer in network.endpoints.values():
-            is_there = f"http://{peer.name}:2380" in self.membership.peers.get(to, ())
-            if is_there and peer._member != to and network.reaches(self._member, peer._member):
-                hello = Hello(VERSION, StreamKind.MESSAGES, cluster, self._member, to)
-                if judge(peer._identity, hello) == Verdict.REMOVED_SENDER:
-                    self._loop.call_later(network.faults.delay, self.membership.was_removed)
-
-    def _on_the_way(self, due: float, to: int, data: bytes, description: bytes = b"") -> None:
+    def _on_the_way(
+        self, due: float, host: str, to: int, data: bytes, description: bytes = b""
+    ) -> None:
         context = self._network.context
-        self._loop.call_at(due, self._arrive, to, data, description, context=context)
+        self._loop.call_at(due, self._arrive, host, to, data, description, context=context)
 
-    def _arrive(self, to: int, data: bytes, description: bytes) -> None:
+    def _arrive(self, host: str, to: int, data: bytes, description: bytes) -> None:
         network = self._network
-        if not network.reaches(self._member, to):
+        if not network.reaches(self.name, host):
             network.journal.note("lost", self.name, to)
             self._loop.call_soon(self._lost, to, context=self._context)
             return
-        network.journal.note("message", self.name, network.endpoints[to].name, data)
-        network.endpoints[to].take(self, data, description)
+        network.journal.note("message", self.name, host, data)
+        network.endpoints[host].take(self, to, data, description)
 
-    def take(self, sender: SimTransport, data: bytes, description: bytes = b"") -> None:
-        """Deliver bytes from the network to this member, inside its own process."""
-        cluster, member, _ = self._identity
-        hello = Hello(VERSION, StreamKind.MESSAGES, cluster, sender._member, member)
-        verdict = judge(self._identity, hello)
+    def take(self, sender: SimTransport, to: int, data: bytes, description: bytes = b"") -> None:
+        """Deliver bytes for member `to` to this process, if it accepts the sender."""
+        verdict = sender._verdict(self, to)
         if verdict == Verdict.ACCEPTED:
             self._loop.call_soon(self._receive, sender, data, description, context=self._context)
-        elif self._network.endpoints.get(sender._member) is sender:
-            sender.refused_by(self, verdict)
+        elif self._network.endpoints.get(sender.name) is sender:
+            self._loop.call_soon(sender._lost, to, context=sender._context)
+            sender.refused_by(self, to, verdict)
 
-    def refused_by(self, peer: SimTransport, verdict: Verdict) -> None:
+    def refused_by(self, peer: SimTransport, to: int, verdict: Verdict) -> None:
         """`peer` rejects this member's connection. If the reason is that it does not know this
         member, it learns the membership from the end of the handshake.
         """
-        now, to = self._loop.time(), peer._member
-        if now < self._connect_again_at.get(to, 0.0) or not self._connected(to):
+        now, network = self._loop.time(), self._network
+        if now < self._connect_again_at.get(to, 0.0) or not network.reaches(peer.name, self.name):
             return
         self._connect_again_at[to] = now + _REDIAL_SECONDS
-        self._to_describe.add(to)
-        self._network.journal.note("refused", self.name, peer.name, verdict.name)
-        later = partial(self._loop.call_later, self._network.latency(self._member, to))
+        network.journal.note("refused", self.name, peer.name, verdict.name)
+        later = partial(self._loop.call_later, network.latency(self.name, peer.name))
         if verdict == Verdict.REMOVED_SENDER:
             later(self.membership.was_removed, context=self._context)
         elif verdict == Verdict.UNKNOWN_SENDER:
@@ -263,6 +271,10 @@ class SimTransport:
         )
         return self._learn(sender, sender.membership.describe())
 
+    def told(self, description: bytes) -> None:
+        """Deliver the description of a process that is probing this one."""
+        self._loop.call_soon(self.membership.told, description, context=self._context)
+
     def _learn(self, sender: SimTransport, description: bytes) -> bool:
         try:
             self.membership.learn(sender._member, description)
@@ -281,11 +293,10 @@ class SimTransport:
             self._told_unreachable[to] = now
             self._receiver.unreachable(to)
 
-    def refused(self, member: int) -> None:
-        """`member`'s process has exited, and its machine refuses connections."""
-        if member in self._peers:
-            network = self._network
-            seconds = network.latency(member, self._member)
+    def refused(self, host: str) -> None:
+        """The process on `host` has exited, and its machine refuses connections."""
+        for member in [each for each in self._peers if self._host(each) == host]:
+            seconds = self._network.latency(host, self.name)
             self._loop.call_later(seconds, self._receiver.gone, member, context=self._context)
 
     # -- snapshots
@@ -304,14 +315,14 @@ class SimTransport:
         self._receiver.snapshot_sent(to, ok)
 
     async def _send_chunks(self, message: Message, source: SnapshotSource) -> bool:
-        to, network = message.to, self._network
+        to, host, network = message.to, self._host(message.to), self._network
         data = encode_message(message)
         sink: SnapshotSink | None = None
         while True:
-            await asyncio.sleep(network.latency(self._member, to))
-            peer = network.endpoints.get(to)
+            await asyncio.sleep(network.latency(self.name, host))
+            peer = self._process(to)
             lost = network.random.random() < network.faults.loss
-            if peer is None or lost or not network.reaches(self._member, to):
+            if peer is None or lost or not network.reaches(self.name, host):
                 if sink is not None:
                     sink.abort()
                 return False
@@ -325,11 +336,11 @@ class SimTransport:
                 chunk = source.read(SNAPSHOT_CHUNK)
                 if not chunk:
                     peer.inside(sink.finish)
-                    peer.take(self, data)
+                    peer.take(self, to, data)
                     return True
                 peer.inside(sink.write, chunk)
             except (OSError, RaftError, Killed, PowerCut):
-                if sink is not None and network.endpoints.get(to) is peer:
+                if sink is not None and network.endpoints.get(host) is peer:
                     sink.abort()
                 return False
 
@@ -350,11 +361,11 @@ class SimTransport:
     async def call(self, member: int, kind: int, body: bytes, seconds: float = 5.0) -> bytes:
         network = self._network
         network.journal.note("question", self.name, member, kind, body)
-        peer = network.endpoints.get(member)
+        peer = self._process(member)
         answer: asyncio.Future[bytes] = self._loop.create_future()
         self._asked[answer] = member
         self._loop.call_later(
-            network.latency(self._member, member),
+            network.latency(self.name, self._host(member)),
             self._ask,
             member,
             kind,
@@ -365,7 +376,7 @@ class SimTransport:
         deadline = self._loop.time() + seconds
         while not answer.done():
             left = deadline - self._loop.time()
-            broken = network.endpoints.get(member) is not peer or not self._connected(member)
+            broken = self._process(member) is not peer or not self._connected(member)
             if left <= 0 or broken:
                 answer.cancel()
             else:
@@ -376,15 +387,17 @@ class SimTransport:
         return answer.result()
 
     def _connected(self, member: int) -> bool:
-        network = self._network
-        return network.reaches(self._member, member) and network.reaches(member, self._member)
+        network, peer = self._network, self._process(member)
+        if peer is None:
+            return False
+        return network.reaches(self.name, peer.name) and network.reaches(peer.name, self.name)
 
     def _ask(self, member: int, kind: int, body: bytes, answer: asyncio.Future[bytes]) -> None:
         network = self._network
-        peer, sender = network.endpoints.get(member), self._member
+        peer, sender = self._process(member), self._member
         if peer is None or answer.done():
             return
-        if not network.reaches(sender, member):
+        if not network.reaches(self.name, peer.name):
             # TCP retransmits until the caller abandons the connection.
             self._loop.call_later(_RESEND_SECONDS, self._ask, member, kind, body, answer)
             return
@@ -402,13 +415,13 @@ class SimTransport:
     def _reply(
         self, caller: SimTransport, answer: asyncio.Future[bytes], result: bytes | CallFailed
     ) -> None:
-        network, sender = self._network, caller._member
+        network, sender = self._network, caller.name
         if answer.done():
             return
-        if not network.reaches(self._member, sender):
+        if not network.reaches(self.name, sender):
             self._loop.call_later(_RESEND_SECONDS, self._reply, caller, answer, result)
             return
-        seconds = network.latency(self._member, sender)
+        seconds = network.latency(self.name, sender)
         self._loop.call_later(seconds, self._answered, answer, result, context=caller._context)
 
     def _spawn(self, coroutine: Coroutine[Any, Any, None]) -> None:

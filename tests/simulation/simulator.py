@@ -45,10 +45,11 @@ from tests.simulation.administering import USERS, Administrator
 from tests.simulation.history import History, Violation
 from tests.simulation.journal import Journal
 from tests.simulation.keeper import Keeper
+from tests.simulation.moves import OperatorRun
 from tests.simulation.nemesis import Nemesis
 from tests.simulation.sim_cluster import SimCluster, SimMember
 from tests.simulation.sim_loop import Life, SimLoop
-from tests.simulation.swarm import Options, draw
+from tests.simulation.swarm import OPERATOR_SEEDS, Options, draw
 from tests.simulation.watchdog import Watchdog
 from tests.simulation.watching import Listener, Watcher
 from tests.simulation.workload import KvClient, Lessee, Locker
@@ -154,6 +155,21 @@ class Simulation:
         except Violation as error:
             self.history.violated(str(error))
 
+    # -- the report
+
+    def lines(self) -> list[str]:
+        return self.options.lines()
+
+    def counts(self) -> Counter[str]:
+        history = self.history
+        counts = Counter({f"entry: {kind}": n for kind, n in history.kinds.items()})
+        counts.update({f"fault: {kind}": n for kind, n in self.nemesis.done.items()})
+        counts["operations"] = len(history.operations)
+        counts["answered"] = sum(operation.ended is not None for operation in history.operations)
+        counts["entries"] = len(history.entries)
+        counts["terms with a leader"] = len(history.leaders)
+        return counts
+
     # -- the run
 
     def run(self) -> None:
@@ -175,11 +191,10 @@ class Simulation:
 
     def _end_all(self) -> None:
         """Kill all processes and close their tasks, leaving nothing for the garbage collector."""
-        for member in self.everybody:
-            member.crash(power=False)
-        for life in [member.life for member in self.everybody] + [self.life]:
-            life.alive = False
-            life.bury()
+        for member in dict.fromkeys([*self.everybody, *self.cluster.members.values()]):
+            member.discard()
+        self.life.alive = False
+        self.life.bury()
         asyncio.set_event_loop(None)
         self.loop.close()
         self._patches.close()
@@ -414,7 +429,9 @@ def run(seed: int, seconds: float = SECONDS, tell: Callable[[str], None] | None 
     """Run one seed. Failures are returned in the report, not raised."""
     report = Report(seed)
     started = time.process_time()
-    simulation = Simulation(seed, seconds, tell)
+    simulation = (
+        OperatorRun(seed, tell) if seed >= OPERATOR_SEEDS else Simulation(seed, seconds, tell)
+    )
     try:
         simulation.run()
     except Violation as violation:
@@ -425,20 +442,13 @@ def run(seed: int, seconds: float = SECONDS, tell: Callable[[str], None] | None 
     journal = simulation.journal
     if report.problem:
         report.detail += "\n".join(
-            [*simulation.options.lines(), *journal.last(("disk", "message"))[-_LAST_EVENTS:]]
+            [*simulation.lines(), *journal.last(("disk", "message"))[-_LAST_EVENTS:]]
         )
     report.digest = journal.digest
     report.simulated = simulation.loop.time()
     report.took = time.process_time() - started
     report.counts.update({f"event: {kind}": count for kind, count in journal.counts.items()})
-    report.counts.update({f"entry: {kind}": n for kind, n in simulation.history.kinds.items()})
-    report.counts.update({f"fault: {kind}": n for kind, n in simulation.nemesis.done.items()})
-    report.counts["operations"] = len(simulation.history.operations)
-    report.counts["answered"] = sum(
-        operation.ended is not None for operation in simulation.history.operations
-    )
-    report.counts["entries"] = len(simulation.history.entries)
-    report.counts["terms with a leader"] = len(simulation.history.leaders)
+    report.counts.update(simulation.counts())
     return report
 
 

@@ -15,8 +15,9 @@ from esker.node.apply.requests import CLUSTER
 from esker.node.apply.responses import MembersResponse
 from esker.node.member.parts import Parts
 from tests.simulation.journal import Journal
-from tests.simulation.sim_cluster import SimCluster, SimMember, peer_url
+from tests.simulation.sim_cluster import SimCluster, SimMember
 from tests.simulation.sim_loop import SimLoop
+from tests.simulation.sim_network import peer_url
 
 SETTINGS = ["--heartbeat-interval=20", "--election-timeout=200", "--strict-reconfig-check=false"]
 

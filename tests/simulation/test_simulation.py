@@ -11,7 +11,7 @@ from functools import cache
 import pytest
 
 from tests.simulation import simulator
-from tests.simulation.swarm import REPAIR_SEEDS
+from tests.simulation.swarm import OPERATOR_SEEDS, REPAIR_SEEDS
 
 FIRST_SEED = int(os.environ.get("FIRST_SEED", "10000"))
 """Where the fresh seeds start. `make test-all` derives it from the commit."""
@@ -77,14 +77,16 @@ def test_fresh_seed(seed: int) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(REPAIR_SEEDS + 20, REPAIR_SEEDS + 40))
-def test_fixed_repair_seed(seed: int) -> None:
-    check_seed(seed)
+@pytest.mark.parametrize("base", [REPAIR_SEEDS, OPERATOR_SEEDS], ids=["repair", "operator"])
+@pytest.mark.parametrize("seed", range(20, 40))
+def test_fixed_light_seed(base: int, seed: int) -> None:
+    check_seed(base + seed)
 
 
 @pytest.mark.extended
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("first", range(FIRST_SEED, FIRST_SEED + 2000, 50))
-def test_fresh_repair_seeds(first: int) -> None:
+@pytest.mark.parametrize("base", [REPAIR_SEEDS, OPERATOR_SEEDS], ids=["repair", "operator"])
+def test_fresh_light_seeds(base: int, first: int) -> None:
     for seed in range(first, first + 50):
-        check_seed(REPAIR_SEEDS + seed)
+        check_seed(base + seed)

@@ -108,8 +108,8 @@ spec:
             httpGet: { path: /readyz, port: metrics }
             periodSeconds: 5
             timeoutSeconds: 5
-          # Only a member that hangs is restarted. One that is loading its data, or waiting for its
-          # peers or a repair, does not listen yet, and an httpGet probe would kill it.
+          # Only a member that hangs is restarted. One that is loading its data does not listen yet,
+          # and an httpGet probe would kill it.
           livenessProbe:
             exec:
               command:

@@ -95,10 +95,14 @@ def test_a_problem_of_one_member(
     assert words in found.what + found.solution
 
 
-def test_the_advice_allows_for_a_repair_in_progress() -> None:
-    found = problems(error="never", started=False, is_learner=True)
-    assert [each.check.value for each in found] == ["two-members", "member-not-started"]
-    assert all("repairing itself" in each.solution for each in found)
+def test_a_repair_in_progress_needs_no_operator() -> None:
+    (found,) = problems(error="HTTP 400", is_learner=True, is_repairing=True, repairs=1)
+    assert (found.check, found.severity) == (Check.REPAIRING, ADVICE)
+
+
+def test_repeated_repairs_are_reported() -> None:
+    assert problems(repairs=1) == []
+    assert [each.check for each in problems(repairs=2)] == [Check.REPEATED_REPAIRS]
 
 
 @pytest.mark.parametrize(

@@ -259,6 +259,7 @@ class FakeServer:
         self.leases = FakeLeases(self.lessor)
         self.members = SimpleNamespace(
             version=2,
+            origin=0xD,
             removed=lambda: [0xC],
             is_removed=lambda number: number == 0xC,
             repair_of=lambda number: Repair(),

@@ -176,6 +176,9 @@ class Roster:
         if description:
             self.learned.append((sender, description))
 
+    def told(self, description: bytes) -> None:
+        self.learned.append((0, description))
+
     def was_removed(self) -> None:
         self.own_removals += 1
 

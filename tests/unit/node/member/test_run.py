@@ -10,7 +10,8 @@ from pathlib import Path
 import pytest
 
 from esker.node.config.load import load
-from esker.node.member.build import open_member
+from esker.node.member.lifecycle import run_member
+from esker.node.member.run import RunningMember
 from esker.node.member.seams import Seams
 from esker.node.member.shutdown import Shutdown
 
@@ -23,9 +24,21 @@ def settings(path: Path, **flags: str) -> list[str]:
         "--listen-client-urls=http://127.0.0.1:0",
         "--advertise-client-urls=http://127.0.0.1:1",
         "--initial-advertise-peer-urls=http://127.0.0.1:1",
-        "--initial-cluster=default=http://127.0.0.1:1",
         *(f"--{name.replace('_', '-')}={value}" for name, value in flags.items()),
     ]
+
+
+async def start(flags: list[str], shutdown: Shutdown) -> tuple[RunningMember, asyncio.Task[None]]:
+    """Run a member in a task, and return both once it is open."""
+    opened: asyncio.Future[RunningMember] = asyncio.get_running_loop().create_future()
+    seams = Seams(hit=lambda name: None)
+    task = asyncio.create_task(
+        run_member(load(flags, {}), seams, shutdown, opened=opened.set_result)
+    )
+    await asyncio.wait([task, opened], return_when=asyncio.FIRST_COMPLETED)
+    if task.done():
+        task.result()
+    return opened.result(), task
 
 
 async def test_failed_assertion_in_a_callback_stops_the_member(
@@ -35,8 +48,7 @@ async def test_failed_assertion_in_a_callback_stops_the_member(
         raise error
 
     loop, shutdown = asyncio.get_running_loop(), Shutdown()
-    member = await open_member(load(settings(tmp_path), {}), Seams(hit=lambda name: None), shutdown)
-    running = asyncio.create_task(member.run())
+    _, running = await start(settings(tmp_path), shutdown)
     loop.call_soon(fail, ConnectionResetError("the client has left"))
     await asyncio.sleep(0.01)
     assert not shutdown.begun.is_set()
@@ -52,12 +64,11 @@ async def test_replicated_writes_fit_despite_a_lower_quota(quota: str, tmp_path:
     """Only the member that receives a write checks its quota. Every other member must have room
     for the write, even if its own quota is lower.
     """
-    config = load(settings(tmp_path, quota_backend_bytes=quota), {})
     shutdown = Shutdown()
-    member = await open_member(config, Seams(hit=lambda name: None), shutdown)
+    member, running = await start(settings(tmp_path, quota_backend_bytes=quota), shutdown)
     map_size = member.parts.replica.backend._rows.generation.env.info()["map_size"]
     shutdown.stop()
-    await member.run()
+    await running
     assert map_size >= 128 << 30
 
 
@@ -67,7 +78,7 @@ async def test_a_wrong_peer_address_leaves_no_data(tmp_path: Path) -> None:
         "--initial-advertise-peer-urls=http://203.0.113.1:1",
         "--initial-cluster=default=http://203.0.113.1:1",
     ]
-    wrong = load([*settings(tmp_path, listen_peer_urls="http://203.0.113.1:1"), *flags], {})
+    wrong = [*settings(tmp_path, listen_peer_urls="http://203.0.113.1:1"), *flags]
     with pytest.raises(OSError, match=r"cannot listen for peers on 203\.0\.113\.1:1"):
-        await open_member(wrong, Seams(hit=lambda name: None), Shutdown())
+        await start(wrong, Shutdown())
     assert os.listdir(tmp_path) == []

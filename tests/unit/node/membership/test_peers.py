@@ -43,6 +43,7 @@ class Stage:
             self.members,
             MemberIdentity(1, 5, "token", found if joins else []),
             lambda: self.applied,
+            description=lambda: Description(self.applied, self.members.list(), origin),
             lineage=self.lineage,
             diverged=self.diverged.append,
             removed_by_log=lambda: self.removed.append("log"),

@@ -1,31 +1,58 @@
-"""Telling a deleted file from one that cannot be examined."""
+"""Telling a deleted file from one that was moved, or that cannot be examined."""
 
 from __future__ import annotations
 
+import asyncio
 import errno
 import os
+import shutil
+from collections.abc import Callable
+from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
+from esker.node.config.settings import NodeConfig
 from esker.node.storage import file_guard
-from esker.node.storage.bootstrap import DataLost
+from esker.node.storage.file_guard import FilesGone
 
 
-@pytest.mark.parametrize(
-    ("code", "kind"),
-    [(errno.ENOENT, DataLost), (errno.EACCES, PermissionError), (errno.ENOMEM, OSError)],
-)
+async def failure_after(root: Path, change: Callable[[], object]) -> Exception:
+    for folder in ("wal", "backend"):
+        (root / "member" / folder).mkdir(parents=True)
+        (root / "member" / folder / "file").touch()
+    wal = SimpleNamespace(segment_path=f"{root}/member/wal/file")
+    backend = SimpleNamespace(info=lambda: SimpleNamespace(path=f"{root}/member/backend/file"))
+    opened: Any = SimpleNamespace(wal=wal, backend=backend)
+    failures: list[Exception] = []
+    asyncio.get_running_loop().call_soon(change)
+    await file_guard.guard_files(NodeConfig(data_dir=str(root)), opened, failures.append)
+    return failures[0]
+
+
+@pytest.mark.parametrize("was_moved", [False, True])
+@pytest.mark.parametrize("folder", ["data", "data/member", "data/member/wal"])
+async def test_a_folder_is_moved_or_deleted(tmp_path: Path, folder: str, was_moved: bool) -> None:
+    path = tmp_path / folder
+
+    def change() -> object:
+        return path.rename(tmp_path / "elsewhere") if was_moved else shutil.rmtree(path)
+
+    failure = await failure_after(tmp_path / "data", change)
+    assert isinstance(failure, FilesGone) and failure.was_moved == was_moved
+    assert failure.path == str(path if was_moved else tmp_path / "data/member")
+
+
+@pytest.mark.parametrize("code", [errno.EACCES, errno.ENOMEM])
 async def test_only_a_missing_file_counts_as_lost(
-    code: int, kind: type[Exception], monkeypatch: pytest.MonkeyPatch
+    code: int, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     def stat(path: str) -> None:
         raise OSError(code, os.strerror(code), path)
 
-    monkeypatch.setattr(file_guard, "os", SimpleNamespace(stat=stat))
-    files = SimpleNamespace(segment_path="segment", info=lambda: SimpleNamespace(path="data"))
-    opened: Any = SimpleNamespace(wal=files, backend=files)
-    failures: list[Exception] = []
-    await file_guard.guard_files(opened, failures.append)
-    assert [type(failure) for failure in failures] == [kind]
+    def change() -> None:
+        monkeypatch.setattr(file_guard, "os", SimpleNamespace(stat=stat))
+
+    failure = await failure_after(tmp_path, change)
+    assert isinstance(failure, OSError) and failure.errno == code

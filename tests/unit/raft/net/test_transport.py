@@ -526,7 +526,8 @@ async def test_handshakes_that_close_slowly_are_bounded_too(
             handshake.data_received(Confirmation(answer.challenge, b"").pack())
         else:
             handshake.data_received(Hello.discover().pack())
-    assert [each.closed for each in transports] == ["abort"] * 3 + ["close"] * HANDSHAKES_MAX
+    rest = "close" if unknown_member else ""  # The other may yet send its description.
+    assert [each.closed for each in transports] == ["abort"] * 3 + [rest] * HANDSHAKES_MAX
 
 
 async def test_the_handshake_has_a_time_limit(

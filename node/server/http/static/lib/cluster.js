@@ -1,6 +1,6 @@
 // Cluster state shared by all views, polled every 1.5 seconds while the page is visible.
 
-import { ApiError, call, login } from "./api.js";
+import { ApiError, call, debugVars, login } from "./api.js";
 import { hex } from "./format.js";
 import { source } from "./source.js";
 
@@ -8,7 +8,8 @@ const PAUSE = 1500;
 const SAMPLE_SECONDS = 4;
 
 // - `members`: each member with its `status`, or with the `error` that prevented reading it. A
-//   member has no `name` until it has started.
+//   member has no `name` until it has started. `repairs` counts its repairs, and `repairing` is
+//   true during one.
 // - `leader`: the leader's ID, or "0".
 // - `alarms`: {member, type} of each alarm.
 // - `events`: changes since the page was opened, newest first.
@@ -77,12 +78,16 @@ function compare(before, after) {
   for (const member of after) {
     const old = before.find(({ ID }) => ID === member.ID);
     const name = label(member);
-    if (!old) note(`${name} was added to the cluster`);
+    if (!old && member.repairs) note(`${name} has lost its data, and is being repaired`, "bad");
+    else if (!old) note(`${name} was added to the cluster`);
+    else if (old.repairing && !member.repairing) note(`${name} is repaired`, "good");
+    else if (member.repairing) continue;
     else if (old.status && !member.status) note(`${name} is unreachable`, "bad");
     else if (!old.status && member.status) note(`${name} ${old.name ? "is reachable again" : "has started"}`, "good");
   }
   for (const old of before) {
-    if (!after.some(({ ID }) => ID === old.ID)) note(`${label(old)} has left the cluster`);
+    const isReplaced = after.some(({ repairs, peerURLs }) => repairs && peerURLs[0] === old.peerURLs[0]);
+    if (!isReplaced && !after.some(({ ID }) => ID === old.ID)) note(`${label(old)} has left the cluster`);
   }
 }
 
@@ -108,7 +113,12 @@ const alarmsOf = (status) =>
 
 async function read() {
   const { header, members } = await call("cluster/member/list", {}, { seconds: 4 });
-  return { header, members: await Promise.all(members.map(withStatus)) };
+  const { repairs = {} } = await debugVars();
+  const withRepairs = members.map((member) => {
+    const { count = 0, active = false } = repairs[member.peerURLs?.[0]] ?? {};
+    return { ...member, repairs: count, repairing: active };
+  });
+  return { header, members: await Promise.all(withRepairs.map(withStatus)) };
 }
 
 function update({ header, members }) {

@@ -50,7 +50,8 @@ const between = (items, mark) => items.flatMap((item, at) => (at ? [mark, item] 
 // Summarize the cluster's state as [severity, headline, explanation].
 function summary() {
   const { total, healthy, needed } = votes();
-  const silent = cluster.members.filter(({ status }) => !status);
+  const silent = cluster.members.filter(({ status, repairing }) => !status && !repairing);
+  const repairing = cluster.members.filter((member) => member.repairing);
   const full = cluster.alarms.some(({ type }) => type === "NOSPACE");
   if (healthy < needed && cluster.leader === "0") {
     return ["bad", "The cluster has lost quorum.", `This member reaches ${healthy} of ${total} voting members, and writes need ${needed}. If the others are running, this member is cut off from them.`];
@@ -70,6 +71,9 @@ function summary() {
   if (silent.length) {
     const rest = spare > 0 ? `${plural(spare, "more member")} can fail.` : "One more failure will stop all writes.";
     return ["warn", absent(silent), `The cluster is running with ${healthy} of ${total} voting members. ${rest}`];
+  }
+  if (repairing.length) {
+    return ["warn", `${repairing.map(label).join(", ")} ${repairing.length > 1 ? "are" : "is"} being repaired.`, "A member that has lost its data gets a fresh copy, and then votes again. There is nothing to do."];
   }
   const member = total < cluster.members.length ? "voting member" : "member";
   const all = total === 2 ? "Both" : `All ${NUMBERS[total]?.toLowerCase() ?? total}`;
@@ -103,10 +107,10 @@ function table() {
 function row(member, newest) {
   const { status } = member;
   const alarms = cluster.alarms.filter((alarm) => alarm.member === member.ID);
-  const name = h("th", { scope: "row" }, h("span", { class: `dot ${status ? "good" : "bad"}` }), member.name || "unnamed", h("small", {}, hex(member.ID)));
+  const name = h("th", { scope: "row" }, h("span", { class: `dot ${status ? "good" : "bad"}` }), member.name || "unnamed", h("small", {}, hex(member.ID), member.repairs > 0 && ` · ${plural(member.repairs, "repair")}`));
   const address = h("td", { class: "address", "data-head": "Address" }, (member.clientURLs ?? []).join(" "));
   if (!status) {
-    return h("tr", { class: "silent", "data-id": member.ID }, name, h("td", { colspan: 4, title: member.error.message }, member.isLearner && "learner, ", member.name ? "is unreachable" : "has not started"), address);
+    return h("tr", { class: "silent", "data-id": member.ID }, name, h("td", { colspan: 4, title: member.error.message }, member.isLearner && "learner, ", member.repairing ? "is being repaired" : member.name ? "is unreachable" : "has not started"), address);
   }
   const behind = Math.max(0, newest - Number(status.raftAppliedIndex));
   const leads = member.ID === cluster.leader;

@@ -1,0 +1,213 @@
+"""A starting member's data directory: finds out what it holds, and creates or opens it."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+from contextlib import closing, suppress
+from dataclasses import replace
+
+from esker.mvcc.errors import CorruptionError
+from esker.node.apply.members import Members
+from esker.node.apply.schema import decoding_rows
+from esker.node.config.settings import NodeConfig
+from esker.node.member.build import Builder, Loaded
+from esker.node.member.seams import Seams
+from esker.node.membership.facts import Condition, Directory, Flags
+from esker.node.membership.peers import Description
+from esker.node.storage.bootstrap import (
+    BUILDING,
+    FIRST_INDEX,
+    Directories,
+    MemberIdentity,
+    lock_member,
+    make_directory,
+    reject_etcd_data,
+)
+from esker.node.storage.damage import DamagedFiles, damage_in
+from esker.node.storage.divergence import forget_divergence, read_divergence
+from esker.raft.wal.disk import DiskLock
+from esker.raft.wal.replay import CorruptWal, replay_directory
+from esker.raft.wal.wal import WalLocked
+
+log = logging.getLogger("esker.repair")
+
+RECHECK_SECONDS = 2.0
+"""The least time between two checks of damaged files. Slow checks get longer pauses."""
+SETTLE_SECONDS = 1.0
+"""Files that have changed within this time may be a copy in progress."""
+
+
+class DataDirectory:
+    """Locked from `examine` to `close`, if it exists. Methods raise OSError and BootstrapError.
+
+    - `found`: the result of the last `examine`.
+    - `_loaded`: the open files, if they are intact, until a member takes them over.
+    - `_examined`: the fingerprint of the files at the last `examine`.
+    - `_seen`: their latest fingerprint, and since when they have had it.
+    """
+
+    def __init__(self, config: NodeConfig, seams: Seams, builder: Builder, suspicion: str) -> None:
+        self.found = Directory(Condition.EMPTY)
+        self._config = config
+        self._seams = seams
+        self._builder = builder
+        self._suspicion = suspicion
+        self._paths = Directories.of(config)
+        self._damaged = DamagedFiles(seams.disk, self._paths)
+        self._now = asyncio.get_running_loop().time
+        self._lock: DiskLock | None = None
+        self._loaded: Loaded | None = None
+        self._examined: object = None
+        self._seen: tuple[object, float] = None, 0.0
+        self._recheck_at = 0.0
+
+    # -- what it holds
+
+    async def examine(self) -> None:
+        """Verify the files, and set `found`. Creates no directory for a member without one."""
+        self.close()
+        started, disk = self._now(), self._seams.disk
+        reject_etcd_data(self._config, disk)
+        if disk.exists(self._paths.member):
+            self._lock = lock_member(self._config, disk)
+        self.found = await self._find()
+        self._examined = self._seams.fingerprint(self._config)
+        self._recheck_at = self._now() + max(RECHECK_SECONDS, 10 * (self._now() - started))
+
+    async def _find(self) -> Directory:
+        config, disk = self._config, self._seams.disk
+        if not config.force_new_cluster:  # With that flag, the operator wants this data.
+            if finding := read_divergence(disk, config):
+                return Directory(Condition.DIVERGED, finding=finding)
+            if finding := self._damaged.read_marker():
+                return Directory(Condition.DAMAGED, await self._read_identity(), finding)
+        building = os.path.join(config.data_dir, BUILDING)
+        if disk.exists(building) and not disk.exists(self._paths.member):
+            return Directory(Condition.RESTORING)
+        if not disk.exists(self._paths.wal):
+            return await self._without_wal()
+        try:
+            self._loaded = await self._builder.load(replace(config, force_new_cluster=False))
+        except Exception as error:
+            if damage_in(error) is None:
+                raise
+            return Directory(Condition.DAMAGED, await self._read_identity(), str(error))
+        found = self._builder.directory_of(self._loaded)
+        if self._suspicion:
+            return found._replace(condition=Condition.SUSPECT, finding=self._suspicion)
+        return found
+
+    async def _without_wal(self) -> Directory:
+        """Only a first start that was interrupted leaves a database without a WAL."""
+        paths = self._paths
+        try:
+            state = await self._read_database()
+        except CorruptionError as error:
+            return Directory(Condition.DAMAGED, finding=str(error))
+        is_initial = (state.index, state.cluster) == (
+            FIRST_INDEX,
+            Flags.of(self._config).cluster_id,
+        )
+        if state.index and not is_initial:
+            finding = (
+                f"{paths.backend} contains a database at index {state.index}, but there is no WAL"
+                f" in {paths.wal}"
+            )
+            return Directory(Condition.DAMAGED, state, finding)
+        if self._damaged.suffixes():
+            finding = f"{paths.member} holds only the files that an earlier repair has moved aside"
+            return Directory(Condition.DAMAGED, finding=finding)
+        return Directory(Condition.EMPTY)
+
+    async def _read_database(self) -> Description:
+        if not self._seams.disk.exists(self._paths.backend):
+            return Description(0, [])
+        opened = await self._builder.opener.verified_backend(self._paths.backend)
+        with closing(opened) as backend, decoding_rows(backend):
+            members = Members(backend)
+            members.restore()
+            state = Description(backend.applied()[0], members.list(), members.origin)
+        state.cluster = members.cluster_id
+        own = (each.ID for each in state.members if each.name == self._config.name)
+        state.member = next(own, 0)
+        return state
+
+    async def _read_identity(self) -> Description:
+        """Whose files these are, according to those that are intact."""
+        state, disk, path = Description(0, []), self._seams.disk, self._paths.wal
+        with suppress(CorruptionError):
+            state = await self._read_database()
+        with suppress(CorruptWal, FileNotFoundError):
+            identity = MemberIdentity.unpack(replay_directory(disk, path).state(path).metadata)
+            state.cluster, state.member = identity.cluster_id, identity.member_id
+        return state
+
+    # -- while the member waits
+
+    def is_changing(self) -> bool:
+        """Whether somebody has changed the files since they were examined."""
+        return self._seams.fingerprint(self._config) != self._examined
+
+    def has_settled(self) -> bool:
+        """Whether the files have been the same on every call for a while."""
+        fingerprint = self._seams.fingerprint(self._config)
+        if fingerprint != self._seen[0]:
+            self._seen = fingerprint, self._now()
+        return self._now() >= self._seen[1] + SETTLE_SECONDS
+
+    async def examine_when_settled(self) -> None:
+        self._suspicion = ""
+        if self.has_settled():
+            await self.examine()
+
+    async def recheck(self) -> None:
+        """Examine damaged files again if that is due, because the fault may have passed."""
+        is_due = self.found.condition is Condition.DAMAGED and self._now() >= self._recheck_at
+        if is_due and not self.is_changing():
+            with suppress(WalLocked):  # `eskerctl snapshot verify` is reading them.
+                await self.examine()
+
+    # -- carrying out a decision
+
+    async def open(self) -> Loaded:
+        """Hand over the intact files, after applying --force-new-cluster if it is set."""
+        if self._config.force_new_cluster:
+            self._unload()
+            self._loaded = await self._builder.load(self._config)
+            forget_divergence(self._seams.disk, self._config)
+            self._damaged.remove_marker()
+        loaded, self._loaded = self._loaded, None
+        assert loaded is not None, "only intact files are opened"
+        return loaded
+
+    def set_aside(self, finding: str, *, has_quorum: bool) -> None:
+        """Move any files out of the way. Only a cluster with a quorum makes them dispensable."""
+        self._unload()
+        if suffix := self._damaged.move_aside(finding, delete_older=has_quorum):
+            log.warning("moved the old files aside", extra={"suffix": suffix, "reason": finding})
+        if has_quorum:
+            self._damaged.make_room(0)
+
+    async def create(self, joining: MemberIdentity | None) -> Loaded:
+        """Create the files of a founder, or of a member that is `joining`."""
+        if self._lock is None:
+            make_directory(self._seams.disk, self._paths.member)
+            self._lock = lock_member(self._config, self._seams.disk)
+        return await self._builder.load(self._config, joining)
+
+    def mark_forgetful(self, finding: str) -> None:
+        """Record that these files lack promises, which no check of the files alone can show."""
+        self._damaged.write_marker(finding)
+
+    def _unload(self) -> None:
+        loaded, self._loaded = self._loaded, None
+        if loaded is not None:
+            loaded.opened.close()
+
+    def close(self) -> None:
+        self._unload()
+        lock, self._lock = self._lock, None
+        if lock is not None:
+            lock.close()

@@ -1,0 +1,334 @@
+"""Decides who a member is, from its flags, its data directory and what its peers say.
+
+`decide` is pure. A starting member calls it until it says to open, found, join or exit
+(`node.member.lifecycle`), and a running member calls it again whenever it hears from a process that
+is not connected to it (`lookout.py`). docs/self-repair.md has the same rules as a table.
+
+A member's *seat* is the entry with its peer URL in some cluster's member list.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from enum import Enum, auto
+from typing import NamedTuple
+
+from esker.node.api.messages import Member
+from esker.node.membership.facts import Cluster, Condition, Directory, Flags, Heard, clusters_in
+from esker.node.membership.peers import Description
+
+LISTEN_SECONDS = 1.2
+"""Members contact a disconnected peer every 0.5 s, so they get two chances within this time."""
+SUSPECT_SECONDS = 4.0
+"""A leader replaces a member within this time, even if it has to be elected first."""
+JOIN_SECONDS = 10.0
+"""How long a member that was never part of a cluster looks for one that has added it."""
+
+
+class Action(Enum):
+    OPEN = auto()
+    """Use the data directory as it is."""
+    FOUND = auto()
+    """Write the initial state that the flags describe."""
+    JOIN = auto()
+    """Move any files aside, and take the seat with an empty log."""
+    REPLACE = auto()
+    """Wait, and offer the cluster a new ID for the seat."""
+    WAIT = auto()
+    EXIT = auto()
+
+
+class Reason(Enum):
+    """The rows of the table in docs/self-repair.md. `advice.py` has their messages."""
+
+    CLAIMED = "claimed"
+    DIVERGED = "diverged"
+    DUPLICATE = "duplicate"
+    FORCED_TWICE = "forced-twice"
+    FOREIGN = "foreign"
+    INTACT = "intact"
+    LISTENING = "listening"
+    MISSING_PEERS = "missing-peers"
+    NEW = "new"
+    NO_PEERS = "no-peers"
+    NO_REPAIR = "no-repair"
+    NO_RESPONSE = "no-response"
+    NO_SEAT = "no-seat"
+    NOT_A_MEMBER = "not-a-member"
+    REMOVED = "removed"
+    REPLACED = "replaced"
+    RESTORING = "restoring"
+    RIVAL = "rival"
+    SEAT_UNUSED = "seat-unused"
+    SEAT_USED = "seat-used"
+    TWIN = "twin"
+    UNKNOWN_PEER = "unknown-peer"
+
+
+class Decision(NamedTuple):
+    """What to do and why, with the cluster, the seat and the peers (by name) that it is about."""
+
+    action: Action
+    reason: Reason
+    cluster: Cluster | None = None
+    seat: Member | None = None
+    peers: Sequence[str] = ()
+
+
+_OPEN = Decision(Action.OPEN, Reason.INTACT)
+_LISTEN = Decision(Action.WAIT, Reason.LISTENING)
+
+_Home = tuple[Cluster, Member]
+"""A member's own cluster, and its seat there."""
+
+
+def decide(flags: Flags, directory: Directory, heard: Heard) -> Decision:
+    """Return what the member does next. A lone member usually opens without asking anybody."""
+    match directory.condition:
+        case Condition.RESTORING:
+            return Decision(Action.WAIT, Reason.RESTORING)
+        case Condition.DIVERGED:
+            return Decision(Action.EXIT, Reason.DIVERGED)
+        case Condition.EMPTY:
+            return _without_files(flags, directory, heard)
+        case Condition.DAMAGED:
+            return _with_unusable_files(flags, directory, heard)
+        case Condition.REMOVED:
+            return _after_removal(flags, directory, heard)
+    if flags.force_new_cluster:
+        return _forced(flags, directory.state, heard)
+    if directory.condition is Condition.SUSPECT:
+        repair = _with_unusable_files(flags, directory, heard)
+        if repair.action is Action.JOIN:
+            return repair
+        if repair.action is not Action.EXIT and heard.seconds < SUSPECT_SECONDS:
+            return repair
+    return _with_intact_files(flags, directory, heard)
+
+
+# -- Which cluster is its own
+
+
+def _find_home(flags: Flags, files: Description, heard: Heard) -> _Home | None:
+    for cluster in clusters_in(heard.reports):
+        seat = cluster.member_at(flags.urls) or cluster.get(flags.founder_id, files.member)
+        if seat is not None and _is_own(flags, files, cluster, seat):
+            return cluster, seat
+    return None
+
+
+def _is_own(flags: Flags, files: Description, cluster: Cluster, seat: Member) -> bool:
+    """A seat alone proves nothing: a cluster may list a dead member whose address was reused."""
+    state = cluster.state
+    if not files.cluster:
+        return _is_named_by_flags(flags, cluster, seat)
+    if files.cluster != state.cluster:
+        return False
+    if files.origin and files.origin == state.origin:
+        return True
+    if not cluster.has_started(seat) and files.member != seat.ID:
+        return True  # It was added again, perhaps after --force-new-cluster changed the origin.
+    is_named = seat.name == flags.name or _is_named_by_flags(flags, cluster, seat)
+    return is_named and files.is_same_cluster(state)
+
+
+def _is_named_by_flags(flags: Flags, cluster: Cluster, seat: Member) -> bool:
+    if flags.peers:
+        return cluster.state.cluster == flags.cluster_id or _has_listed_peer(flags, cluster)
+    if not seat.name:
+        return flags.founder_id == seat.ID
+    return seat.name == flags.name and not flags.has_other_token(cluster.state.token)
+
+
+def _has_listed_peer(flags: Flags, cluster: Cluster) -> bool:
+    return any(urls & cluster.heard_at for urls in flags.peers.values())
+
+
+# -- An empty directory
+
+
+def _without_files(flags: Flags, directory: Directory, heard: Heard) -> Decision:
+    if not heard.has_asked:
+        return _LISTEN
+    home = _find_home(flags, directory.state, heard)
+    if home is None:
+        return _without_seat(flags, heard)
+    cluster, seat = home
+    if heard.new_id == seat.ID:
+        return Decision(Action.JOIN, Reason.REPLACED, *home)
+    if cluster.has_started(seat):
+        if not flags.may_repair:
+            return Decision(Action.EXIT, Reason.NO_REPAIR, *home)
+        return Decision(Action.REPLACE, Reason.SEAT_USED, *home)
+    return _take_unused_seat(flags, heard, home)
+
+
+def _take_unused_seat(flags: Flags, heard: Heard, home: _Home) -> Decision:
+    cluster, seat = home
+    if flags.is_existing:
+        if unknown := [name for name, urls in flags.peers.items() if not cluster.member_at(urls)]:
+            return Decision(Action.EXIT, Reason.UNKNOWN_PEER, *home, unknown)
+    elif flags.founder_id == seat.ID:
+        # The members that respond may have been down since before this one first started.
+        states = {name: heard.at(urls) for name, urls in flags.peers.items()}
+        missing = [name for name, state in states.items() if state is None or state.is_damaged]
+        if missing and not cluster.has_leader:
+            return Decision(Action.WAIT, Reason.MISSING_PEERS, *home, missing)
+        if cluster.state.cluster == flags.cluster_id:
+            return Decision(Action.FOUND, Reason.SEAT_UNUSED, *home)
+    return Decision(Action.JOIN, Reason.SEAT_UNUSED, *home)
+
+
+def _without_seat(flags: Flags, heard: Heard) -> Decision:
+    is_patient = heard.seconds < JOIN_SECONDS or heard.former is not None
+    give_up = Action.WAIT if is_patient else Action.EXIT
+    clusters = clusters_in(heard.reports)
+    for cluster in clusters:
+        if _has_listed_peer(flags, cluster):
+            return Decision(give_up, Reason.NOT_A_MEMBER, cluster)
+    if flags.is_existing:
+        return Decision(give_up, Reason.NO_RESPONSE)
+    for cluster in () if flags.peers else clusters:
+        seat = cluster.member_at(flags.urls)
+        if seat is not None and (not seat.name or cluster.state.cluster == flags.cluster_id):
+            return Decision(Action.WAIT, Reason.CLAIMED, cluster, seat)
+    if missing := _missing_founders(flags, heard):
+        return Decision(Action.WAIT, Reason.MISSING_PEERS, peers=missing)
+    return Decision(Action.FOUND, Reason.NEW) if _has_listened(flags, heard) else _LISTEN
+
+
+def _missing_founders(flags: Flags, heard: Heard) -> list[str]:
+    """The peers that might hold an existing cluster, or would found a different one."""
+    missing = []
+    for name, urls in heard.peers(flags).items():
+        state = heard.at(urls)
+        founds = 0 if state is None else state.founds
+        if not founds or (name in flags.peers and founds != flags.cluster_id):
+            missing.append(name)
+    return missing
+
+
+def _has_listened(flags: Flags, heard: Heard) -> bool:
+    return heard.has_asked and (not flags.listens or heard.seconds >= LISTEN_SECONDS)
+
+
+# -- Files that this member cannot use
+
+
+def _with_unusable_files(flags: Flags, directory: Directory, heard: Heard) -> Decision:
+    if not flags.may_repair:
+        return Decision(Action.EXIT, Reason.NO_REPAIR)
+    files = directory.state
+    if home := _find_home(flags, files, heard):
+        cluster, seat = home
+        if heard.new_id == seat.ID:
+            return Decision(Action.JOIN, Reason.REPLACED, *home)
+        if not cluster.has_started(seat) and files.member not in (0, seat.ID):
+            return Decision(Action.JOIN, Reason.SEAT_UNUSED, *home)
+        return Decision(Action.REPLACE, Reason.SEAT_USED, *home)
+    if heard.peers(flags) or len(files.members) > 1:
+        others = clusters_in(heard.reports)
+        return Decision(Action.WAIT, Reason.NO_SEAT, others[0] if others else None)
+    return Decision(Action.EXIT, Reason.NO_PEERS) if heard.seconds >= LISTEN_SECONDS else _LISTEN
+
+
+def _after_removal(flags: Flags, directory: Directory, heard: Heard) -> Decision:
+    if home := _find_home(flags, directory.state, heard):
+        cluster, seat = home
+        if directory.state.member != seat.ID and cluster.has_started(seat) and flags.may_repair:
+            return Decision(Action.REPLACE, Reason.SEAT_USED, *home)
+    return Decision(Action.EXIT, Reason.REMOVED)
+
+
+# -- Intact files
+
+
+def _forced(flags: Flags, files: Description, heard: Heard) -> Decision:
+    if not heard.has_asked:
+        return _LISTEN
+    for cluster in clusters_in(heard.reports):
+        is_forced = cluster.state.cluster == files.cluster and cluster.state.origin != files.origin
+        if is_forced and cluster.has_leader and cluster.get(files.member) is None:
+            return Decision(Action.EXIT, Reason.FORCED_TWICE, cluster)
+    return _OPEN
+
+
+def _with_intact_files(flags: Flags, directory: Directory, heard: Heard) -> Decision:
+    files = directory.state
+    own = next((member for member in files.members if files.member == member.ID), None)
+    if not heard.has_asked and len(files.members) != 1:
+        return _LISTEN  # A second process with this ID would disturb the first.
+    if own is None:
+        return _OPEN  # It has no copy yet, or was removed. Raft takes care of both.
+    has_moved = flags.urls.isdisjoint(own.peerURLs)
+    if copy := _as_copy(flags, directory, heard, own):
+        return copy
+    is_renamed = own.name not in ("", flags.name)
+    lists_peer = any(Cluster(files).member_at(urls) for urls in flags.peers.values())
+    if has_moved and is_renamed and flags.peers and not lists_peer:
+        return Decision(Action.EXIT, Reason.FOREIGN, seat=own)
+    is_in_doubt = has_moved or (not own.name and len(files.members) == 1)
+    for other in _other_clusters(directory, heard):
+        seat = other.member_at(flags.urls)
+        if is_in_doubt and other.has_leader and (seat or _has_listed_peer(flags, other)):
+            return Decision(Action.WAIT, Reason.RIVAL, other, seat)
+        if _gives_way(flags, directory, other):
+            return Decision(Action.EXIT, Reason.TWIN, other, seat)
+    return _LISTEN if is_in_doubt and not _has_listened(flags, heard) else _OPEN
+
+
+def _as_copy(flags: Flags, directory: Directory, heard: Heard, own: Member) -> Decision | None:
+    """The decision if the files are a copy of another member's, or None."""
+    files, has_moved = directory.state, flags.urls.isdisjoint(own.peerURLs)
+    is_stranger = has_moved and own.name != flags.name
+    is_duplicate = any(
+        (report.state.cluster, report.state.member) == (files.cluster, files.member)
+        and report.state.process != heard.process
+        and (is_stranger or report.url in own.peerURLs)  # The process at the seat is the member.
+        for report in heard.reports
+    )
+    home = _find_home(flags, files, heard)
+    seat = home[1] if home else Cluster(files).member_at(flags.urls)
+    if has_moved and seat is not None and own.ID != seat.ID and (is_duplicate or is_stranger):
+        return _with_unusable_files(flags, directory, heard)
+    return Decision(Action.EXIT, Reason.DUPLICATE, seat=own) if is_duplicate else None
+
+
+def _other_clusters(directory: Directory, heard: Heard) -> list[Cluster]:
+    """Leave out the members that --force-new-cluster has removed: it is they who must stop."""
+    files = directory.state
+    reports = [
+        report
+        for report in heard.reports
+        if not files.is_same_cluster(report.state)
+        and not (report.state.cluster == files.cluster and report.state.member in directory.removed)
+    ]
+    return clusters_in(reports)
+
+
+def _gives_way(flags: Flags, directory: Directory, other: Cluster) -> bool:
+    """Whether this member's cluster has taken the seats of `other`, and must stop.
+
+    It is never true for both clusters, and never for a cluster in use because of one member with
+    old files, unless that member knows members that the cluster's founders never asked.
+    """
+    files, theirs = directory.state, other.state
+    if flags.has_other_token(theirs.token):
+        return False
+    if not all(_has_seat_of(other, member, files.cluster) for member in files.members):
+        return False
+    is_larger = len(theirs.members) > len(files.members)
+    if is_larger and other.has_leader:
+        return True
+    if files.cluster != flags.cluster_id or directory.removed:
+        return False  # It was restored or forced, so the operator wants it.
+    return (is_larger and theirs.index > files.index) or files.revision == 1 < theirs.revision
+
+
+def _has_seat_of(other: Cluster, member: Member, cluster_id: int) -> bool:
+    seat = other.member_at(member.peerURLs)
+    if seat is None:
+        return False
+    if other.state.cluster == cluster_id:
+        return True
+    return seat.name == member.name if seat.name and member.name else seat.ID == member.ID

@@ -1,0 +1,178 @@
+"""The three inputs of `decision.decide`: the flags, the data directory, and what the peers say."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from enum import Enum, auto
+from ipaddress import ip_address
+from typing import NamedTuple
+from urllib.parse import urlsplit
+
+from esker.node.api.messages import Member
+from esker.node.apply.members import first_members, new_cluster_id, new_id
+from esker.node.config.settings import DEFAULT_TOKEN, NodeConfig
+from esker.node.membership.peers import Description
+
+Urls = frozenset[str]
+"""The peer URLs of one member."""
+
+
+class Flags(NamedTuple):
+    """What the flags say about who this member is.
+
+    - `peers`: the other members in `--initial-cluster`, by name.
+    - `founder_id`, `cluster_id`: the IDs that founding a cluster would give.
+    - `listens`: before it founds, the member gives an existing cluster time to make contact.
+    """
+
+    name: str
+    urls: Urls
+    peers: Mapping[str, Urls]
+    token: str
+    founder_id: int
+    cluster_id: int
+    is_existing: bool
+    force_new_cluster: bool
+    may_repair: bool
+    listens: bool
+
+    @classmethod
+    def of(cls, config: NodeConfig) -> Flags:
+        """A member that has data may have any `--initial-cluster`, even one without itself."""
+        listed, token = config.initial_cluster, config.initial_cluster_token
+        first_urls = listed.get(config.name, config.initial_advertise_peer_urls)
+        urls = frozenset((*first_urls, *config.initial_advertise_peer_urls))
+        peers = {name: frozenset(each) for name, each in listed.items() if urls.isdisjoint(each)}
+        # Tests and trials should not pay for the delay. kubeadm's first member lists itself.
+        is_local = all(map(_is_loopback, urls)) and (peers or not config.has_initial_cluster)
+        return cls(
+            config.name,
+            urls,
+            peers,
+            token,
+            founder_id=new_id(first_urls, token),
+            cluster_id=new_cluster_id(first_members(listed, token), token),
+            is_existing=config.initial_cluster_state == "existing",
+            force_new_cluster=config.force_new_cluster,
+            may_repair=config.self_repair and not config.force_new_cluster,
+            listens=not is_local,
+        )
+
+    def has_other_token(self, token: str) -> bool:
+        """Whether both tokens are explicit, and differ. A member that joins usually has none."""
+        unset = ("", DEFAULT_TOKEN)
+        return token != self.token and token not in unset and self.token not in unset
+
+
+def _is_loopback(url: str) -> bool:
+    host = urlsplit(url).hostname or ""
+    try:
+        return ip_address(host).is_loopback
+    except ValueError:
+        return host == "localhost"
+
+
+class Condition(Enum):
+    EMPTY = auto()
+    INTACT = auto()
+    SUSPECT = auto()
+    """It passes every check now, but the member has just restarted because of damage."""
+    DAMAGED = auto()
+    REMOVED = auto()
+    """It is intact, but the cluster has removed its member."""
+    DIVERGED = auto()
+    RESTORING = auto()
+
+
+class Directory(NamedTuple):
+    """What the data directory holds.
+
+    `state` has as much as could be read, and zeros otherwise. `finding` says what is wrong.
+    `removed` lists the IDs of former members.
+    """
+
+    condition: Condition
+    state: Description = Description(0, [])
+    finding: str = ""
+    removed: Collection[int] = ()
+
+
+class Report(NamedTuple):
+    """What one process says. `url` is where it was asked, or empty if it made contact itself."""
+
+    state: Description
+    url: str = ""
+
+
+class Cluster(NamedTuple):
+    """A cluster's newest description. `heard_at` has the URLs of the members that were heard."""
+
+    state: Description
+    has_leader: bool = False
+    heard_at: Urls = frozenset()
+
+    def get(self, *numbers: int) -> Member | None:
+        """The member that has one of these IDs."""
+        return next((each for each in self.state.members if each.ID in numbers), None)
+
+    def member_at(self, urls: Collection[str]) -> Member | None:
+        """The member that has one of these peer URLs."""
+        return next((m for m in self.state.members if any(url in urls for url in m.peerURLs)), None)
+
+    def has_started(self, member: Member) -> bool:
+        """Whether a process may have used this member's ID. A repair's ID belongs to the process
+        that drew it, even if that has not published its name yet.
+        """
+        return bool(member.name) or member.ID in self.state.repaired
+
+
+def clusters_in(reports: Iterable[Report]) -> list[Cluster]:
+    """Merge the reports of each cluster. Those with a leader come first, then the longer logs."""
+    groups: list[list[Report]] = []
+    for report in sorted(reports, key=lambda report: -report.state.index):
+        if report.state.members:
+            same = (group for group in groups if group[0].state.is_same_cluster(report.state))
+            if (group := next(same, None)) is None:
+                groups.append([report])
+            else:
+                group.append(report)
+    return sorted(map(_merged, groups), key=lambda cluster: not cluster.has_leader)
+
+
+def _merged(reports: Sequence[Report]) -> Cluster:
+    senders, newest = {report.state.member for report in reports}, reports[0].state
+    urls = [url for member in newest.members if member.ID in senders for url in member.peerURLs]
+    return Cluster(
+        newest,
+        has_leader=any(report.state.has_leader for report in reports),
+        heard_at=frozenset((*urls, *(report.url for report in reports))),
+    )
+
+
+class Heard(NamedTuple):
+    """What the peers say at present, and what this process has told them.
+
+    - `seconds`: how long it has been listening. `has_asked`: it has asked every peer that it knows.
+    - `former`: the last description of its own cluster that it has heard, however long ago.
+    - `process`: the random number that identifies this process.
+    - `new_id`: the member ID that it offers for a repair.
+    """
+
+    reports: Sequence[Report] = ()
+    seconds: float = 0.0
+    has_asked: bool = False
+    former: Description | None = None
+    process: int = 0
+    new_id: int = 0
+
+    def at(self, urls: Urls) -> Description | None:
+        """What the process at one of these URLs has said, or None if it is silent."""
+        return next((report.state for report in self.reports if report.url in urls), None)
+
+    def peers(self, flags: Flags) -> dict[str, Urls]:
+        """The peers in the flags by name, and the other members of `former` by URL."""
+        peers, known = dict(flags.peers), flags.urls.union(*flags.peers.values())
+        for member in self.former.members if self.former else ():
+            if known.isdisjoint(member.peerURLs):
+                peers[member.peerURLs[0]] = frozenset(member.peerURLs)
+        return peers

@@ -1,0 +1,111 @@
+"""A running member's contact with the processes that are not connected to it.
+
+Twice a second it exchanges descriptions with whatever listens at a disconnected peer's URL. That is
+how a wiped member learns that it has a cluster, a leader finds a member that needs a repair, and
+two clusters at the same addresses meet. A member without a leader also asks at its own URL, where
+it finds another process if it is running on a copy of that one's directory.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+from math import inf
+
+from esker.node.membership.decision import Action, Decision, decide
+from esker.node.membership.facts import Cluster, Directory, Flags, Heard, Report
+from esker.node.membership.peers import Description, Peers, read_description
+from esker.node.membership.repair import Repairs
+from esker.node.membership.survey import ask
+from esker.raft.net.discovery import Discovery
+from esker.raft.net.transport import Transport
+
+PROBE_SECONDS = 0.5
+
+
+class Lookout:
+    """Calls `stop(directory, decision)` if what it hears means that this member must not run.
+
+    `directory()` returns the member's present state. `reports` is what it has heard while starting.
+
+    - `is_repair`: a repair has added this member.
+    - `_probing`: the members that are being asked.
+    - `_auth_index`: the highest log index at which a peer had authentication enabled.
+    """
+
+    def __init__(
+        self,
+        flags: Flags,
+        directory: Callable[[], Directory],
+        peers: Peers,
+        repairs: Repairs,
+        *,
+        reports: Sequence[Report],
+        transport: Transport,
+        discovery: Discovery,
+        stop: Callable[[Directory, Decision], None],
+    ) -> None:
+        self._flags = flags._replace(force_new_cluster=False)  # That flag has done its work.
+        self.directory = directory
+        self._peers = peers
+        self._repairs = repairs
+        self._transport = transport
+        self._discovery = discovery
+        self._stop = stop
+        self._probing: set[int] = set()
+        self._auth_index = 0
+        own = directory().state
+        self.is_repair = any(own.member in report.state.repaired for report in reports)
+        self._note_auth(own, reports)
+        peers.told_observers.append(lambda data: self._judge([Report(read_description(data))]))
+
+    def lacks_users(self) -> bool:
+        """Whether a peer has applied an entry that enables authentication, and this member not."""
+        own = self.directory().state
+        return not own.has_auth and own.index < self._auth_index
+
+    async def run(self) -> None:
+        """Probe until canceled. A peer that does not respond delays no other."""
+        async with asyncio.TaskGroup() as tasks:
+            while True:
+                for member, urls in self._targets().items():
+                    if member not in self._probing:
+                        tasks.create_task(self._probe(member, urls))
+                await asyncio.sleep(PROBE_SECONDS)
+
+    def _targets(self) -> dict[int, list[str]]:
+        peers, active_since = self._peers.peers, self._transport.active_since
+        targets = {member: urls for member, urls in peers.items() if active_since(member) is None}
+        if peers and not self._repairs.has_leader:
+            state = self.directory().state
+            if own := Cluster(state).get(state.member):
+                targets[own.ID] = own.peerURLs
+        return targets
+
+    async def _probe(self, member: int, urls: Sequence[str]) -> None:
+        self._probing.add(member)
+        try:
+            reports = await ask(self._discovery, urls, self._peers.describe())
+            self._judge(reports)
+            own = self.directory().state
+            for offer in (report.state for report in reports):
+                is_offer = offer.replaces == member and own.is_same_cluster(offer)
+                if is_offer and await self._repairs.replace(member, offer.new_id):
+                    await ask(self._discovery, urls, self._peers.describe())
+        finally:
+            self._probing.discard(member)
+
+    def _judge(self, reports: Sequence[Report]) -> None:
+        if not reports:
+            return
+        directory = self.directory()
+        self._note_auth(directory.state, reports)
+        heard = Heard(reports, inf, has_asked=True, process=directory.state.process)
+        decision = decide(self._flags, directory, heard)
+        if decision.action is not Action.OPEN:
+            self._stop(directory, decision)
+
+    def _note_auth(self, own: Description, reports: Sequence[Report]) -> None:
+        for state in (report.state for report in reports):
+            if state.has_auth and own.is_same_cluster(state):
+                self._auth_index = max(self._auth_index, state.index)

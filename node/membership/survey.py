@@ -1,0 +1,127 @@
+"""How a member that is not running Raft hears from its peers, and what it tells them."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import AbstractAsyncContextManager, suppress
+
+import msgspec
+
+from esker.node.membership.decision import Action, Decision, Reason
+from esker.node.membership.facts import Cluster, Condition, Directory, Flags, Heard, Report, Urls
+from esker.node.membership.peers import Description, describe, read_description
+from esker.raft.net.discovery import Discovery
+
+TOLD_SECONDS = 1.5
+"""How long a description counts that a peer has sent on its own. Peers repeat it every 0.5 s."""
+_TOLD_MAX = 64
+
+SameAddresses = Callable[[Sequence[str], Sequence[str]], bool]
+
+
+async def ask(discovery: Discovery, urls: Iterable[str], tell: bytes = b"") -> list[Report]:
+    """Ask all URLs concurrently, and send them the description `tell`."""
+    reports = []
+    for url, reply in (await discovery.ask(sorted(urls), tell=tell)).items():
+        with suppress(ValueError):  # Whatever listens there is not a member.
+            state = read_description(reply.description)
+            if reply.member:  # Protocol version 1 has the IDs only here.
+                state = msgspec.structs.replace(state, cluster=reply.cluster, member=reply.member)
+            reports.append(Report(state, url))
+    return reports
+
+
+def announcement(
+    flags: Flags, directory: Directory, decision: Decision, heard: Heard
+) -> Description:
+    """What a waiting member says about itself. It lists no members, since it speaks for none."""
+    files = directory.state
+    answer = Description(0, [], files.origin, files.cluster, member=files.member)
+    answer.process = heard.process
+    answer.is_damaged = directory.condition is Condition.DAMAGED
+    if directory.condition is Condition.EMPTY:
+        answer.founds = flags.cluster_id
+    if decision.action is Action.REPLACE and decision.cluster and decision.seat:
+        answer.cluster, answer.origin = (
+            decision.cluster.state.cluster,
+            decision.cluster.state.origin,
+        )
+        answer.new_id, answer.replaces = heard.new_id, decision.seat.ID
+    return answer
+
+
+class Survey:
+    """The exchange of descriptions during one start.
+
+    - `flags`: with the URLs added that peers use for the same addresses.
+    - `_heard`: the last result of `ask`.
+    - `_told`: the descriptions that peers have sent, with their time, by (cluster, member).
+    - `_answer`: what this process says about itself.
+    """
+
+    def __init__(
+        self,
+        flags: Flags,
+        discovery: Discovery,
+        same_addresses: SameAddresses,
+        *,
+        process: int,
+        new_id: int,
+    ) -> None:
+        self.flags = flags
+        self._discovery = discovery
+        self._same_addresses = same_addresses
+        self._now = asyncio.get_running_loop().time
+        self._began = self._now()
+        self._heard = Heard(has_asked=True, process=process, new_id=new_id)
+        self._told: dict[tuple[int, int], tuple[Description, float]] = {}
+        self._answer = Description(0, [], process=process)
+
+    def listening(self, urls: Iterable[str]) -> AbstractAsyncContextManager[None]:
+        """Respond to peers at `urls`. Raises OSError if a port is in use."""
+        self._began = self._now()
+        return self._discovery.answering(urls, lambda: describe(self._answer), self._hear)
+
+    def _hear(self, data: bytes) -> None:
+        state = read_description(data)
+        self._told[state.cluster, state.member] = state, self._now()
+        if len(self._told) > _TOLD_MAX:
+            del self._told[next(iter(self._told))]
+
+    async def ask(self, directory: Directory) -> Heard:
+        """Ask every member that the flags, the files or the peers have named."""
+        urls = [url for each in self._heard.peers(self.flags).values() for url in each]
+        urls += [url for member in directory.state.members for url in member.peerURLs]
+        reports = await ask(self._discovery, set(urls))
+        now = self._now()
+        reports += [Report(state) for state, at in self._told.values() if now < at + TOLD_SECONDS]
+        await self._add_aliases(reports)
+        self._heard = self._heard._replace(reports=reports, seconds=now - self._began)
+        return self._heard
+
+    async def _add_aliases(self, reports: Sequence[Report]) -> None:
+        """The operator may have added a member by IP address, and list it by host name."""
+        flags = self.flags
+        newest = max((report.state for report in reports), key=lambda s: s.index, default=None)
+        if newest is None or not newest.members:
+            return
+
+        async def with_alias(urls: Urls) -> Urls:
+            for member in () if Cluster(newest).member_at(urls) else newest.members:
+                if await asyncio.to_thread(self._same_addresses, sorted(urls), member.peerURLs):
+                    return urls.union(member.peerURLs)
+            return urls
+
+        peers = {name: await with_alias(urls) for name, urls in flags.peers.items()}
+        self.flags = flags._replace(urls=await with_alias(flags.urls), peers=peers)
+
+    def announce(self, directory: Directory, decision: Decision) -> None:
+        """From now on, tell peers what the directory holds, and offer a new ID if so decided."""
+        self._answer = announcement(self.flags, directory, decision, self._heard)
+        if decision.action is Action.REPLACE and decision.cluster:
+            self._heard = self._heard._replace(former=decision.cluster.state)
+
+    def withdraw(self) -> None:
+        """Claim nothing, because the directory is changing."""
+        self.announce(Directory(Condition.DAMAGED), Decision(Action.WAIT, Reason.LISTENING))

@@ -1,0 +1,542 @@
+"""What operators do to real processes, by the rules in docs/self-repair.md.
+
+Where a member waits or exits, the test follows the advice in its log, and runs the commands in it.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import shlex
+import shutil
+import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+import pytest
+
+from esker.launcher import initial_cluster
+from tests.cluster import eskerctl
+from tests.cluster.client import NO_ANSWER, ApiError
+from tests.cluster.conftest import NewCluster
+from tests.cluster.harness import Cluster, Member, wait_until
+from tests.cluster.storage_faults import FAULTS, WRITES, all_vote, database, read, write
+from tests.cluster.test_auth import CHEAP, switch_on
+from tests.cluster.test_members import add, eventually, newcomer
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(180)]
+extended = pytest.mark.extended
+
+VALUE = "flipped bit in a value"
+
+
+def says(member: Member, words: str) -> str:
+    """Wait until the member logs `words`, and return the last such line."""
+    wait_until(f"{member.name} says {words!r}", lambda: words in member.log())
+    assert "Traceback" not in member.log()
+    return [line for line in member.log().splitlines() if words in line][-1]
+
+
+def follow(line: str, start: str, at: Member | None = None) -> str:
+    """Run the command in `line` that begins with `start`, and return its output."""
+    (command,) = (each for each in re.findall(r"`(.*?)`", line) if each.startswith(start))
+    if start.startswith("eskerctl"):
+        return eskerctl.ok(*shlex.split(command)[1:], at=at.client_url if at else "")
+    return subprocess.run(command, shell=True, check=True, capture_output=True, text=True).stdout
+
+
+def use_settings(member: Member, printed: str) -> None:
+    """Take over the settings that `member add` has printed."""
+    for name, value in re.findall(r'ETCD_(\w+)="(.*)"', printed):
+        member.flags[name.lower().replace("_", "-")] = value
+
+
+def has_writes(member: Member) -> bool:
+    return read(member, serializable=True) == WRITES
+
+
+def wait_whole(cluster: Cluster) -> None:
+    wait_until("all vote", lambda: all_vote(cluster), 60)
+    assert all(read(member) == WRITES for member in cluster)
+    assert not any("Traceback" in member.log() for member in cluster)
+
+
+def grow(cluster: Cluster, name: str) -> Member:
+    """Add a learner, and promote it as soon as it has started."""
+    member = newcomer(cluster, name, cluster[0].directory.parent)
+    number = add(cluster[0], member, learner=True)
+    cluster.members.append(member)
+    member.start()
+    wait_until("it has started", lambda: bool(member.client.status()))
+    cluster[0].client.call("cluster/member/promote", {"ID": number})
+    return member
+
+
+def restore(member: Member, snapshot: Path, *listed: Member) -> None:
+    identity = f"--name={member.name}", f"--initial-advertise-peer-urls={member.peer_url}"
+    cluster = f"--initial-cluster={initial_cluster(listed)}", "--initial-cluster-token=test"
+    target = f"--data-dir={member.data_dir}"
+    eskerctl.ok("snapshot", "restore", str(snapshot), *identity, *cluster, target, at="")
+
+
+def save(member: Member) -> Path:
+    path = member.directory / "snapshot.db"
+    path.write_bytes(b"".join(member.client.snapshot()))
+    return path
+
+
+@pytest.fixture
+def filled(cluster: Cluster) -> Cluster:
+    write(cluster[0], "")
+    cluster.wait_same_history()
+    return cluster
+
+
+@pytest.fixture
+def grown(new_cluster: NewCluster) -> Cluster:
+    """Three members, of which the first lists only itself, as with kubeadm."""
+    cluster = new_cluster(1)
+    cluster[0].flags["initial-cluster"] = initial_cluster(cluster)
+    write(cluster.start()[0], "")
+    for name in ("n2", "n3"):
+        grow(cluster, name)
+    wait_whole(cluster)
+    cluster.wait_same_history()
+    return cluster
+
+
+# Rule 1; test_self_repair.py has the wiped member.
+
+
+@extended
+def test_a_member_from_before_authentication_admits_nobody(new_cluster: NewCluster) -> None:
+    cluster = new_cluster(snapshot_count=5, snapshot_catchup_entries=0, **CHEAP).start()
+    late = cluster.followers()[-1]
+    late.stop()
+    cluster.members.remove(late)
+    switch_on(cluster)
+    cluster.members.append(late)
+    write(cluster[0], "")
+    late.start(failpoints="install.before_current=sleep(3000)")
+    answers = set()
+
+    def is_rejected() -> bool:
+        answers.add(late.client.send("POST", "/v3/maintenance/status", b"{}")[0])
+        return 400 in answers
+
+    wait_until("it asks for a login", is_rejected)
+    assert answers <= {400, 503}
+
+
+# Rule 2: one cluster
+
+
+def test_a_wiped_member_that_lists_only_itself_is_repaired(grown: Cluster) -> None:
+    first = grown[0]
+    first.kill()
+    first.wipe()
+    first.start()
+
+    def is_repaired() -> bool:
+        assert has_writes(first), "it serves an empty store"
+        return True
+
+    wait_until("it serves", is_repaired)
+    wait_whole(grown)
+    assert not re.search("fatal|critical", first.log(), re.IGNORECASE)
+
+
+@pytest.mark.parametrize("keeps", ["the cluster", pytest.param("its own", marks=extended)])
+def test_a_cluster_that_was_founded_in_ignorance_stops(grown: Cluster, keeps: str) -> None:
+    first, *others = grown
+    for member in grown:
+        member.kill()
+    first.wipe()
+    first.start()
+    first.wait_healthy()
+    first.client.put(b"stray", b"write")
+    for member in others:
+        member.start()
+    assert first.wait_exit() == 1
+    first.start()
+    assert first.wait_exit() == 1
+    advice = says(first, "This address belongs to another cluster")
+    if keeps == "the cluster":
+        follow(advice, "mv")
+        first.start()
+        wait_whole(grown)
+        assert list(first.data_dir.glob("member.old-1/backend/*/data.mdb"))
+    else:
+        for member in others:
+            member.kill()
+        follow(advice, "rm")
+        first.start()
+        wait_until("it serves its write", lambda: bool(first.client.get(b"stray")))
+
+
+def test_empty_members_join_the_one_that_was_restored(filled: Cluster) -> None:
+    snapshot = save(filled[0])
+    for member in filled:
+        member.kill()
+        member.wipe()
+    restore(filled[0], snapshot, *filled)
+    filled.start()
+    wait_whole(filled)
+
+
+@extended
+def test_new_members_do_not_found_beside_a_running_one(new_cluster: NewCluster) -> None:
+    cluster = new_cluster()
+    first, *new = cluster
+    first.flags["initial-cluster"] = initial_cluster([first])
+    first.start()
+    first.wait_healthy()
+    write(first, "")
+    for member in new:
+        member.start()
+    assert [member.wait_exit() for member in new] == [1, 1]
+    assert not any(member.data_dir.exists() for member in new)
+    use_settings(new[0], follow(says(new[0], "add it first"), "eskerctl member add", first))
+    new[0].start()
+    wait_until("it has a copy", lambda: has_writes(new[0]))
+
+
+@extended
+def test_a_member_restored_alone_waits_for_the_old_cluster(filled: Cluster) -> None:
+    member, snapshot = filled[0], save(filled[0])
+    member.stop()
+    member.wipe()
+    restore(member, snapshot, member)
+    member.start()
+    advice = says(member, "was restored or has moved here")
+    assert not member.client.healthy()
+    follow(advice, "mv")
+    wait_whole(filled)
+
+
+@extended
+def test_a_new_cluster_is_forced_only_once(filled: Cluster) -> None:
+    first, second, third = filled
+    for member in filled:
+        member.kill()
+        member.flags["force-new-cluster"] = "true"
+    first.start()
+    first.wait_healthy()
+    second.start()
+    assert second.wait_exit() == 1
+    advice = says(second, "already been used on another member")
+    del second.flags["force-new-cluster"]
+    follow(advice, "mv")
+    use_settings(second, follow(advice, "eskerctl member add", first))
+    second.start()
+    wait_until("it has a copy", lambda: has_writes(second))
+
+    # Where they cannot meet, `doctor` tells.
+    first.stop()
+    second.stop()
+    third.start()
+    third.wait_healthy()
+    third.stop()
+    first.start()
+    first.wait_healthy()
+    del third.flags["force-new-cluster"]
+    third.start()
+    third.wait_healthy()
+    done = eskerctl.run("doctor", "--seconds=0.1", at=f"{first.client_url},{third.client_url}")
+    assert done.code == 1 and "2 separate clusters" in done.out
+
+
+# Rule 3: its own cluster, and one process for an ID
+
+
+@pytest.mark.parametrize("fault", [VALUE, pytest.param("wiped directory", marks=extended)])
+def test_a_member_is_not_adopted_by_a_cluster_that_lists_its_address(
+    new_cluster: NewCluster, fault: str
+) -> None:
+    old, ours = new_cluster().start(), new_cluster()
+    member, dead = ours[2], old[2]
+    dead.kill()
+    member.peer_url = dead.peer_url
+    for each in ours:
+        each.flags["initial-cluster"] = initial_cluster(ours)
+    ours.start()
+    write(member, "")
+    ours.wait_same_history()
+    for each in ours:
+        each.kill()
+    FAULTS[fault](member)
+    member.start()
+    says(member, "waiting for")
+    assert member.client.send("GET", "/livez")[0] == 200
+    ours.start()
+    wait_whole(ours)
+    assert "replaced a member" not in old[0].log() + old[1].log()
+
+
+@extended
+def test_a_lone_founder_asks_about_a_cluster_that_expects_a_member(
+    filled: Cluster, new_cluster: NewCluster
+) -> None:
+    lone = new_cluster(1)[0]
+    lone.flags["initial-cluster"] = initial_cluster([lone])
+    add(filled[0], lone, learner=True)
+    lone.start()
+    follow(says(lone, "has a member at its address"), "eskerctl --endpoints")
+    lone.wait_healthy()
+    assert read(lone) == {} and len(filled[0].client.members()) == 3
+
+
+def copy_directory(source: Member, target: Member) -> None:
+    target.kill()
+    target.wipe()
+    with source.paused():
+        shutil.copytree(source.data_dir, target.data_dir)
+
+
+def test_a_member_with_a_peers_directory_is_repaired(filled: Cluster) -> None:
+    _, source, copy = filled
+    number = source.id
+    copy_directory(source, copy)
+    copy.start()
+    wait_whole(filled)
+    assert source.id == number
+    assert "is a copy of the directory of" in copy.log()
+
+
+@extended
+@pytest.mark.parametrize("advertises", ["its own URL", "the original's URL"])
+def test_a_clone_exits(filled: Cluster, tmp_path: Path, advertises: str) -> None:
+    source, clone = filled.followers()[0], newcomer(filled, "n4", tmp_path)
+    filled.members.append(clone)
+    own = dict(clone.flags)
+    copy_directory(source, clone)
+    if advertises == "the original's URL":
+        clone.flags = source.flags | {"name": source.name}
+        clone.flags["initial-advertise-peer-urls"] = source.peer_url
+    clone.start()
+    assert clone.wait_exit() == 1
+    source.client.put(b"still", b"here")
+    if advertises == "the original's URL":
+        clone.flags = own
+        clone.start()
+        assert clone.wait_exit() == 1
+    advice = says(clone, "which another process is running")
+    follow(advice, "mv")
+    use_settings(clone, follow(advice, "eskerctl member add", source))
+    clone.start()
+    wait_until("it has a copy", lambda: has_writes(clone))
+
+
+@extended
+@pytest.mark.parametrize("is_damaged", [False, True])
+def test_the_directory_of_another_cluster_is_left_alone(
+    filled: Cluster, new_cluster: NewCluster, is_damaged: bool
+) -> None:
+    other, member = new_cluster(1).start()[0], filled[2]
+    write(other, "")
+    copy_directory(other, member)
+    other.kill()
+    if is_damaged:
+        FAULTS[VALUE](member)
+    member.start()
+    follow(says(member, "To give the files up" if is_damaged else "none of the members"), "mv")
+    if not is_damaged:
+        assert member.wait_exit() == 1
+        member.start()
+    wait_whole(filled)
+
+
+# Rule 4: a passing fault passes
+
+
+@pytest.mark.parametrize("restarts", [False, pytest.param(True, marks=extended)])
+def test_a_late_volume_is_no_damage(new_cluster: NewCluster, restarts: bool) -> None:
+    cluster = new_cluster()
+    for member in cluster:
+        member.flags["wal-dir"] = str(member.directory / "volume")
+    write(cluster.start()[0], "")
+    ids, late = [member.id for member in cluster], cluster.members[:2]
+    for member in cluster:
+        member.stop()
+    for member in late:
+        (member.directory / "volume").rename(member.directory / "unmounted")
+    for member in cluster:
+        member.start()
+    for member in late:
+        says(member, "there is no WAL")
+    for member in cluster if restarts else cluster.members[2:]:
+        member.stop()
+    for member in late:
+        (member.directory / "unmounted").rename(member.directory / "volume")
+    for member in late if restarts else ():
+        member.start()
+    for member in late:
+        member.wait_healthy()
+    wait_whole(cluster.start())
+    assert [member.id for member in cluster] == ids
+
+
+@extended
+def test_a_bad_read_under_two_running_members_passes(filled: Cluster) -> None:
+    *two, third = filled
+    for member in two:
+        write(member, "")
+    third.pause()
+    for member in two:
+        FAULTS[VALUE](member)
+        with suppress(ApiError, *NO_ANSWER):
+            read(member, serializable=True)
+    for member in two:
+        says(member, "restarting")
+        with database(member).open("r+b") as file:
+            data = file.read().replace(b"BALANCE=9040", b"BALANCE=1040")
+            file.seek(0)
+            file.write(data)
+    third.resume()
+    wait_whole(filled)
+
+
+@extended
+def test_running_esker_by_hand_changes_nothing(new_cluster: NewCluster, tmp_path: Path) -> None:
+    member = new_cluster(1, wal_dir=tmp_path / "volume").start()[0]
+    write(member, "")
+    by_hand = Member(member.name, tmp_path / "by hand")
+    by_hand.data_dir = member.data_dir
+    by_hand.start()
+    assert by_hand.wait_exit() == 1
+    says(by_hand, "in use by another process")
+    member.stop()
+    member.start()
+    wait_until("it serves", lambda: has_writes(member))
+
+
+@extended
+def test_members_that_have_all_lost_their_data_start_anew(filled: Cluster) -> None:
+    *early, last = filled
+    for member in early:
+        member.kill()
+        member.wipe()
+    for member in early:
+        member.start()
+    says(early[0], "no leader has replaced it")
+    last.kill()
+    last.wipe()
+    filled.start()
+    assert read(last) == {}
+    says(early[0], "starting a new, empty cluster")
+
+
+# Rule 5: the operator's tools
+
+
+@pytest.mark.parametrize("then", ["restored", pytest.param("empty", marks=extended)])
+def test_a_directory_that_was_moved_away_is_not_recreated(filled: Cluster, then: str) -> None:
+    snapshot, moved = save(filled[0]), filled.members if then == "restored" else filled.members[:1]
+    filled[0].client.put(b"after", b"the snapshot")
+    for member in moved:
+        member.data_dir.rename(member.directory / "before")
+    advice = [says(member, "Move it back") for member in moved]
+    assert not any(member.data_dir.exists() for member in moved)
+    assert filled[0].connect().send("GET", "/livez")[0] == 200
+    if then == "empty":
+        follow(advice[0], "mkdir")
+    for member in moved if then == "restored" else ():
+        restore(member, snapshot, *filled)
+    wait_whole(filled)
+    assert (filled[0].client.get(b"after") is None) == (then == "restored")
+
+
+@extended
+def test_an_interrupted_restore_is_not_an_empty_directory(new_cluster: NewCluster) -> None:
+    member = new_cluster(1)[0]
+    (member.data_dir / "restoring").mkdir(parents=True)
+    member.start()
+    follow(says(member, "has not finished"), "rm")
+    member.wait_healthy()
+    assert read(member) == {}
+
+
+@contextmanager
+def small_disk(path: Path, megabytes: int) -> Iterator[None]:
+    path.mkdir(exist_ok=True)
+    mount = ["mount", "-t", "tmpfs", "-o", f"size={megabytes}m", "tmpfs", str(path)]
+    if subprocess.run(mount, check=False, capture_output=True).returncode:
+        pytest.skip("cannot mount a tmpfs")
+    try:
+        yield
+    finally:
+        subprocess.run(["umount", "--lazy", str(path)], check=True)
+
+
+@extended
+def test_a_repair_takes_the_space_of_the_damaged_files(new_cluster: NewCluster) -> None:
+    cluster = new_cluster()
+    member = cluster[2]
+    with small_disk(member.data_dir, 300):
+        cluster.start()
+        for number in range(50):
+            cluster[0].client.put(b"large/%d" % number, os.urandom(1 << 20))
+        write(member, "")
+        member.kill()
+        spare = shutil.disk_usage(member.data_dir).free - (40 << 20)
+        (member.data_dir / "other files").write_bytes(bytes(spare))
+        FAULTS[VALUE](member)
+        member.start()
+        wait_whole(cluster)
+        says(member, "deleted the damaged files")
+        member.kill()
+
+
+@extended
+def test_a_repair_is_visible_and_keeps_the_name(filled: Cluster) -> None:
+    leader, member = filled.wait_leader(), filled.followers()[0]
+
+    def doctor() -> eskerctl.Done:
+        return eskerctl.run("doctor", "--seconds=0.1", at=leader.client_url)
+
+    for failpoints in ("install.before_current=sleep(60000)", ""):
+        member.kill()
+        member.wipe()
+        member.start(failpoints=failpoints)
+        if failpoints:
+            says(leader, "replaced a member")
+            assert sorted(each["name"] for each in leader.client.members()) == ["n1", "n2", "n3"]
+            assert (done := doctor()).code == 0 and "[repairing]" in done.out
+    wait_whole(filled)
+    assert "has needed 2 repairs" in doctor().out
+
+
+@extended
+def test_growing_to_five_needs_no_pauses(grown: Cluster) -> None:
+    for name in ("n4", "n5"):
+        grow(grown, name)
+    wait_whole(grown)
+
+
+def test_a_removed_member_exits_as_etcd_does(filled: Cluster) -> None:
+    gone, asked = filled.followers()
+    eventually(asked, "cluster/member/remove", gone.id)
+    assert gone.wait_exit() == 0
+    gone.start()
+    assert gone.wait_exit() == 1
+    advice = says(gone, "To add it again")
+    follow(advice, "mv")
+    use_settings(gone, follow(advice, "eskerctl member add", asked))
+    gone.start()
+    wait_until("it has a copy", lambda: has_writes(gone))
+
+
+@extended
+def test_a_member_is_replaced_by_hand_if_self_repair_is_off(filled: Cluster) -> None:
+    member = filled[0]
+    member.kill()
+    FAULTS[VALUE](member)
+    member.flags["self-repair"] = "false"
+    member.start()
+    assert member.wait_exit() == 1
+    advice = says(member, "Self-repair is off")
+    follow(advice, "mv")
+    use_settings(member, follow(advice, "eskerctl member replace", filled[1]))
+    member.start()
+    wait_whole(filled)
