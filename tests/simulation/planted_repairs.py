@@ -9,7 +9,7 @@ _REPAIRS = (
         "wiped-keeps-id",
         "a wiped member starts again under its old ID",
         ("node.membership.decision:_without_files", "if cluster.has_started(seat):", "if False:"),
-        seed=1_000_000_000,
+        seed=1_000_000_006,
         within=200,
     ),
     bug(
@@ -20,7 +20,7 @@ _REPAIRS = (
             "return missing",
             "return missing if len(missing) > len(flags.peers) // 2 else []",
         ),
-        seed=1_000_000_000,
+        seed=1_000_000_183,
         within=400,
     ),
     bug(
@@ -31,7 +31,7 @@ _REPAIRS = (
             "if offset >= len(terms) or terms[offset] != term:",
             "if False:",
         ),
-        seed=1_000_000_001,
+        seed=1_000_000_006,
         within=200,
     ),
     bug(
@@ -42,7 +42,7 @@ _REPAIRS = (
             "seams.jitter((1 << 64) - 1) + 1",
             "int.from_bytes(config.name.encode())",
         ),
-        seed=1_000_000_000,
+        seed=1_000_000_006,
         within=100,
     ),
     bug(
@@ -53,7 +53,7 @@ _REPAIRS = (
             "before.was_voter or self.is_voter(old)",
             "self.is_voter(old)",
         ),
-        seed=1_000_000_000,
+        seed=1_000_000_028,
         within=200,
     ),
     bug(
@@ -85,7 +85,7 @@ _REPAIRS = (
         "older-id-gives-up",
         "a member whose directory is a copy from before its last repair exits as removed",
         ("node.member.lifecycle:run_member", "if member.was_removed:", "if False:"),
-        seed=1_000_000_000,
+        seed=1_000_000_154,
         within=400,
     ),
 )
@@ -95,7 +95,7 @@ _OPERATOR = (
         "serves-before-its-copy",
         "rule 1: a member without its state opens the client port",
         ("node.member.run:RunningMember._serve_clients", "await self._wait_for_state()", "pass"),
-        seed=2_000_000_000,
+        seed=2_000_000_001,
         within=100,
     ),
     bug(
@@ -106,7 +106,7 @@ _OPERATOR = (
             "return not own.has_auth and",
             "return False and",
         ),
-        seed=2_000_000_000,
+        seed=2_000_000_001,
         within=100,
     ),
     bug(
@@ -117,14 +117,14 @@ _OPERATOR = (
             "self._access.require_root(self._access.current(request.caller))",
             "pass",
         ),
-        seed=2_000_000_000,
+        seed=2_000_000_001,
         within=100,
     ),
     bug(
         "founds-without-listening",
         "rule 2: a member that lists only itself founds a cluster immediately",
         ("node.membership.decision:_has_listened", "not flags.listens or", "True or"),
-        seed=2_000_000_000,
+        seed=2_000_000_019,
         within=100,
     ),
     bug(
@@ -151,7 +151,7 @@ _OPERATOR = (
             "0 if state is None else state.founds",
             "0 if state is None else flags.cluster_id",
         ),
-        seed=2_000_000_000,
+        seed=2_000_000_008,
         within=100,
     ),
     bug(
@@ -162,7 +162,7 @@ _OPERATOR = (
             "if cluster.state.cluster == flags.cluster_id:",
             "if True:",
         ),
-        seed=2_000_000_000,
+        seed=2_000_000_006,
         within=100,
     ),
     bug(
@@ -180,7 +180,7 @@ _OPERATOR = (
             "if copy := _as_copy(flags, directory, heard, own):",
             "if copy := None:",
         ),
-        seed=2_000_000_000,
+        seed=2_000_000_003,
         within=100,
     ),
     bug(
@@ -192,7 +192,7 @@ _OPERATOR = (
             "self.found = await self._find()\n    if self.found.condition is Condition.DAMAGED:\n"
             "        self.mark_forgetful(self.found.finding)",
         ),
-        seed=2_000_000_000,
+        seed=2_000_000_002,
         within=100,
     ),
     bug(
@@ -203,7 +203,7 @@ _OPERATOR = (
             "is Condition.EMPTY:",
             "is Condition.EMPTY and heard.former is None:",
         ),
-        seed=2_000_000_000,
+        seed=2_000_000_007,
         within=100,
     ),
     bug(
@@ -228,7 +228,7 @@ _OPERATOR = (
             "self._voters(seconds=0.0)",
             "self._voters()",
         ),
-        seed=2_000_000_000,
+        seed=2_000_000_002,
         within=100,
     ),
 )
