@@ -92,6 +92,11 @@ class Child(MemberProcess):
         self.started_at = time.monotonic()
         self.restart_at = None
 
+    def last_warning(self) -> str:
+        """The latest log line that says what it is waiting for, or else where its log is."""
+        lines = [line for line in self.log_tail(200).splitlines() if "waiting for" in line]
+        return lines[-1] if lines else f"see {self.log_path}"
+
     def role(self) -> str:
         """Return the role that the member reports, or "starting" or "down" if it is unreachable."""
         try:
@@ -198,18 +203,22 @@ class Supervisor:
                     raise LocalError(f"{child.name} did not start:\n{child.log_tail(5)}")
             waiting = [child for child in waiting if child.role() not in ("leader", "follower")]
             if waiting and time.monotonic() > deadline:
-                names = ", ".join(child.name for child in waiting)
-                raise LocalError(f"not ready after {START_SECONDS:g} s: {names}; see their logs")
+                reasons = "".join(f"\n{child.name}: {child.last_warning()}" for child in waiting)
+                raise LocalError(f"not ready after {START_SECONDS:g} s:{reasons}")
             time.sleep(POLL_SECONDS if waiting else 0)
 
     def table(self) -> Table:
         table = Table(title="esker, a cluster on this machine")
         for title in ("name", "role", "client URL", "peer URL", "pid", "data"):
             table.add_column(title, overflow="fold")
+        repairs = self._repairs()
         for child in self.children:
+            role = child.role()
+            if repair := repairs.get(child.peer_url):
+                role += ", under repair" if repair["active"] else f", repairs: {repair['count']}"
             pid = str(child.process.pid) if child.process is not None else ""
             urls = (child.client_url, child.peer_url)
-            table.add_row(child.name, child.role(), *urls, pid, str(child.data_dir))
+            table.add_row(child.name, role, *urls, pid, str(child.data_dir))
         return table
 
     def watch(self) -> None:
@@ -244,7 +253,7 @@ class Supervisor:
             old = before.get(child.peer_url, NO_REPAIR)
             new = now.get(child.peer_url, old)
             if new["count"] > old["count"]:
-                console.print(f"{child.name} has lost its data; repairing (log: {child.log_path})")
+                console.print(f"{child.name} needs a fresh copy; repairing (log: {child.log_path})")
             if new != old and not new["active"]:
                 console.print(f"{child.name} is repaired")
 

@@ -25,7 +25,7 @@ from esker.node.runtime.failpoint import Hit, UnknownFailpoint, read_failpoints
 from esker.node.runtime.process import LimitTooLow, prepare_process
 from esker.node.runtime.systemd import notify_ready
 from esker.node.storage.bootstrap import BootstrapError
-from esker.raft.core.errors import RaftError
+from esker.raft.core.errors import Diverged, RaftError
 
 log = logging.getLogger("esker")
 
@@ -104,7 +104,11 @@ def run(config: NodeConfig, hit: Hit) -> int:
         environment = {**os.environ, _SUSPICION: restart.suspicion.replace("\0", "")}
         os.execve(sys.executable, [sys.executable, *sys.orig_argv[1:]], environment)
     except _EXPECTED as error:
-        kind = "" if isinstance(error, OSError) else f"{type(error).__name__}: "
+        kind = (
+            ""
+            if isinstance(error, OSError | BootstrapError | Diverged)
+            else f"{type(error).__name__}: "
+        )
         log.critical("exiting on error", extra={"error": f"{kind}{logs.reason(error)}"})
         return 1
     return 0

@@ -113,7 +113,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The member at {{ $labels.peer }} has lost its data more than once in a day."
-          solution: "Check its disk and its memory. The last reason is in member/DAMAGED.damaged-* in its data directory."
+          solution: "Check its disk and its memory. Its log has the reasons."
 
       - alert: EskerCertificateExpiresSoon
         expr: esker_certificate_expiry_timestamp_seconds{job=~".*(esker|etcd).*"} - time() < 14 * 86400 >= 3 * 86400

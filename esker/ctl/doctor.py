@@ -18,6 +18,7 @@ from typing import Any
 import click
 
 from esker.ctl.client import CallError, Client, Unreachable
+from esker.ctl.errors import WAITING
 from esker.ctl.facts import Headroom, MemberFacts, PrefixLimit
 from esker.ctl.findings import Problem, examine, headrooms
 from esker.ctl.locate import MemberNotFound, locate
@@ -32,6 +33,7 @@ Member = Mapping[str, Any]
 """An entry of the member list."""
 
 _DENIED = ("permission denied", "user name is empty", "user name not found", "user not found")
+_ATTEMPTS = 3
 _ESCAPE = re.compile(r'\\(["\\])')
 _ALARM = re.compile(r"alarm:(\w+)")
 
@@ -46,20 +48,11 @@ def doctor(seconds: float) -> None:
     Exits with 1 if a problem needs an operator's attention.
     """
     client = new_client()
-    listed = client.call("cluster/member/list", {}).get("members", [])
-    members = sorted(listed, key=_endpoint)
-    with (
-        waiting(f"checking {len(members)} members"),
-        ThreadPoolExecutor(max_workers=max(1, len(members))) as pool,
-    ):
-        first = list(pool.map(partial(_sample, client), members))
-        time.sleep(seconds)
-        second = list(pool.map(partial(_sample, client), members))
-        # Under write load the members are at different revisions. Compare hashes at one that
-        # all of them have.
-        revision = min((member.revision for member in second if not member.error), default=0)
-        second = list(pool.map(partial(_with_details, client, revision), members, second))
-    second = _with_repairs(client, members, second)
+    for _ in range(_ATTEMPTS):
+        members = _list_members(client)
+        first, second = _sample_twice(client, members, seconds)
+        if _list_members(client) == members:  # Otherwise a repair was just beginning or ending.
+            break
     clusters = _clusters(client, members, second)
     skipped, own = _skipped(second), {}
     try:
@@ -95,6 +88,27 @@ def doctor(seconds: float) -> None:
     )
     if any(each.severity.needs_operator for each in problems):
         raise click.exceptions.Exit(ERROR)
+
+
+def _list_members(client: Client) -> list[Member]:
+    return sorted(client.call("cluster/member/list", {}).get("members", []), key=_endpoint)
+
+
+def _sample_twice(
+    client: Client, members: Sequence[Member], seconds: float
+) -> tuple[list[MemberFacts], list[MemberFacts]]:
+    with (
+        waiting(f"checking {len(members)} members"),
+        ThreadPoolExecutor(max_workers=max(1, len(members))) as pool,
+    ):
+        first = list(pool.map(partial(_sample, client), members))
+        time.sleep(seconds)
+        second = list(pool.map(partial(_sample, client), members))
+        # Under write load the members are at different revisions. Compare hashes at one that
+        # all of them have.
+        revision = min((member.revision for member in second if not member.error), default=0)
+        second = list(pool.map(partial(_with_details, client, revision), members, second))
+    return first, _with_repairs(client, members, second)
 
 
 def _lines(
@@ -147,7 +161,7 @@ def _sample(client: Client, member: Member) -> MemberFacts:
     try:
         url, status = locate(client, member)
     except MemberNotFound as error:
-        return facts._replace(error=error.reason)
+        return facts._replace(error=error.reason, is_waiting=WAITING in error.reason)
     size = int(status.get("dbSize", 0))
     facts = facts._replace(
         endpoint=url,

@@ -8,6 +8,9 @@ UNKNOWN, INVALID_ARGUMENT, DEADLINE_EXCEEDED, PERMISSION_DENIED = 2, 3, 4, 7
 RESOURCE_EXHAUSTED, UNIMPLEMENTED, UNAVAILABLE = 8, 12, 14
 """gRPC status codes."""
 
+WAITING = "the member is waiting, and serves no clients; its log says why"
+"""The reason in an Unreachable for a member that does not have its cluster's state."""
+
 
 class CallError(Exception):
     """An error response. `message` is the server's text, `code` the gRPC status code, and `facts`

@@ -34,6 +34,7 @@ class MemberFacts(NamedTuple):
     - `compacts_by_space`: the member compacts whenever history takes too much of the quota.
     - `certificates`: expiry in Unix seconds, by the name of the flag that sets the file.
     - `repairs`, `is_repairing`: how often it was replaced, and whether it is catching up from that.
+    - `is_waiting`: it is running, but responds only to probes.
     - `skipped`: the checks that could not be made, each with its reason.
     """
 
@@ -63,6 +64,7 @@ class MemberFacts(NamedTuple):
     certificates: Mapping[str, float] = MappingProxyType({})
     repairs: int = 0
     is_repairing: bool = False
+    is_waiting: bool = False
     skipped: tuple[str, ...] = ()
 
     @property

@@ -55,6 +55,7 @@ class Check(Enum):
     SEPARATE_CLUSTERS = "separate-clusters"
     QUORUM_LOST = "quorum-lost"
     MEMBER_DOWN = "member-down"
+    MEMBER_WAITING = "member-waiting"
     MEMBER_NOT_STARTED = "member-not-started"
     REPAIRING = "repairing"
     REPEATED_REPAIRS = "repeated-repairs"
@@ -141,6 +142,14 @@ def _separate(clusters: Sequence[Sequence[str]]) -> Iterator[Problem]:
 
 
 def _repairs(members: Members) -> Iterator[Problem]:
+    if waiting := [member for member in members if member.is_waiting and not member.is_repairing]:
+        yield Problem(
+            Check.MEMBER_WAITING,
+            Severity.WARNING,
+            f"{_count(waiting)} running, but waiting for usable data, and serving no clients.",
+            "Read the log there: it says what is missing, and what to do.",
+            _endpoints(waiting),
+        )
     if repairing := [member for member in members if member.is_repairing]:
         yield Problem(
             Check.REPAIRING,
@@ -154,8 +163,7 @@ def _repairs(members: Members) -> Iterator[Problem]:
             Check.REPEATED_REPAIRS,
             Severity.ADVICE,
             f"A member has needed {max(member.repairs for member in repeated)} repairs.",
-            "Check its disk and its memory. The last reason is in member/DAMAGED.damaged-* in its"
-            " data directory.",
+            "Check its disk and its memory. Its log has the reasons.",
             _endpoints(repeated),
         )
 
@@ -201,7 +209,7 @@ def _availability(members: Members) -> Iterator[Problem]:
 
 def _absent(down: Members, *, spare: int, is_esker: bool) -> Iterator[Problem]:
     """Report the members that do not respond, in a cluster that has quorum."""
-    if failed := [member for member in down if member.started]:
+    if failed := [member for member in down if member.started and not member.is_waiting]:
         what = f"{_count(failed)} unreachable ({_reasons(failed)})."
         repair = "repairs itself" if is_esker else "needs `member remove` and `member add`"
         solution = f"Start what is down. A member that has lost its data {repair}."

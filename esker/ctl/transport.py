@@ -29,6 +29,7 @@ from esker.ctl.errors import (
     INVALID_ARGUMENT,
     RESOURCE_EXHAUSTED,
     UNIMPLEMENTED,
+    WAITING,
     CallError,
     Unreachable,
 )
@@ -100,6 +101,14 @@ class _Protocol(H2Protocol):
     greeting = b""
     socket: Any = None
 
+    def __init__(self, *arguments: Any) -> None:
+        super().__init__(*arguments)
+        self.has_spoken = asyncio.Event()
+
+    @property
+    def is_http2(self) -> bool:
+        return self.greeting[3:4] == b"\4"  # Such a server starts with a SETTINGS frame.
+
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
         self.socket = transport.get_extra_info("socket")
@@ -111,6 +120,7 @@ class _Protocol(H2Protocol):
     def data_received(self, data: bytes) -> None:
         if not self.greeting:
             self.greeting = data[:16]
+            self.has_spoken.set()
             if data.startswith(b"HTTP/"):  # h2 would take this for the length of a huge frame.
                 self.processor.close()
                 return
@@ -118,6 +128,7 @@ class _Protocol(H2Protocol):
 
     def connection_lost(self, exc: BaseException | None) -> None:
         self.error = exc
+        self.has_spoken.set()
         super().connection_lost(exc)
 
 
@@ -138,7 +149,8 @@ class _Channel(Channel):
 
 class Connection:
     """A connection to `address`. The constructor raises OSError if it cannot connect within
-    `timeout` seconds, and passes the connected socket to `configure`.
+    `timeout` seconds, and Unreachable if the server does not speak gRPC. No request has been sent
+    by then, so another endpoint can be tried. It passes the connected socket to `configure`.
 
     `endpoint` names the server in errors. `limits` has the largest request and response of its
     calls, in bytes; 0 means no limit.
@@ -156,9 +168,14 @@ class Connection:
     ) -> None:
         async def connect() -> _Channel:
             channel = _Channel(*address, ssl=context, codec=_Bytes(), status_details_codec=_Facts())
-            async with asyncio.timeout(timeout):
-                await channel.__connect__()
-            assert channel.protocol is not None
+            try:
+                async with asyncio.timeout(timeout):
+                    await channel.__connect__()
+                    assert channel.protocol is not None
+                    await channel.protocol.has_spoken.wait()
+            except OSError:
+                channel.close()
+                raise
             if not channel.protocol.connection.is_closing():
                 configure(channel.protocol.socket)
             return channel
@@ -167,6 +184,9 @@ class Connection:
         self.send_max, self.receive_max = limits
         self._secure = context is not None
         self.channel = asyncio.run_coroutine_threadsafe(connect(), _loop()).result()
+        if self.channel.protocol is not None and not self.channel.protocol.is_http2:
+            self.close()
+            raise self.failure(ConnectionError())
 
     def close(self) -> None:
         _loop().call_soon_threadsafe(self.channel.close)
@@ -175,9 +195,11 @@ class Connection:
         """Explain why a call on this connection broke."""
         protocol = self.channel.protocol
         assert protocol is not None
-        if protocol.greeting.startswith(b"HTTP/"):
+        if protocol.greeting.startswith(b"HTTP/1.1 503"):
+            reason = WAITING
+        elif protocol.greeting.startswith(b"HTTP/"):
             reason = "the server speaks HTTP/1 here, not gRPC (try https:// or its gRPC port)"
-        elif protocol.greeting[3:4] == b"\4":  # An HTTP/2 server starts with a SETTINGS frame.
+        elif protocol.is_http2:
             reason = describe_failure(protocol.error) if protocol.error else str(error).lower()
         elif self._secure:
             reason = describe_failure(protocol.error or ConnectionError(), secure=True)

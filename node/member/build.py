@@ -146,9 +146,9 @@ class Builder:
         flags: Flags,
         heard: Heard,
         waiting: Waiting,
-        stop: Callable[[Directory, Decision], None],
+        alert: Callable[[Directory, Decision], None],
     ) -> RunningMember:
-        """`stop` is called if the running member finds that it must not run."""
+        """`heard` is what the member has heard while starting. For `alert`, see `Lookout`."""
         config, seams, sockets = self._config, self._seams, self._sockets
         opened, replica = loaded
         step_down = StepDown(config, self._shutdown)
@@ -180,7 +180,7 @@ class Builder:
             reports=heard.reports,
             transport=transport,
             discovery=self.discovery,
-            stop=stop,
+            alert=alert,
         )
         seams.settle()
         return RunningMember(

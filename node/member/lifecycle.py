@@ -33,6 +33,7 @@ from esker.node.storage.damage import damage_in, salvage_advice
 from esker.node.storage.divergence import record_divergence
 from esker.node.storage.file_guard import FilesGone
 from esker.raft.core.errors import EntriesLost
+from esker.raft.net.throttle import ThrottledWarnings
 
 log = logging.getLogger("esker.repair")
 
@@ -87,6 +88,7 @@ class _Lifecycle:
         self._builder = builder = Builder(config, seams, shutdown)
         self._files = DataDirectory(config, seams, builder, suspicion)
         self._waiting = Waiting(config, seams.waiting_port)
+        self._warnings = ThrottledWarnings(log, asyncio.get_running_loop().time)
         self._survey = Survey(
             Flags.of(config),
             builder.discovery,
@@ -99,14 +101,12 @@ class _Lifecycle:
 
     async def start(self) -> RunningMember:
         """Wait until this member knows who it is, and build it. Raises BootstrapError."""
-        files, heard = self._files, Heard()
-        await files.examine()
-        decision = self._decide(heard)
-        if decision.action in (Action.WAIT, Action.REPLACE):
-            # Listening also catches a wrong address in time. The first start persists every
-            # member's peer URLs, so fixing the flag afterwards would have no effect.
-            async with self._survey.listening(self._config.listen_peer_urls):
-                decision, heard = await self._wait()
+        files = self._files
+        # Listening also catches a wrong address in time. The first start persists every member's
+        # peer URLs, so fixing the flag afterwards would have no effect.
+        async with self._survey.listening(self._config.listen_peer_urls):
+            await files.examine()
+            decision, heard = await self._wait()
         if decision.action is Action.EXIT:
             raise await self._exit(files.found, decision, heard)
         if decision.action is Action.OPEN:
@@ -117,7 +117,7 @@ class _Lifecycle:
             loaded = await files.create(None)
         else:
             loaded = await files.create(self._prepare_join(decision))
-        return self._builder.assemble(loaded, self._survey.flags, heard, self._waiting, self._stop)
+        return self._builder.assemble(loaded, self._survey.flags, heard, self._waiting, self._alert)
 
     def _decide(self, heard: Heard) -> Decision:
         config, found = self._config, self._files.found
@@ -135,6 +135,7 @@ class _Lifecycle:
             if files.is_changing():
                 self._survey.withdraw()
                 await self._waiting.report("its files to stop changing", "")
+                self._survey.reset_clock()
                 await files.examine_when_settled()
                 await asyncio.sleep(_EARLY_POLL_SECONDS)
                 continue
@@ -165,21 +166,24 @@ class _Lifecycle:
         return advise(self._config, directory, decision, heard, self._builder.discovery.failures)
 
     def _salvage(self, advice: Advice) -> str:
-        return salvage_advice(self._config) if advice.salvage else ""
+        return f" {salvage_advice(self._config)}" if advice.salvage else ""
 
     async def _exit(self, directory: Directory, decision: Decision, heard: Heard) -> Exception:
         advice = self._advise(directory, decision, heard)
         return BootstrapError(advice.text + await asyncio.to_thread(self._salvage, advice))
 
-    def _stop(self, directory: Directory, decision: Decision) -> None:
-        """Stop the running member because of what it has heard."""
+    def _alert(self, directory: Directory, decision: Decision) -> None:
+        """Act on what the running member has heard."""
         if self._shutdown.error is not None:
             return
-        if decision.action is not Action.EXIT:
+        if decision.action is Action.OPEN:
+            self._warnings.warn(self._advise(directory, decision, Heard()).text)
+            return
+        if decision.reason not in (Reason.TWIN, Reason.SIBLING, Reason.DUPLICATE):
             self._shutdown.fail(Restart("it has learned that these files may not be its own"))
             return
         text = self._advise(directory, decision, Heard()).text
-        if decision.reason is Reason.TWIN:
+        if decision.reason is not Reason.DUPLICATE:
             record_divergence(self._seams.disk, self._config, text)
         self._shutdown.fail(BootstrapError(text))
 
@@ -192,9 +196,11 @@ class _Lifecycle:
         may_repair = self._survey.flags.may_repair and not is_alone
         is_restarting = not self._shutdown.is_requested
         if isinstance(damage, FilesGone) and (damage.was_moved or may_repair) and is_restarting:
-            await self._wait_for_files(damage)
+            await self._wait_for_files(damage, is_alone=is_alone)
             if is_alone:  # Nobody could tell it that the new files are older.
-                raise BootstrapError(f"{damage}. Start it again to use the new files") from damage
+                raise BootstrapError(
+                    f"{damage}. Start it again to use what is there now"
+                ) from damage
             raise Restart(str(damage)) from damage
         if isinstance(damage, EntriesLost):
             self._files.mark_forgetful(str(damage))
@@ -206,14 +212,15 @@ class _Lifecycle:
             raise BootstrapError(f"{damage}. The next start checks the files again") from damage
         raise Restart(str(damage), suspicion=str(damage)) from damage
 
-    async def _wait_for_files(self, gone: FilesGone) -> None:
+    async def _wait_for_files(self, gone: FilesGone, *, is_alone: bool) -> None:
         """The operator is probably putting other files there, so create nothing in the meantime."""
         now, files = asyncio.get_running_loop().time, self._files
         deadline = now() + DELETED_SECONDS
-        advice = (
-            f"{gone}. Move it back, or put a restored directory in its place. For a fresh copy from"
-            f" the cluster, run `{gone.recreate_command}`"
-        )
+        advice = f"{gone}. Move it back, or put a restored directory in its place"
+        if is_alone:
+            advice += ", and restart this member"
+        else:
+            advice += f". For a fresh copy from the cluster, run `{gone.recreate_command}`"
         while not files.has_settled() or (
             not self._seams.disk.exists(gone.path) and (gone.was_moved or now() < deadline)
         ):

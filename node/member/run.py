@@ -36,7 +36,7 @@ _POLL_SECONDS = 0.25
 _COPY_ADVICE = "That takes a while for a large database. A failed transfer is logged, and retried"
 _LEADER_ADVICE = (
     "This member serves no clients before it has been part of a quorum. Start the other members,"
-    " and check that they can reach each other's peer URLs"
+    " and check the warnings above for why they cannot connect"
 )
 
 
@@ -138,19 +138,12 @@ class RunningMember:
             self._port.sweep()
 
     async def _serve_clients(self, serving: Callable[[], None]) -> None:
-        """Start accepting clients once this member's name and client URLs are published.
-
-        Publishing needs a quorum. A member that has only changed them starts after a few seconds
-        anyway, because some requests can still be served. A removed member never accepts clients.
-        """
+        """Start accepting clients once this member has its state. A removed member never does."""
         parts, config = self.parts, self.parts.config
         try:
             await self._wait_for_state()
             if config.initial_corrupt_check:
                 await parts.corruption_check.check_at_start()
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(_PUBLISH_WAIT_SECONDS):
-                    await self._published.wait()
             if self._step_down.begun:
                 return
             await self._waiting.end()
@@ -177,24 +170,31 @@ class RunningMember:
 
         A member publishes its name after it has started, so that state has everything that was
         committed before. An earlier one may lack the users, and would let anyone in.
+
+        Publishing needs a quorum. A member that has only changed its name or its client URLs stops
+        waiting after a few seconds, because some requests can still be served.
         """
         consensus, members = self.parts.consensus, self.parts.replica.applier.members
+        now = asyncio.get_running_loop().time
+        deadline = now() + _PUBLISH_WAIT_SECONDS
 
-        def has_name() -> bool:
+        def has_state() -> bool:
             own = members.get(consensus.member_id)
-            return own is not None and bool(own.name)
+            if own is None or not own.name or self.lookout.lacks_users():
+                return False
+            return self._published.is_set() or now() >= deadline
 
-        changed = asyncio.Event()
-        members.observe(changed.set)
-        while not has_name() or self.lookout.lacks_users():
+        while not has_state():
             if consensus.leader:
                 await self._waiting.report("a copy of the data from the leader", _COPY_ADVICE)
             else:
                 await self._waiting.report("a leader", _LEADER_ADVICE)
+            if self._published.is_set():
+                await asyncio.sleep(_POLL_SECONDS)
+                continue
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(_POLL_SECONDS):
-                    await changed.wait()
-            changed.clear()
+                    await self._published.wait()
 
     async def _close(self) -> None:
         parts = self.parts

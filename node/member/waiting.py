@@ -38,7 +38,7 @@ class Waiting:
     """One wait, from the first `report` to `end`. It may be for several things in turn.
 
     - `_since`: when it began, or None.
-    - `_logged`: the advice that was logged last, and when.
+    - `_advice_at`: when to log the advice for `_state`.
     """
 
     def __init__(self, config: NodeConfig, open_port: OpenPort) -> None:
@@ -47,7 +47,7 @@ class Waiting:
         self._now = asyncio.get_running_loop().time
         self._since: float | None = None
         self._state = ""
-        self._logged = "", 0.0
+        self._advice_at = 0.0
         self._port: Port | None = None
 
     async def report(self, state: str, advice: str, more: Callable[[], str] = str) -> None:
@@ -56,14 +56,15 @@ class Waiting:
         Anyone can read `state`. Only the log gets `advice`, followed by `more()`, which may block.
         Raises OSError if a client URL is in use.
         """
-        now, self._state = self._now(), state
+        now = self._now()
+        if self._since is None or state != self._state:
+            self._state, self._advice_at = state, now + ADVICE_SECONDS
         if self._since is None:
-            self._since, self._logged = now, ("", now)
+            self._since = now
         if self._port is None and now >= self._since + PORT_SECONDS:
             self._port = await self._open_port(self._config, lambda: self._state)
-        logged, at = self._logged
-        if advice and now >= at + (REMINDER_SECONDS if advice == logged else ADVICE_SECONDS):
-            self._logged = advice, now
+        if advice and now >= self._advice_at:
+            self._advice_at = now + REMINDER_SECONDS
             log.warning(f"waiting for {state}. {advice}{await asyncio.to_thread(more)}")
 
     async def end(self) -> None:

@@ -30,13 +30,11 @@ class Advice(NamedTuple):
 
 
 _NOT_REPLACED = (
-    "This member needs a fresh copy, and no leader has replaced it yet: {finding}. Its files are"
-    " untouched, and are checked again every few seconds. "
+    "This member needs a fresh copy, and no leader has replaced it yet: {finding}. {check} A repair"
+    " needs a quorum of the other members, so start them. If only one is intact, restart that one"
+    " once with --force-new-cluster."
 )
-_LOST_QUORUM = (
-    "A repair needs a quorum of the other members, so start them. If only one is intact, restart it"
-    " with --force-new-cluster, and add this one with {add}. If none is: "
-)
+_IF_NONE = " If no member is intact, start over on one member only, and add the others to it."
 _ADVICE = {
     Reason.LISTENING: Advice(""),
     Reason.RESTORING: Advice(
@@ -45,35 +43,34 @@ _ADVICE = {
         "a restore",
     ),
     Reason.DIVERGED: Advice("{finding}"),
-    Reason.SEAT_USED: Advice(
-        _NOT_REPLACED + _LOST_QUORUM, "the cluster to replace it", salvage=True
-    ),
+    Reason.SEAT_USED: Advice(_NOT_REPLACED + _IF_NONE, "a repair", salvage=True),
+    Reason.NO_CLUSTER: Advice(_NOT_REPLACED + _IF_NONE, "a repair", salvage=True),
     Reason.NO_SEAT: Advice(
-        _NOT_REPLACED + "{heard} To give the files up, run {move}. " + _LOST_QUORUM,
-        "its cluster, to be repaired",
-        salvage=True,
+        "This member needs a fresh copy: {finding}. {check} The {cluster} is running, but has no"
+        " seat for these files. To join it, run {join}, and leave this member running",
+        "a seat in its cluster",
     ),
     Reason.NO_PEERS: Advice(
-        "{finding}. If this member has peers, start them first, and it repairs itself. If not: ",
+        "{finding}. {check} If this member has peers, start them first, and it repairs itself.",
         salvage=True,
     ),
     Reason.NO_REPAIR: Advice(
-        "{finding}. Self-repair is off, or --force-new-cluster is set. If the other members have a"
-        " quorum, change that flag, or run {move_and}`eskerctl member replace {name}`, and start"
-        " this member with the printed settings. If not: ",
+        "{finding}. {check} It is not repaired, because {no_repair_flag} is set. If the other"
+        " members have a quorum, remove that flag, or run {move_and}`eskerctl member replace"
+        " {name}` and start this member with the printed settings." + _IF_NONE,
         salvage=True,
     ),
     Reason.MISSING_PEERS: Advice(
-        "This member has no data, and starts a new cluster only once no other member can hold an"
-        " existing one: {missing}. Start them, all with the same --initial-cluster and token. If"
-        " one has files, see its log. If one is gone for good, remove it from --initial-cluster and"
-        " restart this member",
+        "This member has no data, and {missing}. A new cluster starts once all members in"
+        " --initial-cluster are up and empty, with the same list and token. If there was a cluster,"
+        " bring back a member that has its data, or restore a backup. To start an EMPTY cluster"
+        " without a member, remove it from --initial-cluster on all the others",
         "the other initial members",
     ),
     Reason.NOT_A_MEMBER: Advice(
-        "{cluster} has no member with the peer URLs {urls}: add it first, with {add}. To start a"
-        " separate cluster, list only its members in --initial-cluster",
-        "`eskerctl member add`",
+        "The {cluster} has no member with the peer URLs {urls}: add it first, with {add}. To start"
+        " a separate cluster, list only its members in --initial-cluster",
+        "its cluster to add it",
     ),
     Reason.NO_RESPONSE: Advice(
         "--initial-cluster-state is existing, but no member responds at {peer_urls}. Start them, or"
@@ -85,38 +82,50 @@ _ADVICE = {
     ),
     Reason.CLAIMED: Advice(
         "This member has no data, and {cluster} has a member at its address. To join that cluster,"
-        " list its members in --initial-cluster. To start a separate one, run {remove}",
+        " restart with {listing}. To start a separate one, run {remove}",
         "a decision about a cluster that has its address",
     ),
     Reason.RIVAL: Advice(
-        "{data_dir} was restored or has moved here, but {cluster} has a leader, and has this"
-        " member's address or one of its listed peers. To serve this directory, stop those members."
-        " To rejoin them without it, run {move}",
+        "{data_dir} belongs to a different cluster than the {cluster}, which has a leader, and has"
+        " this member's address or one of its listed peers. To serve this directory, stop that"
+        " cluster. To join it instead, run {join}",
         "another cluster to stop",
     ),
     Reason.TWIN: Advice(
-        "This address belongs to another cluster: {cluster} has a member here. {data_dir} was"
-        " probably wiped or restored while that cluster was unreachable. This member stays down,"
-        " and keeps any writes that it has taken since. To rejoin that cluster, run {move} and"
-        " restart this member. To keep this directory instead, stop the other cluster, and run"
-        " `{forget}`"
+        "This address belongs to another cluster: the {cluster} has a member here. {data_dir} was"
+        " probably wiped or restored, and has been a cluster of its own since. This member stays"
+        " down, and keeps any writes that it has taken. To rejoin, run {move} and restart it with"
+        " {listing}. To keep this directory instead, stop the other cluster, and run `{forget}`"
+    ),
+    Reason.SIBLING: Advice(
+        "Another member was forced or restored from the same data, and runs as {cluster}. Only one"
+        " of them may serve. To join it, run {move} and {add}, and start this member with the"
+        " printed settings, without --force-new-cluster. To keep this directory instead, stop that"
+        " cluster, and run `{forget}`"
+    ),
+    Reason.QUORUM_EXISTS: Advice(
+        "--force-new-cluster is set, but {cluster} has a leader, and the flag would remove its"
+        " other members. Restart this member without it. If you do mean that, stop them first",
+        "the other members to stop",
     ),
     Reason.DUPLICATE: Advice(
         "{data_dir} is a copy of the directory of {seat}, which another process is running. To make"
-        " this a member of its own, give it its own name and URLs, and run {move} and {add}"
+        " this a member of its own, give it its own name and URLs, run {move} and {add}, and start"
+        " it with the printed settings"
     ),
     Reason.FOREIGN: Advice(
         "{data_dir} belongs to {seat} of a cluster that has none of the members in"
-        " --initial-cluster. To join those, run {move}. To serve this directory, remove them from"
-        " that flag"
-    ),
-    Reason.FORCED_TWICE: Advice(
-        "--force-new-cluster has already been used on another member: {cluster} is running. Remove"
-        " the flag here, and run {move} and {add}"
+        " --initial-cluster. Check --data-dir. To join those members, run {move} and restart. To"
+        " serve this directory, remove them from that flag"
     ),
     Reason.REMOVED: Advice(
         "This member was removed from the cluster. To add it again, run {move} and {add}, and start"
         " it with the printed settings"
+    ),
+    Reason.REMOVED_BY_OTHER: Advice(
+        "This member was removed from the cluster by the {cluster}, which was forced or founded"
+        " anew. If that one has the data that you want, run {join}, and start this member again. If"
+        " {data_dir} has it, stop that cluster first"
     ),
 }
 
@@ -132,9 +141,10 @@ def advise(
     flags, cluster, seat = Flags.of(config), decision.cluster, decision.seat
     peers = heard.peers(flags)
     peers = {name: peers[name] for name in decision.peers} or peers
+    is_empty = directory.condition is Condition.EMPTY
     urls = ",".join(config.initial_advertise_peer_urls)
-    eskerctl = f"eskerctl{_endpoints(cluster, flags)}"
     add = shlex.join(["eskerctl", "member", "add", flags.name, f"--peer-urls={urls}", "--learner"])
+    add = f"`{add}` (promote it once the member list shows it as started)"
     move = f"`{move_away_command(config)}`"
     advice = _ADVICE[decision.reason]
     text = advice.text.format(
@@ -142,19 +152,57 @@ def advise(
         urls=urls,
         data_dir=config.data_dir,
         finding=finding_of(config, directory, decision),
+        check=_what_to_check(config, directory),
         cluster=_describe_cluster(cluster),
         seat=_describe_member(seat) if seat else "",
-        heard=_describe_other(cluster),
         peer_urls=", ".join(sorted(url for each in peers.values() for url in each)) or "any URL",
         missing="; ".join(_why_missing(*peer, heard, failures) for peer in peers.items()),
+        no_repair_flag="--force-new-cluster" if config.force_new_cluster else "--self-repair=false",
+        listing=_listing(cluster, flags),
         move=move,
-        move_and="" if directory.condition is Condition.EMPTY else f"{move} and ",
+        move_and="" if is_empty else f"{move} and ",
+        add=add,
+        join=" and ".join(_steps_to_join(flags, directory, decision, add=add, move=move)),
+        remove=f"`eskerctl{_endpoints(cluster, flags)} member remove {seat.ID:x}`" if seat else "",
         give_up=shlex.join(["rm", "-r", os.path.join(config.data_dir, BUILDING)]),
-        forget=shlex.join(["rm", Directories.of(config).divergence_marker]),
-        add=f"`{add}` (promote it once it serves)",
-        remove=f"`{eskerctl} member remove {seat.ID:x}`" if seat else "",
+        forget=shlex.join(["rm", "-f", Directories.of(config).divergence_marker]),
     )
-    return advice._replace(text=text)
+    return advice._replace(text=text, salvage=advice.salvage and not is_empty)
+
+
+def _what_to_check(config: NodeConfig, directory: Directory) -> str:
+    """The harmless explanations come first, because every other way out gives something up."""
+    if directory.condition is Condition.EMPTY:
+        return "Check --data-dir, and that its volume is mounted."
+    other_wal = Directories.under(config.data_dir, "").wal
+    if config.wal_dir and os.path.isdir(other_wal):
+        return f"There is a WAL in {other_wal}, which --wal-dir overrides; check that flag."
+    return (
+        "Its files are untouched. Check --data-dir and --wal-dir, and that the right volumes are"
+        " mounted."
+    )
+
+
+def _steps_to_join(
+    flags: Flags, directory: Directory, decision: Decision, *, add: str, move: str
+) -> list[str]:
+    cluster = decision.cluster
+    if cluster is None:
+        return []
+    if cluster.member_at(flags.urls):
+        return [move]
+    is_own = cluster.state.cluster == directory.state.cluster and decision.reason is Reason.NO_SEAT
+    return [add] if is_own else [add, move]
+
+
+def _listing(cluster: Cluster | None, flags: Flags) -> str:
+    """The flag that lists all members of `cluster`."""
+    entries = []
+    for member in cluster.state.members if cluster else ():
+        is_own = not flags.urls.isdisjoint(member.peerURLs)
+        name = flags.name if is_own else member.name or f"{member.ID:x}"
+        entries += [f"{name}={url}" for url in member.peerURLs]
+    return f"--initial-cluster={','.join(entries)}"
 
 
 def finding_of(config: NodeConfig, directory: Directory, decision: Decision) -> str:
@@ -162,6 +210,8 @@ def finding_of(config: NodeConfig, directory: Directory, decision: Decision) -> 
     files = directory.state
     if directory.finding:
         return directory.finding
+    if len(files.members) == 1 and decision.seat:
+        return f"{config.data_dir} is a copy from when the cluster had one member"
     if own := Cluster(files).get(files.member):
         return f"{config.data_dir} is a copy of the directory of {_describe_member(own)}"
     if seat := decision.seat:
@@ -180,15 +230,6 @@ def _describe_cluster(cluster: Cluster | None) -> str:
     return f"cluster {cluster.state.cluster:x} (at {urls})"
 
 
-def _describe_other(cluster: Cluster | None) -> str:
-    if cluster is None:
-        return "No member of its cluster responds."
-    return (
-        f"Only {_describe_cluster(cluster)} responds, which is a different one or does not list"
-        " this member."
-    )
-
-
 def _endpoints(cluster: Cluster | None, flags: Flags) -> str:
     members = cluster.state.members if cluster else []
     urls = [url for m in members if flags.urls.isdisjoint(m.peerURLs) for url in m.clientURLs]
@@ -200,4 +241,6 @@ def _why_missing(name: str, urls: frozenset[str], heard: Heard, failures: Mappin
     if state is None:
         why = ", ".join(f"{url}: {failures.get(url, 'no reply')}" for url in sorted(urls))
         return f"{name} does not respond ({why})"
-    return f"{name} has other flags" if state.founds else f"{name} has files"
+    return (
+        f"{name} has another list or token" if state.founds else f"{name} has files (see its log)"
+    )

@@ -19,8 +19,8 @@ from esker.node.membership.peers import Description
 
 LISTEN_SECONDS = 1.2
 """Members contact a disconnected peer every 0.5 s, so they get two chances within this time."""
-SUSPECT_SECONDS = 4.0
-"""A leader replaces a member within this time, even if it has to be elected first."""
+ELECTION_SECONDS = 4.0
+"""Within this time, members notice that their leader is gone, and elect one if they can."""
 JOIN_SECONDS = 10.0
 """How long a member that was never part of a cluster looks for one that has added it."""
 
@@ -44,23 +44,26 @@ class Reason(Enum):
     CLAIMED = "claimed"
     DIVERGED = "diverged"
     DUPLICATE = "duplicate"
-    FORCED_TWICE = "forced-twice"
     FOREIGN = "foreign"
     INTACT = "intact"
     LISTENING = "listening"
     MISSING_PEERS = "missing-peers"
     NEW = "new"
+    NO_CLUSTER = "no-cluster"
     NO_PEERS = "no-peers"
     NO_REPAIR = "no-repair"
     NO_RESPONSE = "no-response"
     NO_SEAT = "no-seat"
     NOT_A_MEMBER = "not-a-member"
+    QUORUM_EXISTS = "quorum-exists"
     REMOVED = "removed"
+    REMOVED_BY_OTHER = "removed-by-other"
     REPLACED = "replaced"
     RESTORING = "restoring"
     RIVAL = "rival"
     SEAT_UNUSED = "seat-unused"
     SEAT_USED = "seat-used"
+    SIBLING = "sibling"
     TWIN = "twin"
     UNKNOWN_PEER = "unknown-peer"
 
@@ -83,7 +86,7 @@ _Home = tuple[Cluster, Member]
 
 
 def decide(flags: Flags, directory: Directory, heard: Heard) -> Decision:
-    """Return what the member does next. A lone member usually opens without asking anybody."""
+    """Return what the member does next. It must have asked every peer that it knows of."""
     match directory.condition:
         case Condition.RESTORING:
             return Decision(Action.WAIT, Reason.RESTORING)
@@ -96,12 +99,12 @@ def decide(flags: Flags, directory: Directory, heard: Heard) -> Decision:
         case Condition.REMOVED:
             return _after_removal(flags, directory, heard)
     if flags.force_new_cluster:
-        return _forced(flags, directory.state, heard)
+        return _forced(directory.state, heard)
     if directory.condition is Condition.SUSPECT:
         repair = _with_unusable_files(flags, directory, heard)
         if repair.action is Action.JOIN:
             return repair
-        if repair.action is not Action.EXIT and heard.seconds < SUSPECT_SECONDS:
+        if repair.action is not Action.EXIT and heard.seconds < ELECTION_SECONDS:
             return repair
     return _with_intact_files(flags, directory, heard)
 
@@ -148,8 +151,6 @@ def _has_listed_peer(flags: Flags, cluster: Cluster) -> bool:
 
 
 def _without_files(flags: Flags, directory: Directory, heard: Heard) -> Decision:
-    if not heard.has_asked:
-        return _LISTEN
     home = _find_home(flags, directory.state, heard)
     if home is None:
         return _without_seat(flags, heard)
@@ -209,7 +210,7 @@ def _missing_founders(flags: Flags, heard: Heard) -> list[str]:
 
 
 def _has_listened(flags: Flags, heard: Heard) -> bool:
-    return heard.has_asked and (not flags.listens or heard.seconds >= LISTEN_SECONDS)
+    return not flags.listens or heard.seconds >= LISTEN_SECONDS
 
 
 # -- Files that this member cannot use
@@ -227,8 +228,12 @@ def _with_unusable_files(flags: Flags, directory: Directory, heard: Heard) -> De
             return Decision(Action.JOIN, Reason.SEAT_UNUSED, *home)
         return Decision(Action.REPLACE, Reason.SEAT_USED, *home)
     if heard.peers(flags) or len(files.members) > 1:
-        others = clusters_in(heard.reports)
-        return Decision(Action.WAIT, Reason.NO_SEAT, others[0] if others else None)
+        for cluster in clusters_in(heard.reports):
+            if cluster.has_leader and (
+                _has_listed_peer(flags, cluster) or cluster.state.cluster == files.cluster
+            ):
+                return Decision(Action.WAIT, Reason.NO_SEAT, cluster)
+        return Decision(Action.WAIT, Reason.NO_CLUSTER)
     return Decision(Action.EXIT, Reason.NO_PEERS) if heard.seconds >= LISTEN_SECONDS else _LISTEN
 
 
@@ -237,27 +242,49 @@ def _after_removal(flags: Flags, directory: Directory, heard: Heard) -> Decision
         cluster, seat = home
         if directory.state.member != seat.ID and cluster.has_started(seat) and flags.may_repair:
             return Decision(Action.REPLACE, Reason.SEAT_USED, *home)
+    for cluster in clusters_in(heard.reports):
+        state, files = cluster.state, directory.state
+        if state.cluster == files.cluster and not files.is_same_cluster(state):
+            return Decision(Action.EXIT, Reason.REMOVED_BY_OTHER, cluster)
     return Decision(Action.EXIT, Reason.REMOVED)
 
 
 # -- Intact files
 
 
-def _forced(flags: Flags, files: Description, heard: Heard) -> Decision:
-    if not heard.has_asked:
-        return _LISTEN
+def _forced(files: Description, heard: Heard) -> Decision:
+    for cluster in _siblings(files, heard):
+        return Decision(Action.EXIT, Reason.SIBLING, cluster)
     for cluster in clusters_in(heard.reports):
-        is_forced = cluster.state.cluster == files.cluster and cluster.state.origin != files.origin
-        if is_forced and cluster.has_leader and cluster.get(files.member) is None:
-            return Decision(Action.EXIT, Reason.FORCED_TWICE, cluster)
+        # The flag was probably left set, and would remove the members that were added since.
+        if (
+            cluster.has_leader
+            and files.is_same_cluster(cluster.state)
+            and cluster.get(files.member)
+        ):
+            is_settled = heard.seconds >= ELECTION_SECONDS  # The leader may have just died.
+            return Decision(
+                Action.EXIT if is_settled else Action.WAIT, Reason.QUORUM_EXISTS, cluster
+            )
     return _OPEN
+
+
+def _siblings(files: Description, heard: Heard) -> list[Cluster]:
+    """The writable clusters that were forced from the same cluster, or restored from the same file,
+    and do not have this member.
+    """
+    return [
+        cluster
+        for cluster in clusters_in(heard.reports)
+        if cluster.has_leader and not files.is_same_cluster(cluster.state)
+        if cluster.state.cluster == files.cluster or cluster.state.source == files.source != ""
+        if cluster.get(files.member) is None
+    ]
 
 
 def _with_intact_files(flags: Flags, directory: Directory, heard: Heard) -> Decision:
     files = directory.state
     own = next((member for member in files.members if files.member == member.ID), None)
-    if not heard.has_asked and len(files.members) != 1:
-        return _LISTEN  # A second process with this ID would disturb the first.
     if own is None:
         return _OPEN  # It has no copy yet, or was removed. Raft takes care of both.
     has_moved = flags.urls.isdisjoint(own.peerURLs)
@@ -267,14 +294,44 @@ def _with_intact_files(flags: Flags, directory: Directory, heard: Heard) -> Deci
     lists_peer = any(Cluster(files).member_at(urls) for urls in flags.peers.values())
     if has_moved and is_renamed and flags.peers and not lists_peer:
         return Decision(Action.EXIT, Reason.FOREIGN, seat=own)
-    is_in_doubt = has_moved or (not own.name and len(files.members) == 1)
+    is_alone = len(files.members) == 1
+    is_in_doubt = has_moved or (is_alone and not own.name)
+    verdict = _OPEN
     for other in _other_clusters(directory, heard):
         seat = other.member_at(flags.urls)
-        if is_in_doubt and other.has_leader and (seat or _has_listed_peer(flags, other)):
+        is_rival = other.has_leader and (seat is not None or _has_listed_peer(flags, other))
+        if is_rival and is_in_doubt:
             return Decision(Action.WAIT, Reason.RIVAL, other, seat)
         if _gives_way(flags, directory, other):
             return Decision(Action.EXIT, Reason.TWIN, other, seat)
-    return _LISTEN if is_in_doubt and not _has_listened(flags, heard) else _OPEN
+        if is_rival and seat is not None and not files.has_leader:
+            verdict = Decision(Action.OPEN, Reason.RIVAL, other, seat)  # It can take no writes.
+    if is_alone and (decision := _as_only_member(flags, directory, heard)):
+        return decision
+    return _LISTEN if (is_alone or has_moved) and not _has_listened(flags, heard) else verdict
+
+
+def _as_only_member(flags: Flags, directory: Directory, heard: Heard) -> Decision | None:
+    """Such a member needs nobody for a quorum, so nothing else keeps it from taking writes."""
+    files = directory.state
+    for cluster in clusters_in(heard.reports):
+        state = cluster.state
+        has_grown = len(state.members) > 1 and state.index > files.index
+        if (
+            files.is_same_cluster(state)
+            and has_grown
+            and cluster.has_leader
+            and not files.has_leader
+        ):
+            return _with_unusable_files(flags, directory, heard)  # These files are an older copy.
+    for sibling in _siblings(files, heard):
+        if _seniority(sibling.state) > _seniority(files):
+            return Decision(Action.EXIT, Reason.SIBLING, sibling)
+    return None
+
+
+def _seniority(state: Description) -> tuple[int, ...]:
+    return len(state.members), state.index, state.cluster, state.origin
 
 
 def _as_copy(flags: Flags, directory: Directory, heard: Heard, own: Member) -> Decision | None:

@@ -22,7 +22,8 @@ class Flags(NamedTuple):
 
     - `peers`: the other members in `--initial-cluster`, by name.
     - `founder_id`, `cluster_id`: the IDs that founding a cluster would give.
-    - `listens`: before it founds, the member gives an existing cluster time to make contact.
+    - `listens`: before it founds a cluster or leads one alone, the member gives an existing
+      cluster time to make contact.
     """
 
     name: str
@@ -152,7 +153,7 @@ def _merged(reports: Sequence[Report]) -> Cluster:
 class Heard(NamedTuple):
     """What the peers say at present, and what this process has told them.
 
-    - `seconds`: how long it has been listening. `has_asked`: it has asked every peer that it knows.
+    - `seconds`: how long it has been listening.
     - `former`: the last description of its own cluster that it has heard, however long ago.
     - `process`: the random number that identifies this process.
     - `new_id`: the member ID that it offers for a repair.
@@ -160,7 +161,6 @@ class Heard(NamedTuple):
 
     reports: Sequence[Report] = ()
     seconds: float = 0.0
-    has_asked: bool = False
     former: Description | None = None
     process: int = 0
     new_id: int = 0

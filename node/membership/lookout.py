@@ -3,7 +3,8 @@
 Twice a second it exchanges descriptions with whatever listens at a disconnected peer's URL. That is
 how a wiped member learns that it has a cluster, a leader finds a member that needs a repair, and
 two clusters at the same addresses meet. A member without a leader also asks at its own URL, where
-it finds another process if it is running on a copy of that one's directory.
+it finds another process if it is running on a copy of that one's directory. The only member
+of a cluster asks the peers in its flags, which may have been forced or restored separately.
 """
 
 from __future__ import annotations
@@ -12,11 +13,12 @@ import asyncio
 from collections.abc import Callable, Sequence
 from math import inf
 
-from esker.node.membership.decision import Action, Decision, decide
+from esker.node.membership.decision import Decision, Reason, decide
 from esker.node.membership.facts import Cluster, Directory, Flags, Heard, Report
 from esker.node.membership.peers import Description, Peers, read_description
 from esker.node.membership.repair import Repairs
 from esker.node.membership.survey import ask
+from esker.raft.core.types import NONE
 from esker.raft.net.discovery import Discovery
 from esker.raft.net.transport import Transport
 
@@ -24,7 +26,7 @@ PROBE_SECONDS = 0.5
 
 
 class Lookout:
-    """Calls `stop(directory, decision)` if what it hears means that this member must not run.
+    """Calls `alert(directory, decision)` if what it hears means that something is wrong.
 
     `directory()` returns the member's present state. `reports` is what it has heard while starting.
 
@@ -43,7 +45,7 @@ class Lookout:
         reports: Sequence[Report],
         transport: Transport,
         discovery: Discovery,
-        stop: Callable[[Directory, Decision], None],
+        alert: Callable[[Directory, Decision], None],
     ) -> None:
         self._flags = flags._replace(force_new_cluster=False)  # That flag has done its work.
         self.directory = directory
@@ -51,7 +53,7 @@ class Lookout:
         self._repairs = repairs
         self._transport = transport
         self._discovery = discovery
-        self._stop = stop
+        self._alert = alert
         self._probing: set[int] = set()
         self._auth_index = 0
         own = directory().state
@@ -69,14 +71,16 @@ class Lookout:
         async with asyncio.TaskGroup() as tasks:
             while True:
                 for member, urls in self._targets().items():
-                    if member not in self._probing:
+                    if urls and member not in self._probing:
                         tasks.create_task(self._probe(member, urls))
                 await asyncio.sleep(PROBE_SECONDS)
 
     def _targets(self) -> dict[int, list[str]]:
         peers, active_since = self._peers.peers, self._transport.active_since
         targets = {member: urls for member, urls in peers.items() if active_since(member) is None}
-        if peers and not self._repairs.has_leader:
+        if not peers:
+            return {NONE: [url for urls in self._flags.peers.values() for url in urls]}
+        if not self._repairs.has_leader:
             state = self.directory().state
             if own := Cluster(state).get(state.member):
                 targets[own.ID] = own.peerURLs
@@ -100,10 +104,10 @@ class Lookout:
             return
         directory = self.directory()
         self._note_auth(directory.state, reports)
-        heard = Heard(reports, inf, has_asked=True, process=directory.state.process)
+        heard = Heard(reports, inf, process=directory.state.process)
         decision = decide(self._flags, directory, heard)
-        if decision.action is not Action.OPEN:
-            self._stop(directory, decision)
+        if decision.reason is not Reason.INTACT:
+            self._alert(directory, decision)
 
     def _note_auth(self, own: Description, reports: Sequence[Report]) -> None:
         for state in (report.state for report in reports):

@@ -35,6 +35,7 @@ class Description(msgspec.Struct):
     - `cluster`, `origin`: the cluster's ID and random identifier (`node.apply.members.Members`).
     - `repaired`: the IDs that repairs have added.
     - `member`, `process`: its member ID, and a random number that identifies the process.
+    - `token`, `source`: see `MemberIdentity`.
     - `founds`: if its directory is empty, the ID of the cluster that its flags describe.
     - `new_id`, `replaces`: it asks the leader to replace one member ID with the other.
     """
@@ -48,6 +49,7 @@ class Description(msgspec.Struct):
     member: int = 0
     process: int = 0
     token: str = ""
+    source: str = ""
     revision: int = 0
     has_leader: bool = False
     has_auth: bool = False
@@ -74,6 +76,7 @@ def description_of(replica: Replica, identity: MemberIdentity, process: int) -> 
         member=identity.member_id,
         process=process,
         token=identity.token,
+        source=identity.source,
         revision=replica.store.current_rev,
         has_leader=replica.leader != NONE,
         has_auth=applier.auth.enabled,

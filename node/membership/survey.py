@@ -16,6 +16,7 @@ from esker.raft.net.discovery import Discovery
 TOLD_SECONDS = 1.5
 """How long a description counts that a peer has sent on its own. Peers repeat it every 0.5 s."""
 _TOLD_MAX = 64
+_RESOLVE_SECONDS = 2.0
 
 SameAddresses = Callable[[Sequence[str], Sequence[str]], bool]
 
@@ -74,14 +75,18 @@ class Survey:
         self._same_addresses = same_addresses
         self._now = asyncio.get_running_loop().time
         self._began = self._now()
-        self._heard = Heard(has_asked=True, process=process, new_id=new_id)
+        self._heard = Heard(process=process, new_id=new_id)
         self._told: dict[tuple[int, int], tuple[Description, float]] = {}
-        self._answer = Description(0, [], process=process)
+        self.withdraw()
 
     def listening(self, urls: Iterable[str]) -> AbstractAsyncContextManager[None]:
         """Respond to peers at `urls`. Raises OSError if a port is in use."""
         self._began = self._now()
         return self._discovery.answering(urls, lambda: describe(self._answer), self._hear)
+
+    def reset_clock(self) -> None:
+        """Be as patient as after a start, because the directory has changed."""
+        self._began = self._now()
 
     def _hear(self, data: bytes) -> None:
         state = read_description(data)
@@ -113,8 +118,11 @@ class Survey:
                     return urls.union(member.peerURLs)
             return urls
 
-        peers = {name: await with_alias(urls) for name, urls in flags.peers.items()}
-        self.flags = flags._replace(urls=await with_alias(flags.urls), peers=peers)
+        with suppress(TimeoutError):  # Old flags may have names that no longer resolve.
+            async with asyncio.timeout(_RESOLVE_SECONDS):
+                self.flags = flags._replace(urls=await with_alias(flags.urls))
+                peers = {name: await with_alias(urls) for name, urls in flags.peers.items()}
+                self.flags = self.flags._replace(peers=peers)
 
     def announce(self, directory: Directory, decision: Decision) -> None:
         """From now on, tell peers what the directory holds, and offer a new ID if so decided."""
@@ -123,5 +131,5 @@ class Survey:
             self._heard = self._heard._replace(former=decision.cluster.state)
 
     def withdraw(self) -> None:
-        """Claim nothing, because the directory is changing."""
+        """Claim nothing, because the directory is changing or has not been examined yet."""
         self.announce(Directory(Condition.DAMAGED), Decision(Action.WAIT, Reason.LISTENING))

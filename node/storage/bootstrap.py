@@ -61,13 +61,15 @@ class MemberIdentity(NamedTuple):
     """The member and cluster that a data directory belongs to, stored as the WAL's metadata.
 
     `peers` is used only when joining a running cluster. It lists the discovered members as (ID,
-    peer URLs), and stands in for the member list until the first snapshot arrives.
+    peer URLs), and stands in for the member list until the first snapshot arrives. `source` is the
+    digest of the snapshot that the member was restored from, if any.
     """
 
     member_id: int
     cluster_id: int
     token: str
     peers: list[tuple[int, list[str]]]
+    source: str = ""
 
     def pack(self) -> bytes:
         return bytes(msgpack.packb(self._asdict()))
@@ -76,7 +78,7 @@ class MemberIdentity(NamedTuple):
     def unpack(cls, data: bytes) -> MemberIdentity:
         """Decode WAL metadata. Raises BootstrapError if it is malformed."""
         try:
-            stored = msgpack.unpackb(data)
+            stored = {**cls._field_defaults, **msgpack.unpackb(data)}
             return cls(*(stored[name] for name in cls._fields))
         except (ValueError, TypeError, KeyError, msgpack.UnpackException) as error:
             raise BootstrapError(f"cannot read the WAL's metadata: {error}") from error
@@ -283,7 +285,7 @@ def _write_initial_state(
         )
     own = sorted(config.initial_cluster[config.name])
     member_id = next(member.ID for member in first if member.peerURLs == own)
-    identity = MemberIdentity(member_id, members.cluster_id, token, [])
+    identity = MemberIdentity(member_id, members.cluster_id, token, [], source)
     conf_state = ConfState(voters=tuple(member.ID for member in first))
     snapshot = Snapshot(FIRST_INDEX, FIRST_TERM, conf_state)
     return identity, WalState(identity.pack(), HardState(FIRST_TERM, 0, FIRST_INDEX), snapshot, [])

@@ -49,7 +49,8 @@ def lost_writes_message(disk: Disk, config: NodeConfig, finding: str) -> str:
         f" copy of its data. {config.data_dir} is intact and may hold the only copy of them, so"
         " this member stays down. Copy that directory to a safe place. To read the writes, start a"
         " separate member from `eskerctl snapshot restore"
-        f" {os.path.join(backend, generation, DATA)} --skip-hash-check --data-dir NEW_DIRECTORY`."
+        f" {os.path.join(backend, generation, DATA)} --skip-hash-check --data-dir NEW_DIRECTORY`,"
+        " on other ports and without --initial-cluster."
         f" To rejoin without them, run `{move_away_command(config)}` and restart this"
         " member"
     )

@@ -164,6 +164,7 @@ def test_a_cluster_that_was_founded_in_ignorance_stops(grown: Cluster, keeps: st
     advice = says(first, "This address belongs to another cluster")
     if keeps == "the cluster":
         follow(advice, "mv")
+        (first.flags["initial-cluster"],) = re.findall(r"--initial-cluster=(\S+)\. ", advice)
         first.start()
         wait_whole(grown)
         assert list(first.data_dir.glob("member.old-1/backend/*/data.mdb"))
@@ -209,7 +210,7 @@ def test_a_member_restored_alone_waits_for_the_old_cluster(filled: Cluster) -> N
     member.wipe()
     restore(member, snapshot, member)
     member.start()
-    advice = says(member, "was restored or has moved here")
+    advice = says(member, "To serve this directory, stop that cluster")
     assert not member.client.healthy()
     follow(advice, "mv")
     wait_whole(filled)
@@ -225,26 +226,88 @@ def test_a_new_cluster_is_forced_only_once(filled: Cluster) -> None:
     first.wait_healthy()
     second.start()
     assert second.wait_exit() == 1
-    advice = says(second, "already been used on another member")
+    advice = says(second, "was forced or restored from the same data")
     del second.flags["force-new-cluster"]
     follow(advice, "mv")
     use_settings(second, follow(advice, "eskerctl member add", first))
     second.start()
     wait_until("it has a copy", lambda: has_writes(second))
 
-    # Where they cannot meet, `doctor` tells.
+    # The third is forced while those are down. Until it meets them, only `doctor` can tell.
     first.stop()
     second.stop()
     third.start()
     third.wait_healthy()
     third.stop()
-    first.start()
-    first.wait_healthy()
     del third.flags["force-new-cluster"]
-    third.start()
-    third.wait_healthy()
+    usual = third.flags.pop("initial-cluster")
+    first.flags = {"initial-cluster": initial_cluster([first])}
+    for member in (first, third):
+        member.start()
+        member.wait_healthy()
     done = eskerctl.run("doctor", "--seconds=0.1", at=f"{first.client_url},{third.client_url}")
     assert done.code == 1 and "2 separate clusters" in done.out
+    third.stop()
+    third.flags["initial-cluster"] = usual
+    third.start()
+    assert third.wait_exit() == 1
+
+
+@extended
+def test_a_forgotten_force_flag_does_not_remove_healthy_members(filled: Cluster) -> None:
+    member, other, _ = filled
+    member.stop()
+    filled.wait_leader()
+    member.flags["force-new-cluster"] = "true"
+    member.start()
+    assert member.wait_exit() == 1
+    says(member, "Restart this member without it")
+    assert len(other.client.members()) == 3
+
+
+@extended
+def test_members_that_are_forced_together_leave_one_cluster(filled: Cluster) -> None:
+    for member in filled:
+        member.kill()
+        member.flags["force-new-cluster"] = "true"
+    for member in filled:
+        member.start()
+    wait_until("one is left", lambda: len(filled.running()) == 1)
+    (survivor,) = filled.running()
+    survivor.wait_healthy()
+    assert read(survivor) == WRITES
+
+
+@extended
+def test_members_that_are_restored_separately_leave_one_cluster(grown: Cluster) -> None:
+    snapshot = save(grown[0])
+    for member in grown:
+        member.kill()
+        member.wipe()
+        restore(member, snapshot, member)
+    for member in reversed(grown.members):  # Each lists only those that have not started yet.
+        member.start()
+        wait_until("it serves or exits", lambda m=member: not m.running or m.client.healthy())
+    wait_until("one is left", lambda: len(grown.running()) == 1)
+    assert all("from the same data" in each.log() for each in grown if not each.running)
+
+
+@extended
+def test_a_copy_from_before_the_cluster_grew_takes_no_writes(new_cluster: NewCluster) -> None:
+    cluster = new_cluster(1).start()
+    first = cluster[0]
+    first.stop()
+    older = shutil.copytree(first.data_dir, first.directory / "older")
+    write(cluster.start()[0], "")
+    for name in ("n2", "n3"):
+        grow(cluster, name)
+    wait_whole(cluster)
+    first.stop()
+    first.wipe()
+    older.rename(first.data_dir)
+    first.start()
+    says(first, "from when the cluster had one member")
+    wait_whole(cluster)
 
 
 # Rule 3: its own cluster, and one process for an ID
@@ -340,7 +403,9 @@ def test_the_directory_of_another_cluster_is_left_alone(
     if is_damaged:
         FAULTS[VALUE](member)
     member.start()
-    follow(says(member, "To give the files up" if is_damaged else "none of the members"), "mv")
+    follow(
+        says(member, "has no seat for these files" if is_damaged else "none of the members"), "mv"
+    )
     if not is_damaged:
         assert member.wait_exit() == 1
         member.start()
@@ -440,6 +505,9 @@ def test_a_directory_that_was_moved_away_is_not_recreated(filled: Cluster, then:
     assert not any(member.data_dir.exists() for member in moved)
     assert filled[0].connect().send("GET", "/livez")[0] == 200
     if then == "empty":
+        eskerctl.ok("put", "through", "the next endpoint", at=eskerctl.all_of(filled))
+        done = eskerctl.run("doctor", "--seconds=0.1", at=eskerctl.all_of(filled))
+        assert "[member-waiting]" in done.out
         follow(advice[0], "mkdir")
     for member in moved if then == "restored" else ():
         restore(member, snapshot, *filled)
@@ -535,7 +603,7 @@ def test_a_member_is_replaced_by_hand_if_self_repair_is_off(filled: Cluster) -> 
     member.flags["self-repair"] = "false"
     member.start()
     assert member.wait_exit() == 1
-    advice = says(member, "Self-repair is off")
+    advice = says(member, "because --self-repair=false is set")
     follow(advice, "mv")
     use_settings(member, follow(advice, "eskerctl member replace", filled[1]))
     member.start()

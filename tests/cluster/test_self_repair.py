@@ -52,7 +52,7 @@ def test_a_member_without_its_state_responds_only_to_probes(new_cluster: NewClus
     }.items():
         with pytest.raises(ApiError, match="waiting for a copy"):
             anyone.call(path, body)
-    assert eskerctl.run("get", "secret", "--consistency=s", at=wiped.client_url).code != 0
+    assert "is waiting" in eskerctl.run("get", "secret", "--consistency=s", at=wiped.client_url).err
     assert len(healthy.client.members()) == 3
 
 
@@ -78,7 +78,7 @@ def test_two_wiped_members_do_not_found_a_cluster(cluster: Cluster) -> None:
     third.flags["force-new-cluster"] = "true"
     third.start()
     third.wait_healthy()
-    follow(says(waiting, "no leader has replaced it"), "eskerctl member add", third)
+    follow(says(waiting, "add it first"), "eskerctl member add", third)
     wait_until("it has a copy", lambda: bool(waiting.client.get(b"k", serializable=True)), 60)
 
 

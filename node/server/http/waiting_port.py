@@ -9,8 +9,10 @@ from __future__ import annotations
 
 import asyncio
 import os
+from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
+from typing import Any
 
 from aiohttp import web
 
@@ -24,7 +26,7 @@ from esker.node.server.http.app import log
 from esker.node.server.http.pages import METRICS_TYPE, VERSIONS
 
 CONNECTIONS_MAX = 64
-"""One more evicts the oldest, so that idle clients cannot use up the file descriptors."""
+"""Only the latest stay open, so that idle clients cannot use up the file descriptors."""
 
 _METRICS = b"""\
 # HELP esker_member_waiting 1 while this member waits for its cluster and serves no clients.
@@ -36,6 +38,31 @@ etcd_server_has_leader 0
 """
 
 
+_NOT_YET = b"HTTP/1.1 503 Service Unavailable\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
+
+
+class _FirstBytes(asyncio.Protocol):
+    """Turns HTTP/2 away with a status that eskerctl can explain, and passes the rest to aiohttp."""
+
+    def __init__(self, server: web.Server, opened: Callable[[asyncio.Transport], None]) -> None:
+        self._server = server
+        self._opened = opened
+
+    def connection_made(self, transport: Any) -> None:
+        self._transport = transport
+        self._opened(transport)
+
+    def data_received(self, data: bytes) -> None:
+        is_http2 = data.startswith(b"PRI ")
+        # Closing could reset the connection before the client has read the status.
+        successor = asyncio.Protocol() if is_http2 else self._server()
+        self._transport.set_protocol(successor)
+        successor.connection_made(self._transport)
+        successor.data_received(data)
+        if is_http2:
+            self._transport.write(_NOT_YET)
+
+
 class WaitingPort:
     """Listens on the client and metrics URLs. `state()` says what the member is waiting for."""
 
@@ -45,6 +72,7 @@ class WaitingPort:
         self._server = web.Server(self._respond, logger=log, access_log=None)
         self._listeners: list[asyncio.Server | TlsListener] = []
         self._socket_files: list[str] = []
+        self._transports: deque[asyncio.Transport] = deque()
 
     async def start(self) -> None:
         """Raises an OSError that names the URL."""
@@ -62,8 +90,8 @@ class WaitingPort:
         for path in self._socket_files:
             with suppress(FileNotFoundError):
                 os.unlink(path)
-        for connection in self._server.connections:
-            connection.force_close()
+        for transport in self._transports:
+            transport.abort()
         await asyncio.sleep(0)  # A listener releases its address in the next loop iteration.
 
     def _full(self) -> bool:
@@ -71,9 +99,9 @@ class WaitingPort:
         return sum(handshakes) >= CONNECTIONS_MAX
 
     def _accept(self) -> asyncio.Protocol:
-        for connection in self._server.connections[:-CONNECTIONS_MAX]:
-            connection.force_close()
-        return self._server()
+        while len(self._transports) >= CONNECTIONS_MAX:
+            self._transports.popleft().abort()
+        return _FirstBytes(self._server, self._transports.append)
 
     async def _respond(self, request: web.BaseRequest) -> web.Response:
         response = self._page(request.path.removeprefix("/").partition("/")[0])

@@ -187,9 +187,11 @@ class World:
         assert own is not None
         asked = {m.url for m in self.machines if machine.lists(m) and not m.is_seated(own)}
         seat = Cluster(own).get(own.member)
-        if seat and not machine.has_leader:
+        if len(own.members) == 1:
+            asked.update(*machine.flags.peers.values())
+        elif seat and not machine.has_leader:
             asked.update(seat.peerURLs)
-        heard = Heard(self._reports(machine, asked), inf, True, process=own.process)
+        heard = Heard(self._reports(machine, asked), inf, process=own.process)
         directory = machine.directory
         decision = decide(machine.flags, directory, heard)
         if any(own.is_same_cluster(r.state) and self._removes(r.state, own) for r in heard.reports):
@@ -208,13 +210,12 @@ class World:
     def _start(self, machine: Machine) -> None:
         flags, directory, heard = machine.flags, machine.directory, machine.heard
         if heard.process:
-            asked = {url for urls in heard.peers(flags).values() for url in urls}
-            asked.update(url for member in directory.state.members for url in member.peerURLs)
-            seconds = heard.seconds + TICK_SECONDS
-            heard = heard._replace(reports=self._reports(machine, asked), seconds=seconds)
-            heard = heard._replace(has_asked=True)
+            heard = heard._replace(seconds=heard.seconds + TICK_SECONDS)
         else:
             heard = Heard(process=next(self._numbers), new_id=next(self._numbers))
+        asked = {url for urls in heard.peers(flags).values() for url in urls}
+        asked.update(url for member in directory.state.members for url in member.peerURLs)
+        heard = heard._replace(reports=self._reports(machine, asked))
         decision = machine.decision = decide(flags, directory, heard)
         machine.heard, machine.answer = heard, None
         if decision.action in (Action.WAIT, Action.REPLACE):

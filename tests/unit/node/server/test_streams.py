@@ -13,7 +13,7 @@ from typing import Any
 import aiohttp
 import pytest
 
-from esker.node.api.errors import NoLeader
+from esker.node.api.errors import NoLeader, UserEmpty
 from esker.node.api.messages import PutRequest
 from esker.node.api.status import CANCELED, OK, UNAVAILABLE
 from esker.node.member.client_port import ClientPort
@@ -371,6 +371,21 @@ async def test_server_streams_take_a_websocket(streams: Streams) -> None:
         await socket.send_str("[]")
         assert (await soon(socket.receive_json()))["code"] == 3
     assert snapshot.method.handled == {OK: 1, 3: 1}
+
+
+async def test_an_anonymous_snapshot_ends_if_authentication_arrives_first(streams: Streams) -> None:
+    """A lagging member may install its cluster's state while it prepares the copy."""
+
+    def identify(_token: str, _name: str) -> None:
+        raise UserEmpty
+
+    async def blocks(_request: Any, _caller: Any) -> AsyncIterator[Any]:
+        streams.server.auth.enabled, streams.server.auth.identify = True, identify
+        yield SimpleNamespace(blob=b"secret")
+
+    streams.port.routes["/v3/maintenance/snapshot"].method.handler = blocks
+    async with streams.client.post("/v3/maintenance/snapshot", data="{}") as response:
+        assert "user name is empty" in await response.text()
 
 
 async def test_a_disconnect_cancels_a_silent_server_stream(streams: Streams) -> None:

@@ -78,7 +78,7 @@ function compare(before, after) {
   for (const member of after) {
     const old = before.find(({ ID }) => ID === member.ID);
     const name = label(member);
-    if (!old && member.repairs) note(`${name} has lost its data, and is being repaired`, "bad");
+    if (!old && member.repairs) note(`${name} needs a fresh copy, and is being repaired`, "bad");
     else if (!old) note(`${name} was added to the cluster`);
     else if (old.repairing && !member.repairing) note(`${name} is repaired`, "good");
     else if (member.repairing) continue;

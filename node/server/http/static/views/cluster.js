@@ -73,7 +73,7 @@ function summary() {
     return ["warn", absent(silent), `The cluster is running with ${healthy} of ${total} voting members. ${rest}`];
   }
   if (repairing.length) {
-    return ["warn", `${repairing.map(label).join(", ")} ${repairing.length > 1 ? "are" : "is"} being repaired.`, "A member that has lost its data gets a fresh copy, and then votes again. There is nothing to do."];
+    return ["warn", `${repairing.map(label).join(", ")} ${repairing.length > 1 ? "are" : "is"} being repaired.`, "A member whose data is damaged or lost gets a fresh copy, and then votes again. There is nothing to do."];
   }
   const member = total < cluster.members.length ? "voting member" : "member";
   const all = total === 2 ? "Both" : `All ${NUMBERS[total]?.toLowerCase() ?? total}`;

@@ -1,0 +1,160 @@
+"""The rows of the decision that three members with one directory each do not reach."""
+
+from __future__ import annotations
+
+import re
+from math import inf
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import pytest
+from msgspec.structs import replace
+
+from esker.node.api.messages import Member
+from esker.node.config.load import load
+from esker.node.membership.advice import advise
+from esker.node.membership.decision import Action, Decision, Reason, decide
+from esker.node.membership.facts import Cluster, Condition, Directory, Flags, Heard, Report
+from esker.node.membership.peers import Description, read_description
+from tests.unit.node.membership.world import directory_of, flags_of, real_state, url
+
+EMPTY = Directory(Condition.EMPTY)
+REAL = real_state("n1")
+N1, N2, N3 = REAL.members
+
+
+def hearing(*states: Description) -> Heard:
+    """n1 and n2 have said this, in that order."""
+    reports = [Report(state, url(f"n{number}")) for number, state in enumerate(states, 1)]
+    return Heard(reports, inf)
+
+
+def with_seat(seat: Member, index: int) -> Description:
+    return replace(REAL, index=index, members=[N1, N2, seat])
+
+
+@pytest.mark.parametrize("order", [1, -1])
+@pytest.mark.parametrize(
+    ("earlier", "later", "action"),
+    [
+        pytest.param(N3, Member(4, "", N3.peerURLs), Action.JOIN, id="added again"),
+        pytest.param(replace(N3, name=""), N3, Action.REPLACE, id="started"),
+        pytest.param(
+            replace(N3, name=""), replace(N3, peerURLs=[url("moved")]), Action.REPLACE, id="moved"
+        ),
+    ],
+)
+def test_a_lagging_peer_is_not_believed(
+    earlier: Member, later: Member, action: Action, order: int
+) -> None:
+    heard = hearing(*[with_seat(earlier, 10), with_seat(later, 12)][::order])
+    decision = decide(flags_of("n3", "existing"), EMPTY, heard)
+    assert (decision.action, decision.seat) == (action, later)
+
+
+def test_the_id_of_an_interrupted_repair_is_never_taken() -> None:
+    state = replace(with_seat(Member(4, "", N3.peerURLs), 12), repaired=[4])
+    assert decide(flags_of("n3", "existing"), EMPTY, hearing(state)).action is Action.REPLACE
+
+
+def test_a_founder_does_not_go_by_one_peer_that_has_no_leader() -> None:
+    """That peer may have been down since before this member first started."""
+    lagging, flags = with_seat(replace(N3, name=""), 1), flags_of("n3", "all members")
+    assert decide(flags, EMPTY, hearing(lagging)).reason is Reason.MISSING_PEERS
+    assert decide(flags, EMPTY, hearing(replace(lagging, has_leader=True))).action is Action.FOUND
+
+
+@pytest.mark.parametrize(
+    ("seat", "token", "reason"),
+    [
+        pytest.param(N3, "t", Reason.SEAT_USED, id="same name"),
+        pytest.param(N3, "etcd-cluster", Reason.SEAT_USED, id="same name, told by a joiner"),
+        pytest.param(N3, "other", Reason.NEW, id="other token"),
+        pytest.param(replace(N3, name="dead"), "t", Reason.NEW, id="other name"),
+        pytest.param(Member(4, "", N3.peerURLs), "t", Reason.CLAIMED, id="added"),
+    ],
+)
+def test_a_member_that_lists_only_itself(seat: Member, token: str, reason: Reason) -> None:
+    heard = Heard([Report(replace(with_seat(seat, 9), token=token))], inf)
+    assert decide(flags_of("n3", "only itself"), EMPTY, heard).reason is reason
+
+
+@pytest.mark.parametrize(("revision", "reason"), [(1, Reason.TWIN), (2, Reason.INTACT)])
+def test_one_member_with_old_files_stops_only_an_unused_cluster(
+    revision: int, reason: Reason
+) -> None:
+    own = Directory(
+        Condition.INTACT, replace(real_state("n3"), origin=9, index=5, revision=revision)
+    )
+    assert decide(flags_of("n3", "all members"), own, hearing(REAL)).reason is reason
+
+
+def test_a_forced_cluster_does_not_give_way_to_the_members_that_it_has_removed() -> None:
+    state = replace(real_state("n3"), origin=9, members=[N3])
+    forced = Directory(Condition.INTACT, state, removed=[N1.ID, N2.ID])
+    heard = hearing(replace(REAL, has_leader=True, index=1000))
+    assert decide(flags_of("n3", "all members"), forced, heard).action is Action.OPEN
+
+
+@pytest.mark.parametrize(
+    "kinship", [{}, {"cluster": 5, "source": "digest"}], ids=["forced", "restored"]
+)
+def test_of_two_siblings_the_one_with_the_shorter_log_stops(kinship: dict[str, Any]) -> None:
+    junior = replace(real_state("n3"), origin=8, members=[N3], source="digest", has_leader=True)
+    senior = replace(junior, **kinship, origin=9, members=[N1], member=N1.ID, index=200)
+    for name, own, other, reason in [
+        ("n3", junior, senior, Reason.SIBLING),
+        ("n1", senior, junior, Reason.INTACT),
+        ("n3", junior, replace(senior, cluster=5, source=""), Reason.INTACT),
+    ]:
+        directory = Directory(Condition.INTACT, own, removed=[N2.ID, other.member])
+        heard = Heard([Report(other)], inf)
+        assert decide(flags_of(name, "all members"), directory, heard).reason is reason
+
+
+@pytest.mark.parametrize(("seconds", "action"), [(1.0, Action.REPLACE), (5.0, Action.OPEN)])
+def test_suspect_files_are_replaced_only_if_that_is_quick(seconds: float, action: Action) -> None:
+    suspect = directory_of("n3", "intact")._replace(condition=Condition.SUSPECT)
+    heard = hearing(REAL)._replace(seconds=seconds)
+    assert decide(flags_of("n3", "all members"), suspect, heard).action is action
+
+
+@pytest.mark.parametrize(
+    ("arguments", "listens"),
+    [
+        ([], False),
+        (["--initial-cluster=default=http://localhost:2380,b=http://localhost:1"], False),
+        (["--initial-cluster=default=http://localhost:2380"], True),
+        (["--initial-advertise-peer-urls=http://10.0.0.1:2380"], True),
+    ],
+)
+def test_who_listens_before_founding(arguments: list[str], listens: bool) -> None:
+    assert Flags.of(load(arguments, {})).listens == listens
+
+
+@pytest.mark.parametrize(
+    "data",
+    [
+        pytest.param(b"", id="empty"),
+        pytest.param(b"\x81\xa1x" + b"\x91" * 60000 + b"\0", id="deep nesting"),
+        pytest.param(msgspec.msgpack.encode(replace(REAL, new_id=-9)), id="negative ID"),
+        pytest.param(msgspec.msgpack.encode(with_seat(Member(4), 1)), id="no URL"),
+        pytest.param(msgspec.msgpack.encode(with_seat(Member(4, "", ["x"]), 1)), id="invalid URL"),
+    ],
+)
+def test_a_malformed_description_is_rejected(data: bytes) -> None:
+    with pytest.raises(ValueError):
+        read_description(data)
+
+
+GO_AHEAD = {Reason.INTACT, Reason.NEW, Reason.REPLACED, Reason.SEAT_UNUSED}
+
+
+@pytest.mark.parametrize("reason", Reason)
+def test_every_reason_is_documented_and_explained(reason: Reason) -> None:
+    assert f"`{reason.value}`" in (Path(__file__).parents[4] / "docs/self-repair.md").read_text()
+    if reason not in {*GO_AHEAD, Reason.LISTENING}:
+        decision = Decision(Action.WAIT, reason, Cluster(REAL), N3)
+        advice = advise(load([], {}), EMPTY, decision, Heard(), {})
+        assert advice.text and not re.search(r"[{}]", advice.text)
