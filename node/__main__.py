@@ -13,13 +13,15 @@ import signal
 import sys
 from collections.abc import Callable
 
+import msgspec
+
 from esker.mvcc.errors import MvccError
 from esker.node.api.version import API_VERSION, VERSION
 from esker.node.config.load import ConfigError, load
 from esker.node.config.settings import NodeConfig
 from esker.node.member.lifecycle import run_member
 from esker.node.member.seams import Seams
-from esker.node.member.shutdown import Restart, Shutdown
+from esker.node.member.shutdown import Memory, Restart, Shutdown
 from esker.node.runtime import logs
 from esker.node.runtime.failpoint import Hit, UnknownFailpoint, read_failpoints
 from esker.node.runtime.process import LimitTooLow, prepare_process
@@ -31,8 +33,8 @@ log = logging.getLogger("esker")
 
 _EXPECTED = (BootstrapError, RaftError, MvccError, OSError, ValueError)
 
-_SUSPICION = "_ESKER_SUSPICION"
-"""The environment variable that carries `Restart.suspicion` across the restart."""
+_MEMORY = "_ESKER_MEMORY"
+"""The environment variable that carries `Restart.memory` across the restart."""
 
 _VERSIONS = f"""\
 etcd Version: {API_VERSION}
@@ -101,7 +103,7 @@ def run(config: NodeConfig, hit: Hit) -> int:
     except Restart as restart:
         log.warning("restarting, to check the data or repair it", extra={"reason": str(restart)})
         logging.shutdown()
-        environment = {**os.environ, _SUSPICION: restart.suspicion.replace("\0", "")}
+        environment = {**os.environ, _MEMORY: msgspec.json.encode(restart.memory).decode()}
         os.execve(sys.executable, [sys.executable, *sys.orig_argv[1:]], environment)
     except _EXPECTED as error:
         kind = (
@@ -124,7 +126,7 @@ async def _serve(config: NodeConfig, hit: Hit) -> None:
         opened=lambda _: _on_stop_signal(shutdown.stop),
         serving=notify_ready,
         stopped=lambda: _on_stop_signal(_exit_during_startup),
-        suspicion=os.environ.pop(_SUSPICION, ""),
+        memory=msgspec.json.decode(os.environ.pop(_MEMORY, "{}"), type=Memory),
     )
 
 

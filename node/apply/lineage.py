@@ -67,6 +67,10 @@ def conflict(one: Summary, other: Summary) -> int:
     return min(found, default=0)
 
 
+def digest_of(entry_data: bytes) -> bytes:
+    return hashlib.blake2b(entry_data, digest_size=8).digest()
+
+
 def first_entry(request_id: int) -> bytes:
     """A new leader's first entry, which its request ID makes unique. It checkpoints no leases, so
     every version can apply it and nothing changes.
@@ -94,7 +98,7 @@ class Lineage:
 
     def begin_term(self, index: int, term: int, data: bytes) -> None:
         """Record the first entry of `term`, which is committed and about to be applied."""
-        mark = Mark(index, term, self.term, hashlib.blake2b(data, digest_size=8).digest())
+        mark = Mark(index, term, self.term, digest_of(data))
         self._marks = (*self._marks, mark)[-MARKS_MAX:]
         self.index, self.term = index, term
         for changed in self.observers:

@@ -14,6 +14,7 @@ from esker.node.apply.schema import decoding_rows
 from esker.node.config.settings import NodeConfig
 from esker.node.member.build import Builder, Loaded
 from esker.node.member.seams import Seams
+from esker.node.member.shutdown import Memory
 from esker.node.membership.facts import Condition, Directory, Flags
 from esker.node.membership.peers import Description
 from esker.node.storage.bootstrap import (
@@ -21,6 +22,7 @@ from esker.node.storage.bootstrap import (
     FIRST_INDEX,
     Directories,
     MemberIdentity,
+    is_unused,
     lock_member,
     make_directory,
     reject_etcd_data,
@@ -44,16 +46,18 @@ class DataDirectory:
 
     - `found`: the result of the last `examine`.
     - `_loaded`: the open files, if they are intact, until a member takes them over.
+    - `_had_files`: this process has seen files of a member in the directory.
     - `_examined`: the fingerprint of the files at the last `examine`.
     - `_seen`: their latest fingerprint, and since when they have had it.
     """
 
-    def __init__(self, config: NodeConfig, seams: Seams, builder: Builder, suspicion: str) -> None:
+    def __init__(self, config: NodeConfig, seams: Seams, builder: Builder, memory: Memory) -> None:
         self.found = Directory(Condition.EMPTY)
         self._config = config
         self._seams = seams
         self._builder = builder
-        self._suspicion = suspicion
+        self._suspicion = memory.suspicion
+        self._had_files = memory.former is not None
         self._paths = Directories.of(config)
         self._damaged = DamagedFiles(seams.disk, self._paths)
         self._now = asyncio.get_running_loop().time
@@ -73,6 +77,7 @@ class DataDirectory:
         if disk.exists(self._paths.member):
             self._lock = lock_member(self._config, disk)
         self.found = await self._find()
+        self._had_files |= self._lock is not None and not self.found.is_empty
         self._examined = self._seams.fingerprint(self._config)
         self._recheck_at = self._now() + max(RECHECK_SECONDS, 10 * (self._now() - started))
 
@@ -97,6 +102,8 @@ class DataDirectory:
         found = self._builder.directory_of(self._loaded)
         if self._suspicion:
             return found._replace(condition=Condition.SUSPECT, finding=self._suspicion)
+        if found.state.source and is_unused(self._loaded.opened.wal_state):
+            return found._replace(condition=Condition.RESTORED)
         return found
 
     async def _without_wal(self) -> Directory:
@@ -119,7 +126,13 @@ class DataDirectory:
         if self._damaged.suffixes():
             finding = f"{paths.member} holds only the files that an earlier repair has moved aside"
             return Directory(Condition.DAMAGED, finding=finding)
-        return Directory(Condition.EMPTY)
+        if not self._had_files:
+            return Directory(Condition.EMPTY)
+        # The first look follows a restart, before which the member has waited for the directory.
+        is_taken = self._examined is not None and not self.found.is_empty
+        if is_taken and not self._seams.disk.exists(self._config.data_dir):
+            return Directory(Condition.TAKEN)
+        return Directory(Condition.EMPTIED)
 
     async def _read_database(self) -> Description:
         if not self._seams.disk.exists(self._paths.backend):
@@ -166,7 +179,8 @@ class DataDirectory:
         """Examine damaged files again if that is due, because the fault may have passed."""
         is_due = self.found.condition is Condition.DAMAGED and self._now() >= self._recheck_at
         if is_due and not self.is_changing():
-            with suppress(WalLocked):  # `eskerctl snapshot verify` is reading them.
+            # `eskerctl snapshot verify` may be reading them, or somebody may be moving them.
+            with suppress(WalLocked, FileNotFoundError):
                 await self.examine()
 
     # -- carrying out a decision

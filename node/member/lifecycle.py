@@ -21,7 +21,7 @@ from esker.node.member.build import Builder
 from esker.node.member.data_directory import DataDirectory
 from esker.node.member.run import RunningMember
 from esker.node.member.seams import Seams
-from esker.node.member.shutdown import Restart, Shutdown
+from esker.node.member.shutdown import Memory, Restart, Shutdown
 from esker.node.member.waiting import Waiting
 from esker.node.membership.advice import Advice, advise, finding_of
 from esker.node.membership.decision import Action, Decision, Reason, decide
@@ -52,14 +52,14 @@ async def run_member(
     opened: Callable[[RunningMember], None],
     serving: Callable[[], None] = lambda: None,
     stopped: Callable[[], None] = lambda: None,
-    suspicion: str = "",
+    memory: Memory | None = None,
 ) -> None:
     """Run a member until `shutdown`. Call `opened` before it joins Raft, `serving` once it accepts
-    clients, and `stopped` once it has closed its files. `suspicion` comes from a `Restart`.
+    clients, and `stopped` once it has closed its files. `memory` comes from a `Restart`.
 
     Raises Restart, BootstrapError with advice for the operator, or whatever stopped the member.
     """
-    life = _Lifecycle(with_auto_tls(config), seams, shutdown, suspicion)
+    life = _Lifecycle(with_auto_tls(config), seams, shutdown, memory or Memory())
     try:
         member = await life.start()
         opened(member)
@@ -80,13 +80,13 @@ class _Lifecycle:
     """The steps of `run_member`."""
 
     def __init__(
-        self, config: NodeConfig, seams: Seams, shutdown: Shutdown, suspicion: str
+        self, config: NodeConfig, seams: Seams, shutdown: Shutdown, memory: Memory
     ) -> None:
         self._config = config
         self._seams = seams
         self._shutdown = shutdown
         self._builder = builder = Builder(config, seams, shutdown)
-        self._files = DataDirectory(config, seams, builder, suspicion)
+        self._files = DataDirectory(config, seams, builder, memory)
         self._waiting = Waiting(config, seams.waiting_port)
         self._warnings = ThrottledWarnings(log, asyncio.get_running_loop().time)
         self._survey = Survey(
@@ -95,6 +95,7 @@ class _Lifecycle:
             seams.same_addresses,
             process=builder.process,
             new_id=seams.jitter((1 << 64) - 1) + 1,
+            former=memory.former,
         )
 
     # -- starting
@@ -122,7 +123,7 @@ class _Lifecycle:
     def _decide(self, heard: Heard) -> Decision:
         config, found = self._config, self._files.found
         # These flags were not validated if there was a directory, but it has turned out empty.
-        if found.condition is Condition.EMPTY and (errors := list(bootstrap_errors(config))):
+        if found.is_empty and (errors := list(bootstrap_errors(config))):
             raise BootstrapError(f"{config.data_dir} has no data, and {'; '.join(errors)}")
         decision = decide(self._survey.flags, found, heard)
         self._survey.announce(found, decision)
@@ -158,7 +159,7 @@ class _Lifecycle:
         files.set_aside(finding_of(self._config, files.found, decision), has_quorum=has_quorum)
         log.info("joining", extra={"cluster": f"{state.cluster:x}", "member": f"{own:x}"})
         peers = [(member.ID, member.peerURLs) for member in state.members]
-        return MemberIdentity(own, state.cluster, self._config.initial_cluster_token, peers)
+        return MemberIdentity(own, state.cluster, state.token, peers)
 
     # -- stopping
 
@@ -192,7 +193,8 @@ class _Lifecycle:
         damage = damage_in(error)
         if damage is None:
             return
-        is_alone = len(member.parts.replica.applier.members.list()) == 1
+        former = member.lookout.directory().state
+        is_alone = len(former.members) == 1
         may_repair = self._survey.flags.may_repair and not is_alone
         is_restarting = not self._shutdown.is_requested
         if isinstance(damage, FilesGone) and (damage.was_moved or may_repair) and is_restarting:
@@ -201,7 +203,7 @@ class _Lifecycle:
                 raise BootstrapError(
                     f"{damage}. Start it again to use what is there now"
                 ) from damage
-            raise Restart(str(damage)) from damage
+            raise Restart(str(damage), Memory(former=former)) from damage
         if isinstance(damage, EntriesLost):
             self._files.mark_forgetful(str(damage))
         if not may_repair:
@@ -210,7 +212,7 @@ class _Lifecycle:
             raise await self._exit(directory, decision, Heard()) from damage
         if not is_restarting:
             raise BootstrapError(f"{damage}. The next start checks the files again") from damage
-        raise Restart(str(damage), suspicion=str(damage)) from damage
+        raise Restart(str(damage), Memory(str(damage), former)) from damage
 
     async def _wait_for_files(self, gone: FilesGone, *, is_alone: bool) -> None:
         """The operator is probably putting other files there, so create nothing in the meantime."""

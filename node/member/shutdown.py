@@ -9,8 +9,11 @@ from __future__ import annotations
 import asyncio
 import logging
 
+import msgspec
+
 from esker.mvcc.errors import BackendFailed
 from esker.node.maintenance.corruption_check import CorruptMember
+from esker.node.membership.peers import Description
 from esker.node.runtime import logs
 from esker.node.storage.bootstrap import BootstrapError
 from esker.node.storage.damage import damage_in
@@ -23,12 +26,23 @@ _EXTERNAL_ERRORS = (OSError, WalError, BackendFailed, BootstrapError, CorruptMem
 """Disk, network and data errors. They are logged without a traceback, which would not help."""
 
 
-class Restart(Exception):
-    """The member must start again. `suspicion` is the damage that its next start may not find."""
+class Memory(msgspec.Struct, frozen=True):
+    """What a member takes along when it restarts itself.
 
-    def __init__(self, reason: str, suspicion: str = "") -> None:
+    `suspicion` is damage that the next start may not find. `former` describes its cluster, so that
+    it does not found another if its files are gone.
+    """
+
+    suspicion: str = ""
+    former: Description | None = None
+
+
+class Restart(Exception):
+    """The member must start again."""
+
+    def __init__(self, reason: str, memory: Memory | None = None) -> None:
         super().__init__(reason)
-        self.suspicion = suspicion
+        self.memory = memory or Memory()
 
 
 class Shutdown:

@@ -13,7 +13,7 @@ from typing import NamedTuple
 from esker.node.api.messages import Member
 from esker.node.config.settings import NodeConfig
 from esker.node.membership.decision import Decision, Reason
-from esker.node.membership.facts import Cluster, Condition, Directory, Flags, Heard
+from esker.node.membership.facts import Cluster, Directory, Flags, Heard
 from esker.node.storage.bootstrap import BUILDING, Directories
 from esker.node.storage.damage import move_away_command
 
@@ -41,6 +41,17 @@ _ADVICE = {
         "A restore into this directory has not finished. If it was interrupted, run it again, or"
         " give it up with `{give_up}`",
         "a restore",
+    ),
+    Reason.TAKEN: Advice(
+        "{data_dir} is gone. Move it back, or put a restored directory in its place. For a fresh"
+        " copy from the cluster, run `{recreate}`",
+        "its data directory",
+    ),
+    Reason.EMPTIED: Advice(
+        "{data_dir} was emptied while this member was running, and no peer can give it a copy."
+        " Start the other members, or put restored files there. To start a new, EMPTY cluster,"
+        " restart this member",
+        "its data",
     ),
     Reason.DIVERGED: Advice("{finding}"),
     Reason.SEAT_USED: Advice(_NOT_REPLACED + _IF_NONE, "a repair", salvage=True),
@@ -90,6 +101,12 @@ _ADVICE = {
         " this member's address or one of its listed peers. To serve this directory, stop that"
         " cluster. To join it instead, run {join}",
         "another cluster to stop",
+    ),
+    Reason.RESTORED_AGAIN: Advice(
+        "{data_dir} was just restored, but {cluster} was restored from the same file before, and is"
+        " still running. To go back to that file, stop or restore its other members too. To rejoin"
+        " it instead, run {move}",
+        "the other members to be restored",
     ),
     Reason.TWIN: Advice(
         "This address belongs to another cluster: the {cluster} has a member here. {data_dir} was"
@@ -141,7 +158,6 @@ def advise(
     flags, cluster, seat = Flags.of(config), decision.cluster, decision.seat
     peers = heard.peers(flags)
     peers = {name: peers[name] for name in decision.peers} or peers
-    is_empty = directory.condition is Condition.EMPTY
     urls = ",".join(config.initial_advertise_peer_urls)
     add = shlex.join(["eskerctl", "member", "add", flags.name, f"--peer-urls={urls}", "--learner"])
     add = f"`{add}` (promote it once the member list shows it as started)"
@@ -160,19 +176,20 @@ def advise(
         no_repair_flag="--force-new-cluster" if config.force_new_cluster else "--self-repair=false",
         listing=_listing(cluster, flags),
         move=move,
-        move_and="" if is_empty else f"{move} and ",
+        move_and="" if directory.is_empty else f"{move} and ",
         add=add,
         join=" and ".join(_steps_to_join(flags, directory, decision, add=add, move=move)),
         remove=f"`eskerctl{_endpoints(cluster, flags)} member remove {seat.ID:x}`" if seat else "",
+        recreate=shlex.join(["mkdir", "-p", config.data_dir]),
         give_up=shlex.join(["rm", "-r", os.path.join(config.data_dir, BUILDING)]),
         forget=shlex.join(["rm", "-f", Directories.of(config).divergence_marker]),
     )
-    return advice._replace(text=text, salvage=advice.salvage and not is_empty)
+    return advice._replace(text=text, salvage=advice.salvage and not directory.is_empty)
 
 
 def _what_to_check(config: NodeConfig, directory: Directory) -> str:
     """The harmless explanations come first, because every other way out gives something up."""
-    if directory.condition is Condition.EMPTY:
+    if directory.is_empty:
         return "Check --data-dir, and that its volume is mounted."
     other_wal = Directories.under(config.data_dir, "").wal
     if config.wal_dir and os.path.isdir(other_wal):
@@ -189,7 +206,7 @@ def _steps_to_join(
     cluster = decision.cluster
     if cluster is None:
         return []
-    if cluster.member_at(flags.urls):
+    if cluster.seat_of(flags):
         return [move]
     is_own = cluster.state.cluster == directory.state.cluster and decision.reason is Reason.NO_SEAT
     return [add] if is_own else [add, move]
@@ -242,5 +259,7 @@ def _why_missing(name: str, urls: frozenset[str], heard: Heard, failures: Mappin
         why = ", ".join(f"{url}: {failures.get(url, 'no reply')}" for url in sorted(urls))
         return f"{name} does not respond ({why})"
     return (
-        f"{name} has another list or token" if state.founds else f"{name} has files (see its log)"
+        f"{name} has another list or token"
+        if state.founds
+        else f"{name} has or had files (see its log)"
     )

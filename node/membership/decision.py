@@ -14,7 +14,15 @@ from enum import Enum, auto
 from typing import NamedTuple
 
 from esker.node.api.messages import Member
-from esker.node.membership.facts import Cluster, Condition, Directory, Flags, Heard, clusters_in
+from esker.node.membership.facts import (
+    Cluster,
+    Condition,
+    Directory,
+    Flags,
+    Heard,
+    are_different_tokens,
+    clusters_in,
+)
 from esker.node.membership.peers import Description
 
 LISTEN_SECONDS = 1.2
@@ -44,6 +52,7 @@ class Reason(Enum):
     CLAIMED = "claimed"
     DIVERGED = "diverged"
     DUPLICATE = "duplicate"
+    EMPTIED = "emptied"
     FOREIGN = "foreign"
     INTACT = "intact"
     LISTENING = "listening"
@@ -59,11 +68,13 @@ class Reason(Enum):
     REMOVED = "removed"
     REMOVED_BY_OTHER = "removed-by-other"
     REPLACED = "replaced"
+    RESTORED_AGAIN = "restored-again"
     RESTORING = "restoring"
     RIVAL = "rival"
     SEAT_UNUSED = "seat-unused"
     SEAT_USED = "seat-used"
     SIBLING = "sibling"
+    TAKEN = "taken"
     TWIN = "twin"
     UNKNOWN_PEER = "unknown-peer"
 
@@ -94,12 +105,25 @@ def decide(flags: Flags, directory: Directory, heard: Heard) -> Decision:
             return Decision(Action.EXIT, Reason.DIVERGED)
         case Condition.EMPTY:
             return _without_files(flags, directory, heard)
+        case Condition.EMPTIED:
+            decision = _without_files(flags, directory, heard)
+            is_founding = decision.action is Action.FOUND or decision.reason is Reason.MISSING_PEERS
+            return Decision(Action.WAIT, Reason.EMPTIED) if is_founding else decision
+        case Condition.TAKEN:
+            return Decision(Action.WAIT, Reason.TAKEN)
         case Condition.DAMAGED:
             return _with_unusable_files(flags, directory, heard)
         case Condition.REMOVED:
             return _after_removal(flags, directory, heard)
+    heard = _without_original(flags, directory.state, heard)
     if flags.force_new_cluster:
-        return _forced(directory.state, heard)
+        return _forced(flags, directory.state, heard)
+    if directory.condition is Condition.RESTORED:
+        # The same file and flags give the same IDs. That cluster would overwrite the restore.
+        for cluster in clusters_in(heard.reports):
+            seat = cluster.seat_of(flags)
+            if cluster.state.cluster == directory.state.cluster and seat and seat.name:
+                return Decision(Action.WAIT, Reason.RESTORED_AGAIN, cluster)
     if directory.condition is Condition.SUSPECT:
         repair = _with_unusable_files(flags, directory, heard)
         if repair.action is Action.JOIN:
@@ -114,7 +138,9 @@ def decide(flags: Flags, directory: Directory, heard: Heard) -> Decision:
 
 def _find_home(flags: Flags, files: Description, heard: Heard) -> _Home | None:
     for cluster in clusters_in(heard.reports):
-        seat = cluster.member_at(flags.urls) or cluster.get(flags.founder_id, files.member)
+        seat = cluster.get(files.member)
+        if seat is None or seat.name != flags.name:  # The files may be a peer's.
+            seat = cluster.seat_of(flags) or cluster.get(flags.founder_id) or seat
         if seat is not None and _is_own(flags, files, cluster, seat):
             return cluster, seat
     return None
@@ -138,9 +164,14 @@ def _is_own(flags: Flags, files: Description, cluster: Cluster, seat: Member) ->
 def _is_named_by_flags(flags: Flags, cluster: Cluster, seat: Member) -> bool:
     if flags.peers:
         return cluster.state.cluster == flags.cluster_id or _has_listed_peer(flags, cluster)
+    return _is_named(flags, cluster, seat)
+
+
+def _is_named(flags: Flags, cluster: Cluster, seat: Member) -> bool:
+    """Whether the seat was made for a member with this one's name, URL and token."""
     if not seat.name:
         return flags.founder_id == seat.ID
-    return seat.name == flags.name and not flags.has_other_token(cluster.state.token)
+    return seat.name == flags.name and not are_different_tokens(flags.token, cluster.state.token)
 
 
 def _has_listed_peer(flags: Flags, cluster: Cluster) -> bool:
@@ -252,103 +283,122 @@ def _after_removal(flags: Flags, directory: Directory, heard: Heard) -> Decision
 # -- Intact files
 
 
-def _forced(files: Description, heard: Heard) -> Decision:
+def _has_moved(flags: Flags, files: Description) -> bool:
+    """Whether the flags give this member another address than its own member list does."""
+    own = Cluster(files).get(files.member)
+    return own is not None and flags.urls.isdisjoint(own.peerURLs)
+
+
+def _without_original(flags: Flags, files: Description, heard: Heard) -> Heard:
+    """A copy that was forced elsewhere, say for a test, still lists its original's URL as its own.
+    The cluster there is not its concern.
+    """
+    known = flags.urls.union(*flags.peers.values(), [""])
+    reports = [r for r in heard.reports if r.url in known or files.is_same_cluster(r.state)]
+    return heard._replace(reports=reports) if _has_moved(flags, files) else heard
+
+
+def _forced(flags: Flags, files: Description, heard: Heard) -> Decision:
     for cluster in _siblings(files, heard):
         return Decision(Action.EXIT, Reason.SIBLING, cluster)
     for cluster in clusters_in(heard.reports):
         # The flag was probably left set, and would remove the members that were added since.
-        if (
-            cluster.has_leader
-            and files.is_same_cluster(cluster.state)
-            and cluster.get(files.member)
-        ):
+        if cluster.has_leader and files.is_same_cluster(cluster.state) and cluster.seat_of(flags):
             is_settled = heard.seconds >= ELECTION_SECONDS  # The leader may have just died.
-            return Decision(
-                Action.EXIT if is_settled else Action.WAIT, Reason.QUORUM_EXISTS, cluster
-            )
+            action = Action.EXIT if is_settled else Action.WAIT
+            return Decision(action, Reason.QUORUM_EXISTS, cluster)
     return _OPEN
 
 
 def _siblings(files: Description, heard: Heard) -> list[Cluster]:
-    """The writable clusters that were forced from the same cluster, or restored from the same file,
-    and do not have this member.
+    """The writable clusters that were forced from the same cluster as this member's, or restored
+    from the same file. The cluster that it was forced from is not among them.
     """
     return [
         cluster
         for cluster in clusters_in(heard.reports)
         if cluster.has_leader and not files.is_same_cluster(cluster.state)
         if cluster.state.cluster == files.cluster or cluster.state.source == files.source != ""
-        if cluster.get(files.member) is None
+        if len(cluster.state.members) == 1 or cluster.get(files.member) is None
     ]
 
 
 def _with_intact_files(flags: Flags, directory: Directory, heard: Heard) -> Decision:
     files = directory.state
-    own = next((member for member in files.members if files.member == member.ID), None)
+    own = Cluster(files).get(files.member)
     if own is None:
         return _OPEN  # It has no copy yet, or was removed. Raft takes care of both.
-    has_moved = flags.urls.isdisjoint(own.peerURLs)
     if copy := _as_copy(flags, directory, heard, own):
         return copy
-    is_renamed = own.name not in ("", flags.name)
     lists_peer = any(Cluster(files).member_at(urls) for urls in flags.peers.values())
-    if has_moved and is_renamed and flags.peers and not lists_peer:
+    if _is_stranger(flags, files, own) and own.name and flags.peers and not lists_peer:
         return Decision(Action.EXIT, Reason.FOREIGN, seat=own)
-    is_alone = len(files.members) == 1
-    is_in_doubt = has_moved or (is_alone and not own.name)
-    verdict = _OPEN
-    for other in _other_clusters(directory, heard):
-        seat = other.member_at(flags.urls)
-        is_rival = other.has_leader and (seat is not None or _has_listed_peer(flags, other))
-        if is_rival and is_in_doubt:
-            return Decision(Action.WAIT, Reason.RIVAL, other, seat)
-        if _gives_way(flags, directory, other):
-            return Decision(Action.EXIT, Reason.TWIN, other, seat)
-        if is_rival and seat is not None and not files.has_leader:
-            verdict = Decision(Action.OPEN, Reason.RIVAL, other, seat)  # It can take no writes.
-    if is_alone and (decision := _as_only_member(flags, directory, heard)):
+    is_alone, others = len(files.members) == 1, _other_clusters(directory, heard)
+    if is_alone and (decision := _as_only_member(flags, directory, heard, own)):
         return decision
-    return _LISTEN if (is_alone or has_moved) and not _has_listened(flags, heard) else verdict
+    for other in others:
+        if _gives_way(flags, directory, other):
+            return Decision(Action.EXIT, Reason.TWIN, other, other.seat_of(flags))
+    if (is_alone or _is_stranger(flags, files, own)) and not _has_listened(flags, heard):
+        return _LISTEN
+    for other in others:
+        if other.has_leader and other.seat_of(flags) and not files.has_leader:
+            return Decision(Action.OPEN, Reason.RIVAL, other)  # It has no quorum, so just warn.
+    return _OPEN
 
 
-def _as_only_member(flags: Flags, directory: Directory, heard: Heard) -> Decision | None:
+def _is_stranger(flags: Flags, files: Description, own: Member) -> bool:
+    """Whether these files have never run with this name and address."""
+    return own.name != flags.name and _has_moved(flags, files)
+
+
+def _as_copy(flags: Flags, directory: Directory, heard: Heard, own: Member) -> Decision | None:
+    """The decision if the files are a copy of another member's, or None."""
+    files = directory.state
+    is_stranger = _is_stranger(flags, files, own)
+    is_duplicate = any(
+        report.state.member == files.member
+        and report.state.process != heard.process
+        and files.is_same_cluster(report.state)
+        and (is_stranger or report.url in own.peerURLs)  # The process at the seat is the member.
+        for report in heard.reports
+    )
+    home = _find_home(flags, files, heard)
+    seat = home[1] if home else Cluster(files).member_at(flags.urls)
+    has_other_seat = seat is not None and own.ID != seat.ID and _has_moved(flags, files)
+    if has_other_seat and (is_duplicate or is_stranger):
+        return _with_unusable_files(flags, directory, heard)
+    return Decision(Action.EXIT, Reason.DUPLICATE, seat=own) if is_duplicate else None
+
+
+def _as_only_member(
+    flags: Flags, directory: Directory, heard: Heard, own: Member
+) -> Decision | None:
     """Such a member needs nobody for a quorum, so nothing else keeps it from taking writes."""
     files = directory.state
     for cluster in clusters_in(heard.reports):
-        state = cluster.state
-        has_grown = len(state.members) > 1 and state.index > files.index
-        if (
-            files.is_same_cluster(state)
-            and has_grown
-            and cluster.has_leader
-            and not files.has_leader
-        ):
-            return _with_unusable_files(flags, directory, heard)  # These files are an older copy.
+        has_grown = len(cluster.state.members) > 1 and cluster.state.index > files.index
+        is_older_copy = has_grown and files.is_same_cluster(cluster.state)
+        if is_older_copy and cluster.has_leader and not files.has_leader:
+            return _with_unusable_files(flags, directory, heard)
+    for other in _other_clusters(directory, heard):
+        if other.has_leader and _is_rival(flags, files, own, other):
+            return Decision(Action.WAIT, Reason.RIVAL, other)
     for sibling in _siblings(files, heard):
         if _seniority(sibling.state) > _seniority(files):
             return Decision(Action.EXIT, Reason.SIBLING, sibling)
     return None
 
 
+def _is_rival(flags: Flags, files: Description, own: Member, other: Cluster) -> bool:
+    seat = other.seat_of(flags)
+    if not own.name or _is_stranger(flags, files, own):  # It has not served here yet.
+        return seat is not None or _has_listed_peer(flags, other)
+    return seat is not None and _is_named(flags, other, seat) and _has_moved(flags, files)
+
+
 def _seniority(state: Description) -> tuple[int, ...]:
     return len(state.members), state.index, state.cluster, state.origin
-
-
-def _as_copy(flags: Flags, directory: Directory, heard: Heard, own: Member) -> Decision | None:
-    """The decision if the files are a copy of another member's, or None."""
-    files, has_moved = directory.state, flags.urls.isdisjoint(own.peerURLs)
-    is_stranger = has_moved and own.name != flags.name
-    is_duplicate = any(
-        (report.state.cluster, report.state.member) == (files.cluster, files.member)
-        and report.state.process != heard.process
-        and (is_stranger or report.url in own.peerURLs)  # The process at the seat is the member.
-        for report in heard.reports
-    )
-    home = _find_home(flags, files, heard)
-    seat = home[1] if home else Cluster(files).member_at(flags.urls)
-    if has_moved and seat is not None and own.ID != seat.ID and (is_duplicate or is_stranger):
-        return _with_unusable_files(flags, directory, heard)
-    return Decision(Action.EXIT, Reason.DUPLICATE, seat=own) if is_duplicate else None
 
 
 def _other_clusters(directory: Directory, heard: Heard) -> list[Cluster]:
@@ -364,25 +414,32 @@ def _other_clusters(directory: Directory, heard: Heard) -> list[Cluster]:
 
 
 def _gives_way(flags: Flags, directory: Directory, other: Cluster) -> bool:
-    """Whether this member's cluster has taken the seats of `other`, and must stop.
+    """Whether this member's cluster has taken seats of `other`, and must stop.
 
-    It is never true for both clusters, and never for a cluster in use because of one member with
-    old files, unless that member knows members that the cluster's founders never asked.
+    One member with old files never stops a cluster that is in use, unless it knows members that
+    the cluster's founders never asked.
     """
     files, theirs = directory.state, other.state
-    if flags.has_other_token(theirs.token):
+    if are_different_tokens(files.token, theirs.token):
         return False
-    if not all(_has_seat_of(other, member, files.cluster) for member in files.members):
+    seat, has_same_id = other.member_at(flags.urls), theirs.cluster == files.cluster
+    outsiders = [each for each in theirs.members if not Cluster(files).member_at(each.peerURLs)]
+    has_own_quorum = other.has_leader and len(outsiders) > len(theirs.members) // 2
+    if has_same_id and has_own_quorum and seat is not None and other.has_started(seat):
+        return True
+    is_dialed = len(files.members) == 1 and seat is None and other.seat_of(flags) is not None
+    if not is_dialed and not all(_has_seat_in(other, m, files.cluster) for m in files.members):
         return False
     is_larger = len(theirs.members) > len(files.members)
     if is_larger and other.has_leader:
         return True
     if files.cluster != flags.cluster_id or directory.removed:
         return False  # It was restored or forced, so the operator wants it.
-    return (is_larger and theirs.index > files.index) or files.revision == 1 < theirs.revision
+    has_grown = has_same_id and is_larger and theirs.index > files.index
+    return has_grown or files.revision == 1 < theirs.revision
 
 
-def _has_seat_of(other: Cluster, member: Member, cluster_id: int) -> bool:
+def _has_seat_in(other: Cluster, member: Member, cluster_id: int) -> bool:
     seat = other.member_at(member.peerURLs)
     if seat is None:
         return False

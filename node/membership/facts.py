@@ -10,7 +10,7 @@ from urllib.parse import urlsplit
 
 from esker.node.api.messages import Member
 from esker.node.apply.members import first_members, new_cluster_id, new_id
-from esker.node.config.settings import DEFAULT_TOKEN, NodeConfig
+from esker.node.config.settings import DEFAULT_TOKEN, LOCAL_PEER, NodeConfig
 from esker.node.membership.peers import Description
 
 Urls = frozenset[str]
@@ -41,11 +41,13 @@ class Flags(NamedTuple):
     def of(cls, config: NodeConfig) -> Flags:
         """A member that has data may have any `--initial-cluster`, even one without itself."""
         listed, token = config.initial_cluster, config.initial_cluster_token
-        first_urls = listed.get(config.name, config.initial_advertise_peer_urls)
-        urls = frozenset((*first_urls, *config.initial_advertise_peer_urls))
-        peers = {name: frozenset(each) for name, each in listed.items() if urls.isdisjoint(each)}
+        advertised = config.initial_advertise_peer_urls
+        first_urls = listed.get(config.name, advertised)
+        urls = frozenset(first_urls if advertised == LOCAL_PEER else advertised)
+        others = {name: frozenset(each) for name, each in listed.items() if name != config.name}
+        peers = {name: each for name, each in others.items() if urls.isdisjoint(each)}
         # Tests and trials should not pay for the delay. kubeadm's first member lists itself.
-        is_local = all(map(_is_loopback, urls)) and (peers or not config.has_initial_cluster)
+        is_local = urls == {*config.listen_peer_urls} and all(map(_is_loopback, urls))
         return cls(
             config.name,
             urls,
@@ -56,13 +58,13 @@ class Flags(NamedTuple):
             is_existing=config.initial_cluster_state == "existing",
             force_new_cluster=config.force_new_cluster,
             may_repair=config.self_repair and not config.force_new_cluster,
-            listens=not is_local,
+            listens=not is_local or (config.has_initial_cluster and not peers),
         )
 
-    def has_other_token(self, token: str) -> bool:
-        """Whether both tokens are explicit, and differ. A member that joins usually has none."""
-        unset = ("", DEFAULT_TOKEN)
-        return token != self.token and token not in unset and self.token not in unset
+
+def are_different_tokens(one: str, other: str) -> bool:
+    """Only explicit tokens count: an operator may leave the flag out after the first start."""
+    return one != other and {one, other}.isdisjoint(("", DEFAULT_TOKEN))
 
 
 def _is_loopback(url: str) -> bool:
@@ -75,7 +77,13 @@ def _is_loopback(url: str) -> bool:
 
 class Condition(Enum):
     EMPTY = auto()
+    EMPTIED = auto()
+    """It is empty, but this process has seen files in it. Others may soon take their place."""
+    TAKEN = auto()
+    """The directory itself has vanished while this process was waiting."""
     INTACT = auto()
+    RESTORED = auto()
+    """It is intact, and no member has run on it since it was restored."""
     SUSPECT = auto()
     """It passes every check now, but the member has just restarted because of damage."""
     DAMAGED = auto()
@@ -97,6 +105,10 @@ class Directory(NamedTuple):
     finding: str = ""
     removed: Collection[int] = ()
 
+    @property
+    def is_empty(self) -> bool:
+        return self.condition in (Condition.EMPTY, Condition.EMPTIED)
+
 
 class Report(NamedTuple):
     """What one process says. `url` is where it was asked, or empty if it made contact itself."""
@@ -106,19 +118,28 @@ class Report(NamedTuple):
 
 
 class Cluster(NamedTuple):
-    """A cluster's newest description. `heard_at` has the URLs of the members that were heard."""
+    """A cluster's newest description. `heard_at` has the URLs of the members that were heard.
+    `dialed` has the IDs of the members that they were looking for when they reached this process.
+    """
 
     state: Description
     has_leader: bool = False
     heard_at: Urls = frozenset()
+    dialed: Collection[int] = ()
 
-    def get(self, *numbers: int) -> Member | None:
-        """The member that has one of these IDs."""
-        return next((each for each in self.state.members if each.ID in numbers), None)
+    def get(self, number: int) -> Member | None:
+        return next((each for each in self.state.members if number == each.ID), None)
 
     def member_at(self, urls: Collection[str]) -> Member | None:
         """The member that has one of these peer URLs."""
         return next((m for m in self.state.members if any(url in urls for url in m.peerURLs)), None)
+
+    def seat_of(self, flags: Flags) -> Member | None:
+        """The member at this process's address. The flags may no longer have that address, because
+        they matter only at the first start.
+        """
+        named = (m for m in self.state.members if m.ID in self.dialed and m.name == flags.name)
+        return self.member_at(flags.urls) or next(named, None)
 
     def has_started(self, member: Member) -> bool:
         """Whether a process may have used this member's ID. A repair's ID belongs to the process
@@ -147,6 +168,7 @@ def _merged(reports: Sequence[Report]) -> Cluster:
         newest,
         has_leader=any(report.state.has_leader for report in reports),
         heard_at=frozenset((*urls, *(report.url for report in reports))),
+        dialed={report.state.to for report in reports},
     )
 
 

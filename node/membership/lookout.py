@@ -15,7 +15,7 @@ from math import inf
 
 from esker.node.membership.decision import Decision, Reason, decide
 from esker.node.membership.facts import Cluster, Directory, Flags, Heard, Report
-from esker.node.membership.peers import Description, Peers, read_description
+from esker.node.membership.peers import Description, Peers, describe, read_description
 from esker.node.membership.repair import Repairs
 from esker.node.membership.survey import ask
 from esker.raft.core.types import NONE
@@ -89,15 +89,20 @@ class Lookout:
     async def _probe(self, member: int, urls: Sequence[str]) -> None:
         self._probing.add(member)
         try:
-            reports = await ask(self._discovery, urls, self._peers.describe())
+            reports = await self._exchange(member, urls)
             self._judge(reports)
             own = self.directory().state
             for offer in (report.state for report in reports):
                 is_offer = offer.replaces == member and own.is_same_cluster(offer)
                 if is_offer and await self._repairs.replace(member, offer.new_id):
-                    await ask(self._discovery, urls, self._peers.describe())
+                    await self._exchange(member, urls)
         finally:
             self._probing.discard(member)
+
+    async def _exchange(self, member: int, urls: Sequence[str]) -> list[Report]:
+        own = self.directory().state
+        own.to = member
+        return await ask(self._discovery, urls, describe(own))
 
     def _judge(self, reports: Sequence[Report]) -> None:
         if not reports:

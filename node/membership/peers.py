@@ -38,6 +38,7 @@ class Description(msgspec.Struct):
     - `token`, `source`: see `MemberIdentity`.
     - `founds`: if its directory is empty, the ID of the cluster that its flags describe.
     - `new_id`, `replaces`: it asks the leader to replace one member ID with the other.
+    - `to`: in a probe, the member whose peer URL the sender has dialed.
     """
 
     index: int
@@ -57,6 +58,7 @@ class Description(msgspec.Struct):
     founds: int = 0
     new_id: Annotated[int, msgspec.Meta(ge=0)] = 0
     replaces: int = 0
+    to: int = 0
 
     def is_same_cluster(self, other: Description) -> bool:
         """A cluster has no origin until its first member has published its name."""

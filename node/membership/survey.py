@@ -69,13 +69,14 @@ class Survey:
         *,
         process: int,
         new_id: int,
+        former: Description | None,
     ) -> None:
         self.flags = flags
         self._discovery = discovery
         self._same_addresses = same_addresses
         self._now = asyncio.get_running_loop().time
         self._began = self._now()
-        self._heard = Heard(process=process, new_id=new_id)
+        self._heard = Heard(former=former, process=process, new_id=new_id)
         self._told: dict[tuple[int, int], tuple[Description, float]] = {}
         self.withdraw()
 

@@ -26,6 +26,7 @@ import msgpack
 from esker.mvcc.errors import BackendFailed, CorruptionError, NewerFormat
 from esker.mvcc.lmdb.backend import LmdbBackend
 from esker.mvcc.lmdb.files import verify
+from esker.node.apply.lineage import Lineage, digest_of
 from esker.node.apply.members import Members, first_members
 from esker.node.apply.schema import decoding_rows
 from esker.node.config.settings import NodeConfig
@@ -45,6 +46,7 @@ BUILDING = "restoring"
 """The subdirectory of the data directory in which a restore builds the member."""
 ETCD_DATABASE = "db"
 """The name of etcd's database file in member/snap/."""
+_CHECK_VOLUMES = "Check --data-dir and --wal-dir, and that the right volumes are mounted"
 
 
 class BootstrapError(Exception):
@@ -306,8 +308,7 @@ async def _reopen(config: NodeConfig, opener: Opener, directories: Directories) 
         if members.cluster_id not in (0, identity.cluster_id):
             raise BootstrapError(
                 f"{directories.backend} belongs to cluster {members.cluster_id:x}, but the WAL in"
-                f" {directories.wal} belongs to cluster {identity.cluster_id:x}. Check --data-dir"
-                " and --wal-dir, and that their volumes are mounted"
+                f" {directories.wal} belongs to cluster {identity.cluster_id:x}. {_CHECK_VOLUMES}"
             )
         if state.snapshot.index == 0 and backend.applied()[0] == FIRST_INDEX and not state.entries:
             # The first start crashed between creating the WAL and writing the initial state to it.
@@ -316,11 +317,13 @@ async def _reopen(config: NodeConfig, opener: Opener, directories: Directories) 
             wal.append(hard_state, [], snapshot, sync=True)
             state = state._replace(hard_state=hard_state, snapshot=snapshot)
         check_log_covers(state, backend.applied(), directories)
+        _check_same_history(state, backend, directories)
         if config.force_new_cluster:
             if members.get(identity.member_id) is None:
                 raise BootstrapError(
                     f"--force-new-cluster: {config.data_dir} belongs to member"
-                    f" {identity.member_id:x}, which was removed from its cluster"
+                    f" {identity.member_id:x}, which was removed from its cluster or has no copy of"
+                    " its data yet. Use the flag on another member, or restore a backup"
                 )
             state = force_new_cluster(wal, state, backend, members, identity.member_id)
             # `close` commits and syncs the changed rows.
@@ -328,6 +331,11 @@ async def _reopen(config: NodeConfig, opener: Opener, directories: Directories) 
             backend = opener.backend(directories.backend)
         on_error.pop_all()
     return Opened(identity, wal, state, backend, snapshotter)
+
+
+def is_unused(state: WalState) -> bool:
+    """Whether no member has run on this log, or at least never heard from another."""
+    return not state.entries and state.hard_state.term <= FIRST_TERM
 
 
 def check_log_covers(state: WalState, applied: tuple[int, int], directories: Directories) -> None:
@@ -344,6 +352,23 @@ def check_log_covers(state: WalState, applied: tuple[int, int], directories: Dir
             f"the database is at index {index} of term {term}, but the WAL in {directories.wal}"
             f" lacks that entry and ends at index {state.snapshot.index + len(state.entries)}"
         )
+
+
+def _check_same_history(state: WalState, backend: LmdbBackend, directories: Directories) -> None:
+    """Raise BootstrapError if the database was built from other entries than the log has.
+
+    A cluster that is founded again with the same flags has the same IDs, indexes and terms.
+    """
+    lineage = Lineage(backend)
+    with decoding_rows(backend):
+        lineage.restore()
+    for mark in lineage.summary().marks:
+        offset = mark.index - state.snapshot.index - 1
+        if offset >= 0 and digest_of(state.entries[offset].data) != mark.digest:
+            raise BootstrapError(
+                f"{directories.backend} and the WAL in {directories.wal} differ at entry"
+                f" {mark.index}, so they belong to different clusters. {_CHECK_VOLUMES}"
+            )
 
 
 def _close_quietly(backend: LmdbBackend) -> None:

@@ -92,7 +92,7 @@ def fingerprint(config: NodeConfig) -> object:
                 with suppress(FileNotFoundError):
                     status = os.stat(path)
                     found.append((path, status.st_ino, status.st_size, status.st_mtime_ns))
-    return sorted(found)
+    return os.path.isdir(config.data_dir), sorted(found)
 
 
 def _identity(path: str) -> tuple[int, int] | None:

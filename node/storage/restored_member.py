@@ -23,9 +23,9 @@ from esker.node.apply.schema import END, FIRST, LEASE
 from esker.node.config.load import load
 from esker.node.storage.bootstrap import (
     BUILDING,
-    FIRST_TERM,
     BootstrapError,
     Directories,
+    is_unused,
     lock_member,
     open_data,
 )
@@ -77,7 +77,7 @@ class RestoredMember:
             members = Members(opened.backend)
             members.restore()
         own = members.get(opened.identity.member_id)
-        if own is None or opened.wal_state.entries or opened.wal_state.hard_state.term > FIRST_TERM:
+        if own is None or not is_unused(opened.wal_state):
             raise RestoreError(f"a member has already run on {self._data_dir}. Restore it again")
         # Names are published only when members start, and affect nothing that is stored here.
         cluster = ",".join(f"{one.ID:x}={url}" for one in members.list() for url in one.peerURLs)

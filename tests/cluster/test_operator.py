@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import os
 import re
-import shlex
 import shutil
 import subprocess
 from collections.abc import Iterator
@@ -21,7 +20,17 @@ from tests.cluster import eskerctl
 from tests.cluster.client import NO_ANSWER, ApiError
 from tests.cluster.conftest import NewCluster
 from tests.cluster.harness import Cluster, Member, wait_until
-from tests.cluster.storage_faults import FAULTS, WRITES, all_vote, database, read, write
+from tests.cluster.operating import (
+    follow,
+    grow,
+    has_writes,
+    restore,
+    save,
+    says,
+    use_settings,
+    wait_whole,
+)
+from tests.cluster.storage_faults import FAULTS, WRITES, database, read, write
 from tests.cluster.test_auth import CHEAP, switch_on
 from tests.cluster.test_members import add, eventually, newcomer
 
@@ -29,61 +38,6 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(180)]
 extended = pytest.mark.extended
 
 VALUE = "flipped bit in a value"
-
-
-def says(member: Member, words: str) -> str:
-    """Wait until the member logs `words`, and return the last such line."""
-    wait_until(f"{member.name} says {words!r}", lambda: words in member.log())
-    assert "Traceback" not in member.log()
-    return [line for line in member.log().splitlines() if words in line][-1]
-
-
-def follow(line: str, start: str, at: Member | None = None) -> str:
-    """Run the command in `line` that begins with `start`, and return its output."""
-    (command,) = (each for each in re.findall(r"`(.*?)`", line) if each.startswith(start))
-    if start.startswith("eskerctl"):
-        return eskerctl.ok(*shlex.split(command)[1:], at=at.client_url if at else "")
-    return subprocess.run(command, shell=True, check=True, capture_output=True, text=True).stdout
-
-
-def use_settings(member: Member, printed: str) -> None:
-    """Take over the settings that `member add` has printed."""
-    for name, value in re.findall(r'ETCD_(\w+)="(.*)"', printed):
-        member.flags[name.lower().replace("_", "-")] = value
-
-
-def has_writes(member: Member) -> bool:
-    return read(member, serializable=True) == WRITES
-
-
-def wait_whole(cluster: Cluster) -> None:
-    wait_until("all vote", lambda: all_vote(cluster), 60)
-    assert all(read(member) == WRITES for member in cluster)
-    assert not any("Traceback" in member.log() for member in cluster)
-
-
-def grow(cluster: Cluster, name: str) -> Member:
-    """Add a learner, and promote it as soon as it has started."""
-    member = newcomer(cluster, name, cluster[0].directory.parent)
-    number = add(cluster[0], member, learner=True)
-    cluster.members.append(member)
-    member.start()
-    wait_until("it has started", lambda: bool(member.client.status()))
-    cluster[0].client.call("cluster/member/promote", {"ID": number})
-    return member
-
-
-def restore(member: Member, snapshot: Path, *listed: Member) -> None:
-    identity = f"--name={member.name}", f"--initial-advertise-peer-urls={member.peer_url}"
-    cluster = f"--initial-cluster={initial_cluster(listed)}", "--initial-cluster-token=test"
-    target = f"--data-dir={member.data_dir}"
-    eskerctl.ok("snapshot", "restore", str(snapshot), *identity, *cluster, target, at="")
-
-
-def save(member: Member) -> Path:
-    path = member.directory / "snapshot.db"
-    path.write_bytes(b"".join(member.client.snapshot()))
-    return path
 
 
 @pytest.fixture
@@ -145,6 +99,63 @@ def test_a_wiped_member_that_lists_only_itself_is_repaired(grown: Cluster) -> No
     wait_until("it serves", is_repaired)
     wait_whole(grown)
     assert not re.search("fatal|critical", first.log(), re.IGNORECASE)
+
+
+@extended
+def test_a_wiped_member_without_its_initial_flags_is_repaired(filled: Cluster) -> None:
+    member = filled[2]
+    member.kill()
+    member.wipe()
+    member.flags = {"initial-advertise-peer-urls": "http://localhost:2380"}
+    member.start()
+    wait_whole(filled)
+
+
+@extended
+def test_a_member_remembers_its_cluster_if_its_directory_is_deleted(grown: Cluster) -> None:
+    first, *others = grown
+    for member in others:
+        member.kill()
+    shutil.rmtree(first.data_dir)
+    says(first, "was emptied while this member was running")
+    wait_whole(grown.start())
+
+
+@extended
+def test_a_new_token_makes_a_new_cluster(grown: Cluster) -> None:
+    """The others have joined with the printed settings, which have no token."""
+    first, *others = grown
+    for member in others:
+        member.stop()
+        member.wipe()
+        member.flags["initial-cluster-token"] = "etcd-cluster"
+        member.start()
+        wait_whole(grown)
+    first.kill()
+    first.wipe()
+    first.flags["initial-cluster-token"] = "another"
+    first.start()
+    first.wait_healthy()
+    assert read(first) == {}
+
+
+@extended
+def test_the_volumes_of_two_generations_are_not_mixed(
+    new_cluster: NewCluster, tmp_path: Path
+) -> None:
+    cluster = new_cluster(1, wal_dir=tmp_path / "volume")
+    member = cluster.start()[0]
+    member.client.put(b"generation", b"1")
+    member.stop()
+    first = member.data_dir.rename(tmp_path / "first")
+    shutil.rmtree(tmp_path / "volume")
+    write(cluster.start()[0], "")
+    member.stop()
+    member.wipe()
+    first.rename(member.data_dir)
+    member.start()
+    assert member.wait_exit() == 1
+    says(member, "belong to different clusters")
 
 
 @pytest.mark.parametrize("keeps", ["the cluster", pytest.param("its own", marks=extended)])
@@ -513,6 +524,51 @@ def test_a_directory_that_was_moved_away_is_not_recreated(filled: Cluster, then:
         restore(member, snapshot, *filled)
     wait_whole(filled)
     assert (filled[0].client.get(b"after") is None) == (then == "restored")
+
+
+@extended
+def test_waiting_members_leave_time_for_a_restore(filled: Cluster) -> None:
+    snapshot = save(filled[0])
+    for member in filled:
+        member.stop()
+        FAULTS["deleted log"](member)
+    for member in filled:
+        member.start()
+    for member in filled:
+        says(member, "no leader has replaced it")
+        member.data_dir.rename(member.directory / "damaged")
+    for member in filled:
+        advice = says(member, "is gone")
+        assert not member.data_dir.exists()
+        follow(advice, "mkdir")
+    for member in filled:
+        says(member, "was emptied")
+    restore(filled[0], snapshot, *filled)
+    wait_whole(filled)
+
+
+@extended
+@pytest.mark.parametrize("then", ["restores the others", "rejoins"])
+def test_a_second_restore_of_one_file_is_not_undone(filled: Cluster, then: str) -> None:
+    def restore_one(member: Member) -> None:
+        member.kill()
+        member.wipe()
+        restore(member, snapshot, *filled)
+        member.start()
+
+    snapshot, (first, *others) = save(filled[0]), filled
+    for member in filled:
+        restore_one(member)
+    wait_whole(filled)
+    first.client.put(b"mistake", b"v")
+    restore_one(first)
+    advice = says(first, "restored from the same file before")
+    if then == "rejoins":
+        follow(advice, "mv")
+    for member in others if then == "restores the others" else ():
+        restore_one(member)
+    wait_whole(filled)
+    assert (first.client.get(b"mistake") is None) == (then == "restores the others")
 
 
 @extended

@@ -10,9 +10,9 @@ from tests.cluster import eskerctl
 from tests.cluster.client import ApiError, b64
 from tests.cluster.conftest import NewCluster
 from tests.cluster.harness import Cluster, wait_until
+from tests.cluster.operating import follow, says
 from tests.cluster.storage_faults import all_vote
 from tests.cluster.test_auth import CHEAP, switch_on
-from tests.cluster.test_operator import follow, says
 
 pytestmark = pytest.mark.slow
 
@@ -94,6 +94,6 @@ def test_a_member_without_its_log_does_not_help_to_found_a_cluster(cluster: Clus
     for member in cluster:
         member.start()
     for member in wiped:
-        says(member, f"{third.name} has files")
+        says(member, f"{third.name} has or had files")
     says(third, "The database is intact")
     assert not any((member.data_dir / "member" / "wal").exists() for member in cluster)

@@ -20,7 +20,7 @@ from esker.node.member.lifecycle import run_member
 from esker.node.member.parts import Parts
 from esker.node.member.run import RunningMember
 from esker.node.member.seams import Seams
-from esker.node.member.shutdown import Restart, Shutdown
+from esker.node.member.shutdown import Memory, Restart, Shutdown
 from esker.node.server.sniffer import Sniffer
 from esker.raft.wal.wal import Wal
 from tests.faulty_disk import Directory
@@ -193,21 +193,21 @@ class SimMember:
         self.down = False
         self.life = Life(self.name)
         self.lives += 1
-        suspicion = self.failure.suspicion if isinstance(self.failure, Restart) else ""
+        memory = self.failure.memory if isinstance(self.failure, Restart) else None
         self.member = self.state = self.failure = self.kill_at = self.answer = None
         self.shutdown = Shutdown()
         self.calls = {}
         self.server = None
         loop = self.cluster.loop
         self.cluster.journal.note("start", self.name, self.lives)
-        loop.create_task(self._run(suspicion), context=self.life.context())
+        loop.create_task(self._run(memory), context=self.life.context())
 
-    async def _run(self, suspicion: str) -> None:
+    async def _run(self, memory: Memory | None) -> None:
         life = self.life
         try:
             opened = partial(setattr, self, "member")
             config, seams = self.config(), self.seams()
-            await run_member(config, seams, self.shutdown, opened=opened, suspicion=suspicion)
+            await run_member(config, seams, self.shutdown, opened=opened, memory=memory)
         except Exception as error:
             self.failure = error
         if not life.alive:

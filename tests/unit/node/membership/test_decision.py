@@ -113,6 +113,55 @@ def test_of_two_siblings_the_one_with_the_shorter_log_stops(kinship: dict[str, A
         assert decide(flags_of(name, "all members"), directory, heard).reason is reason
 
 
+def test_an_empty_cluster_that_has_gained_a_member_still_gives_way() -> None:
+    gained = Member(4, "n4", [url("n4")])
+    twin = replace(REAL, origin=9, members=[N1, gained], index=1000, has_leader=True)
+    real = replace(real_state("n2"), has_leader=True)
+    for name, own, other, reason in [
+        ("n1", twin, real, Reason.TWIN),
+        ("n2", real, twin, Reason.INTACT),
+    ]:
+        directory, heard = Directory(Condition.INTACT, own), Heard([Report(other)], inf)
+        assert decide(flags_of(name, "only itself"), directory, heard).reason is reason
+
+
+@pytest.mark.parametrize("size", [1, 3])
+def test_stale_flags_do_not_stop_a_cluster_that_has_moved(size: int) -> None:
+    """Another cluster uses its old addresses, or has added one of them by mistake."""
+    moved = [replace(each, peerURLs=[url(f"new-{each.name}")]) for each in REAL.members[:size]]
+    own = Directory(Condition.INTACT, replace(REAL, members=moved))
+    for names in ("b", ""):
+        members = [Member(7 + n, names, each.peerURLs) for n, each in enumerate(REAL.members)]
+        other = Description(900, members, 5, 5, member=8, has_leader=True)
+        decision = decide(flags_of("n1", "all members"), own, hearing(other, other))
+        assert decision.action is Action.OPEN
+
+
+@pytest.mark.parametrize("force", ["true", "false"])
+@pytest.mark.parametrize("size", [1, 3])
+def test_a_copy_can_be_forced_elsewhere_while_the_original_runs(force: str, size: int) -> None:
+    original = replace(REAL, members=REAL.members[:size], has_leader=True, index=900, process=1)
+    copy = replace(REAL, origin=9, members=[replace(N1, name="test")]) if force == "false" else REAL
+    flags = flags_of("test", "only itself", f"--force-new-cluster={force}")
+    assert decide(flags, Directory(Condition.INTACT, copy), hearing(original)).action is Action.OPEN
+
+
+def test_two_copies_of_a_lone_restore_do_not_both_serve() -> None:
+    own = replace(REAL, members=[replace(N1, name="n3")], has_leader=True, index=5)
+    other = replace(REAL, members=[N1], origin=9, has_leader=True, process=1)
+    decision = decide(
+        flags_of("n3", "all members"), Directory(Condition.INTACT, own), hearing(other)
+    )
+    assert decision.reason is Reason.SIBLING
+
+
+def test_a_damaged_member_that_has_moved_does_not_take_the_seat_at_its_old_address() -> None:
+    moved, added = replace(N3, peerURLs=[url("moved")]), Member(4, "", N3.peerURLs)
+    heard = hearing(replace(REAL, members=[added, N1, N2, moved]))
+    decision = decide(flags_of("n3", "all members"), directory_of("n3", "damaged"), heard)
+    assert (decision.action, decision.seat) == (Action.REPLACE, moved)
+
+
 @pytest.mark.parametrize(("seconds", "action"), [(1.0, Action.REPLACE), (5.0, Action.OPEN)])
 def test_suspect_files_are_replaced_only_if_that_is_quick(seconds: float, action: Action) -> None:
     suspect = directory_of("n3", "intact")._replace(condition=Condition.SUSPECT)
@@ -126,6 +175,7 @@ def test_suspect_files_are_replaced_only_if_that_is_quick(seconds: float, action
         ([], False),
         (["--initial-cluster=default=http://localhost:2380,b=http://localhost:1"], False),
         (["--initial-cluster=default=http://localhost:2380"], True),
+        (["--listen-peer-urls=http://0.0.0.0:2380"], True),
         (["--initial-advertise-peer-urls=http://10.0.0.1:2380"], True),
     ],
 )

@@ -179,7 +179,8 @@ class World:
             if other.url in asked:
                 reports.append(Report(state, other.url))
             if other.is_running and other.lists(machine) and not machine.is_seated(other.state):
-                reports.append(Report(state))
+                seat = Cluster(state).member_at({machine.url})
+                reports.append(Report(replace(state, to=seat.ID if seat else 0)))
         return reports
 
     def _look_out(self, machine: Machine) -> None:

@@ -1,0 +1,69 @@
+"""An operator's steps on real processes: reads the advice in a log, and follows it."""
+
+from __future__ import annotations
+
+import re
+import shlex
+import subprocess
+from pathlib import Path
+
+from esker.launcher import initial_cluster
+from tests.cluster import eskerctl
+from tests.cluster.harness import Cluster, Member, wait_until
+from tests.cluster.storage_faults import WRITES, all_vote, read
+from tests.cluster.test_members import add, newcomer
+
+
+def says(member: Member, words: str) -> str:
+    """Wait until the member logs `words`, and return the last such line."""
+    wait_until(f"{member.name} says {words!r}", lambda: words in member.log())
+    assert "Traceback" not in member.log()
+    return [line for line in member.log().splitlines() if words in line][-1]
+
+
+def follow(line: str, start: str, at: Member | None = None) -> str:
+    """Run the command in `line` that begins with `start`, and return its output."""
+    (command,) = (each for each in re.findall(r"`(.*?)`", line) if each.startswith(start))
+    if start.startswith("eskerctl"):
+        return eskerctl.ok(*shlex.split(command)[1:], at=at.client_url if at else "")
+    return subprocess.run(command, shell=True, check=True, capture_output=True, text=True).stdout
+
+
+def use_settings(member: Member, printed: str) -> None:
+    """Take over the settings that `member add` has printed."""
+    for name, value in re.findall(r'ETCD_(\w+)="(.*)"', printed):
+        member.flags[name.lower().replace("_", "-")] = value
+
+
+def has_writes(member: Member) -> bool:
+    return read(member, serializable=True) == WRITES
+
+
+def wait_whole(cluster: Cluster) -> None:
+    wait_until("all vote", lambda: all_vote(cluster), 60)
+    assert all(read(member) == WRITES for member in cluster)
+    assert not any("Traceback" in member.log() for member in cluster)
+
+
+def grow(cluster: Cluster, name: str) -> Member:
+    """Add a learner, and promote it as soon as it has started."""
+    member = newcomer(cluster, name, cluster[0].directory.parent)
+    number = add(cluster[0], member, learner=True)
+    cluster.members.append(member)
+    member.start()
+    wait_until("it has started", lambda: bool(member.client.status()))
+    cluster[0].client.call("cluster/member/promote", {"ID": number})
+    return member
+
+
+def restore(member: Member, snapshot: Path, *listed: Member) -> None:
+    identity = f"--name={member.name}", f"--initial-advertise-peer-urls={member.peer_url}"
+    cluster = f"--initial-cluster={initial_cluster(listed)}", "--initial-cluster-token=test"
+    target = f"--data-dir={member.data_dir}"
+    eskerctl.ok("snapshot", "restore", str(snapshot), *identity, *cluster, target, at="")
+
+
+def save(member: Member) -> Path:
+    path = member.directory / "snapshot.db"
+    path.write_bytes(b"".join(member.client.snapshot()))
+    return path
