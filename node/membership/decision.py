@@ -343,8 +343,16 @@ def _with_intact_files(flags: Flags, directory: Directory, heard: Heard) -> Deci
         return _LISTEN
     for other in others:
         if other.has_leader and other.seat_of(flags) and not files.has_leader:
-            return Decision(Action.OPEN, Reason.RIVAL, other)  # It has no quorum, so just warn.
+            # An unused cluster stops once it hears from this member, which must run for that.
+            is_final = other.state.revision > 1 and _has_taken_over(other, files)
+            return Decision(Action.WAIT if is_final else Action.OPEN, Reason.RIVAL, other)
     return _OPEN
+
+
+def _has_taken_over(other: Cluster, files: Description) -> bool:
+    """Whether `other` lists all addresses in the files, and runs at one of them."""
+    is_there = any(not other.heard_at.isdisjoint(member.peerURLs) for member in files.members)
+    return is_there and all(other.member_at(member.peerURLs) for member in files.members)
 
 
 def _is_stranger(flags: Flags, files: Description, own: Member) -> bool:

@@ -310,8 +310,7 @@ async def _reopen(config: NodeConfig, opener: Opener, directories: Directories) 
                 f"{directories.backend} belongs to cluster {members.cluster_id:x}, but the WAL in"
                 f" {directories.wal} belongs to cluster {identity.cluster_id:x}. {_CHECK_VOLUMES}"
             )
-        if state.snapshot.index == 0 and backend.applied()[0] == FIRST_INDEX and not state.entries:
-            # The first start crashed between creating the WAL and writing the initial state to it.
+        if is_interrupted_founding(identity, state, backend.applied()[0]):
             snapshot = Snapshot(FIRST_INDEX, FIRST_TERM, members.conf_state)
             hard_state = HardState(FIRST_TERM, 0, FIRST_INDEX)
             wal.append(hard_state, [], snapshot, sync=True)
@@ -331,6 +330,15 @@ async def _reopen(config: NodeConfig, opener: Opener, directories: Directories) 
             backend = opener.backend(directories.backend)
         on_error.pop_all()
     return Opened(identity, wal, state, backend, snapshotter)
+
+
+def is_interrupted_founding(identity: MemberIdentity, state: WalState, applied: int) -> bool:
+    """Whether the first start crashed between creating the WAL and writing the initial state to it.
+
+    A member that has joined may have received that state as a snapshot, and lost its log since.
+    """
+    is_empty = state.snapshot.index == 0 and not state.entries
+    return is_empty and applied == FIRST_INDEX and not identity.peers
 
 
 def is_unused(state: WalState) -> bool:

@@ -16,13 +16,13 @@ from esker.mvcc.overlay import Row
 from esker.mvcc.restore import IndexRestore
 from esker.node.apply.schema import CLUSTER, CLUSTER_ID
 from esker.node.storage.bootstrap import (
-    FIRST_INDEX,
     BootstrapError,
     DataLost,
     Directories,
     MemberIdentity,
     check_log_covers,
     check_snapshot_file,
+    is_interrupted_founding,
 )
 from esker.node.storage.etcd_files.convert import ConversionError, check_etcd_file, is_etcd_file
 from esker.node.storage.truncation import digests
@@ -147,7 +147,7 @@ def _check_fit(
             if all(check_snapshot_file(path, state.snapshot) for path in _received(directories)):
                 raise DataLost(f"the database is at index {index}; the WAL starts after {start}")
             return Verdict("fit", True, "the next start installs a snapshot that was received")
-        if (index, start, state.entries) != (FIRST_INDEX, 0, []):  # An interrupted first start.
+        if not is_interrupted_founding(identity, state, index):
             check_log_covers(state, database.applied, directories)
     except DataLost as error:
         return Verdict("fit", False, str(error))

@@ -332,7 +332,10 @@ def test_a_cluster_is_created_beside_a_member_of_an_older_one(tmp_path: Path) ->
             member.wait_healthy()
         one.client.put(b"new", b"1")  # A cluster without any writes would give way.
         old.resume()
-        wait_until("it is refused", lambda: "belongs to another cluster" in old.log())
+        wait_until(
+            "it is refused",
+            lambda: "belongs to another cluster" in old.log() or "restarting" in old.log(),
+        )
         leader, left = (one, two) if one.leads else (two, one)
         leader.kill()
         wait_until("there is no leader", lambda: "leader" not in left.client.status())

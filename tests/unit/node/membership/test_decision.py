@@ -162,6 +162,14 @@ def test_a_damaged_member_that_has_moved_does_not_take_the_seat_at_its_old_addre
     assert (decision.action, decision.seat) == (Action.REPLACE, moved)
 
 
+@pytest.mark.parametrize(("revision", "action"), [(1, Action.OPEN), (2, Action.WAIT)])
+def test_a_member_that_was_left_out_serves_no_old_data(revision: int, action: Action) -> None:
+    """The others were restored or founded anew. If they have no data, they must hear from it."""
+    heard = hearing(replace(REAL, origin=9, index=5, revision=revision, has_leader=True))
+    decision = decide(flags_of("n3", "all members"), directory_of("n3", "intact"), heard)
+    assert (decision.action, decision.reason) == (action, Reason.RIVAL)
+
+
 @pytest.mark.parametrize(("seconds", "action"), [(1.0, Action.REPLACE), (5.0, Action.OPEN)])
 def test_suspect_files_are_replaced_only_if_that_is_quick(seconds: float, action: Action) -> None:
     suspect = directory_of("n3", "intact")._replace(condition=Condition.SUSPECT)

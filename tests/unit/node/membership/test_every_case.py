@@ -8,6 +8,7 @@ from typing import NamedTuple
 
 import pytest
 
+from esker.node.membership.decision import Reason
 from esker.node.membership.facts import Condition
 from tests.unit.node.membership.world import (
     DIRECTORIES,
@@ -77,7 +78,9 @@ def check_serves(case: Case, world: World) -> None:
     real = [machine for machine in writable if machine.state.origin == REAL]
     for number, (machine, kind) in enumerate(zip(machines, kinds, strict=True)):
         if kind in USABLE:
-            assert machine.is_running and machine.state.origin == REAL, "intact, but down"
+            is_outvoted = machine.decision.reason is Reason.RIVAL and writable
+            assert machine.is_running or is_outvoted, "intact, but down"
+            assert machine.state.origin == REAL, "it has given up intact files"
         # Only a member that has founded a cluster in ignorance needs an operator.
         earlier = {kinds[each] for each in case.order[: case.order.index(number)]}
         could_know = bool(earlier & {"intact", "an older copy"})

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import shutil
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -15,6 +16,7 @@ from esker.node.config.load import load
 from esker.node.config.settings import NodeConfig
 from esker.node.storage.bootstrap import (
     BootstrapError,
+    DataLost,
     Directories,
     Opened,
     Opener,
@@ -208,3 +210,15 @@ async def test_snapshot_file_unknown_to_the_wal_is_deleted(
     assert opened.snapshotter.files() == []
     assert opened.backend.applied() == (900, 4)
     close(opened)
+
+
+async def test_a_joiner_without_its_log_is_not_an_interrupted_founder(tmp_path: Path) -> None:
+    """Its first snapshot was that of the initial state, and its WAL was zeroed afterwards."""
+    config = load([f"--data-dir={tmp_path}"], {})
+    opened = await open_data(config, opener(OsDisk()), joining=None)
+    close(opened)
+    shutil.rmtree(tmp_path / "member/wal")
+    joiner = opened.identity._replace(member_id=9, peers=[(1, ["http://a:1"])])
+    Wal.create(OsDisk(), str(tmp_path / "member/wal"), joiner.pack()).close()
+    with pytest.raises(DataLost, match="lacks that entry"):
+        await open_data(config, opener(OsDisk()), joining=None)
