@@ -195,7 +195,7 @@ BUGS = {
         "node.membership.peers:Peers._outvoted", "len(quorum) > len(voters) // 2", "quorum"
     ),
     "shorter": Change(
-        "node.storage.divergence:reject_if_diverged", "not disk.exists(path)", "True"
+        "node.storage.divergence:read_divergence", "return read_note(", "return '' and read_note("
     ),
 }
 """Planted bugs, by the story that catches them."""
