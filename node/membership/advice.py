@@ -97,7 +97,7 @@ _ADVICE = {
         "a decision about a cluster that has its address",
     ),
     Reason.RIVAL: Advice(
-        "{data_dir} belongs to a different cluster than the {cluster}, which has a leader, and has"
+        "{data_dir} belongs to a different cluster than {cluster}, which has a leader, and has"
         " this member's address or one of its listed peers. To serve this directory, stop that"
         " cluster. To join it instead, run {join}",
         "another cluster to stop",
@@ -109,7 +109,7 @@ _ADVICE = {
         "the other members to be restored",
     ),
     Reason.TWIN: Advice(
-        "This address belongs to another cluster: the {cluster} has a member here. {data_dir} was"
+        "This address belongs to another cluster: {cluster} has a member here. {data_dir} was"
         " probably wiped or restored, and has been a cluster of its own since. This member stays"
         " down, and keeps any writes that it has taken. To rejoin, run {move} and restart it with"
         " {listing}. To keep this directory instead, stop the other cluster, and run `{forget}`"
@@ -140,7 +140,7 @@ _ADVICE = {
         " it with the printed settings"
     ),
     Reason.REMOVED_BY_OTHER: Advice(
-        "This member was removed from the cluster by the {cluster}, which was forced or founded"
+        "This member was removed from the cluster by {cluster}, which was forced or founded"
         " anew. If that one has the data that you want, run {join}, and start this member again. If"
         " {data_dir} has it, stop that cluster first"
     ),
