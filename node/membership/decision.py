@@ -339,6 +339,9 @@ def _with_intact_files(flags: Flags, directory: Directory, heard: Heard) -> Deci
     for other in others:
         if _gives_way(flags, directory, other):
             return Decision(Action.EXIT, Reason.TWIN, other, other.seat_of(flags))
+    for sibling in _siblings(files, heard) if is_alone else ():
+        if _seniority(sibling.state) > _seniority(files):
+            return Decision(Action.EXIT, Reason.SIBLING, sibling)
     if (is_alone or _is_stranger(flags, files, own)) and not _has_listened(flags, heard):
         return _LISTEN
     for other in others:
@@ -392,9 +395,6 @@ def _as_only_member(
     for other in _other_clusters(directory, heard):
         if other.has_leader and _is_rival(flags, files, own, other):
             return Decision(Action.WAIT, Reason.RIVAL, other)
-    for sibling in _siblings(files, heard):
-        if _seniority(sibling.state) > _seniority(files):
-            return Decision(Action.EXIT, Reason.SIBLING, sibling)
     return None
 
 

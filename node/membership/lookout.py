@@ -32,7 +32,8 @@ class Lookout:
 
     - `is_repair`: a repair has added this member.
     - `_probing`: the members that are being asked.
-    - `_auth_index`: the highest log index at which a peer had authentication enabled.
+    - `_with_auth`: the newest description in which authentication was enabled, for each origin.
+      Until this member has an origin, it cannot tell which of them is about its own cluster.
     """
 
     def __init__(
@@ -55,7 +56,7 @@ class Lookout:
         self._discovery = discovery
         self._alert = alert
         self._probing: set[int] = set()
-        self._auth_index = 0
+        self._with_auth: dict[int, Description] = {}
         own = directory().state
         self.is_repair = any(own.member in report.state.repaired for report in reports)
         self._note_auth(own, reports)
@@ -64,7 +65,10 @@ class Lookout:
     def lacks_users(self) -> bool:
         """Whether a peer has applied an entry that enables authentication, and this member not."""
         own = self.directory().state
-        return not own.has_auth and own.index < self._auth_index
+        return not own.has_auth and any(
+            own.is_same_cluster(state) and own.index < state.index
+            for state in self._with_auth.values()
+        )
 
     async def run(self) -> None:
         """Probe until canceled. A peer that does not respond delays no other."""
@@ -93,7 +97,9 @@ class Lookout:
             self._judge(reports)
             own = self.directory().state
             for offer in (report.state for report in reports):
-                is_offer = offer.replaces == member and own.is_same_cluster(offer)
+                # A cluster without an origin yet must not take an offer meant for its predecessor.
+                is_ours = (offer.cluster, offer.origin) == (own.cluster, own.origin)
+                is_offer = is_ours and offer.replaces == member
                 if is_offer and await self._repairs.replace(member, offer.new_id):
                     await self._exchange(member, urls)
         finally:
@@ -117,4 +123,5 @@ class Lookout:
     def _note_auth(self, own: Description, reports: Sequence[Report]) -> None:
         for state in (report.state for report in reports):
             if state.has_auth and own.is_same_cluster(state):
-                self._auth_index = max(self._auth_index, state.index)
+                known = self._with_auth.get(state.origin, state)
+                self._with_auth[state.origin] = max(known, state, key=lambda each: each.index)

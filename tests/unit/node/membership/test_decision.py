@@ -113,6 +113,13 @@ def test_of_two_siblings_the_one_with_the_shorter_log_stops(kinship: dict[str, A
         assert decide(flags_of(name, "all members"), directory, heard).reason is reason
 
 
+def test_a_wiped_member_that_had_been_repaired_is_told_that_it_was_wiped() -> None:
+    twin = replace(REAL, origin=9, members=[N1], index=1000, has_leader=True)
+    real = replace(real_state("n2"), members=[replace(N1, ID=4), N2, N3], has_leader=True)
+    directory, heard = Directory(Condition.INTACT, twin), Heard([Report(real)], inf)
+    assert decide(flags_of("n1", "only itself"), directory, heard).reason is Reason.TWIN
+
+
 def test_an_empty_cluster_that_has_gained_a_member_still_gives_way() -> None:
     gained = Member(4, "n4", [url("n4")])
     twin = replace(REAL, origin=9, members=[N1, gained], index=1000, has_leader=True)
