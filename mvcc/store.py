@@ -230,11 +230,9 @@ class Store(StoreState):
                 restore.add(rows)
             except CorruptionError as error:
                 raise self.backend.damaged(error.reason) from None
-            last = decode_row_key(rows[-1][0])
-            if last != (before.main + len(rows), 0):  # Most transactions have a single row.
-                gap = last_gap(before, [key for key, _ in rows])
-                self._last_stored_gap = max(self._last_stored_gap, gap)
-            start, before = rows[-1][0] + b"\x00", last
+            gap = last_gap(before, [key for key, _ in rows])
+            self._last_stored_gap = max(self._last_stored_gap, gap)
+            start, before = rows[-1][0] + b"\x00", decode_row_key(rows[-1][0])
             yield
         yield from restore.finish()
         scheduled = _meta(self.backend, SCHEDULED_COMPACTED_REV)

@@ -52,6 +52,20 @@ def test_a_gap_in_a_verified_file_is_not_damage(rig: Rig) -> None:
     assert [event.kv.mod_revision for event in events] == [2, 3, 4, *range(6, 12)]
 
 
+def test_a_gap_in_a_verified_file_is_found_although_the_rows_add_up(rig: Rig) -> None:
+    rig.puts(3)
+    txn = rig.store.write()
+    for key in (b"a", b"b"):
+        txn.put(key, b"")
+    txn.end()
+    rig.puts(1)
+    rig.store.backend.delete(KEY, row_key(3, 0))
+    store = Store(rig.store.backend)
+    list(store.restore())
+    events, _ = store.read_events(first_row_key(2), 0)
+    assert [event.kv.mod_revision for event in events] == [2, 4, 5, 5, 6]
+
+
 def test_a_watcher_far_behind_does_not_delay_the_others() -> None:
     rig = Rig(Limits(slice_rows=10))
     rig.puts(1000)
