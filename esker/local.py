@@ -168,6 +168,15 @@ def _errors(child: Child) -> list[str]:
     return []
 
 
+def _repairs(leader: Child | None) -> Repairs:
+    """The leader's record of repairs, by peer URL. Empty if there is no leader."""
+    if leader is not None:
+        with suppress(CallError):
+            page = leader.client.get_page("/debug/vars", leader.client_url)
+            return dict(json.loads(page)["repairs"])
+    return {}
+
+
 class Supervisor:
     """Starts, restarts and stops the members, and reports what it does on the console."""
 
@@ -211,7 +220,7 @@ class Supervisor:
         table = Table(title="esker, a cluster on this machine")
         for title in ("name", "role", "client URL", "peer URL", "pid", "data"):
             table.add_column(title, overflow="fold")
-        repairs = self._repairs()
+        repairs = _repairs(self._leader())
         for child in self.children:
             role = child.role()
             if repair := repairs.get(child.peer_url):
@@ -223,7 +232,8 @@ class Supervisor:
 
     def watch(self) -> None:
         """Restart members that exit, and report leader changes and repairs, until `stopping`."""
-        leader, repairs = self._leader(), self._repairs()
+        leader = self._leader()
+        repairs = _repairs(leader)
         next_poll = time.monotonic() + LEADER_POLL_SECONDS
         while not self.stopping:
             now = time.monotonic()
@@ -231,22 +241,13 @@ class Supervisor:
                 self._restart_if_down(child, now)
             if now >= next_poll:
                 next_poll = now + LEADER_POLL_SECONDS
-                before, repairs = repairs, self._repairs() or repairs
-                self._report_repairs(before, repairs)
                 found = self._leader()
-                if found and found != leader:
-                    console.print(f"{found} is now the leader")
+                before, repairs = repairs, _repairs(found) or repairs
+                self._report_repairs(before, repairs)
+                if found is not None and found is not leader:
+                    console.print(f"{found.name} is now the leader")
                     leader = found
             time.sleep(POLL_SECONDS)
-
-    def _repairs(self) -> Repairs:
-        """The leader's record of repairs, by peer URL. Empty if there is no leader."""
-        for child in self.children:
-            with suppress(CallError):
-                if child.role() == "leader":
-                    page = child.client.get_page("/debug/vars", child.client_url)
-                    return dict(json.loads(page)["repairs"])
-        return {}
 
     def _report_repairs(self, before: Repairs, now: Repairs) -> None:
         for child in self.children:
@@ -257,8 +258,8 @@ class Supervisor:
             if new != old and not new["active"]:
                 console.print(f"{child.name} is repaired")
 
-    def _leader(self) -> str:
-        return next((child.name for child in self.children if child.role() == "leader"), "")
+    def _leader(self) -> Child | None:
+        return next((child for child in self.children if child.role() == "leader"), None)
 
     def _restart_if_down(self, child: Child, now: float) -> None:
         if child.running:

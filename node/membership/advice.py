@@ -14,7 +14,7 @@ from esker.node.api.messages import Member
 from esker.node.config.settings import NodeConfig
 from esker.node.membership.decision import Decision, Reason
 from esker.node.membership.facts import Cluster, Directory, Flags, Heard
-from esker.node.storage.bootstrap import BUILDING, Directories
+from esker.node.storage.bootstrap import BUILDING, CHECK_VOLUMES, Directories
 from esker.node.storage.damage import move_away_command
 
 
@@ -194,10 +194,7 @@ def _what_to_check(config: NodeConfig, directory: Directory) -> str:
     other_wal = Directories.under(config.data_dir, "").wal
     if config.wal_dir and os.path.isdir(other_wal):
         return f"There is a WAL in {other_wal}, which --wal-dir overrides; check that flag."
-    return (
-        "Its files are untouched. Check --data-dir and --wal-dir, and that the right volumes are"
-        " mounted."
-    )
+    return f"Its files are untouched. {CHECK_VOLUMES}."
 
 
 def _steps_to_join(

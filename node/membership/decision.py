@@ -334,7 +334,7 @@ def _with_intact_files(flags: Flags, directory: Directory, heard: Heard) -> Deci
     if _is_stranger(flags, files, own) and own.name and flags.peers and not lists_peer:
         return Decision(Action.EXIT, Reason.FOREIGN, seat=own)
     is_alone, others = len(files.members) == 1, _other_clusters(directory, heard)
-    if is_alone and (decision := _as_only_member(flags, directory, heard, own)):
+    if is_alone and (decision := _as_only_member(flags, directory, heard, own, others)):
         return decision
     for other in others:
         if _gives_way(flags, directory, other):
@@ -383,7 +383,7 @@ def _as_copy(flags: Flags, directory: Directory, heard: Heard, own: Member) -> D
 
 
 def _as_only_member(
-    flags: Flags, directory: Directory, heard: Heard, own: Member
+    flags: Flags, directory: Directory, heard: Heard, own: Member, others: Sequence[Cluster]
 ) -> Decision | None:
     """Such a member needs nobody for a quorum, so nothing else keeps it from taking writes."""
     files = directory.state
@@ -392,7 +392,7 @@ def _as_only_member(
         is_older_copy = has_grown and files.is_same_cluster(cluster.state)
         if is_older_copy and cluster.has_leader and not files.has_leader:
             return _with_unusable_files(flags, directory, heard)
-    for other in _other_clusters(directory, heard):
+    for other in others:
         if other.has_leader and _is_rival(flags, files, own, other):
             return Decision(Action.WAIT, Reason.RIVAL, other)
     return None

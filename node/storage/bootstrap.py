@@ -46,7 +46,7 @@ BUILDING = "restoring"
 """The subdirectory of the data directory in which a restore builds the member."""
 ETCD_DATABASE = "db"
 """The name of etcd's database file in member/snap/."""
-_CHECK_VOLUMES = "Check --data-dir and --wal-dir, and that the right volumes are mounted"
+CHECK_VOLUMES = "Check --data-dir and --wal-dir, and that the right volumes are mounted"
 
 
 class BootstrapError(Exception):
@@ -308,7 +308,7 @@ async def _reopen(config: NodeConfig, opener: Opener, directories: Directories) 
         if members.cluster_id not in (0, identity.cluster_id):
             raise BootstrapError(
                 f"{directories.backend} belongs to cluster {members.cluster_id:x}, but the WAL in"
-                f" {directories.wal} belongs to cluster {identity.cluster_id:x}. {_CHECK_VOLUMES}"
+                f" {directories.wal} belongs to cluster {identity.cluster_id:x}. {CHECK_VOLUMES}"
             )
         if is_interrupted_founding(identity, state, backend.applied()[0]):
             snapshot = Snapshot(FIRST_INDEX, FIRST_TERM, members.conf_state)
@@ -375,7 +375,7 @@ def _check_same_history(state: WalState, backend: LmdbBackend, directories: Dire
         if offset >= 0 and digest_of(state.entries[offset].data) != mark.digest:
             raise BootstrapError(
                 f"{directories.backend} and the WAL in {directories.wal} differ at entry"
-                f" {mark.index}, so they belong to different clusters. {_CHECK_VOLUMES}"
+                f" {mark.index}, so they belong to different clusters. {CHECK_VOLUMES}"
             )
 
 
