@@ -56,6 +56,7 @@ from esker.node.storage.damage import DamagedFiles
 from esker.node.storage.divergence import lost_writes_message, record_divergence
 from esker.raft.core.config import Config
 from esker.raft.core.errors import Diverged
+from esker.raft.core.types import Position
 from esker.raft.driver.config import DriverConfig
 from esker.raft.driver.driver import RaftDriver
 from esker.raft.net.discovery import Discovery
@@ -126,19 +127,26 @@ class Builder:
             uses_thread=True,
         )
 
-    async def load(self, config: NodeConfig, joining: MemberIdentity | None = None) -> Loaded:
+    async def load(
+        self,
+        config: NodeConfig,
+        joining: MemberIdentity | None = None,
+        floor: Position = Position(),
+    ) -> Loaded:
         """Open or create the data directory; see `open_data`. After an error, it is closed."""
-        opened = await open_data(config, self.opener, joining=joining)
+        opened = await open_data(config, self.opener, joining=joining, floor=floor)
         try:
             return Loaded(opened, await self._restore(opened))
         except Exception:
             opened.close()
             raise
 
-    def directory_of(self, loaded: Loaded) -> Directory:
-        """What the data directory holds at present."""
-        state = description_of(loaded.replica, loaded.opened.identity, self.process)
-        return Directory(Condition.INTACT, state, removed=loaded.replica.applier.members.removed())
+    def directory_of(self, loaded: Loaded, driver: RaftDriver | None = None) -> Directory:
+        """What the data directory holds at present. Pass the `driver` once there is one."""
+        opened, replica = loaded
+        position = (driver or opened.wal_state).position()
+        state = description_of(replica, opened.identity, self.process, position)
+        return Directory(Condition.INTACT, state, removed=replica.applier.members.removed())
 
     def assemble(
         self,
@@ -152,11 +160,15 @@ class Builder:
         config, seams, sockets = self._config, self._seams, self._sockets
         opened, replica = loaded
         step_down = StepDown(config, self._shutdown)
+
+        def directory() -> Directory:
+            return self.directory_of(loaded, parts.driver)
+
         peers = Peers(
             replica.applier.members,
             opened.identity,
             lambda: replica.applied_index,
-            description=partial(description_of, replica, opened.identity, self.process),
+            description=lambda: directory().state,
             lineage=replica.applier.lineage,
             diverged=self._fail,
             removed_by_log=step_down.removed_by_log,
@@ -174,7 +186,7 @@ class Builder:
         repairs = Repairs(parts.consensus, replica.applier.members, parts.member_changes)
         lookout = Lookout(
             flags,
-            partial(self.directory_of, loaded),
+            directory,
             peers,
             repairs,
             reports=heard.reports,
@@ -291,7 +303,7 @@ class Builder:
         )
         peer_rpc = PeerRpc(transport)
         driver = RaftDriver(
-            self._driver_config(identity.member_id, replica.proposals),
+            self._driver_config(identity, replica.proposals),
             state=opened.wal_state,
             applied=replica.applied_index,
             conf_state=replica.applier.members.conf_state,
@@ -320,10 +332,11 @@ class Builder:
         )
         return parts, wal
 
-    def _driver_config(self, member_id: int, proposals: Proposals) -> DriverConfig:
+    def _driver_config(self, identity: MemberIdentity, proposals: Proposals) -> DriverConfig:
         config, heartbeat = self._config, self._config.heartbeat_interval
         core = Config(
-            id=member_id,
+            id=identity.member_id,
+            floor=identity.floor,
             election_ticks=max(2, config.election_timeout // heartbeat),
             heartbeat_ticks=1,
             jitter=self._seams.jitter,

@@ -29,6 +29,7 @@ from esker.node.storage.bootstrap import (
 )
 from esker.node.storage.damage import DamagedFiles, damage_in
 from esker.node.storage.divergence import forget_divergence, read_divergence
+from esker.raft.core.types import Position
 from esker.raft.wal.disk import DiskLock
 from esker.raft.wal.replay import CorruptWal, replay_directory
 from esker.raft.wal.wal import WalLocked
@@ -204,12 +205,12 @@ class DataDirectory:
         if has_quorum:
             self._damaged.make_room(0)
 
-    async def create(self, joining: MemberIdentity | None) -> Loaded:
+    async def create(self, joining: MemberIdentity | None, floor: Position) -> Loaded:
         """Create the files of a founder, or of a member that is `joining`."""
         if self._lock is None:
             make_directory(self._seams.disk, self._paths.member)
             self._lock = lock_member(self._config, self._seams.disk)
-        return await self._builder.load(self._config, joining)
+        return await self._builder.load(self._config, joining, floor)
 
     def mark_forgetful(self, finding: str) -> None:
         """Record that these files lack promises, which no check of the files alone can show."""

@@ -113,11 +113,11 @@ class _Lifecycle:
         if decision.action is Action.OPEN:
             loaded = await files.open()
         elif decision.action is Action.FOUND:
-            if heard.former is not None:
+            if decision.reason is Reason.NEW and heard.former is not None:
                 log.warning("no member has any data left; starting a new, empty cluster")
-            loaded = await files.create(None)
+            loaded = await files.create(None, decision.floor)
         else:
-            loaded = await files.create(self._prepare_join(decision))
+            loaded = await files.create(self._prepare_join(decision), decision.floor)
         return self._builder.assemble(loaded, self._survey.flags, heard, self._waiting, self._alert)
 
     def _decide(self, heard: Heard) -> Decision:

@@ -78,6 +78,14 @@ _ADVICE = {
         " without a member, remove it from --initial-cluster on all the others",
         "the other initial members",
     ),
+    Reason.MISSING_VOTERS: Advice(
+        "The {cluster} has a seat for this member, but {missing}. This member waits, because it may"
+        " have run before and been wiped, and the only copy of some writes may be there. Start the"
+        " other members, and check that their volumes are mounted. If their data is lost, restart"
+        " one member that has data once with --force-new-cluster. Then run {add}, and restart this"
+        " member with the printed settings",
+        "the other members",
+    ),
     Reason.NOT_A_MEMBER: Advice(
         "The {cluster} has no member with the peer URLs {urls}: add it first, with {add}. To start"
         " a separate cluster, list only its members in --initial-cluster",
@@ -156,8 +164,7 @@ def advise(
 ) -> Advice:
     """Explain a decision to be replaced, wait or exit. `failures` says why URLs are silent."""
     flags, cluster, seat = Flags.of(config), decision.cluster, decision.seat
-    peers = heard.peers(flags)
-    peers = {name: peers[name] for name in decision.peers} or peers
+    peers = decision.peers or heard.peers(flags)
     urls = ",".join(config.initial_advertise_peer_urls)
     add = shlex.join(["eskerctl", "member", "add", flags.name, f"--peer-urls={urls}", "--learner"])
     add = f"`{add}` (promote it once the member list shows it as started)"
@@ -172,7 +179,9 @@ def advise(
         cluster=_describe_cluster(cluster),
         seat=_describe_member(seat) if seat else "",
         peer_urls=", ".join(sorted(url for each in peers.values() for url in each)) or "any URL",
-        missing="; ".join(_why_missing(*peer, heard, failures) for peer in peers.items()),
+        missing="; ".join(
+            _why_missing(*peer, heard, decision.reason, failures) for peer in peers.items()
+        ),
         no_repair_flag="--force-new-cluster" if config.force_new_cluster else "--self-repair=false",
         listing=_listing(cluster, flags),
         move=move,
@@ -250,13 +259,15 @@ def _endpoints(cluster: Cluster | None, flags: Flags) -> str:
     return f" --endpoints={','.join(urls)}" if urls else ""
 
 
-def _why_missing(name: str, urls: frozenset[str], heard: Heard, failures: Mapping[str, str]) -> str:
+def _why_missing(
+    name: str, urls: frozenset[str], heard: Heard, reason: Reason, failures: Mapping[str, str]
+) -> str:
     state = heard.at(urls)
     if state is None:
         why = ", ".join(f"{url}: {failures.get(url, 'no reply')}" for url in sorted(urls))
         return f"{name} does not respond ({why})"
-    return (
-        f"{name} has another list or token"
-        if state.founds
-        else f"{name} has or had files (see its log)"
-    )
+    if reason is Reason.MISSING_VOTERS:
+        return f"{name} responds without its data (see its log)"
+    if state.founds:
+        return f"{name} has another list or token"
+    return f"{name} has or had files (see its log)"

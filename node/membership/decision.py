@@ -9,7 +9,7 @@ A member's *seat* is the entry with its peer URL in some cluster's member list.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from enum import Enum, auto
 from typing import NamedTuple
 
@@ -20,10 +20,12 @@ from esker.node.membership.facts import (
     Directory,
     Flags,
     Heard,
+    Urls,
     are_different_tokens,
     clusters_in,
 )
 from esker.node.membership.peers import Description
+from esker.raft.core.types import Position
 
 LISTEN_SECONDS = 1.2
 """Members contact a disconnected peer every 0.5 s, so they get two chances within this time."""
@@ -57,6 +59,7 @@ class Reason(Enum):
     INTACT = "intact"
     LISTENING = "listening"
     MISSING_PEERS = "missing-peers"
+    MISSING_VOTERS = "missing-voters"
     NEW = "new"
     NO_CLUSTER = "no-cluster"
     NO_PEERS = "no-peers"
@@ -80,13 +83,22 @@ class Reason(Enum):
 
 
 class Decision(NamedTuple):
-    """What to do and why, with the cluster, the seat and the peers (by name) that it is about."""
+    """What to do and why, with the cluster, the seat and the peers (by name) that it is about.
+
+    `floor` bounds what an earlier process may have promised with the seat's ID.
+    """
 
     action: Action
     reason: Reason
     cluster: Cluster | None = None
     seat: Member | None = None
-    peers: Sequence[str] = ()
+    peers: Mapping[str, Urls] = {}
+    floor: Position = Position()
+
+    @property
+    def is_waiting_for_home(self) -> bool:
+        """Whether the member has found its own cluster, but cannot take its seat yet."""
+        return self.action is Action.REPLACE or self.reason is Reason.MISSING_VOTERS
 
 
 _OPEN = Decision(Action.OPEN, Reason.INTACT)
@@ -192,23 +204,41 @@ def _without_files(flags: Flags, directory: Directory, heard: Heard) -> Decision
         if not flags.may_repair:
             return Decision(Action.EXIT, Reason.NO_REPAIR, *home)
         return Decision(Action.REPLACE, Reason.SEAT_USED, *home)
-    return _take_unused_seat(flags, heard, home)
+    unknown = {name: urls for name, urls in flags.peers.items() if not cluster.member_at(urls)}
+    if flags.is_existing and unknown:
+        return Decision(Action.EXIT, Reason.UNKNOWN_PEER, *home, unknown)
+    has_founded = (flags.cluster_id, flags.founder_id) == (cluster.state.cluster, seat.ID)
+    action = Action.FOUND if has_founded and not flags.is_existing else Action.JOIN
+    return _take_unused_seat(action, heard, home)
 
 
-def _take_unused_seat(flags: Flags, heard: Heard, home: _Home) -> Decision:
+def _take_unused_seat(action: Action, heard: Heard, home: _Home) -> Decision:
+    """The seat only looks unused if its member was wiped before these peers learned its name.
+
+    Whatever that member promised, it promised as part of a quorum. So hear from somebody in every
+    quorum that includes the seat, and from the leader, which may still count its acknowledgments.
+    Their furthest position is then the floor.
+    """
     cluster, seat = home
-    if flags.is_existing:
-        if unknown := [name for name, urls in flags.peers.items() if not cluster.member_at(urls)]:
-            return Decision(Action.EXIT, Reason.UNKNOWN_PEER, *home, unknown)
-    elif flags.founder_id == seat.ID:
-        # The members that respond may have been down since before this one first started.
-        states = {name: heard.at(urls) for name, urls in flags.peers.items()}
-        missing = [name for name, state in states.items() if state is None or state.is_damaged]
-        if missing and not cluster.has_leader:
-            return Decision(Action.WAIT, Reason.MISSING_PEERS, *home, missing)
-        if cluster.state.cluster == flags.cluster_id:
-            return Decision(Action.FOUND, Reason.SEAT_UNUSED, *home)
-    return Decision(Action.JOIN, Reason.SEAT_UNUSED, *home)
+    logs = heard.logs_in(cluster)
+    others = [m for m in cluster.state.members if not m.isLearner and seat.ID != m.ID]
+    without_log = [member for member in others if member.ID not in logs]
+    missing = [member for member in without_log if not _is_new(member, cluster, heard)]
+    may_hide_quorum = len(without_log) + 1 > (len(others) + 1) // 2
+    leaders = {state.leader for state in logs.values()}
+    if missing and (may_hide_quorum or any(member.ID in leaders for member in missing)):
+        peers = {m.name or f"member {m.ID:x}": frozenset(m.peerURLs) for m in missing}
+        return Decision(Action.WAIT, Reason.MISSING_VOTERS, *home, peers)
+    # A single other voter is in every quorum itself. A floor could only block it forever, if it
+    # lost an entry that it had not synced yet.
+    positions = [state.position for state in logs.values()] if len(others) > 1 else []
+    return Decision(action, Reason.SEAT_UNUSED, *home, floor=Position.furthest(*positions))
+
+
+def _is_new(member: Member, cluster: Cluster, heard: Heard) -> bool:
+    """Whether `member` has not started either, and says that it has no log of this cluster."""
+    state = heard.at(frozenset(member.peerURLs))
+    return not cluster.has_started(member) and state is not None and not state.is_damaged
 
 
 def _without_seat(flags: Flags, heard: Heard) -> Decision:
@@ -229,14 +259,14 @@ def _without_seat(flags: Flags, heard: Heard) -> Decision:
     return Decision(Action.FOUND, Reason.NEW) if _has_listened(flags, heard) else _LISTEN
 
 
-def _missing_founders(flags: Flags, heard: Heard) -> list[str]:
+def _missing_founders(flags: Flags, heard: Heard) -> dict[str, Urls]:
     """The peers that might hold an existing cluster, or would found a different one."""
-    missing = []
+    missing = {}
     for name, urls in heard.peers(flags).items():
         state = heard.at(urls)
         founds = 0 if state is None else state.founds
         if not founds or (name in flags.peers and founds != flags.cluster_id):
-            missing.append(name)
+            missing[name] = urls
     return missing
 
 
@@ -256,7 +286,7 @@ def _with_unusable_files(flags: Flags, directory: Directory, heard: Heard) -> De
         if heard.new_id == seat.ID:
             return Decision(Action.JOIN, Reason.REPLACED, *home)
         if not cluster.has_started(seat) and files.member not in (0, seat.ID):
-            return Decision(Action.JOIN, Reason.SEAT_UNUSED, *home)
+            return _take_unused_seat(Action.JOIN, heard, home)
         return Decision(Action.REPLACE, Reason.SEAT_USED, *home)
     if heard.peers(flags) or len(files.members) > 1:
         for cluster in clusters_in(heard.reports):

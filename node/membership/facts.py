@@ -191,6 +191,16 @@ class Heard(NamedTuple):
         """What the process at one of these URLs has said, or None if it is silent."""
         return next((report.state for report in self.reports if report.url in urls), None)
 
+    def logs_in(self, cluster: Cluster) -> dict[int, Description]:
+        """By ID, the latest word of each member of `cluster` that responds and has its log."""
+        states = sorted((report.state for report in self.reports), key=lambda each: each.position)
+        return {
+            state.member: state
+            for state in states
+            if state.is_same_cluster(cluster.state) and cluster.get(state.member)
+            if not state.is_damaged and not state.replaces
+        }
+
     def peers(self, flags: Flags) -> dict[str, Urls]:
         """The peers in the flags by name, and the other members of `former` by URL."""
         peers, known = dict(flags.peers), flags.urls.union(*flags.peers.values())

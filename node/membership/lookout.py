@@ -84,10 +84,9 @@ class Lookout:
         targets = {member: urls for member, urls in peers.items() if active_since(member) is None}
         if not peers:
             return {NONE: [url for urls in self._flags.peers.values() for url in urls]}
-        if not self._repairs.has_leader:
-            state = self.directory().state
-            if own := Cluster(state).get(state.member):
-                targets[own.ID] = own.peerURLs
+        state = self.directory().state
+        if not state.has_leader and (own := Cluster(state).get(state.member)):
+            targets[own.ID] = own.peerURLs
         return targets
 
     async def _probe(self, member: int, urls: Sequence[str]) -> None:

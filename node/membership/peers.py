@@ -25,7 +25,7 @@ from esker.node.config.peer_urls import check_peer_urls
 from esker.node.replication.replica import Replica
 from esker.node.storage.bootstrap import MemberIdentity
 from esker.raft.core.errors import Diverged
-from esker.raft.core.types import NONE
+from esker.raft.core.types import NONE, Position
 
 
 class Description(msgspec.Struct):
@@ -36,6 +36,8 @@ class Description(msgspec.Struct):
     - `repaired`: the IDs that repairs have added.
     - `member`, `process`: its member ID, and a random number that identifies the process.
     - `token`, `source`: see `MemberIdentity`.
+    - `leader`: the ID of its leader.
+    - `position`: its Raft term and last entry, or its floor where that is further.
     - `founds`: if its directory is empty, the ID of the cluster that its flags describe.
     - `new_id`, `replaces`: it asks the leader to replace one member ID with the other.
     - `to`: in a probe, the member whose peer URL the sender has dialed.
@@ -52,7 +54,8 @@ class Description(msgspec.Struct):
     token: str = ""
     source: str = ""
     revision: int = 0
-    has_leader: bool = False
+    leader: int = NONE
+    position: Position = Position()
     has_auth: bool = False
     is_damaged: bool = False
     founds: int = 0
@@ -60,13 +63,19 @@ class Description(msgspec.Struct):
     replaces: int = 0
     to: int = 0
 
+    @property
+    def has_leader(self) -> bool:
+        return self.leader != NONE
+
     def is_same_cluster(self, other: Description) -> bool:
         """A cluster has no origin until its first member has published its name."""
         has_origins = self.origin and other.origin
         return self.cluster == other.cluster and (not has_origins or self.origin == other.origin)
 
 
-def description_of(replica: Replica, identity: MemberIdentity, process: int) -> Description:
+def description_of(
+    replica: Replica, identity: MemberIdentity, process: int, position: Position
+) -> Description:
     applier, members = replica.applier, replica.applier.members
     return Description(
         replica.applied_index,
@@ -80,7 +89,8 @@ def description_of(replica: Replica, identity: MemberIdentity, process: int) -> 
         token=identity.token,
         source=identity.source,
         revision=replica.store.current_rev,
-        has_leader=replica.leader != NONE,
+        leader=replica.leader,
+        position=Position.furthest(position, identity.floor),
         has_auth=applier.auth.enabled,
     )
 

@@ -22,7 +22,6 @@ from esker.node.apply.members import Members
 from esker.node.apply.requests import CLUSTER
 from esker.node.membership.reconfigure import MemberChanges
 from esker.node.replication.consensus import Consensus
-from esker.raft.core.types import NONE
 
 log = logging.getLogger("esker.repair")
 
@@ -55,10 +54,6 @@ class Repairs:
         self._now = asyncio.get_running_loop().time
         self._streaks: dict[str, _Streak] = {}
         self._postponed: set[int] = set()
-
-    @property
-    def has_leader(self) -> bool:
-        return self._consensus.leader != NONE
 
     async def run(self) -> None:
         """While this member leads, promote repaired members. Runs until canceled."""

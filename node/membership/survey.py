@@ -39,7 +39,7 @@ def announcement(
     """What a waiting member says about itself. It lists no members, since it speaks for none."""
     files = directory.state
     answer = Description(0, [], files.origin, files.cluster, member=files.member)
-    answer.process = heard.process
+    answer.process, answer.position = heard.process, files.position
     answer.is_damaged = directory.condition is Condition.DAMAGED
     if directory.condition is Condition.EMPTY:
         answer.founds = flags.cluster_id
@@ -128,7 +128,7 @@ class Survey:
     def announce(self, directory: Directory, decision: Decision) -> None:
         """From now on, tell peers what the directory holds, and offer a new ID if so decided."""
         self._answer = announcement(self.flags, directory, decision, self._heard)
-        if decision.action is Action.REPLACE and decision.cluster:
+        if decision.is_waiting_for_home and decision.cluster:
             self._heard = self._heard._replace(former=decision.cluster.state)
 
     def withdraw(self) -> None:

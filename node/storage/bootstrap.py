@@ -32,7 +32,7 @@ from esker.node.apply.schema import decoding_rows
 from esker.node.config.settings import NodeConfig
 from esker.node.runtime.callbacks import wait_for_result
 from esker.node.storage.force_new_cluster import force_new_cluster
-from esker.raft.core.types import ConfState, HardState, Snapshot
+from esker.raft.core.types import ConfState, HardState, Position, Snapshot
 from esker.raft.wal.disk import Disk, DiskLock
 from esker.raft.wal.replay import WalState
 from esker.raft.wal.snapshotter import SnapshotFile, Snapshotter
@@ -64,7 +64,8 @@ class MemberIdentity(NamedTuple):
 
     `peers` is used only when joining a running cluster. It lists the discovered members as (ID,
     peer URLs), and stands in for the member list until the first snapshot arrives. `source` is the
-    digest of the snapshot that the member was restored from, if any.
+    digest of the snapshot that the member was restored from, if any. `floor` is how far the peers
+    had come when this directory was created (`raft.core.config.Config.floor`).
     """
 
     member_id: int
@@ -72,6 +73,7 @@ class MemberIdentity(NamedTuple):
     token: str
     peers: list[tuple[int, list[str]]]
     source: str = ""
+    floor: Position = Position()
 
     def pack(self) -> bytes:
         return bytes(msgpack.packb(self._asdict()))
@@ -81,6 +83,7 @@ class MemberIdentity(NamedTuple):
         """Decode WAL metadata. Raises BootstrapError if it is malformed."""
         try:
             stored = {**cls._field_defaults, **msgpack.unpackb(data)}
+            stored["floor"] = Position(*stored["floor"])
             return cls(*(stored[name] for name in cls._fields))
         except (ValueError, TypeError, KeyError, msgpack.UnpackException) as error:
             raise BootstrapError(f"cannot read the WAL's metadata: {error}") from error
@@ -172,14 +175,20 @@ class Opener(NamedTuple):
 
 
 async def open_data(
-    config: NodeConfig, opener: Opener, *, joining: MemberIdentity | None, source: str = ""
+    config: NodeConfig,
+    opener: Opener,
+    *,
+    joining: MemberIdentity | None,
+    source: str = "",
+    floor: Position = Position(),
 ) -> Opened:
     """Open this member's data directory, creating it if needed.
 
     Raises BootstrapError, CorruptWal or OSError, without losing any data.
 
     `joining` is this member's identity in a running cluster. `source` is the digest of the snapshot
-    that a new cluster is restored from. Both are ignored if a WAL exists.
+    that a new cluster is restored from. For `floor`, see `MemberIdentity`. All three are ignored if
+    a WAL exists.
 
     The caller must hold `lock_member` if another process might use the directory.
     """
@@ -189,7 +198,7 @@ async def open_data(
     make_directory(disk, directories.backend)
     if disk.exists(directories.wal):
         return await _reopen(config, opener, directories)
-    return _create(config, opener, directories, joining, source)
+    return _create(config, opener, directories, joining, source=source, floor=floor)
 
 
 def reject_etcd_data(config: NodeConfig, disk: Disk) -> None:
@@ -248,16 +257,19 @@ def _create(
     opener: Opener,
     directories: Directories,
     joining: MemberIdentity | None,
+    *,
     source: str,
+    floor: Position,
 ) -> Opened:
     disk = opener.disk
     backend = _open_unused(opener, directories)
     if joining is not None:
-        identity = joining
+        identity = joining._replace(floor=floor)
         wal = opener.wal.create(disk, directories.wal, identity.pack(), hit=opener.hit)
         state = WalState(identity.pack(), HardState(), Snapshot(), [])
     else:
         identity, first = _write_initial_state(config, backend, source)
+        identity = identity._replace(floor=floor)
         # `close` commits and syncs. Reopening reads only what is on disk, as after a crash.
         backend.close()
         backend = opener.backend(directories.backend)
@@ -265,7 +277,7 @@ def _create(
             raise BootstrapError(f"failed to write the initial state to {directories.backend}")
         wal = opener.wal.create(disk, directories.wal, identity.pack(), hit=opener.hit)
         wal.append(first.hard_state, [], first.snapshot, sync=True)
-        state = first
+        state = first._replace(metadata=identity.pack())
     return Opened(identity, wal, state, backend, opener.snapshotter(directories))
 
 

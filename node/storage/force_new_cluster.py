@@ -7,8 +7,8 @@ The whole log is kept, including entries that may be uncommitted. The lost membe
 tell us which were committed, and any of them may have been acknowledged to a client. Only unapplied
 membership changes are replaced with empty entries, because they could add members back.
 
-Running this on two members of one cluster creates two clusters with the same IDs. esker cannot
-prevent that.
+Running this on two members of one cluster creates two clusters with the same IDs. One of them stops
+when they meet (`node.membership.decision`).
 """
 
 from __future__ import annotations

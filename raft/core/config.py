@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from esker.raft.core.types import NONE
+from esker.raft.core.types import NONE, Position
 
 MIB = 1 << 20
 
@@ -50,6 +50,13 @@ class Config:
 
     applied: int = 0
     """The last entry whose effects are on disk. The core hands out only later entries."""
+
+    floor: Position = Position()
+    """An upper bound on the promises that this ID may have made with a log that is lost.
+
+    The member behaves as if it had made them: it follows no leader of an earlier term, votes only
+    in later terms, and helps to elect no log that is behind this one, including its own.
+    """
 
     def validate(self) -> None:
         """Raise a ValueError that lists every invalid setting."""

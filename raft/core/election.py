@@ -31,6 +31,10 @@ def hup(raft: Raft, *, forced: bool = False) -> None:
     if unapplied_conf_change(raft):
         raft.note("does not campaign: a configuration change is committed but not applied")
         return
+    is_alone = len(raft.tracker.conf.voters) == 1  # Nobody is left to bring it up to date.
+    if raft.position().last < raft.config.floor.last and not is_alone:
+        raft.note("does not campaign: its log is below the floor")
+        return
     campaign(raft, forced=forced, pre=not forced)
 
 
@@ -131,7 +135,9 @@ def on_vote_request(raft: Raft, message: Message) -> None:
     up_to_date = raft.log.is_up_to_date(message.index, message.log_term)
     if not up_to_date:
         raft.shorter_log_campaigns()
-    if may_grant and up_to_date:
+    floor = raft.config.floor
+    is_above_floor = message.term > floor.term and (message.log_term, message.index) >= floor.last
+    if may_grant and up_to_date and is_above_floor:
         raft.send(Message(type=kind, to=message.sender, term=message.term))
         if not pre:
             raft.grant_vote(message.sender)

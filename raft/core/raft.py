@@ -20,7 +20,7 @@ from esker.raft.core.message import Message, MessageType
 from esker.raft.core.read_queue import ReadQueue
 from esker.raft.core.storage import MemoryStorage, payload_bytes
 from esker.raft.core.tracker import Tracker
-from esker.raft.core.types import NONE, Entry, ReadState, Role, Snapshot
+from esker.raft.core.types import NONE, Entry, Position, ReadState, Role, Snapshot
 
 Logger = Callable[[str], None]
 """Receives one line per notable event in the core. Individual messages are not logged."""
@@ -81,7 +81,7 @@ class Raft:
         self._uncommitted_first = 0
         self.disputed_term = 0
         self.heartbeat_elapsed = 0
-        self.become_follower(self.term, NONE)
+        self.become_follower(max(self.term, config.floor.term), NONE)
 
     # --- views
 
@@ -91,6 +91,10 @@ class Raft:
         Until then, a leader's commit index may be stale (§5.4.2, §8).
         """
         return self.log.match_term(self.log.committed, self.term)
+
+    def position(self) -> Position:
+        """The term and the last entry, whether or not they are durable yet."""
+        return Position(self.term, self.log.last_term(), self.log.last_index())
 
     def note(self, text: str) -> None:
         if self._logger is not None:

@@ -47,6 +47,25 @@ class HardState(NamedTuple):
     commit: int = 0
 
 
+class Position(NamedTuple):
+    """How far a member has come: its current term, and the last entry in its log."""
+
+    term: int = 0
+    last_term: int = 0
+    last_index: int = 0
+
+    @property
+    def last(self) -> tuple[int, int]:
+        """Of two logs, the one with the greater value is more up to date (§5.4.1)."""
+        return self.last_term, self.last_index
+
+    @classmethod
+    def furthest(cls, *positions: Position) -> Position:
+        """The highest term, and the most up-to-date log."""
+        term = max((each.term for each in positions), default=0)
+        return cls(term, *max((each.last for each in positions), default=(0, 0)))
+
+
 class SoftState(NamedTuple):
     """Volatile state: the known leader and this member's role."""
 

@@ -21,7 +21,7 @@ from esker.raft.core.conf_change import ConfChange, encode_conf_change
 from esker.raft.core.errors import ProposalDropped
 from esker.raft.core.raw_node import RawNode
 from esker.raft.core.storage import MemoryStorage
-from esker.raft.core.types import NONE, ConfState, Role, Snapshot
+from esker.raft.core.types import NONE, ConfState, Position, Role, Snapshot
 from esker.raft.driver.applying import Applying
 from esker.raft.driver.checkpoints import Checkpoints
 from esker.raft.driver.config import DriverConfig
@@ -159,6 +159,9 @@ class RaftDriver:
     def conf_state(self) -> ConfState:
         """The configuration as of the last applied change."""
         return self._checkpoints.conf_state
+
+    def position(self) -> Position:
+        return self._node.raft.position()
 
     def matches(self) -> dict[int, int]:
         """Each member's match index. Empty unless this member is the leader."""

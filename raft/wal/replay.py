@@ -13,7 +13,7 @@ from typing import NamedTuple, TypeVar
 
 from esker.raft import codec
 from esker.raft.core.errors import RaftError
-from esker.raft.core.types import NONE, Entry, HardState, Snapshot
+from esker.raft.core.types import NONE, Entry, HardState, Position, Snapshot
 from esker.raft.wal.disk import Disk
 from esker.raft.wal.format import FORMAT_VERSION, Damage, Record, RecordKind, read_head, scan
 
@@ -52,6 +52,10 @@ class WalState(NamedTuple):
     hard_state: HardState
     snapshot: Snapshot
     entries: list[Entry]
+
+    def position(self) -> Position:
+        last = self.entries[-1] if self.entries else self.snapshot
+        return Position(self.hard_state.term, last.term, last.index)
 
 
 class Segment(NamedTuple):

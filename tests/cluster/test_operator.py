@@ -349,6 +349,34 @@ def test_a_member_is_not_adopted_by_a_cluster_that_lists_its_address(
 
 
 @extended
+@pytest.mark.parametrize("then", ["it returns", "it is lost"])
+def test_a_new_voter_waits_for_both_others(filled: Cluster, then: str) -> None:
+    """The silent one may hold writes that this member has acknowledged before a wipe."""
+    survivor, silent, old = filled
+    eventually(survivor, "cluster/member/remove", old.id)
+    old.wait_exit()
+    filled.members.remove(old)
+    new = newcomer(filled, "n4", old.directory.parent)
+    wait_until("it is added", lambda: bool(add(survivor, new)))
+    filled.members.append(new)
+    silent.kill()
+    new.start()
+    advice = says(new, f"but {silent.name} does not respond")
+    if then == "it returns":
+        silent.start()
+        wait_whole(filled)
+        return
+    survivor.stop()
+    survivor.flags["force-new-cluster"] = "true"
+    survivor.start()
+    survivor.wait_healthy()
+    use_settings(new, follow(advice, "eskerctl member add", survivor))
+    new.stop()
+    new.start()
+    wait_until("it has a copy", lambda: has_writes(new))
+
+
+@extended
 def test_a_lone_founder_asks_about_a_cluster_that_expects_a_member(
     filled: Cluster, new_cluster: NewCluster
 ) -> None:

@@ -11,6 +11,7 @@ from unittest.mock import patch
 from esker.mvcc.backend import META
 from esker.node.api.messages import PutRequest
 from esker.node.apply import schema
+from esker.node.apply.requests import CLUSTER
 from esker.node.membership import repair
 from esker.node.storage.bootstrap import Directories, Opener, make_directory, open_data
 from tests.simulation.history import Violation
@@ -20,6 +21,7 @@ from tests.simulation.operating import NAMES, Operator, identity_of
 from tests.simulation.sim_backend import StateFile
 from tests.simulation.sim_cluster import SimMember, Volume
 from tests.simulation.sim_loop import Life, SimLoop
+from tests.simulation.sim_network import peer_url
 
 
 def _rot(member: SimMember, data: bytes = b"rotten") -> None:
@@ -199,6 +201,33 @@ async def repair_on_a_small_disk(operator: Operator) -> None:
     member.disk.free = ROOM
 
 
+async def wipe_a_new_voter(operator: Operator) -> None:
+    """It has acknowledged a write that only one other member has, and few know its name."""
+    random = operator.random
+    name = random.choice(NAMES)
+    await operator.remove(operator.cluster.members[name])
+    urls = [peer_url(name)]
+    await operator.insist(lambda parts: parts.member_changes.add(urls, CLUSTER, is_learner=False))
+    await asyncio.sleep(1.5)
+    holder, lagging = random.sample(operator.team, 2)
+    new = operator.host(name, list(NAMES), "existing")
+    operator.team.append(new)
+    await operator.start(new, gap=0.0)
+    await operator.until("it has taken its seat", lambda: new.serving, 0.001)
+    await operator.stop(lagging)
+    await operator.write()
+    holder.crash(power=True)  # It may forget that the name was committed.
+    await operator.stop(holder, new)
+    new.volume = Volume.empty()
+    await operator.start(lagging, new)
+    await asyncio.sleep(random.choice((0.0, 5.0)))
+    await operator.start(holder, gap=0.0)
+    await operator.until("it has a seat again", lambda: new.serving, 0.001)
+    await operator.stop(holder)
+    await asyncio.sleep(5.0)
+    await operator.start(holder)
+
+
 async def grow_and_shrink(operator: Operator) -> None:
     for member in [await operator.add(name) for name in ("m4", "m5")]:
         await operator.settle()
@@ -208,7 +237,7 @@ async def grow_and_shrink(operator: Operator) -> None:
 MOVES = (
     *(wipe_one, go_back_before_authentication, wipe_while_the_others_are_down, restore_on_some),
     *(start_unlisted_members, reuse_an_address, copy_a_peers_directory, cause_a_passing_fault),
-    *(wipe_all_in_turn, repair_on_a_small_disk, grow_and_shrink),
+    *(wipe_all_in_turn, repair_on_a_small_disk, wipe_a_new_voter, grow_and_shrink),
 )
 
 

@@ -151,13 +151,15 @@ class Operator:
         member.calls[task] = None
         task.add_done_callback(check)
 
-    async def until(self, what: str, holds: Callable[[], object]) -> None:
+    async def until(
+        self, what: str, holds: Callable[[], object], poll_seconds: float = 0.1
+    ) -> None:
         deadline = self.cluster.loop.time() + _HEALING_SECONDS
         while not holds():
             if self.cluster.loop.time() > deadline:
                 states = [(m.name, m.listening, str(m.failure)[:200]) for m in self.team]
                 raise Violation(f"liveness: it never comes true that {what}: {states}")
-            await asyncio.sleep(0.1)
+            await asyncio.sleep(poll_seconds)
 
     def is_whole(self) -> bool:
         """Whether all members of the team vote in one cluster, and have every write."""

@@ -94,8 +94,8 @@ RAFT = (
         "a member votes for a candidate whose log lacks entries",
         (
             "raft.core.election:on_vote_request",
-            "if may_grant and up_to_date:",
-            "if may_grant:",
+            "if may_grant and up_to_date and",
+            "if may_grant and",
         ),
         seed=21,
         within=50,

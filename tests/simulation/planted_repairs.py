@@ -18,7 +18,7 @@ _REPAIRS = (
         (
             "node.membership.decision:_missing_founders",
             "return missing",
-            "return missing if len(missing) > len(flags.peers) // 2 else []",
+            "return missing if len(missing) > len(flags.peers) // 2 else {}",
         ),
         seed=1_000_000_183,
         within=400,
@@ -158,9 +158,9 @@ _OPERATOR = (
         "founds-beside-a-restore",
         "rule 2: empty members found a cluster instead of joining a restored one",
         (
-            "node.membership.decision:_take_unused_seat",
-            "if cluster.state.cluster == flags.cluster_id:",
-            "if True:",
+            "node.membership.decision:_without_files",
+            "(flags.cluster_id, flags.founder_id) == (cluster.state.cluster, seat.ID)",
+            "flags.founder_id == seat.ID",
         ),
         seed=2_000_000_006,
         within=100,
@@ -182,6 +182,20 @@ _OPERATOR = (
         ),
         seed=2_000_000_003,
         within=100,
+    ),
+    bug(
+        "seat-taken-on-one-word",
+        "rule 3: one lagging peer is enough to take a seat that looks unused",
+        ("node.membership.decision:_take_unused_seat", "if missing and (", "if False and ("),
+        seed=2_000_000_000,
+        within=100,
+    ),
+    bug(
+        "votes-below-the-floor",
+        "rule 3: a member that was wiped early votes for a log that lacks its acknowledgments",
+        ("raft.core.election:on_vote_request", " and is_above_floor", ""),
+        seed=2_000_000_000,
+        within=400,
     ),
     bug(
         "damage-is-permanent",

@@ -11,20 +11,17 @@ from __future__ import annotations
 
 import asyncio
 import copy
-from collections.abc import Callable, Coroutine
-from random import Random
+from functools import partial
 from typing import NamedTuple
 
 import pytest
 
 from esker.mvcc.backend import KEY
 from esker.node.api.messages import PutRequest
-from tests.simulation.journal import Journal
 from tests.simulation.planted import planted
 from tests.simulation.planted_bugs import Bug, Change
 from tests.simulation.sim_cluster import SimCluster, SimMember
-from tests.simulation.sim_loop import SimLoop
-from tests.simulation.test_membership import SilentObserver, changed, founded, leading, until
+from tests.simulation.test_membership import changed, founded, leading, simulate, until
 
 COMPACTING = ("--snapshot-count=5", "--snapshot-catchup-entries=2")
 
@@ -154,36 +151,15 @@ async def member_returns_in_time(cluster: SimCluster, story: Story) -> None:
     assert c.platter.rows().tables[KEY] == a.platter.rows().tables[KEY]
 
 
-def run(
-    scenario: Callable[[SimCluster, Story], Coroutine[None, None, None]], story: Story, seed: int
-) -> None:
-    loop = SimLoop()
-    cluster = SimCluster(loop, Random(seed), Journal(loop.time), SilentObserver())
-
-    async def bounded() -> None:
-        try:
-            await scenario(cluster, story)
-        finally:
-            for each in cluster.members.values():
-                each.crash(power=False)
-            await asyncio.sleep(0)
-
-    try:
-        loop.run_until_complete(bounded())
-    finally:
-        loop.close()
-    assert not loop.errors
-
-
 @pytest.mark.slow
 @pytest.mark.parametrize("name", STORIES)
 def test_the_member_with_the_lost_writes_stops(name: str) -> None:
-    run(member_returns, STORIES[name], seed=1)
+    simulate(partial(member_returns, story=STORIES[name]))
 
 
 @pytest.mark.parametrize("name", ["shorter", "same_term_shorter"])
 def test_nobody_stops_if_nothing_was_lost(name: str) -> None:
-    run(member_returns_in_time, STORIES[name], seed=1)
+    simulate(partial(member_returns_in_time, story=STORIES[name]))
 
 
 BUGS = {
@@ -205,4 +181,4 @@ BUGS = {
 @pytest.mark.parametrize("name", BUGS)
 def test_a_planted_bug_is_caught(name: str) -> None:
     with planted(Bug(name, "", (BUGS[name],), 1, 1)), pytest.raises((AssertionError, TimeoutError)):
-        run(member_returns, STORIES[name], seed=1)
+        simulate(partial(member_returns, story=STORIES[name]))

@@ -32,6 +32,26 @@ class SilentObserver:
         pass
 
 
+def simulate(scenario: Callable[[SimCluster], Coroutine[None, None, None]], seed: int = 1) -> None:
+    """Run `scenario` on a new cluster, and then kill the members."""
+    loop = SimLoop()
+    cluster = SimCluster(loop, Random(seed), Journal(loop.time), SilentObserver())
+
+    async def bounded() -> None:
+        try:
+            await scenario(cluster)
+        finally:
+            for each in cluster.members.values():
+                each.crash(power=False)
+            await asyncio.sleep(0)
+
+    try:
+        loop.run_until_complete(bounded())
+    finally:
+        loop.close()
+    assert not loop.errors
+
+
 async def until(holds: Callable[[], object], poll_seconds: float = 0.05) -> None:
     async with asyncio.timeout(20):
         while not holds():  # noqa: ASYNC110 - no event to wait for
@@ -91,9 +111,6 @@ async def led_by_a_new_member(cluster: SimCluster) -> None:
     await until(
         lambda: away.parts.consensus.applied_index == newcomer.parts.consensus.applied_index
     )
-    for each in cluster.members.values():
-        each.crash(power=False)
-    await asyncio.sleep(0)
 
 
 async def all_known_members_replaced(cluster: SimCluster) -> None:
@@ -118,9 +135,6 @@ async def all_known_members_replaced(cluster: SimCluster) -> None:
     await until(lambda: set(membership.peers) == others)
     named = {each.ID for each in away.members.list()}
     assert named == {away.number, *(each.number for each in newcomers)}
-    for each in cluster.members.values():
-        each.crash(power=False)
-    await asyncio.sleep(0)
 
 
 async def removed_leader_loses_power(cluster: SimCluster) -> None:
@@ -133,8 +147,6 @@ async def removed_leader_loses_power(cluster: SimCluster) -> None:
     leader.crash(power=True)
     await until(lambda: other.parts.consensus.is_leader)
     assert [each.ID for each in other.members.list()] == [other.number]
-    other.crash(power=False)
-    await asyncio.sleep(0)
 
 
 async def removal_lost_in_power_cut(cluster: SimCluster) -> None:
@@ -153,8 +165,6 @@ async def removal_lost_in_power_cut(cluster: SimCluster) -> None:
     await until(lambda: other.serving and other.parts.consensus.is_leader)
     await until(lambda: leader.down)
     assert [each.ID for each in other.members.list()] == [other.number]
-    other.crash(power=False)
-    await asyncio.sleep(0)
 
 
 async def removal_survives_power_cut(cluster: SimCluster, *, leads: bool) -> None:
@@ -170,8 +180,6 @@ async def removal_survives_power_cut(cluster: SimCluster, *, leads: bool) -> Non
     await until(lambda: left.down and gone.down)
     left.start()
     await until(lambda: left.serving and left.parts.consensus.is_leader)
-    left.crash(power=False)
-    await asyncio.sleep(0)
 
 
 async def leader_succeeded_at_once(cluster: SimCluster) -> None:
@@ -191,9 +199,6 @@ async def leader_succeeded_at_once(cluster: SimCluster) -> None:
     assert {each.ID for each in answer.members} == {
         each.number for each in cluster.members.values() if each is not leader
     }
-    for each in cluster.members.values():
-        each.crash(power=False)
-    await asyncio.sleep(0)
 
 
 @pytest.mark.parametrize(
@@ -211,10 +216,4 @@ async def leader_succeeded_at_once(cluster: SimCluster) -> None:
 def test_the_cluster_keeps_working(
     scenario: Callable[[SimCluster], Coroutine[None, None, None]],
 ) -> None:
-    loop = SimLoop()
-    cluster = SimCluster(loop, Random(1), Journal(loop.time), SilentObserver())
-    try:
-        loop.run_until_complete(scenario(cluster))
-    finally:
-        loop.close()
-    assert not loop.errors
+    simulate(scenario)

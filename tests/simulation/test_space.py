@@ -12,10 +12,8 @@ from esker.node.api.errors import NoSpace, TooManyRequests
 from esker.node.api.messages import AlarmType, DeleteRangeRequest, PutRequest
 from esker.node.apply.requests import Request
 from esker.node.config.settings import FLOOR_MS
-from tests.simulation.journal import Journal
 from tests.simulation.sim_cluster import SimCluster, SimMember
-from tests.simulation.sim_loop import SimLoop
-from tests.simulation.test_membership import SilentObserver, founded, until
+from tests.simulation.test_membership import founded, simulate, until
 
 QUOTA = 1 << 20
 FLOOR_SECONDS = FLOOR_MS / 1e3
@@ -123,19 +121,9 @@ async def the_member_that_raised_it_is_down(world: World) -> None:
 def test_only_live_data_stops_writes(
     scenario: Callable[[World], Coroutine[None, None, None]], seed: int
 ) -> None:
-    loop = SimLoop()
-    cluster = SimCluster(loop, Random(seed), Journal(loop.time), SilentObserver())
-
-    async def run() -> None:
+    async def run(cluster: SimCluster) -> None:
         world = World(cluster, Random(seed))
         await world.start()
         await scenario(world)
-        for each in cluster.living():
-            each.crash(power=False)
-        await asyncio.sleep(0)
 
-    try:
-        loop.run_until_complete(run())
-    finally:
-        loop.close()
-    assert not loop.errors
+    simulate(run, seed)

@@ -6,7 +6,7 @@ from esker.raft.core.config import Config
 from esker.raft.core.message import Message, MessageType
 from esker.raft.core.raw_node import RawNode, Ready
 from esker.raft.core.storage import MemoryStorage
-from esker.raft.core.types import ConfState, Entry, HardState, Role, Snapshot
+from esker.raft.core.types import ConfState, Entry, HardState, Position, Role, Snapshot
 from tests.raft_status import status_of
 
 ELECTION_TICKS = 5
@@ -24,12 +24,15 @@ class Core:
         terms: tuple[int, ...] = (),
         hard_state: HardState | None = None,
         jitter: int = 0,
+        floor: Position = Position(),
     ) -> None:
         self.storage = MemoryStorage()
         self.storage.apply_snapshot(Snapshot(0, 0, ConfState(voters=voters, learners=learners)))
         self.storage.append([Entry(term, index) for index, term in enumerate(terms, 1)])
         self.storage.set_hard_state(hard_state or HardState(max(terms, default=0)))
-        config = Config(id=member, jitter=lambda ticks: jitter, election_ticks=ELECTION_TICKS)
+        config = Config(
+            id=member, jitter=lambda ticks: jitter, election_ticks=ELECTION_TICKS, floor=floor
+        )
         self.node = RawNode(config, self.storage)
         self.applied: list[Entry] = []
 

@@ -102,7 +102,7 @@ class Machine:
 
     def says(self) -> Description | None:
         if self.is_running:
-            return replace(self.state, has_leader=self.has_leader, process=self.heard.process)
+            return replace(self.state, leader=int(self.has_leader), process=self.heard.process)
         return self.answer
 
     def lists(self, other: Machine) -> bool:
@@ -221,7 +221,7 @@ class World:
         machine.heard, machine.answer = heard, None
         if decision.action in (Action.WAIT, Action.REPLACE):
             machine.answer = announcement(flags, directory, decision, heard)
-            if decision.action is Action.REPLACE and decision.cluster:
+            if decision.is_waiting_for_home and decision.cluster:
                 machine.heard = heard._replace(former=decision.cluster.state)
         elif decision.action is Action.EXIT:
             machine.heard = Heard()

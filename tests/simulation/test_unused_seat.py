@@ -1,0 +1,125 @@
+"""Scenarios in which a member is wiped before its peers know that it has started.
+
+    A  ──────────── puts ── killed ──────────────────────── returns
+    X  ──────────── puts ── killed, wiped ──┬── no election ───────
+    B  ── killed ───────────────────────────┘
+
+X keeps its ID, because its seat looks unused. Only A still has the writes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+
+import pytest
+
+from esker.node.apply.requests import CLUSTER
+from esker.node.member.parts import Parts
+from esker.raft.core.message import Message, MessageType
+from tests.simulation.sim_cluster import SimCluster, SimMember, Volume
+from tests.simulation.sim_network import peer_url
+from tests.simulation.test_divergence import kill, put
+from tests.simulation.test_membership import (
+    SETTINGS,
+    SilentObserver,
+    changed,
+    founded,
+    simulate,
+    until,
+)
+
+Setup = Callable[[SimCluster], Awaitable[SimMember]]
+"""Starts a cluster of three voters, and returns X, which is not running yet."""
+
+NEVER_CAMPAIGNS = ["--election-timeout=50000", "--initial-election-tick-advance=false"]
+
+
+class LostPublication(SilentObserver):
+    """Drops the proposals of X's first process, so that its name never reaches the log."""
+
+    def opened(self, member: SimMember, parts: Parts) -> None:
+        send = parts.transport.send
+
+        def without_proposals(messages: Sequence[Message]) -> None:
+            if kept := [each for each in messages if each.type != MessageType.PROPOSE]:
+                send(kept)
+
+        if (member.name, member.lives) == ("m3", 1):
+            parts.transport.send = without_proposals  # type: ignore[method-assign]
+
+
+async def founder(cluster: SimCluster) -> SimMember:
+    cluster.found(3, SETTINGS)
+    *others, x = cluster.members.values()
+    for each in others:
+        each.start()
+    return x
+
+
+async def added_voter(cluster: SimCluster) -> SimMember:
+    await founded(cluster, 2)
+    urls = [peer_url("m3")]
+    await changed(cluster, lambda parts: parts.member_changes.add(urls, CLUSTER, is_learner=False))
+    return cluster.joining("m3", SETTINGS)
+
+
+async def write_and_wipe(cluster: SimCluster, setup: Setup) -> tuple[SimMember, ...]:
+    """Return A, B and X, all of them down."""
+    cluster.observer = LostPublication()
+    x = await setup(cluster)
+    settings, x.settings = x.settings, [*x.settings, *NEVER_CAMPAIGNS]
+    x.start()
+    await until(lambda: x.serving and x.parts.consensus.applied_index > 1)
+    a = cluster.leader
+    assert a is not None
+    (b,) = (each for each in cluster.members.values() if each not in (a, x))
+    await kill(b)
+    await put(cluster, b"acknowledged", 3)
+    await kill(a, x)
+    x.volume, x.settings = Volume.empty(), settings
+    return a, b, x
+
+
+async def nothing_is_lost_once_a_returns(cluster: SimCluster, a: SimMember) -> None:
+    members = cluster.members.values()
+    await asyncio.sleep(15)
+    assert cluster.leader is None, "it was elected without the acknowledged writes"
+    a.start()
+    await until(lambda: all(each.listening for each in members))
+    await until(lambda: all(each.parts.replica.store.range(b"k").kvs for each in members))
+
+
+@pytest.mark.parametrize("setup", [founder, added_voter])
+def test_it_waits_for_the_member_that_may_have_its_writes(setup: Setup) -> None:
+    async def scenario(cluster: SimCluster) -> None:
+        a, b, x = await write_and_wipe(cluster, setup)
+        b.start()
+        x.start()
+        await nothing_is_lost_once_a_returns(cluster, a)
+
+    simulate(scenario)
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.parametrize("setup", [founder, added_voter])
+def test_it_votes_for_no_log_that_is_behind_one_that_it_has_heard_of(
+    setup: Setup, restarts: bool
+) -> None:
+    """A responds to X, and dies before it can pass anything on."""
+
+    async def scenario(cluster: SimCluster) -> None:
+        a, b, x = await write_and_wipe(cluster, setup)
+        cluster.network.cut.update([(a.name, b.name), (b.name, a.name)])
+        for each in (a, b, x):
+            each.start()
+        await until(lambda: x.serving, 0.0001)
+        a.crash(power=False)
+        cluster.network.heal()
+        if restarts:
+            x.crash(power=True)
+            await until(lambda: x.down)
+            x.start()
+        await nothing_is_lost_once_a_returns(cluster, a)
+
+    simulate(scenario)
