@@ -201,7 +201,7 @@ class Raft:
     def forget_leader(self) -> None:
         """Forget the leader, so that this member can vote immediately without changing its term.
 
-        Call this when something outside the protocol shows that the leader is gone.
+        Call this after an election timeout, or when something else shows that the leader is gone.
         """
         if self.role == Role.FOLLOWER and self.leader != NONE:
             self.note(f"forgets its leader {self.leader}")

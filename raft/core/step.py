@@ -159,9 +159,12 @@ def tick(raft: Raft) -> None:
     raft.election_elapsed += 1
     if raft.role == Role.LEADER:
         _tick_leader(raft)
-    elif raft.election_elapsed >= raft.election_timeout and raft.tracker.is_voter(raft.id):
-        raft.election_elapsed = 0
-        election.hup(raft)
+    elif raft.election_elapsed >= raft.election_timeout:
+        if raft.tracker.is_voter(raft.id):
+            raft.election_elapsed = 0
+            election.hup(raft)
+        # A member that has not campaigned must not go on reporting that leader, or defending it.
+        raft.forget_leader()
 
 
 def _tick_leader(raft: Raft) -> None:

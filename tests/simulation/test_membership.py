@@ -82,9 +82,10 @@ async def changed(cluster: SimCluster, change: Callable[[Parts], Awaitable[objec
     assert not isinstance(result, Exception), result
 
 
-async def added(cluster: SimCluster, name: str) -> SimMember:
+async def added(cluster: SimCluster, name: str, *, is_learner: bool = False) -> SimMember:
     await changed(
-        cluster, lambda parts: parts.member_changes.add([peer_url(name)], CLUSTER, is_learner=False)
+        cluster,
+        lambda parts: parts.member_changes.add([peer_url(name)], CLUSTER, is_learner=is_learner),
     )
     member = cluster.joining(name, SETTINGS)
     member.start()
@@ -201,6 +202,20 @@ async def leader_succeeded_at_once(cluster: SimCluster) -> None:
     }
 
 
+async def forced_beside_a_learner(cluster: SimCluster) -> None:
+    """The learner must not claim that the cluster still has a leader."""
+    leader = await founded(cluster, 2)
+    (survivor,) = (each for each in cluster.members.values() if each is not leader)
+    await added(cluster, "m3", is_learner=True)
+    await until(lambda: len(survivor.platter.rows().tables[schema.MEMBERS]) == 3)
+    leader.crash(power=True)  # No refused connection tells the learner that it is gone.
+    survivor.crash(power=False)
+    await until(lambda: survivor.down)
+    survivor.settings.append("--force-new-cluster")
+    survivor.start()
+    await until(lambda: cluster.leader is survivor)
+
+
 @pytest.mark.parametrize(
     "scenario",
     [
@@ -211,6 +226,7 @@ async def leader_succeeded_at_once(cluster: SimCluster) -> None:
         pytest.param(partial(removal_survives_power_cut, leads=True), id="leader_removed"),
         pytest.param(partial(removal_survives_power_cut, leads=False), id="follower_removed"),
         leader_succeeded_at_once,
+        forced_beside_a_learner,
     ],
 )
 def test_the_cluster_keeps_working(

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from esker.raft.core.message import MessageType
-from esker.raft.core.types import Entry, Position, Role
+from esker.raft.core.types import NONE, Entry, Position, Role
 from tests.unit.raft.core_fixture import ELECTION_TICKS, Core
 
 FLOOR = Position(term=3, last_term=2, last_index=2)
@@ -47,3 +47,14 @@ def test_the_only_voter_leads_anyway() -> None:
     core = Core(voters=(1,), terms=(2,), floor=FLOOR)
     core.tick(ELECTION_TICKS)
     assert (core.role, core.term) == (Role.LEADER, 4)
+
+
+@pytest.mark.parametrize("voters", [(1, 2, 3), (2, 3), ()], ids=["voter", "learner", "joining"])
+def test_a_member_that_cannot_campaign_forgets_a_silent_leader(voters: tuple[int, ...]) -> None:
+    """Otherwise it would ignore the other candidates, and report a leader that is long gone."""
+    core = Core(voters=voters, learners=(1,) if len(voters) == 2 else (), floor=FLOOR)
+    core.step(MessageType.HEARTBEAT, 2, 3)
+    core.tick(ELECTION_TICKS)
+    assert core.node.raft.leader == NONE
+    (response,) = core.step(MessageType.PRE_VOTE, 3, 4, log_term=2, index=2)
+    assert not response.reject
