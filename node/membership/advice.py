@@ -82,8 +82,8 @@ _ADVICE = {
         "The {cluster} has a seat for this member, but {missing}. This member waits, because it may"
         " have run before and been wiped, and the only copy of some writes may be there. Start the"
         " other members, and check that their volumes are mounted. If their data is lost, restart"
-        " one member that has data once with --force-new-cluster. Then run {add}, and restart this"
-        " member with the printed settings",
+        " the member with the most recent data once with --force-new-cluster, which removes all"
+        " others. To add this one again, run {add}, and restart it with the printed settings",
         "the other members",
     ),
     Reason.NOT_A_MEMBER: Advice(
@@ -233,6 +233,8 @@ def finding_of(config: NodeConfig, directory: Directory, decision: Decision) -> 
     files = directory.state
     if directory.finding:
         return directory.finding
+    if decision.reason is Reason.MISSING_VOTERS:
+        return f"without {', '.join(decision.peers)}, it cannot tell whether its ID was used before"
     if len(files.members) == 1 and decision.seat:
         return f"{config.data_dir} is a copy from when the cluster had one member"
     if own := Cluster(files).get(files.member):

@@ -209,28 +209,29 @@ def _without_files(flags: Flags, directory: Directory, heard: Heard) -> Decision
         return Decision(Action.EXIT, Reason.UNKNOWN_PEER, *home, unknown)
     has_founded = (flags.cluster_id, flags.founder_id) == (cluster.state.cluster, seat.ID)
     action = Action.FOUND if has_founded and not flags.is_existing else Action.JOIN
-    return _take_unused_seat(action, heard, home)
+    return _take_unused_seat(action, flags, heard, home)
 
 
-def _take_unused_seat(action: Action, heard: Heard, home: _Home) -> Decision:
+def _take_unused_seat(action: Action, flags: Flags, heard: Heard, home: _Home) -> Decision:
     """The seat only looks unused if its member was wiped before these peers learned its name.
 
-    Whatever that member promised, it promised as part of a quorum. So hear from somebody in every
-    quorum that includes the seat, and from the leader, which may still count its acknowledgments.
-    Their furthest position is then the floor.
+    Any other voter may hold its vote or its acknowledgment, so all must respond, and their furthest
+    position is the floor. Otherwise only a new ID is safe.
     """
     cluster, seat = home
     logs = heard.logs_in(cluster)
     others = [m for m in cluster.state.members if not m.isLearner and seat.ID != m.ID]
     without_log = [member for member in others if member.ID not in logs]
     missing = [member for member in without_log if not _is_new(member, cluster, heard)]
-    may_hide_quorum = len(without_log) + 1 > (len(others) + 1) // 2
-    leaders = {state.leader for state in logs.values()}
-    if missing and (may_hide_quorum or any(member.ID in leaders for member in missing)):
+    # A learner's promises count for nothing. Among an even number of voters, two quorums share
+    # another member besides this one. In both cases, it is enough that most of the others respond.
+    is_redundant = seat.isLearner or len(others) % 2 == 1
+    if missing and not (is_redundant and len(without_log) < len(others) / 2):
+        may_replace = flags.may_repair and cluster.has_leader and heard.seconds >= ELECTION_SECONDS
         peers = {m.name or f"member {m.ID:x}": frozenset(m.peerURLs) for m in missing}
-        return Decision(Action.WAIT, Reason.MISSING_VOTERS, *home, peers)
-    # A single other voter is in every quorum itself. A floor could only block it forever, if it
-    # lost an entry that it had not synced yet.
+        action = Action.REPLACE if may_replace else Action.WAIT
+        return Decision(action, Reason.MISSING_VOTERS, *home, peers)
+    # A floor could block a single other voter forever, if it lost an entry that it had not synced.
     positions = [state.position for state in logs.values()] if len(others) > 1 else []
     return Decision(action, Reason.SEAT_UNUSED, *home, floor=Position.furthest(*positions))
 
@@ -286,7 +287,7 @@ def _with_unusable_files(flags: Flags, directory: Directory, heard: Heard) -> De
         if heard.new_id == seat.ID:
             return Decision(Action.JOIN, Reason.REPLACED, *home)
         if not cluster.has_started(seat) and files.member not in (0, seat.ID):
-            return _take_unused_seat(Action.JOIN, heard, home)
+            return _take_unused_seat(Action.JOIN, flags, heard, home)
         return Decision(Action.REPLACE, Reason.SEAT_USED, *home)
     if heard.peers(flags) or len(files.members) > 1:
         for cluster in clusters_in(heard.reports):

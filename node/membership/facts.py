@@ -198,7 +198,7 @@ class Heard(NamedTuple):
             state.member: state
             for state in states
             if state.is_same_cluster(cluster.state) and cluster.get(state.member)
-            if not state.is_damaged and not state.replaces
+            if not state.is_damaged
         }
 
     def peers(self, flags: Flags) -> dict[str, Urls]:

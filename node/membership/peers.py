@@ -36,8 +36,8 @@ class Description(msgspec.Struct):
     - `repaired`: the IDs that repairs have added.
     - `member`, `process`: its member ID, and a random number that identifies the process.
     - `token`, `source`: see `MemberIdentity`.
-    - `leader`: the ID of its leader.
     - `position`: its Raft term and last entry, or its floor where that is further.
+    - `is_damaged`: it has, or may soon have, files that it cannot vouch for.
     - `founds`: if its directory is empty, the ID of the cluster that its flags describe.
     - `new_id`, `replaces`: it asks the leader to replace one member ID with the other.
     - `to`: in a probe, the member whose peer URL the sender has dialed.
@@ -54,7 +54,7 @@ class Description(msgspec.Struct):
     token: str = ""
     source: str = ""
     revision: int = 0
-    leader: int = NONE
+    has_leader: bool = False
     position: Position = Position()
     has_auth: bool = False
     is_damaged: bool = False
@@ -62,10 +62,6 @@ class Description(msgspec.Struct):
     new_id: Annotated[int, msgspec.Meta(ge=0)] = 0
     replaces: int = 0
     to: int = 0
-
-    @property
-    def has_leader(self) -> bool:
-        return self.leader != NONE
 
     def is_same_cluster(self, other: Description) -> bool:
         """A cluster has no origin until its first member has published its name."""
@@ -89,7 +85,7 @@ def description_of(
         token=identity.token,
         source=identity.source,
         revision=replica.store.current_rev,
-        leader=replica.leader,
+        has_leader=replica.leader != NONE,
         position=Position.furthest(position, identity.floor),
         has_auth=applier.auth.enabled,
     )

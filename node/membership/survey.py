@@ -40,7 +40,10 @@ def announcement(
     files = directory.state
     answer = Description(0, [], files.origin, files.cluster, member=files.member)
     answer.process, answer.position = heard.process, files.position
-    answer.is_damaged = directory.condition is Condition.DAMAGED
+    is_intact = directory.condition in (Condition.INTACT, Condition.RESTORED)
+    answer.is_damaged = not directory.is_empty and (
+        not is_intact or decision.action is Action.REPLACE
+    )
     if directory.condition is Condition.EMPTY:
         answer.founds = flags.cluster_id
     if decision.action is Action.REPLACE and decision.cluster and decision.seat:

@@ -186,7 +186,7 @@ _OPERATOR = (
     bug(
         "seat-taken-on-one-word",
         "rule 3: one lagging peer is enough to take a seat that looks unused",
-        ("node.membership.decision:_take_unused_seat", "if missing and (", "if False and ("),
+        ("node.membership.decision:_take_unused_seat", "if missing and ", "if False and "),
         seed=2_000_000_000,
         within=100,
     ),

@@ -11,9 +11,11 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
+from itertools import product
 
 import pytest
 
+from esker.node.api.messages import PutRequest
 from esker.node.apply.requests import CLUSTER
 from esker.node.member.parts import Parts
 from esker.raft.core.message import Message, MessageType
@@ -49,6 +51,11 @@ class LostPublication(SilentObserver):
             parts.transport.send = without_proposals  # type: ignore[method-assign]
 
 
+def partition(cluster: SimCluster, side: Sequence[SimMember], other: Sequence[SimMember]) -> None:
+    for one, two in product(side, other):
+        cluster.network.cut.update([(one.name, two.name), (two.name, one.name)])
+
+
 async def founder(cluster: SimCluster) -> SimMember:
     cluster.found(3, SETTINGS)
     *others, x = cluster.members.values()
@@ -82,10 +89,14 @@ async def write_and_wipe(cluster: SimCluster, setup: Setup) -> tuple[SimMember, 
 
 
 async def nothing_is_lost_once_a_returns(cluster: SimCluster, a: SimMember) -> None:
-    members = cluster.members.values()
     await asyncio.sleep(15)
     assert cluster.leader is None, "it was elected without the acknowledged writes"
     a.start()
+    await all_have_the_writes(cluster)
+
+
+async def all_have_the_writes(cluster: SimCluster) -> None:
+    members = cluster.members.values()
     await until(lambda: all(each.listening for each in members))
     await until(lambda: all(each.parts.replica.store.range(b"k").kvs for each in members))
 
@@ -110,7 +121,7 @@ def test_it_votes_for_no_log_that_is_behind_one_that_it_has_heard_of(
 
     async def scenario(cluster: SimCluster) -> None:
         a, b, x = await write_and_wipe(cluster, setup)
-        cluster.network.cut.update([(a.name, b.name), (b.name, a.name)])
+        partition(cluster, [a], [b])
         for each in (a, b, x):
             each.start()
         await until(lambda: x.serving, 0.0001)
@@ -121,5 +132,57 @@ def test_it_votes_for_no_log_that_is_behind_one_that_it_has_heard_of(
             await until(lambda: x.down)
             x.start()
         await nothing_is_lost_once_a_returns(cluster, a)
+
+    simulate(scenario)
+
+
+async def with_fifth_voter(cluster: SimCluster) -> tuple[SimMember, ...]:
+    """Return the leader, the three followers, and X, which is not running yet."""
+    leader = await founded(cluster, 4, "--election-timeout=1000")
+    followers = [each for each in cluster.members.values() if each is not leader]
+    urls = [peer_url("m5")]
+    await changed(cluster, lambda parts: parts.member_changes.add(urls, CLUSTER, is_learner=False))
+    await asyncio.sleep(1)
+    return leader, *followers, cluster.joining("m5", SETTINGS)
+
+
+def test_a_stalled_leader_may_still_count_its_acknowledgment() -> None:
+    """Three followers are a quorum, but none of them has the entry yet."""
+
+    async def scenario(cluster: SimCluster) -> None:
+        leader, b, c, d, x = await with_fifth_voter(cluster)
+        x.start()
+        await until(lambda: x.serving, 0.0001)
+        partition(cluster, [leader], [b, c, d])
+        partition(cluster, [d], [b, c])
+        responses: list[object] = []
+        leader.spawn(lambda: leader.parts.consensus.ask(PutRequest(b"k", b"v")), responses.append)
+        await until(lambda: x.parts.replica.applied_index > 1, 0.001)
+        await asyncio.sleep(0.05)
+        leader.pause(4)
+        partition(cluster, [leader], [x])
+        x.crash(power=False)
+        await until(lambda: x.down)
+        x.volume = Volume.empty()
+        x.start()
+        await asyncio.sleep(1.5)
+        cluster.network.heal()
+        partition(cluster, [leader, d], [b, c, x])
+        await until(lambda: responses)
+        assert not isinstance(responses[0], Exception), responses
+        cluster.network.heal()
+        await all_have_the_writes(cluster)
+
+    simulate(scenario)
+
+
+def test_a_new_voter_takes_a_new_id_rather_than_wait_beside_a_leader() -> None:
+    async def scenario(cluster: SimCluster) -> None:
+        leader, dead, _, _, x = await with_fifth_voter(cluster)
+        added = set(leader.members.conf_state.voters)
+        await kill(dead)
+        x.start()
+        await until(lambda: x.listening and leader.members.is_voter(x.number))
+        assert x.number not in added
 
     simulate(scenario)

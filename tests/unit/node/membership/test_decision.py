@@ -17,6 +17,7 @@ from esker.node.membership.advice import advise
 from esker.node.membership.decision import Action, Decision, Reason, decide
 from esker.node.membership.facts import Cluster, Condition, Directory, Flags, Heard, Report
 from esker.node.membership.peers import Description, read_description
+from esker.node.membership.survey import announcement
 from esker.raft.core.types import Position
 from tests.unit.node.membership.world import directory_of, flags_of, real_state, url
 
@@ -60,14 +61,13 @@ def test_the_id_of_an_interrupted_repair_is_never_taken() -> None:
     assert decide(flags_of("n3", "existing"), EMPTY, hearing(state)).action is Action.REPLACE
 
 
-def at_unused_seat(*peers: str, is_learner: bool = False) -> Decision:
+def at_unused_seat(*peers: str, is_learner: bool = False, seconds: float = 0) -> Decision:
     """What n0 decides if its fellow voters are as described. Later ones have longer logs."""
     members = [Member(10 + n, f"n{n}", [url(f"n{n}")]) for n in range(len(peers) + 1)]
     members[0].name, members[0].isLearner = "", is_learner
-    leader = next((m.ID for m, kind in zip(members[1:], peers, strict=True) if "leads" in kind), 0)
     reports = []
     for member, kind in zip(members[1:], peers, strict=True):
-        state = replace(REAL, members=members, member=member.ID, leader=leader)
+        state = replace(REAL, members=members, member=member.ID, has_leader="leads" in peers)
         state.position = Position(100 - member.ID, 2, member.ID)
         if "unstarted" in kind:
             member.name = ""
@@ -78,7 +78,7 @@ def at_unused_seat(*peers: str, is_learner: bool = False) -> Decision:
         if "silent" not in kind:
             reports.append(Report(state, member.peerURLs[0]))
     flags = flags_of("n0", "only itself")._replace(peers={"n1": frozenset([url("n1")])})
-    return decide(flags, EMPTY, Heard(reports, inf))
+    return decide(flags, EMPTY, Heard(reports, seconds))
 
 
 @pytest.mark.parametrize(
@@ -93,18 +93,35 @@ def at_unused_seat(*peers: str, is_learner: bool = False) -> Decision:
         (["up", "unstarted, silent"], ["member c"]),
         (["up", "up", "silent"], []),
         (["up", "silent", "silent"], ["n2", "n3"]),
-        (["leads", "up", "up", "silent"], []),
-        (["up", "up", "up", "leads, silent"], ["n4"]),
-        (["leads", "up", "unstarted, empty", "silent"], ["n4"]),
+        (["up", "unstarted, empty", "silent"], ["n3"]),
+        (["leads", "up", "up", "silent"], ["n4"]),
     ],
     ids=str,
 )
-def test_an_unused_seat_is_taken_after_hearing_from_every_quorum(
+def test_an_unused_seat_is_taken_after_hearing_from_the_other_voters(
     peers: list[str], missing: list[str]
 ) -> None:
     decision = at_unused_seat(*peers)
     assert list(decision.peers) == missing
     assert decision.reason is (Reason.MISSING_VOTERS if missing else Reason.SEAT_UNUSED)
+
+
+@pytest.mark.parametrize(("first", "action"), [("leads", Action.REPLACE), ("up", Action.WAIT)])
+def test_a_voter_that_stays_silent_calls_for_a_new_id(first: str, action: Action) -> None:
+    assert at_unused_seat(first, "up", "up", "silent", seconds=5).action is action
+
+
+@pytest.mark.parametrize(
+    "condition", [each for each in Condition if not Directory(each).is_empty], ids=str
+)
+def test_a_peer_that_holds_its_files_back_is_not_taken_for_new(condition: Condition) -> None:
+    """A lagging peer does not know that n2 has started."""
+    lagging = replace(REAL, members=[replace(each, name="") for each in REAL.members], index=1)
+    waiting = Decision(Action.REPLACE, Reason.SEAT_USED, Cluster(lagging), N2)
+    directory = Directory(condition, real_state("n2"))
+    said = announcement(flags_of("n2", "all members"), directory, waiting, Heard())
+    decision = decide(flags_of("n3", "all members"), EMPTY, hearing(lagging, said))
+    assert decision.reason is Reason.MISSING_VOTERS
 
 
 def test_a_learner_joins_whenever_the_voters_have_a_quorum() -> None:
@@ -146,7 +163,7 @@ def test_one_member_with_old_files_stops_only_an_unused_cluster(
 def test_a_forced_cluster_does_not_give_way_to_the_members_that_it_has_removed() -> None:
     state = replace(real_state("n3"), origin=9, members=[N3])
     forced = Directory(Condition.INTACT, state, removed=[N1.ID, N2.ID])
-    heard = hearing(replace(REAL, leader=N1.ID, index=1000))
+    heard = hearing(replace(REAL, has_leader=True, index=1000))
     assert decide(flags_of("n3", "all members"), forced, heard).action is Action.OPEN
 
 
@@ -154,7 +171,7 @@ def test_a_forced_cluster_does_not_give_way_to_the_members_that_it_has_removed()
     "kinship", [{}, {"cluster": 5, "source": "digest"}], ids=["forced", "restored"]
 )
 def test_of_two_siblings_the_one_with_the_shorter_log_stops(kinship: dict[str, Any]) -> None:
-    junior = replace(real_state("n3"), origin=8, members=[N3], source="digest", leader=N1.ID)
+    junior = replace(real_state("n3"), origin=8, members=[N3], source="digest", has_leader=True)
     senior = replace(junior, **kinship, origin=9, members=[N1], member=N1.ID, index=200)
     for name, own, other, reason in [
         ("n3", junior, senior, Reason.SIBLING),
@@ -167,16 +184,16 @@ def test_of_two_siblings_the_one_with_the_shorter_log_stops(kinship: dict[str, A
 
 
 def test_a_wiped_member_that_had_been_repaired_is_told_that_it_was_wiped() -> None:
-    twin = replace(REAL, origin=9, members=[N1], index=1000, leader=N1.ID)
-    real = replace(real_state("n2"), members=[replace(N1, ID=4), N2, N3], leader=N1.ID)
+    twin = replace(REAL, origin=9, members=[N1], index=1000, has_leader=True)
+    real = replace(real_state("n2"), members=[replace(N1, ID=4), N2, N3], has_leader=True)
     directory, heard = Directory(Condition.INTACT, twin), Heard([Report(real)], inf)
     assert decide(flags_of("n1", "only itself"), directory, heard).reason is Reason.TWIN
 
 
 def test_an_empty_cluster_that_has_gained_a_member_still_gives_way() -> None:
     gained = Member(4, "n4", [url("n4")])
-    twin = replace(REAL, origin=9, members=[N1, gained], index=1000, leader=N1.ID)
-    real = replace(real_state("n2"), leader=N1.ID)
+    twin = replace(REAL, origin=9, members=[N1, gained], index=1000, has_leader=True)
+    real = replace(real_state("n2"), has_leader=True)
     for name, own, other, reason in [
         ("n1", twin, real, Reason.TWIN),
         ("n2", real, twin, Reason.INTACT),
@@ -192,7 +209,7 @@ def test_stale_flags_do_not_stop_a_cluster_that_has_moved(size: int) -> None:
     own = Directory(Condition.INTACT, replace(REAL, members=moved))
     for names in ("b", ""):
         members = [Member(7 + n, names, each.peerURLs) for n, each in enumerate(REAL.members)]
-        other = Description(900, members, 5, 5, member=8, leader=N1.ID)
+        other = Description(900, members, 5, 5, member=8, has_leader=True)
         decision = decide(flags_of("n1", "all members"), own, hearing(other, other))
         assert decision.action is Action.OPEN
 
@@ -200,15 +217,15 @@ def test_stale_flags_do_not_stop_a_cluster_that_has_moved(size: int) -> None:
 @pytest.mark.parametrize("force", ["true", "false"])
 @pytest.mark.parametrize("size", [1, 3])
 def test_a_copy_can_be_forced_elsewhere_while_the_original_runs(force: str, size: int) -> None:
-    original = replace(REAL, members=REAL.members[:size], leader=N1.ID, index=900, process=1)
+    original = replace(REAL, members=REAL.members[:size], has_leader=True, index=900, process=1)
     copy = replace(REAL, origin=9, members=[replace(N1, name="test")]) if force == "false" else REAL
     flags = flags_of("test", "only itself", f"--force-new-cluster={force}")
     assert decide(flags, Directory(Condition.INTACT, copy), hearing(original)).action is Action.OPEN
 
 
 def test_two_copies_of_a_lone_restore_do_not_both_serve() -> None:
-    own = replace(REAL, members=[replace(N1, name="n3")], leader=N1.ID, index=5)
-    other = replace(REAL, members=[N1], origin=9, leader=N1.ID, process=1)
+    own = replace(REAL, members=[replace(N1, name="n3")], has_leader=True, index=5)
+    other = replace(REAL, members=[N1], origin=9, has_leader=True, process=1)
     decision = decide(
         flags_of("n3", "all members"), Directory(Condition.INTACT, own), hearing(other)
     )
@@ -225,7 +242,7 @@ def test_a_damaged_member_that_has_moved_does_not_take_the_seat_at_its_old_addre
 @pytest.mark.parametrize(("revision", "action"), [(1, Action.OPEN), (2, Action.WAIT)])
 def test_a_member_that_was_left_out_serves_no_old_data(revision: int, action: Action) -> None:
     """The others were restored or founded anew. If they have no data, they must hear from it."""
-    heard = hearing(replace(REAL, origin=9, index=5, revision=revision, leader=N1.ID))
+    heard = hearing(replace(REAL, origin=9, index=5, revision=revision, has_leader=True))
     decision = decide(flags_of("n3", "all members"), directory_of("n3", "intact"), heard)
     assert (decision.action, decision.reason) == (action, Reason.RIVAL)
 

@@ -102,7 +102,7 @@ class Machine:
 
     def says(self) -> Description | None:
         if self.is_running:
-            return replace(self.state, leader=int(self.has_leader), process=self.heard.process)
+            return replace(self.state, has_leader=self.has_leader, process=self.heard.process)
         return self.answer
 
     def lists(self, other: Machine) -> bool:
