@@ -7,7 +7,7 @@ READY := $(VENV)/.ready
 INSTALL := $(BIN)/python -m pip install --quiet --constraint constraints.txt --editable
 SEEDS ?= 300
 
-.PHONY: help demo run check format test test-all coverage sim planted-seeds chaos soak bench site \
+.PHONY: help demo run check format test system compat deploy coverage sim planted-seeds chaos soak bench site \
 	dist eskerctl docker constraints clean
 
 help:
@@ -35,11 +35,17 @@ format: $(READY) ## format the code and apply the linter's automatic fixes
 	$(BIN)/ruff check --fix-only .
 	$(BIN)/ruff format .
 
-test: ## the gate: `check`, the docs, 50 simulation seeds and the cluster tests (15 to 20 minutes)
+test: ## the gate: `check`, the docs build, fixed seeds and the README's promises (10 minutes)
 	.ci/run
 
-test-all: $(READY) ## everything that the gate leaves out; PARTS="simulation browser" selects parts
-	VENV=$(VENV) .ci/test-all $(PARTS)
+system: $(READY) ## esker on real processes, with faults and hostile clients
+	VENV=$(VENV) .ci/tier system
+
+compat: $(READY) ## etcd, its tools and clients, Kubernetes, Patroni and upgrades
+	VENV=$(VENV) .ci/tier compat
+
+deploy: $(READY) ## the console, Docker, Helm, systemd, packages and the commands in the docs
+	VENV=$(VENV) .ci/tier deploy
 
 coverage: $(READY) ## branch coverage of the fast tests, with an HTML report in build/coverage
 	$(BIN)/python -m pytest -q -m "not slow" --timeout=600 --cov --cov-report=term --cov-report=html

@@ -1,4 +1,4 @@
-# Shared by the two test tiers, .ci/run and .ci/test-all. The caller sets BIN to the bin/ directory
+# Shared by .ci/run and .ci/tier. The caller sets BIN to the bin/ directory
 # of a virtual environment and SCRATCH to a temporary directory.
 # shellcheck shell=bash
 
@@ -45,16 +45,12 @@ finish() {
 # CPU-bound tests: one worker per core.
 run_pytest() { "$BIN/python" -m pytest -q -p no:cacheprovider "$@"; }
 
-# Tests with real processes. They spend much of their time waiting, so they get three workers
-# (WORKERS overrides that). A busy machine can make them miss a timeout, so up to five are retried
-# once, with the first failure shown. A consistency violation found by a chaos run is never retried.
-run_pytest_with_processes() {
-    run_pytest -n "${WORKERS:-3}" --durations=25 --reruns 1 --max-suite-reruns 5 \
-        --rerun-show-tracebacks --rerun-except illegal --rerun-exclude-path tests/property \
-        --rerun-exclude-path tests/simulation --rerun-exclude-path tests/fuzz "$@"
-}
+# Tests with real processes spend much of their time waiting, so they get three workers (WORKERS
+# overrides that). Nothing is retried: a consensus bug shows as a test that fails now and then.
+run_pytest_with_processes() { run_pytest -n "${WORKERS:-3}" --durations=15 "$@"; }
 
-# -- System packages. They are installed only when running as root on Debian or a derivative.
+# -- Tools. Debian packages are installed only when running as root on Debian or a derivative, and
+# conda-forge's only if micromamba is available. The tests that need a missing one are skipped.
 
 can_install() { [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null; }
 
@@ -80,48 +76,50 @@ install_postgresql() {
         apt_install postgresql
 }
 
-# etcd 3.4 to compare against, and promtool to check the alerting rules.
-install_gate_tools() {
-    can_install || return 0
-    python3 -c 'import ensurepip' 2>/dev/null || apt_install python3-venv
-    { command -v etcd && command -v etcdctl; } >/dev/null || apt_install etcd-server etcd-client
-    command -v promtool >/dev/null || install_promtool
-}
+# debian PROGRAM PACKAGE...: install the packages unless the program is on the PATH.
+debian() { command -v "$1" >/dev/null || ! can_install || apt_install "${@:2}"; }
 
-# debootstrap for the containers' base image, a C compiler for disk fault injection, Go with etcd's
-# client, Chromium for the console, and Patroni with PostgreSQL.
-install_extended_tools() {
-    can_install || return 0
-    install_gate_tools
-    command -v debootstrap >/dev/null || apt_install debootstrap
-    command -v cc >/dev/null || apt_install gcc libc6-dev
-    command -v go >/dev/null || apt_install golang-go
-    [ -d /usr/share/gocode/src/go.etcd.io/etcd/clientv3 ] || apt_install golang-etcd-server-dev
-    command -v chromedriver >/dev/null || apt_install chromium chromium-driver
-    command -v patroni >/dev/null || apt_install patroni python3-etcd
-    compgen -G '/usr/lib/postgresql/*/bin/initdb' >/dev/null || install_postgresql
-}
-
-# Debian does not package kube-apiserver, but conda-forge does. The tests read KUBE_APISERVER.
-install_kube_apiserver() {
-    local prefix="$PWD/build/kubernetes"
-    [ -z "${KUBE_APISERVER:-}" ] || return 0
-    if [ ! -x "$prefix/bin/kube-apiserver" ]; then
-        command -v micromamba >/dev/null || return 0
-        micromamba create --yes --quiet --prefix "$prefix" --channel conda-forge --no-deps \
-            'kubernetes-server>=1.30' >/dev/null || return
-    fi
-    export KUBE_APISERVER="$prefix/bin/kube-apiserver"
-}
-
-# conda_program PROGRAM PACKAGE: put a program that Debian does not package on the PATH.
-conda_program() {
+# conda PROGRAM PACKAGE [OPTION...]: put a program that Debian does not package on the PATH.
+conda() {
     local prefix="$PWD/build/$1"
     ! command -v "$1" >/dev/null || return 0
     if [ ! -x "$prefix/bin/$1" ]; then
         command -v micromamba >/dev/null || return 0
-        micromamba create --yes --quiet --prefix "$prefix" --channel conda-forge "$2" \
+        micromamba create --yes --quiet --prefix "$prefix" --channel conda-forge "${@:2}" \
             >/dev/null || return
     fi
     export PATH="$PATH:$prefix/bin"
+}
+
+install_etcd() { debian etcd etcd-server && debian etcdctl etcd-client; }
+
+install_kube_apiserver() {
+    [ -z "${KUBE_APISERVER:-}" ] || return 0
+    conda kube-apiserver 'kubernetes-server>=1.30' --no-deps || return
+    KUBE_APISERVER=$(command -v kube-apiserver || true)
+    export KUBE_APISERVER
+}
+
+install_gate_tools() {
+    python3 -c 'import ensurepip' 2>/dev/null || ! can_install || apt_install python3-venv
+}
+
+# The C compiler builds the library that injects disk faults.
+install_system_tools() { debian cc gcc libc6-dev; }
+
+install_compat_tools() {
+    install_etcd && install_kube_apiserver && conda weed seaweedfs &&
+        debian go golang-go && debian patroni patroni python3-etcd || return
+    can_install || return 0
+    [ -d /usr/share/gocode/src/go.etcd.io/etcd/clientv3 ] || apt_install golang-etcd-server-dev ||
+        return
+    compgen -G '/usr/lib/postgresql/*/bin/initdb' >/dev/null || install_postgresql
+}
+
+# debootstrap builds the containers' base image, and promtool checks the alerting rules.
+install_deploy_tools() {
+    install_etcd && install_kube_apiserver && conda helm kubernetes-helm &&
+        debian debootstrap debootstrap && debian chromedriver chromium chromium-driver &&
+        debian systemd-analyze systemd || return
+    command -v promtool >/dev/null || ! can_install || install_promtool
 }

@@ -1,14 +1,7 @@
-"""Test tiers and Hypothesis profiles.
+"""Test tiers and Hypothesis profiles; tests/README.md explains both.
 
-A test's markers put it in exactly one tier:
-
-    (none)     fast       `make check` and the gate, `.ci/run`
-    slow       gate       `.ci/run`
-    extended   test-all   `make test-all`; implies `slow`
-
-Property tests draw the same examples on every run, so failures are reproducible. Set
-HYPOTHESIS_PROFILE to `many` for five times as many, or to `thorough` for 50 times as many, with
-new ones on every run.
+A test belongs to the tier of its closest marker, or else to that of its folder. Such tests are also
+marked `slow`. The rest are fast, and run in `make check` and in the gate.
 """
 
 from __future__ import annotations
@@ -24,14 +17,12 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 TESTS = Path(__file__).parent
-FOLDER_MARKERS = {
-    TESTS / "cluster": "slow",
-    TESTS / "browser": "extended",
-    TESTS / "docker": "extended",
-    TESTS / "fuzz": "extended",
-    TESTS / "helm": "extended",
+TIERS = ("gate", "system", "compat", "deploy")
+FOLDER_TIERS = {
+    TESTS / "cluster": "system",
+    **{TESTS / name: "deploy" for name in ("browser", "docker", "docs", "helm", "package")},
 }
-"""Folders without fast tests, and the marker that all their tests get."""
+"""Folders without fast tests, and the default tier of their tests."""
 
 if signal.getsignal(signal.SIGINT) == signal.SIG_IGN:
     # A shell's background jobs ignore SIGINT, and child processes inherit that. Some tests need to
@@ -51,23 +42,34 @@ settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", "fast"))
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--tier", choices=TIERS, help="run only the slow tests of this tier")
     parser.addoption("--fail-on-skip", action="store_true", help="report skipped tests as failed")
     parser.addoption("--allow-skip", metavar="REGEX", help="skip reasons that do not count")
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
     """Keep a fast run from importing the slow-only folders, which need the `dev` extra."""
-    if config.option.markexpr == "not slow" and collection_path in FOLDER_MARKERS:
+    if config.option.markexpr == "not slow" and collection_path in FOLDER_TIERS:
         return True
     return None
 
 
+def tier_of(item: pytest.Item) -> str:
+    """The test's tier, or an empty string for a fast test."""
+    tiers = [mark.name for mark in item.iter_markers() if mark.name in TIERS]
+    tiers += [tier for folder, tier in FOLDER_TIERS.items() if folder in item.path.parents]
+    return tiers[0] if tiers else ""
+
+
 def pytest_itemcollected(item: pytest.Item) -> None:
-    for folder, marker in FOLDER_MARKERS.items():
-        if folder in item.path.parents:
-            item.add_marker(marker)
-    if item.get_closest_marker("extended"):
+    if tier_of(item):
         item.add_marker("slow")
+
+
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    if tier := config.option.tier:
+        config.hook.pytest_deselected(items=[item for item in items if tier_of(item) != tier])
+        items[:] = [item for item in items if tier_of(item) == tier]
 
 
 @pytest.hookimpl(wrapper=True)

@@ -14,8 +14,6 @@ from tests.cluster.conftest import NewCluster
 from tests.cluster.harness import Cluster, wait_until
 from tests.cluster.test_eskerctl_top import NOISY, twenty_clients
 
-pytestmark = pytest.mark.extended
-
 HOSTILE = {
     b"evil/<script>window.pwned=1": b"<script>window.pwned=1</script>",
     b'evil/"><img src=x onerror=window.pwned=1>': b'"><img src=x onerror=window.pwned=1>',

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from pathlib import Path
 
-import pytest
 from selenium.webdriver import ActionChains
 
 from tests.browser.page import Page
@@ -12,8 +11,6 @@ from tests.browser.test_eskerctl_ui import eskerctl_ui
 from tests.cluster.conftest import NewCluster
 from tests.cluster.harness import wait_until
 from tests.cluster.space_stories.story import running_etcd
-
-pytestmark = pytest.mark.extended
 
 REQUESTS, DISK = '.chart[data-id="Requests"]', '.chart[data-id="Disk, p99"]'
 SERVE_HISTORY = """

@@ -5,16 +5,12 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
-import pytest
-
 from tests.browser.page import Page
 from tests.browser.test_eskerctl_ui import eskerctl_ui
 from tests.cluster.conftest import NewCluster
 from tests.cluster.eskerctl import Background
 from tests.cluster.space_stories.story import running_etcd
 from tests.cluster.test_times import sampled, wait_backed_up
-
-pytestmark = pytest.mark.extended
 
 TIME = r"\d{4}-\d\d-\d\d \d\d:\d\d:\d\d"
 

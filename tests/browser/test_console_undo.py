@@ -4,16 +4,12 @@ from __future__ import annotations
 
 from pathlib import Path
 
-import pytest
-
 from tests.browser.page import Page
 from tests.browser.test_eskerctl_ui import eskerctl_ui
 from tests.cluster.conftest import NewCluster
 from tests.cluster.space_stories.story import running_etcd
 from tests.cluster.test_eskerctl_undo import contents, fill_and_delete
 from tests.etcd_snapshots import unpack
-
-pytestmark = pytest.mark.extended
 
 
 def confirm(page: Page, result: str) -> None:

@@ -20,8 +20,6 @@ from tests.cluster.harness import wait_until
 from tests.cluster.space_stories.story import running_etcd
 from tests.etcd_snapshots import unpack
 
-pytestmark = pytest.mark.extended
-
 ESKERCTL = (sys.executable, "-m", "esker.ctl")
 KUBERNETES = "kubernetes-controllers-3.6"
 SECRET = b'{"apiVersion": "v1", "kind": "Secret", "data": {"a": "%b"}}'

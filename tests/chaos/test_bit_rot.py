@@ -14,7 +14,7 @@ from tests.chaos import disks
 from tests.cluster import eskerctl
 from tests.cluster.harness import Cluster, Member, wait_until
 
-pytestmark = [pytest.mark.extended, pytest.mark.timeout(180)]
+pytestmark = [pytest.mark.system, pytest.mark.timeout(180)]
 
 MARK = b"a value that is easy to find in a file: "
 

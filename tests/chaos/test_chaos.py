@@ -16,7 +16,7 @@ from tests.chaos.verdict import judge
 from tests.cluster.client import NO_ANSWER, ApiError
 from tests.cluster.harness import wait_until
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.gate, pytest.mark.timeout(300)]
 
 NEAR = ("kill-leader", "kill-all", "isolate-leader", "mute-leader", "bridge", "replace-member")
 
@@ -40,7 +40,7 @@ def test_a_short_run_is_legal(tmp_path: Path) -> None:
     assert judge(history).verdict == "illegal"
 
 
-@pytest.mark.extended
+@pytest.mark.system
 @pytest.mark.timeout(600)
 def test_a_run_with_all_faults_is_legal(tmp_path: Path) -> None:
     report, history = run(Settings(seconds=75, seed=1, rate=120), tmp_path / "members")

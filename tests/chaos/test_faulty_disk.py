@@ -24,7 +24,7 @@ from tests.chaos.faulty_disk import (
 )
 from tests.cluster.harness import Cluster, Member, wait_until
 
-pytestmark = [pytest.mark.extended, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.system, pytest.mark.timeout(300)]
 
 
 class Failing(NamedTuple):

@@ -21,7 +21,7 @@ from tests.cluster.eskerctl import environment, ok, run
 from tests.cluster.harness import ROOT, Cluster, Member, wait_until
 from tests.cluster.test_members import add, eventually, newcomer
 
-pytestmark = [pytest.mark.extended, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.compat, pytest.mark.timeout(600)]
 
 PREVIOUS_RELEASE = "d3fce15fca6ecfffe019f18501dec47ccfd37486"
 FLAGS = {

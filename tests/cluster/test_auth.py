@@ -21,7 +21,7 @@ from cryptography.hazmat.primitives.serialization import (
 from tests.cluster.client import ApiError, Client, b64
 from tests.cluster.harness import PATIENT, Cluster, Member, wait_until
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(180)]
+pytestmark = pytest.mark.timeout(180)
 
 PASSWORDS = {"root": "Rt9-Geheimnis", "alice": "Al7-Geheimnis", "bob": "Bo5-Geheimnis"}
 CHEAP = {"bcrypt_cost": 4}

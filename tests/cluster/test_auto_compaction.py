@@ -7,7 +7,7 @@ import pytest
 from tests.cluster.client import ApiError
 from tests.cluster.harness import Cluster, Member, wait_until
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(120)]
+pytestmark = pytest.mark.timeout(120)
 
 PROPOSED = "starting auto compaction"
 COMPACTED = "required revision has been compacted"

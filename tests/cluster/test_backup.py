@@ -25,12 +25,9 @@ from tests.cluster.eskerctl import all_of, ok, run
 from tests.cluster.etcd_programs import RELEASES, Release
 from tests.cluster.harness import Cluster, wait_until
 
-pytestmark = pytest.mark.slow
-
 ESKER, ETCD = Release("esker", "", ""), RELEASES[1]
 if "ETCD" in os.environ:
     ETCD = Release("other", os.environ["ETCD"], os.environ.get("ETCDUTL", ETCD.etcdctl))
-EXTENDED = pytest.mark.extended
 NewServers = Callable[[Release, int], Cluster]
 
 
@@ -57,9 +54,9 @@ def new_backup(tmp_path: Path, cluster: Cluster, *flags: str) -> BackupProcess:
 @pytest.mark.parametrize(
     ("release", "seconds"),
     [
-        pytest.param(ESKER, 8, id="esker-short"),
-        pytest.param(ESKER, 60, id="esker", marks=EXTENDED),
-        pytest.param(ETCD, 60, id="etcd", marks=EXTENDED),
+        pytest.param(ESKER, 8, id="esker-short", marks=pytest.mark.gate),
+        pytest.param(ESKER, 60, id="esker"),
+        pytest.param(ETCD, 60, id="etcd", marks=pytest.mark.compat),
     ],
 )
 def test_restores_equal_a_model_after_faults(

@@ -21,7 +21,7 @@ from tests.cluster.conftest import NewCluster
 from tests.cluster.eskerctl import all_of, ok, run
 from tests.cluster.harness import free_port, wait_until
 
-pytestmark = [pytest.mark.extended, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.compat, pytest.mark.timeout(300)]
 boto3 = pytest.importorskip("boto3")
 
 URL = "s3://backups/cluster/one"

@@ -16,8 +16,6 @@ import pytest
 from tests.cluster.client import Client, b64
 from tests.cluster.harness import Cluster, Member
 
-pytestmark = pytest.mark.slow
-
 NewCluster = Callable[..., Cluster]
 
 BYTES, NUMBER, UNSIGNED, BOOL, ENUM, TEXTS = "bytes", "number", "unsigned", "bool", "enum", "texts"

@@ -14,8 +14,6 @@ import pytest
 
 from tests.cluster.harness import ROOT, Cluster, Member, wait_until
 
-pytestmark = pytest.mark.extended
-
 NewCluster = Callable[..., Cluster]
 
 KEYS = 60

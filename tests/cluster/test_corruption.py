@@ -16,8 +16,6 @@ from tests.cluster.client import ApiError
 from tests.cluster.conftest import NewCluster
 from tests.cluster.harness import Cluster, Member, wait_until
 
-pytestmark = pytest.mark.slow
-
 
 def corrupt(member: Member) -> None:
     """Alter the latest put in a stopped member's database.

@@ -21,8 +21,6 @@ import yaml
 from tests.cluster.certificates import Authority
 from tests.cluster.harness import ROOT, STOP_SECONDS, free_port
 
-pytestmark = pytest.mark.slow
-
 DEPLOYMENTS = sorted((Path(__file__).parent / "deployments").iterdir())
 
 Start = tuple[list[str], dict[str, str]]

@@ -7,8 +7,6 @@ import pytest
 from tests.cluster.client import ApiError
 from tests.cluster.harness import Cluster, wait_until
 
-pytestmark = pytest.mark.slow
-
 PATH = "maintenance/downgrade"
 
 

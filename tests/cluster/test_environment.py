@@ -15,8 +15,6 @@ from tests.cluster.conftest import NewCluster
 from tests.cluster.eskerctl import run
 from tests.cluster.harness import Member, wait_until
 
-pytestmark = pytest.mark.slow
-
 WITHOUT_LINUX = """
 import builtins, fcntl, os, socket
 del os.fdatasync, os.posix_fallocate, socket.TCP_USER_TIMEOUT

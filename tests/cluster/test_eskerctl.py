@@ -6,13 +6,9 @@ import json
 from collections.abc import Callable
 from pathlib import Path
 
-import pytest
-
 from tests.cluster.client import Client, b64
 from tests.cluster.eskerctl import Done, all_of, ok, run
 from tests.cluster.harness import Cluster, free_port, wait_until
-
-pytestmark = pytest.mark.slow
 
 NewCluster = Callable[..., Cluster]
 
@@ -199,7 +195,6 @@ def test_leader_can_be_replaced(cluster: Cluster) -> None:
 EXCEEDED = "Error: etcdserver: mvcc: database space exceeded"
 
 
-@pytest.mark.extended
 def test_recovery_from_a_full_database(new_cluster: NewCluster) -> None:
     cluster = new_cluster(3, quota_backend_bytes=4 << 20, auto_compaction_retention=0).start()
     at = all_of(cluster)

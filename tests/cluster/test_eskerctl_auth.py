@@ -4,12 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-import pytest
-
 from tests.cluster.eskerctl import Background, Done, all_of, ok, run
 from tests.cluster.harness import Cluster
-
-pytestmark = pytest.mark.slow
 
 NewCluster = Callable[..., Cluster]
 ROOT = ("--user", "root:rpw")

@@ -16,7 +16,7 @@ from tests.cluster.eskerctl import ok, run
 from tests.cluster.etcd_programs import RELEASES
 from tests.cluster.harness import Member, free_port, wait_until
 
-pytestmark = pytest.mark.extended
+pytestmark = pytest.mark.compat
 
 PROGRAMS = {release.name: release.etcd for release in RELEASES}
 if "ETCD" in os.environ:

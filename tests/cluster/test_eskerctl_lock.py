@@ -11,8 +11,6 @@ import pytest
 from tests.cluster.eskerctl import Background, all_of, ok, run
 from tests.cluster.harness import Cluster, wait_until
 
-pytestmark = pytest.mark.slow
-
 NewCluster = Callable[..., Cluster]
 
 

@@ -4,12 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-import pytest
-
 from tests.cluster.eskerctl import Background, all_of, ok, run
 from tests.cluster.harness import Cluster, Member, free_port, wait_until
-
-pytestmark = pytest.mark.slow
 
 NewCluster = Callable[..., Cluster]
 

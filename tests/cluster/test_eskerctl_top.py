@@ -16,8 +16,6 @@ from tests.cluster.etcd_programs import RELEASES
 from tests.cluster.grpc_client import GrpcClient
 from tests.cluster.harness import Cluster, Member, wait_until
 
-pytestmark = pytest.mark.slow
-
 NOISY = "/registry/events/shop/"
 
 
@@ -59,7 +57,6 @@ def test_the_noisy_client_is_at_the_top_although_a_member_is_down(cluster: Clust
     assert [each["name"] for each in report["members"] if each["error"]] == [down.name]
 
 
-@pytest.mark.extended
 def test_etcd_shows_writes_and_needs_root(new_cluster: NewCluster) -> None:
     if not RELEASES[1].etcd:
         pytest.skip("etcd 3.5 is not installed")

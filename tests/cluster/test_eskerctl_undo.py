@@ -21,8 +21,6 @@ from tests.cluster.eskerctl import Background, Done, all_of
 from tests.cluster.etcd_programs import RELEASES
 from tests.cluster.harness import Cluster, Member, wait_until
 
-pytestmark = pytest.mark.slow
-
 Ctl = Callable[..., Done]
 Start = Callable[..., Member]
 

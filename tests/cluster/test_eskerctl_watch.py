@@ -10,8 +10,6 @@ import pytest
 from tests.cluster.eskerctl import Background, all_of, ok, run
 from tests.cluster.harness import Cluster
 
-pytestmark = pytest.mark.slow
-
 NewCluster = Callable[..., Cluster]
 
 

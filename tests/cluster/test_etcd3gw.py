@@ -18,7 +18,7 @@ from urllib3.util import Retry
 
 from tests.cluster.harness import Cluster, Member, wait_until
 
-pytestmark = pytest.mark.extended
+pytestmark = pytest.mark.compat
 
 Result = TypeVar("Result")
 

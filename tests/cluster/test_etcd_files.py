@@ -26,7 +26,7 @@ ETCDCTL = os.environ.get("ETCDCTL", "") or shutil.which("etcdctl") or ""
 ETCDUTL = os.environ.get("ETCDUTL", "") or ETCDCTL
 
 pytestmark = [
-    pytest.mark.extended,
+    pytest.mark.compat,
     pytest.mark.skipif(not ETCD or not ETCDCTL, reason="etcd or etcdctl is not installed"),
 ]
 

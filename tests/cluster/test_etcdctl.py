@@ -22,7 +22,7 @@ from tests.cluster.etcd_programs import RELEASE_PARAMS, RELEASES, Release
 from tests.cluster.etcdctl import ENVIRONMENT, Etcdctl, Transcript
 from tests.cluster.harness import Cluster, Member, wait_until
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.compat, pytest.mark.timeout(400)]
 
 FORMATS = ("simple", "json", "fields", "table", "protobuf")
 ESKER = (sys.executable, "-m", "esker")
@@ -661,7 +661,7 @@ def test_eskerctl_reads_an_etcdctl_snapshot(on_three_members: Etcdctl, tmp_path:
     assert (tmp_path / "new/member").is_dir()
 
 
-@pytest.mark.extended
+@pytest.mark.compat
 def test_check_perf_and_datascale_run_without_errors(cluster: Cluster) -> None:
     """`check perf` takes a minute, so only one release runs. Its verdict depends on the speed of
     the machine, and may be FAIL.

@@ -21,7 +21,7 @@ from tests.cluster.space_stories.story import Etcd, running_etcd
 from tests.cluster.test_kubernetes import PROGRAM
 
 pytestmark = [
-    pytest.mark.extended,
+    pytest.mark.compat,
     pytest.mark.timeout(600),
     pytest.mark.skipif(not PROGRAM, reason="KUBE_APISERVER does not name an API server"),
 ]

@@ -17,8 +17,6 @@ from tests.cluster.conftest import NewCluster
 from tests.cluster.grpc_client import GrpcClient
 from tests.cluster.harness import PATIENT, Cluster, Member, wait_until
 
-pytestmark = pytest.mark.slow
-
 WRITERS = 4
 """The number of writers for each follower and protocol."""
 

@@ -19,7 +19,7 @@ QUOTA_BYTES = 4 << 20
 LARGE = b"x" * 20_000
 ROUNDS = 10
 
-pytestmark = [pytest.mark.extended, pytest.mark.timeout(180)]
+pytestmark = pytest.mark.timeout(180)
 
 
 def places(*prefixes: str) -> list[str]:

@@ -12,8 +12,6 @@ import pytest
 from tests.cluster.client import NO_ANSWER, ApiError
 from tests.cluster.harness import Cluster, Member, wait_until
 
-pytestmark = pytest.mark.slow
-
 NewCluster = Callable[..., Cluster]
 
 DISK_BYTES = 200 << 20

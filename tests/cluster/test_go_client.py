@@ -22,7 +22,7 @@ SOURCE = Path(__file__).parent / "go_client"
 LIBRARIES = Path("/usr/share/gocode")
 
 pytestmark = [
-    pytest.mark.extended,
+    pytest.mark.compat,
     pytest.mark.timeout(400),
     pytest.mark.xdist_group("go"),  # One process runs these tests, so the program is built once.
     pytest.mark.skipif(not shutil.which("go"), reason="Go is not installed"),

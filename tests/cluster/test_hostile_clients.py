@@ -30,7 +30,7 @@ from tests.cluster.harness import Cluster, Member, wait_until
 from tests.cluster.peer import Impostor, hello, pack_frame
 from tests.cluster.watching import create
 
-pytestmark = [pytest.mark.extended, pytest.mark.timeout(300)]
+pytestmark = pytest.mark.timeout(300)
 
 NewCluster = Callable[..., Cluster]
 

@@ -25,7 +25,7 @@ CLIENTS = 32
 """The number of concurrent requests."""
 
 pytestmark = [
-    pytest.mark.extended,
+    pytest.mark.compat,
     pytest.mark.timeout(1800),
     pytest.mark.skipif(not PROGRAM, reason="KUBE_APISERVER does not name an API server"),
 ]

@@ -11,7 +11,7 @@ import pytest
 
 from tests.cluster.harness import ROOT
 
-pytestmark = pytest.mark.extended
+pytestmark = pytest.mark.compat
 
 
 def run(module: str, *arguments: str) -> str:

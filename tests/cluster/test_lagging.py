@@ -7,7 +7,7 @@ import pytest
 from tests.cluster.client import b64
 from tests.cluster.harness import Cluster, Member, wait_until
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(120)]
+pytestmark = pytest.mark.timeout(120)
 
 KEYS = 300
 

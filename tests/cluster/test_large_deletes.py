@@ -13,7 +13,7 @@ from tests.cluster.client import prefix_end
 from tests.cluster.harness import Member
 from tests.cluster.watching import create_prefix
 
-pytestmark = [pytest.mark.extended, pytest.mark.timeout(180)]
+pytestmark = pytest.mark.timeout(180)
 
 KEYS = 200
 VALUE = b"x" * 999_999

@@ -16,7 +16,7 @@ from tests.cluster.client import NO_ANSWER, ApiError, Client, prefix_end
 from tests.cluster.grpc_client import GrpcClient
 from tests.cluster.harness import Cluster, Member, wait_until
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(120)]
+pytestmark = pytest.mark.timeout(120)
 
 TTL = 4
 NO_LEASE = 404

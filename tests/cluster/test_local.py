@@ -16,8 +16,6 @@ import pytest
 from tests.cluster.client import Client
 from tests.cluster.harness import ROOT, STOP_SECONDS, free_port, wait_until
 
-pytestmark = pytest.mark.slow
-
 COMMAND = (sys.executable, "-m", "esker", "local")
 
 

@@ -16,8 +16,6 @@ import pytest
 from tests.cluster.client import NO_ANSWER, ApiError, b64, prefix_end
 from tests.cluster.harness import Cluster, Member, wait_until
 
-pytestmark = pytest.mark.slow
-
 MUTEX = b"mutex"
 
 

@@ -4,12 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
-import pytest
-
 from tests.cluster.conftest import NewCluster
 from tests.cluster.harness import Member, wait_until
-
-pytestmark = pytest.mark.slow
 
 
 def test_one_survivor_forms_a_new_cluster_that_grows_again(

@@ -8,11 +8,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-import pytest
-
 from tests.cluster.harness import Cluster
-
-pytestmark = pytest.mark.slow
 
 
 def test_the_member_with_the_lost_writes_stops_and_keeps_them(

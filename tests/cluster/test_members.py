@@ -10,8 +10,6 @@ import pytest
 from tests.cluster.client import ApiError
 from tests.cluster.harness import PATIENT, Cluster, Member, free_port, wait_until
 
-pytestmark = pytest.mark.slow
-
 CONNECTED_SECONDS = 5.0
 """Members must have been connected for this long before a voter is added or removed."""
 
@@ -132,7 +130,6 @@ def learner_answers_little(learner: Member) -> None:
         assert refusal(learner, path, body) == refused, path
 
 
-@pytest.mark.extended
 def test_a_hundred_changes_back_to_back(tmp_path: Path) -> None:
     """A change only returns once Raft has applied it, so the next one is not rejected.
 

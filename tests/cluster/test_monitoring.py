@@ -48,8 +48,6 @@ etcd_server_client_requests_total{type, client_api_version}
 """
 """The metrics and the labels that the alerts and dashboards of etcd 3.6 use."""
 
-pytestmark = pytest.mark.slow
-
 
 class Selector(NamedTuple):
     """A metric in an expression, and the values that its labels must have ("" for any value)."""

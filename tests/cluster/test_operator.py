@@ -34,8 +34,7 @@ from tests.cluster.storage_faults import FAULTS, WRITES, database, read, write
 from tests.cluster.test_auth import CHEAP, switch_on
 from tests.cluster.test_members import add, eventually, newcomer
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(180)]
-extended = pytest.mark.extended
+pytestmark = pytest.mark.timeout(180)
 
 VALUE = "flipped bit in a value"
 
@@ -63,7 +62,6 @@ def grown(new_cluster: NewCluster) -> Cluster:
 # Rule 1; test_self_repair.py has the wiped member.
 
 
-@extended
 def test_a_member_from_before_authentication_admits_nobody(new_cluster: NewCluster) -> None:
     cluster = new_cluster(snapshot_count=5, snapshot_catchup_entries=0, **CHEAP).start()
     late = cluster.followers()[-1]
@@ -101,7 +99,6 @@ def test_a_wiped_member_that_lists_only_itself_is_repaired(grown: Cluster) -> No
     assert not re.search("fatal|critical", first.log(), re.IGNORECASE)
 
 
-@extended
 def test_a_wiped_member_without_its_initial_flags_is_repaired(filled: Cluster) -> None:
     member = filled[2]
     member.kill()
@@ -111,7 +108,6 @@ def test_a_wiped_member_without_its_initial_flags_is_repaired(filled: Cluster) -
     wait_whole(filled)
 
 
-@extended
 def test_a_member_remembers_its_cluster_if_its_directory_is_deleted(grown: Cluster) -> None:
     first, *others = grown
     for member in others:
@@ -121,7 +117,6 @@ def test_a_member_remembers_its_cluster_if_its_directory_is_deleted(grown: Clust
     wait_whole(grown.start())
 
 
-@extended
 def test_a_new_token_makes_a_new_cluster(grown: Cluster) -> None:
     """The others have joined with the printed settings, which have no token."""
     first, *others = grown
@@ -139,7 +134,6 @@ def test_a_new_token_makes_a_new_cluster(grown: Cluster) -> None:
     assert read(first) == {}
 
 
-@extended
 def test_the_volumes_of_two_generations_are_not_mixed(
     new_cluster: NewCluster, tmp_path: Path
 ) -> None:
@@ -158,7 +152,7 @@ def test_the_volumes_of_two_generations_are_not_mixed(
     says(member, "belong to different clusters")
 
 
-@pytest.mark.parametrize("keeps", ["the cluster", pytest.param("its own", marks=extended)])
+@pytest.mark.parametrize("keeps", ["the cluster", "its own"])
 def test_a_cluster_that_was_founded_in_ignorance_stops(grown: Cluster, keeps: str) -> None:
     first, *others = grown
     for member in grown:
@@ -197,7 +191,6 @@ def test_empty_members_join_the_one_that_was_restored(filled: Cluster) -> None:
     wait_whole(filled)
 
 
-@extended
 def test_new_members_do_not_found_beside_a_running_one(new_cluster: NewCluster) -> None:
     cluster = new_cluster()
     first, *new = cluster
@@ -214,7 +207,6 @@ def test_new_members_do_not_found_beside_a_running_one(new_cluster: NewCluster) 
     wait_until("it has a copy", lambda: has_writes(new[0]))
 
 
-@extended
 def test_a_member_restored_alone_waits_for_the_old_cluster(filled: Cluster) -> None:
     member, snapshot = filled[0], save(filled[0])
     member.stop()
@@ -227,7 +219,6 @@ def test_a_member_restored_alone_waits_for_the_old_cluster(filled: Cluster) -> N
     wait_whole(filled)
 
 
-@extended
 def test_a_new_cluster_is_forced_only_once(filled: Cluster) -> None:
     first, second, third = filled
     for member in filled:
@@ -264,7 +255,6 @@ def test_a_new_cluster_is_forced_only_once(filled: Cluster) -> None:
     assert third.wait_exit() == 1
 
 
-@extended
 def test_a_forgotten_force_flag_does_not_remove_healthy_members(filled: Cluster) -> None:
     member, other, _ = filled
     member.stop()
@@ -276,7 +266,6 @@ def test_a_forgotten_force_flag_does_not_remove_healthy_members(filled: Cluster)
     assert len(other.client.members()) == 3
 
 
-@extended
 def test_members_that_are_forced_together_leave_one_cluster(filled: Cluster) -> None:
     for member in filled:
         member.kill()
@@ -289,7 +278,6 @@ def test_members_that_are_forced_together_leave_one_cluster(filled: Cluster) -> 
     assert read(survivor) == WRITES
 
 
-@extended
 def test_members_that_are_restored_separately_leave_one_cluster(grown: Cluster) -> None:
     snapshot = save(grown[0])
     for member in grown:
@@ -303,7 +291,6 @@ def test_members_that_are_restored_separately_leave_one_cluster(grown: Cluster) 
     assert all("from the same data" in each.log() for each in grown if not each.running)
 
 
-@extended
 def test_a_copy_from_before_the_cluster_grew_takes_no_writes(new_cluster: NewCluster) -> None:
     cluster = new_cluster(1).start()
     first = cluster[0]
@@ -324,7 +311,7 @@ def test_a_copy_from_before_the_cluster_grew_takes_no_writes(new_cluster: NewClu
 # Rule 3: its own cluster, and one process for an ID
 
 
-@pytest.mark.parametrize("fault", [VALUE, pytest.param("wiped directory", marks=extended)])
+@pytest.mark.parametrize("fault", [VALUE, "wiped directory"])
 def test_a_member_is_not_adopted_by_a_cluster_that_lists_its_address(
     new_cluster: NewCluster, fault: str
 ) -> None:
@@ -348,7 +335,6 @@ def test_a_member_is_not_adopted_by_a_cluster_that_lists_its_address(
     assert "replaced a member" not in old[0].log() + old[1].log()
 
 
-@extended
 @pytest.mark.parametrize("then", ["it returns", "it is lost"])
 def test_a_new_voter_waits_for_both_others(filled: Cluster, then: str) -> None:
     """The silent one may hold writes that this member has acknowledged before a wipe."""
@@ -376,7 +362,6 @@ def test_a_new_voter_waits_for_both_others(filled: Cluster, then: str) -> None:
     wait_until("it has a copy", lambda: has_writes(new))
 
 
-@extended
 def test_a_lone_founder_asks_about_a_cluster_that_expects_a_member(
     filled: Cluster, new_cluster: NewCluster
 ) -> None:
@@ -406,7 +391,6 @@ def test_a_member_with_a_peers_directory_is_repaired(filled: Cluster) -> None:
     assert "is a copy of the directory of" in copy.log()
 
 
-@extended
 @pytest.mark.parametrize("advertises", ["its own URL", "the original's URL"])
 def test_a_clone_exits(filled: Cluster, tmp_path: Path, advertises: str) -> None:
     source, clone = filled.followers()[0], newcomer(filled, "n4", tmp_path)
@@ -430,7 +414,6 @@ def test_a_clone_exits(filled: Cluster, tmp_path: Path, advertises: str) -> None
     wait_until("it has a copy", lambda: has_writes(clone))
 
 
-@extended
 @pytest.mark.parametrize("is_damaged", [False, True])
 def test_the_directory_of_another_cluster_is_left_alone(
     filled: Cluster, new_cluster: NewCluster, is_damaged: bool
@@ -454,7 +437,7 @@ def test_the_directory_of_another_cluster_is_left_alone(
 # Rule 4: a passing fault passes
 
 
-@pytest.mark.parametrize("restarts", [False, pytest.param(True, marks=extended)])
+@pytest.mark.parametrize("restarts", [False, True])
 def test_a_late_volume_is_no_damage(new_cluster: NewCluster, restarts: bool) -> None:
     cluster = new_cluster()
     for member in cluster:
@@ -481,7 +464,6 @@ def test_a_late_volume_is_no_damage(new_cluster: NewCluster, restarts: bool) -> 
     assert [member.id for member in cluster] == ids
 
 
-@extended
 def test_a_bad_read_under_two_running_members_passes(filled: Cluster) -> None:
     *two, third = filled
     for member in two:
@@ -501,7 +483,6 @@ def test_a_bad_read_under_two_running_members_passes(filled: Cluster) -> None:
     wait_whole(filled)
 
 
-@extended
 def test_running_esker_by_hand_changes_nothing(new_cluster: NewCluster, tmp_path: Path) -> None:
     member = new_cluster(1, wal_dir=tmp_path / "volume").start()[0]
     write(member, "")
@@ -515,7 +496,6 @@ def test_running_esker_by_hand_changes_nothing(new_cluster: NewCluster, tmp_path
     wait_until("it serves", lambda: has_writes(member))
 
 
-@extended
 def test_members_that_have_all_lost_their_data_start_anew(filled: Cluster) -> None:
     *early, last = filled
     for member in early:
@@ -534,7 +514,7 @@ def test_members_that_have_all_lost_their_data_start_anew(filled: Cluster) -> No
 # Rule 5: the operator's tools
 
 
-@pytest.mark.parametrize("then", ["restored", pytest.param("empty", marks=extended)])
+@pytest.mark.parametrize("then", ["restored", "empty"])
 def test_a_directory_that_was_moved_away_is_not_recreated(filled: Cluster, then: str) -> None:
     snapshot, moved = save(filled[0]), filled.members if then == "restored" else filled.members[:1]
     filled[0].client.put(b"after", b"the snapshot")
@@ -554,7 +534,6 @@ def test_a_directory_that_was_moved_away_is_not_recreated(filled: Cluster, then:
     assert (filled[0].client.get(b"after") is None) == (then == "restored")
 
 
-@extended
 def test_waiting_members_leave_time_for_a_restore(filled: Cluster) -> None:
     snapshot = save(filled[0])
     for member in filled:
@@ -575,7 +554,6 @@ def test_waiting_members_leave_time_for_a_restore(filled: Cluster) -> None:
     wait_whole(filled)
 
 
-@extended
 @pytest.mark.parametrize("then", ["restores the others", "rejoins"])
 def test_a_second_restore_of_one_file_is_not_undone(filled: Cluster, then: str) -> None:
     def restore_one(member: Member) -> None:
@@ -599,7 +577,6 @@ def test_a_second_restore_of_one_file_is_not_undone(filled: Cluster, then: str) 
     assert (first.client.get(b"mistake") is None) == (then == "restores the others")
 
 
-@extended
 def test_an_interrupted_restore_is_not_an_empty_directory(new_cluster: NewCluster) -> None:
     member = new_cluster(1)[0]
     (member.data_dir / "restoring").mkdir(parents=True)
@@ -621,7 +598,6 @@ def small_disk(path: Path, megabytes: int) -> Iterator[None]:
         subprocess.run(["umount", "--lazy", str(path)], check=True)
 
 
-@extended
 def test_a_repair_takes_the_space_of_the_damaged_files(new_cluster: NewCluster) -> None:
     cluster = new_cluster()
     member = cluster[2]
@@ -640,7 +616,6 @@ def test_a_repair_takes_the_space_of_the_damaged_files(new_cluster: NewCluster) 
         member.kill()
 
 
-@extended
 def test_a_repair_is_visible_and_keeps_the_name(filled: Cluster) -> None:
     leader, member = filled.wait_leader(), filled.followers()[0]
 
@@ -659,7 +634,6 @@ def test_a_repair_is_visible_and_keeps_the_name(filled: Cluster) -> None:
     assert "has needed 2 repairs" in doctor().out
 
 
-@extended
 def test_growing_to_five_needs_no_pauses(grown: Cluster) -> None:
     for name in ("n4", "n5"):
         grow(grown, name)
@@ -679,7 +653,6 @@ def test_a_removed_member_exits_as_etcd_does(filled: Cluster) -> None:
     wait_until("it has a copy", lambda: has_writes(gone))
 
 
-@extended
 def test_a_member_is_replaced_by_hand_if_self_repair_is_off(filled: Cluster) -> None:
     member = filled[0]
     member.kill()

@@ -29,7 +29,7 @@ USER = "postgres" if os.getuid() == 0 else None
 START_SECONDS = 60.0
 
 pytestmark = [
-    pytest.mark.extended,
+    pytest.mark.compat,
     pytest.mark.timeout(300),
     pytest.mark.skipif(not PATRONI, reason="Patroni is not installed"),
     pytest.mark.skipif(not INITDB, reason="PostgreSQL is not installed"),

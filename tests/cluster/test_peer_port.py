@@ -33,8 +33,6 @@ from tests.cluster.peer import (
     snapshot_message,
 )
 
-pytestmark = pytest.mark.extended
-
 NewCluster = Callable[..., Cluster]
 Play = Callable[..., Impostor]
 

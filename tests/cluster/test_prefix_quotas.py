@@ -13,8 +13,6 @@ from tests.cluster.eskerctl import ok
 from tests.cluster.harness import Cluster, wait_until
 from tests.cluster.test_etcd_files import ETCD, new_etcd
 
-pytestmark = pytest.mark.slow
-
 PATH = "maintenance/quota/prefix"
 PREFIX = b"/events/"
 LARGE = bytes(COUNT_BYTES)
@@ -78,7 +76,6 @@ def test_usage_survives_crashes_a_snapshot_and_a_restore(
     wait_exact(restored(new_cluster, tmp_path / "backup.db"))
 
 
-@pytest.mark.extended
 @pytest.mark.skipif(not ETCD, reason="etcd is not installed")
 def test_quotas_apply_again_after_etcd_has_changed_the_keys(
     new_cluster: NewCluster, tmp_path: Path

@@ -21,7 +21,7 @@ import pytest
 from tests.cluster.etcd_programs import RELEASES
 from tests.cluster.harness import Cluster
 
-pytestmark = pytest.mark.extended
+pytestmark = pytest.mark.compat
 
 LIMIT_SECONDS = 300
 URL = "http://127.0.0.1:PORT"

@@ -14,7 +14,7 @@ from tests.cluster.client import b64
 from tests.cluster.etcd_programs import RELEASES, Release
 from tests.cluster.harness import Cluster
 
-pytestmark = [pytest.mark.extended, pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.compat, pytest.mark.timeout(400)]
 
 REQUESTS = 2000
 KEYS = (b"a", b"a\0", b"aa", b"ab", b"b", b"c", b"\0", b"\xff", b"")

@@ -17,7 +17,6 @@ from tests.cluster.test_large_deletes import memory
 from tests.protobuf_messages import google
 
 
-@pytest.mark.slow
 def test_get_with_stream_prints_what_get_prints(new_cluster: NewCluster) -> None:
     (member,) = new_cluster(1).start()
     for number in range(12):  # The first message has ten.
@@ -27,7 +26,6 @@ def test_get_with_stream_prints_what_get_prints(new_cluster: NewCluster) -> None
         assert ok(*get, "--stream", at=member.client_url) == ok(*get, at=member.client_url)
 
 
-@pytest.mark.extended
 @pytest.mark.timeout(300)
 def test_streaming_500_mb_adds_less_than_32_mib(new_cluster: NewCluster) -> None:
     """This measures anonymous memory. The mapped pages of the database do not count, because they

@@ -15,7 +15,7 @@ from tests.cluster.harness import Member
 ROUNDS = 60
 AT_ONCE = 40
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(120)]
+pytestmark = pytest.mark.timeout(120)
 
 
 def rude_put(member: Member, key: bytes) -> socket.socket:

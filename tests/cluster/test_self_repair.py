@@ -14,8 +14,6 @@ from tests.cluster.operating import follow, says
 from tests.cluster.storage_faults import all_vote
 from tests.cluster.test_auth import CHEAP, switch_on
 
-pytestmark = pytest.mark.slow
-
 
 def test_a_member_that_loses_its_log_while_running_repairs_itself(cluster: Cluster) -> None:
     leader = cluster.wait_leader()
@@ -82,7 +80,6 @@ def test_two_wiped_members_do_not_found_a_cluster(cluster: Cluster) -> None:
     wait_until("it has a copy", lambda: bool(waiting.client.get(b"k", serializable=True)), 60)
 
 
-@pytest.mark.extended
 def test_a_member_without_its_log_does_not_help_to_found_a_cluster(cluster: Cluster) -> None:
     *wiped, third = cluster
     third.client.put(b"k", b"v")

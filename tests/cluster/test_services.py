@@ -26,7 +26,7 @@ TOGETHER = 10
 WRITERS = 6
 OLD_REVISIONS = 4
 
-pytestmark = [pytest.mark.extended, pytest.mark.timeout(900)]
+pytestmark = pytest.mark.timeout(900)
 
 
 service = cache(services.service)

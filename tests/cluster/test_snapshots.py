@@ -17,8 +17,6 @@ from tests.cluster.harness import Cluster, Member, wait_until
 from tests.cluster.processes import children, unnamed_files
 from tests.cluster.test_etcd_files import ALL, LEASES, NewCluster, write_history
 
-pytestmark = pytest.mark.slow
-
 
 def etcdctl(release: Release, *arguments: str) -> str:
     if not release.complete:

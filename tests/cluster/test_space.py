@@ -17,8 +17,6 @@ ALL_HISTORY = {"auto_compaction_retention": 0}
 VALUE = b"x" * 20_000
 EXCEEDED = "etcdserver: mvcc: database space exceeded"
 
-pytestmark = pytest.mark.slow
-
 
 def fill(client: Client) -> int:
     """Overwrite a few keys until a write is rejected. Return the number of writes."""
@@ -169,7 +167,6 @@ def test_a_rejected_write_says_what_fills_the_database(new_cluster) -> None:
     assert cluster[0].log().count("NOSPACE alarm blocks writes") == 1
 
 
-@pytest.mark.extended
 @pytest.mark.timeout(240)
 def test_deleted_keys_make_a_full_cluster_writable_again(new_cluster) -> None:
     """Live data fills the quota, so the operator deletes keys. The cluster then compacts

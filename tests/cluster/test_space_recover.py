@@ -17,8 +17,6 @@ from tests.cluster.etcd_programs import RELEASES, Release
 from tests.cluster.harness import Cluster, wait_until
 from tests.cluster.test_members import add, newcomer
 
-pytestmark = pytest.mark.extended
-
 QUOTA_BYTES = 4 << 20
 ALL_HISTORY = {"auto_compaction_retention": 0}
 """Without automatic compaction, the database fills up."""

@@ -22,7 +22,7 @@ SERVERS = ("esker", "etcd")
 ETCD = RELEASES[-1]
 QUOTA_BYTES = 2 << 20
 
-pytestmark = pytest.mark.extended
+pytestmark = pytest.mark.compat
 
 
 def full_server(server: str, name: str, new_cluster: NewCluster, directory: Path) -> Cluster:

@@ -12,7 +12,7 @@ import pytest
 from tests.cluster.client import NO_ANSWER, ApiError, Client
 from tests.cluster.harness import Cluster, wait_until
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(180)]
+pytestmark = pytest.mark.timeout(180)
 
 WRITERS = 4
 ELECTION_TIMEOUT_MS = 8000

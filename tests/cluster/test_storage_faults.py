@@ -26,7 +26,7 @@ from tests.cluster.storage_faults import (
 )
 from tests.cluster.test_tls import secure_cluster
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(180)]
+pytestmark = pytest.mark.timeout(180)
 
 VALUE, LOG, TAIL = "flipped bit in a value", "flipped bit in the log", "zeroed tail of the log"
 VISIBLE = [fault for fault in FAULTS if fault not in (WIPED, OLDER)]
@@ -35,7 +35,9 @@ VISIBLE = [fault for fault in FAULTS if fault not in (WIPED, OLDER)]
 
 def cases(all_cases: Iterable[str], *, gate: Iterable[str] = ()) -> list[object]:
     return [
-        pytest.param(case, id=case.replace(" ", "-"), marks=[pytest.mark.extended][case in gate :])
+        pytest.param(
+            case, id=case.replace(" ", "-"), marks=[pytest.mark.gate] if case in gate else []
+        )
         for case in all_cases
     ]
 
@@ -100,7 +102,6 @@ def test_repair_of_a_member_that_lists_only_itself(new_cluster: NewCluster, faul
     check_repair(cluster, victim, fault)
 
 
-@pytest.mark.extended
 def test_repeated_repairs_back_off(new_cluster: NewCluster) -> None:
     cluster = new_cluster()
     victim = crash(cluster, "follower", LOG)
@@ -165,14 +166,12 @@ def test_a_lone_member_exits_with_advice(new_cluster: NewCluster, fault: str) ->
     check_lone_member(new_cluster(1).start()[0], fault)
 
 
-@pytest.mark.extended
 def test_the_advice_covers_a_separate_log_directory(
     new_cluster: NewCluster, tmp_path: Path
 ) -> None:
     check_lone_member(new_cluster(1, wal_dir=tmp_path / "other disk").start()[0], LOG)
 
 
-@pytest.mark.extended
 def test_a_new_cluster_cannot_be_forced_from_damaged_data(new_cluster: NewCluster) -> None:
     check_lone_member(new_cluster(1).start()[0], LOG, **{"force-new-cluster": "true"})
 
@@ -212,7 +211,6 @@ def test_a_repair_continues_when_the_quorum_returns(new_cluster: NewCluster, fau
     assert outcome.seconds is not None and outcome.wrong_reads == 0, outcome
 
 
-@pytest.mark.extended
 def test_the_only_intact_member_starts_a_new_cluster(new_cluster: NewCluster) -> None:
     cluster = new_cluster()
     victim = crash(cluster, "follower", LOG)

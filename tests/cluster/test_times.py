@@ -8,8 +8,6 @@ from contextlib import suppress
 from datetime import UTC, datetime
 from pathlib import Path
 
-import pytest
-
 from esker.ctl.backup.catalog import Catalog
 from esker.ctl.backup.errors import BackupError
 from esker.node.api.timeline import Timeline
@@ -18,8 +16,6 @@ from tests.cluster.conftest import NewCluster
 from tests.cluster.eskerctl import Background, ok, run
 from tests.cluster.harness import Cluster, Member, wait_until
 from tests.cluster.space_stories.story import running_etcd
-
-pytestmark = pytest.mark.slow
 
 
 def sampled(member: Member, revision: int) -> Timeline:

@@ -16,8 +16,6 @@ from tests.cluster.client import ApiError, Client
 from tests.cluster.harness import Cluster, Member, wait_until
 from tests.cluster.peer import Impostor, MessageType, Verdict, connect, hello, silent
 
-pytestmark = pytest.mark.slow
-
 QUICK_SECONDS = 7.0
 """Shorter than a member's 10 s timeout for an incomplete request."""
 

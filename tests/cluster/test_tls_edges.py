@@ -31,8 +31,6 @@ from tests.cluster.test_tls import (
     context_of,
 )
 
-pytestmark = pytest.mark.slow
-
 HANDSHAKE_SECONDS = 5.0
 SLOW_CLIENTS = 60
 FILES_MAX, CONNECTIONS_MAX = 300, 150

@@ -10,7 +10,7 @@ import pytest
 from tests.cluster.harness import Cluster, Member, wait_until
 from tests.cluster.watching import Watching, create, create_prefix
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(180)]
+pytestmark = pytest.mark.timeout(180)
 
 PAST_THE_LOG = 700
 """Enough 20 kB writes to exceed what a leader sends a member without an acknowledgement."""

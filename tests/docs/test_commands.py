@@ -12,7 +12,6 @@ from tests.docs.pages import PAGES, ROOT, commands, pattern, steps
 from tests.docs.reader import Reader
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)
 def test_commands_of_the_page(page: Path, tmp_path: Path) -> None:
@@ -20,7 +19,6 @@ def test_commands_of_the_page(page: Path, tmp_path: Path) -> None:
         reader.read()
 
 
-@pytest.mark.slow
 def test_metrics_in_the_documentation_exist() -> None:
     with Cluster() as cluster:
         present = metrics_page.page(cluster[0]).splitlines()

@@ -16,7 +16,7 @@ import pytest
 from tests.docs.pages import steps
 from tests.tidy.source import PACKAGES, ROOT
 
-pytestmark = [pytest.mark.extended, pytest.mark.timeout(900)]
+pytestmark = pytest.mark.timeout(900)
 
 EXAMPLE = ROOT / "examples/registry"
 

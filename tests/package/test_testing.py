@@ -35,7 +35,6 @@ def test_plugin_imports_neither_the_server_nor_the_members() -> None:
     assert done.stdout.split() == ["esker", "esker.pytest_plugin"]
 
 
-@pytest.mark.slow
 def test_clear_deletes_all_traces_of_a_test(cluster: Cluster) -> None:
     member = cluster[0]
     port = member.port
@@ -50,7 +49,6 @@ def test_clear_deletes_all_traces_of_a_test(cluster: Cluster) -> None:
         assert member.call(path).keys() == {"header"}
 
 
-@pytest.mark.slow
 def test_clear_starts_a_new_cluster_if_a_test_has_enabled_authentication(cluster: Cluster) -> None:
     member = cluster[0]
     member.call("auth/user/add", name="root", password="secret")
@@ -63,7 +61,6 @@ def test_clear_starts_a_new_cluster_if_a_test_has_enabled_authentication(cluster
     assert keys(cluster[0]) == 1
 
 
-@pytest.mark.slow
 def test_expired_lease_deletes_its_keys(cluster: Cluster) -> None:
     cluster.clear()
     member = cluster[0]
@@ -75,7 +72,6 @@ def test_expired_lease_deletes_its_keys(cluster: Cluster) -> None:
     assert keys(member) == 0
 
 
-@pytest.mark.slow
 def test_data_survives_a_restart(cluster: Cluster) -> None:
     cluster.clear()
     cluster[0].call("kv/put", key=KEY)
@@ -83,7 +79,6 @@ def test_data_survives_a_restart(cluster: Cluster) -> None:
     assert keys(cluster[0]) == 1
 
 
-@pytest.mark.slow
 def test_clear_restores_the_quota(cluster: Cluster) -> None:
     before = cluster[0].call("maintenance/quota")["quota"]
     cluster[0].call("maintenance/quota", action="SET", quota=str(2 << 20))
@@ -91,7 +86,6 @@ def test_clear_restores_the_quota(cluster: Cluster) -> None:
     assert cluster[0].call("maintenance/quota")["quota"] == before
 
 
-@pytest.mark.slow
 def test_member_has_stopped_when_pause_returns(cluster: Cluster) -> None:
     cluster.clear()
     process = cluster[0].process
@@ -101,7 +95,6 @@ def test_member_has_stopped_when_pause_returns(cluster: Cluster) -> None:
             assert os.waitid(os.P_PID, process.pid, os.WSTOPPED | os.WNOHANG | os.WNOWAIT)
 
 
-@pytest.mark.slow
 def test_clear_starts_a_cluster_whose_members_were_all_killed_or_paused() -> None:
     with Cluster(3) as cluster:
         cluster[0].call("kv/put", key=KEY)
@@ -112,7 +105,6 @@ def test_clear_starts_a_cluster_whose_members_were_all_killed_or_paused() -> Non
         assert [keys(member) for member in cluster] == [0, 0, 0]
 
 
-@pytest.mark.slow
 def test_others_elect_a_leader_when_theirs_is_paused(monkeypatch: pytest.MonkeyPatch) -> None:
     with Cluster(3) as cluster:
         old = cluster.leader()
@@ -123,7 +115,6 @@ def test_others_elect_a_leader_when_theirs_is_paused(monkeypatch: pytest.MonkeyP
         assert [keys(member) for member in cluster] == [0, 0, 0]
 
 
-@pytest.mark.slow
 def test_member_that_cannot_start_shows_its_log() -> None:
     with pytest.raises(StartFailed, match="no-such-flag"), Cluster(no_such_flag=1):
         pass
@@ -141,7 +132,6 @@ os.kill(os.getpid(), signal.SIGKILL)
 """
 
 
-@pytest.mark.slow
 def test_members_end_when_the_tests_are_killed() -> None:
     """A paused member exits too: its process group is orphaned and receives SIGHUP."""
     command = [sys.executable, "-c", KILLED]

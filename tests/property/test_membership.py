@@ -272,7 +272,7 @@ def test_table_and_configuration_agree(seed: int) -> None:
     converge(run(seed, 2000))
 
 
-@pytest.mark.extended
+@pytest.mark.system
 @given(seed=st.integers(0, 1 << 32))
 @settings(max_examples=examples(200), deadline=None)
 def test_table_and_configuration_agree_in_long_runs(seed: int) -> None:

@@ -58,7 +58,7 @@ def test_safety_and_liveness(seed: int) -> None:
     converge(run(seed, 2000))
 
 
-@pytest.mark.extended
+@pytest.mark.system
 @given(seed=st.integers(0, 1 << 32))
 @settings(max_examples=examples(300), deadline=None)
 def test_safety_and_liveness_in_long_runs(seed: int) -> None:

@@ -151,7 +151,7 @@ async def member_returns_in_time(cluster: SimCluster, story: Story) -> None:
     assert c.platter.rows().tables[KEY] == a.platter.rows().tables[KEY]
 
 
-@pytest.mark.slow
+@pytest.mark.gate
 @pytest.mark.parametrize("name", STORIES)
 def test_the_member_with_the_lost_writes_stops(name: str) -> None:
     simulate(partial(member_returns, story=STORIES[name]))
@@ -177,7 +177,7 @@ BUGS = {
 """Planted bugs, by the story that catches them."""
 
 
-@pytest.mark.extended
+@pytest.mark.system
 @pytest.mark.parametrize("name", BUGS)
 def test_a_planted_bug_is_caught(name: str) -> None:
     with planted(Bug(name, "", (BUGS[name],), 1, 1)), pytest.raises((AssertionError, TimeoutError)):

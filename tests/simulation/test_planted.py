@@ -25,7 +25,7 @@ def process() -> Iterator[ProcessPoolExecutor]:
         yield pool
 
 
-@pytest.mark.extended
+@pytest.mark.system
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("name", [name for name in BUGS if name not in RARE])
 def test_a_planted_bug_is_caught(process: ProcessPoolExecutor, name: str) -> None:

@@ -1,4 +1,4 @@
-"""Whole clusters under faults: three short runs, 50 seeds in the gate, fresh ones in test-all."""
+"""Whole clusters under faults: three short runs, and fixed seeds. `make explore` draws more."""
 
 from __future__ import annotations
 
@@ -12,9 +12,6 @@ import pytest
 
 from tests.simulation import simulator
 from tests.simulation.swarm import OPERATOR_SEEDS, REPAIR_SEEDS
-
-FIRST_SEED = int(os.environ.get("FIRST_SEED", "10000"))
-"""Where the fresh seeds start. `make test-all` derives it from the commit."""
 
 
 @cache
@@ -35,9 +32,9 @@ def test_the_same_seed_gives_the_same_run() -> None:
     assert first.digest != short_run(2).digest
 
 
-@pytest.mark.slow
+@pytest.mark.gate
 @pytest.mark.parametrize(
-    "seed", [3, *(pytest.param(seed, marks=pytest.mark.extended) for seed in (12, 26, 45))]
+    "seed", [3, *(pytest.param(seed, marks=pytest.mark.system) for seed in (12, 26, 45))]
 )
 def test_the_same_seed_gives_the_same_run_in_every_process(seed: int) -> None:
     """A run must not depend on hash order or on object addresses."""
@@ -62,31 +59,15 @@ def check_seed(seed: int) -> None:
     assert not report.problem, f"{report.problem}\n{report.detail}\n{simulator.replay_hint(seed)}"
 
 
-@pytest.mark.slow
+@pytest.mark.gate
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("seed", range(50))
 def test_fixed_seed(seed: int) -> None:
     check_seed(seed)
 
 
-@pytest.mark.extended
-@pytest.mark.timeout(300)
-@pytest.mark.parametrize("seed", range(FIRST_SEED, FIRST_SEED + 200))
-def test_fresh_seed(seed: int) -> None:
-    check_seed(seed)
-
-
-@pytest.mark.slow
+@pytest.mark.gate
 @pytest.mark.parametrize("base", [REPAIR_SEEDS, OPERATOR_SEEDS], ids=["repair", "operator"])
 @pytest.mark.parametrize("seed", range(20, 40))
 def test_fixed_light_seed(base: int, seed: int) -> None:
     check_seed(base + seed)
-
-
-@pytest.mark.extended
-@pytest.mark.timeout(300)
-@pytest.mark.parametrize("first", range(FIRST_SEED, FIRST_SEED + 2000, 50))
-@pytest.mark.parametrize("base", [REPAIR_SEEDS, OPERATOR_SEEDS], ids=["repair", "operator"])
-def test_fresh_light_seeds(base: int, first: int) -> None:
-    for seed in range(first, first + 50):
-        check_seed(base + seed)

@@ -113,7 +113,7 @@ async def the_member_that_raised_it_is_down(world: World) -> None:
 
 
 @pytest.mark.parametrize(
-    "seed", [0, *(pytest.param(seed, marks=pytest.mark.extended) for seed in range(1, 25))]
+    "seed", [0, *(pytest.param(seed, marks=pytest.mark.system) for seed in range(1, 25))]
 )
 @pytest.mark.parametrize(
     "scenario", [bursts_only_slow_down, deleting_ends_the_alarm, the_member_that_raised_it_is_down]

@@ -36,7 +36,7 @@ with lmdb.open(sys.argv[1], map_size=64 << 20, max_dbs=8) as member:
 """LMDB can open a database only once per process, so the writer runs in a subprocess."""
 
 
-@pytest.mark.slow
+@pytest.mark.gate
 def test_the_file_may_grow_while_it_is_read(tmp_path: Path) -> None:
     """By default LMDB maps 10 MiB and then rejects a larger file."""
     directory = tmp_path / "member" / "backend" / "g1"
@@ -76,7 +76,7 @@ def test_all_changes_in_an_etcd_file_are_read(tmp_path: Path) -> None:
         assert changes == [(row_key(main, 0), b"k", b"v", 0, 23) for main in range(1, 1001)]
 
 
-@pytest.mark.slow
+@pytest.mark.gate
 @pytest.mark.parametrize("name", ["registry-3.4", "lock-3.6", "kubernetes-3.6", "mixed-3.6"])
 @pytest.mark.parametrize("converted", [False, True])
 def test_two_processes_give_the_same_report_as_one(

@@ -22,7 +22,7 @@ from tests.cluster.etcd_programs import RELEASES
 from tests.cluster.harness import ROOT, Cluster
 from tests.unit.ctl.transcripts import Invocation, Program, Result, Session, Step, parse
 
-pytestmark = [pytest.mark.extended, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.compat, pytest.mark.timeout(300)]
 
 FILES = sorted(Path(__file__).with_name("transcripts").glob("*.txt"))
 ETCDCTL = os.environ.get("ETCDCTL", RELEASES[-1].etcdctl)

@@ -58,7 +58,7 @@ def test_flags_exist(name: str) -> None:
 
 
 @pytest.mark.skipif(not ETCDCTL, reason="ETCDCTL does not name an etcdctl of version 3.5")
-@pytest.mark.slow
+@pytest.mark.compat
 def test_the_table_is_complete() -> None:
     commands = help_of("").split("COMMANDS:")[1].split("OPTIONS:")[0]
     names = re.findall(r"^\t([a-z-]+(?: [a-z-]+)?)\t", commands, re.MULTILINE)

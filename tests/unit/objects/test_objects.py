@@ -235,7 +235,7 @@ def test_objects_of_any_shape_never_raise(old: Any, new: Any) -> None:
     assert (compare(b"k", before, after).kind == "unchanged") == (before == after)
 
 
-@pytest.mark.extended
+@pytest.mark.compat
 def test_the_table_agrees_with_the_installed_api_server() -> None:
     program = os.environ.get("KUBE_APISERVER") or pytest.skip("KUBE_APISERVER is not set")
     generated = {line.split()[0]: line for line in schema.generate(Path(program).read_bytes())}

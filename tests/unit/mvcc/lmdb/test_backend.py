@@ -558,7 +558,7 @@ with environment.begin():
 """
 
 
-@pytest.mark.slow
+@pytest.mark.gate
 def test_a_killed_reader_process_pins_no_pages(rig: LmdbRig) -> None:
     put_entries(rig.backend, 1, 100, b"v" * 3000)
     rig.flush()

@@ -98,7 +98,7 @@ def die(path: Path, point: str, count: int) -> int:
     return int((child.stdout.split() or ["0"])[-1])
 
 
-@pytest.mark.slow
+@pytest.mark.gate
 @pytest.mark.parametrize(
     ("point", "count"),
     [(point, count) for point in COMMIT_POINTS for count in (1, 2, 5, 9)]
@@ -118,7 +118,7 @@ def test_restart_after_death_at(tmp_path: Path, point: str, count: int) -> None:
     rig.close()
 
 
-@pytest.mark.slow
+@pytest.mark.gate
 @pytest.mark.parametrize(("point", "moved"), [("before_current", False), ("after_current", True)])
 def test_current_decides_which_generation_survives_a_crash(
     tmp_path: Path, point: str, moved: bool

@@ -89,7 +89,7 @@ def variants(data: bytes, chance: random.Random, rounds: int) -> Iterator[bytes]
 
 @pytest.mark.parametrize(
     "rounds",
-    [pytest.param(1, marks=pytest.mark.slow), pytest.param(20, marks=pytest.mark.extended)],
+    [pytest.param(1, marks=pytest.mark.gate), pytest.param(20, marks=pytest.mark.system)],
 )
 def test_every_start_ends_in_the_right_data_or_a_corruption_error(
     rig: LmdbRig, rounds: int

@@ -50,7 +50,7 @@ def take_copy(backend: LmdbBackend) -> int:
     return copy.index
 
 
-@pytest.mark.slow
+@pytest.mark.gate
 async def test_everything_concurrently(tmp_path: Path) -> None:
     loop = asyncio.get_running_loop()
     fatal: list[Exception] = []

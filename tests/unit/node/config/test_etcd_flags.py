@@ -64,7 +64,7 @@ def test_page_names_the_flags_that_etcd_does_not_have() -> None:
     assert set(READERS) - of_etcd == set(ONLY_ESKER)
 
 
-@pytest.mark.slow
+@pytest.mark.compat
 @pytest.mark.parametrize("release", RELEASES, ids=lambda release: release.name)
 def test_lists_agree_with_the_help_of_etcd(release: Release) -> None:
     if not release.etcd:

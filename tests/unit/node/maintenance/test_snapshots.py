@@ -25,7 +25,7 @@ from esker.node.maintenance.snapshots import SNAPSHOTS_MAX, Snapshots
 from tests.cluster.processes import children, unnamed_files
 
 pytestmark = [
-    pytest.mark.slow,
+    pytest.mark.gate,
     pytest.mark.skipif(sys.platform != "linux", reason="needs /proc"),
 ]
 

@@ -114,7 +114,7 @@ def test_a_sample_of_the_cases() -> None:
     assert check(islice(cases(), 0, None, 211)) == 787
 
 
-@pytest.mark.extended
+@pytest.mark.system
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("part", range(8))
 def test_every_case(part: int) -> None:

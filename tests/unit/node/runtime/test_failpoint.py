@@ -43,7 +43,7 @@ DEATHS = [
 ]
 
 
-@pytest.mark.slow
+@pytest.mark.gate
 @pytest.mark.parametrize(("failpoints", "expected"), DEATHS)
 def test_exit_ends_the_process_at_the_chosen_hit(
     failpoints: str, expected: tuple[int, int]

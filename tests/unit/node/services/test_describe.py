@@ -16,7 +16,7 @@ from esker.node.services.describe import CALLS_MAX, VALUES_MAX, DescribeService
 REQUEST = DescribeRequest(b"db", [b'{"password": "new"}', b'{"password": "old"}'])
 
 
-@pytest.mark.slow
+@pytest.mark.gate
 @pytest.mark.parametrize(
     ("reveal", "shown"), [(False, ["<hidden>", "<hidden>"]), (True, ["old", "new"])]
 )

@@ -18,7 +18,7 @@ from esker.node.apply.schema import TABLES
 from esker.node.space import reports as space_reports
 from esker.node.space.reports import WAITING_MAX, SpaceReports
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.gate
 
 
 class Member:
