@@ -6,8 +6,9 @@ BIN := $(VENV)/bin
 READY := $(VENV)/.ready
 INSTALL := $(BIN)/python -m pip install --quiet --constraint constraints.txt --editable
 SEEDS ?= 300
+MINUTES ?= 15
 
-.PHONY: help demo run check format test system compat deploy coverage sim planted-seeds chaos soak bench site \
+.PHONY: help demo run check format test system compat deploy explore mutants coverage sim chaos soak bench site \
 	dist eskerctl docker constraints clean
 
 help:
@@ -47,14 +48,18 @@ compat: $(READY) ## etcd, its tools and clients, Kubernetes, Patroni and upgrade
 deploy: $(READY) ## the console, Docker, Helm, systemd, packages and the commands in the docs
 	VENV=$(VENV) .ci/tier deploy
 
+explore: $(READY) ## simulation, Hypothesis, chaos and fuzzing on fresh seeds (MINUTES=15)
+	$(INSTALL) '.[fuzz]'
+	$(BIN)/python -m tests.explore --minutes $(MINUTES)
+
+mutants: $(READY) ## plant bugs, and count how many the simulation catches (MINUTES=15)
+	$(BIN)/python -m tests.simulation.planted --minutes $(MINUTES)
+
 coverage: $(READY) ## branch coverage of the fast tests, with an HTML report in build/coverage
 	$(BIN)/python -m pytest -q -m "not slow" --timeout=600 --cov --cov-report=term --cov-report=html
 
 sim: $(READY) ## simulate clusters under faults, one run per seed (SEEDS=300)
 	$(BIN)/python -m tests.simulation.simulator --seeds 0..$(SEEDS)
-
-planted-seeds: $(READY) ## find a seed for each planted bug whose seed is stale, and record it
-	$(BIN)/python -m tests.simulation.planted --refresh
 
 chaos: $(READY) ## five minutes of faults against three real members; report in build/chaos
 	$(BIN)/python -m tests.chaos --seconds 300

@@ -29,16 +29,16 @@ if signal.getsignal(signal.SIGINT) == signal.SIG_IGN:
     # interrupt their children, so restore the handler.
     signal.signal(signal.SIGINT, signal.default_int_handler)
 
-settings.register_profile("fast", max_examples=20, deadline=None, derandomize=True, database=None)
-settings.register_profile("many", settings.get_profile("fast"), max_examples=100)
+# The gate draws the same examples on every run. `make explore` draws more, and new ones.
+settings.register_profile("fixed", max_examples=20, deadline=None, derandomize=True, database=None)
 settings.register_profile(
-    "thorough",
-    max_examples=1000,
-    deadline=None,
-    print_blob=True,
+    "explore",
+    settings.get_profile("fixed"),
+    max_examples=100,
+    derandomize=False,
     suppress_health_check=[HealthCheck.too_slow],
 )
-settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", "fast"))
+settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", "fixed"))
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

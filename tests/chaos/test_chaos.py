@@ -40,14 +40,6 @@ def test_a_short_run_is_legal(tmp_path: Path) -> None:
     assert judge(history).verdict == "illegal"
 
 
-@pytest.mark.system
-@pytest.mark.timeout(600)
-def test_a_run_with_all_faults_is_legal(tmp_path: Path) -> None:
-    report, history = run(Settings(seconds=75, seed=1, rate=120), tmp_path / "members")
-    report.save(tmp_path, history)
-    assert report.verdict == "legal", report.text(history)
-
-
 @pytest.fixture
 def arena(tmp_path: Path):
     arena = Arena(tmp_path, seed=1, small_disk=False)

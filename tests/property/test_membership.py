@@ -9,7 +9,6 @@ from __future__ import annotations
 from types import SimpleNamespace
 from typing import Any
 
-import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -266,17 +265,14 @@ def run(seed: int, steps: int) -> Town:
     return town
 
 
+STEPS = 2000 if settings().derandomize else 6000
+"""`make explore` has time for longer runs."""
+
+
 @given(seed=st.integers(0, 1 << 32))
 @settings(max_examples=examples(10), deadline=None)
 def test_table_and_configuration_agree(seed: int) -> None:
-    converge(run(seed, 2000))
-
-
-@pytest.mark.system
-@given(seed=st.integers(0, 1 << 32))
-@settings(max_examples=examples(200), deadline=None)
-def test_table_and_configuration_agree_in_long_runs(seed: int) -> None:
-    converge(run(seed, 6000))
+    converge(run(seed, STEPS))
 
 
 def test_changes_of_every_kind_are_made_and_rejected() -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -52,17 +51,14 @@ def converge(world: World) -> None:
     world.check_logs()
 
 
+STEPS = 2000 if settings().derandomize else 6000
+"""`make explore` has time for longer runs."""
+
+
 @given(seed=st.integers(0, 1 << 32))
 @settings(max_examples=examples(25), deadline=None)
 def test_safety_and_liveness(seed: int) -> None:
-    converge(run(seed, 2000))
-
-
-@pytest.mark.system
-@given(seed=st.integers(0, 1 << 32))
-@settings(max_examples=examples(300), deadline=None)
-def test_safety_and_liveness_in_long_runs(seed: int) -> None:
-    converge(run(seed, 6000))
+    converge(run(seed, STEPS))
 
 
 def test_the_faults_leave_something_to_check() -> None:

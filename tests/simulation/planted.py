@@ -1,11 +1,11 @@
-"""Tests the simulation itself: plants a bug in the real code and looks for a seed that fails.
+"""Tests the simulation itself: plants bugs in the real code, and counts how many it catches.
 
-    python -m tests.simulation.planted                       all bugs, searching from seed 0
-    python -m tests.simulation.planted victim-gap --jobs 4   one bug
-    python -m tests.simulation.planted --known               try the recorded seeds first
-    python -m tests.simulation.planted --refresh             the same, and record the seeds found
+    python -m tests.simulation.planted --minutes 15   all bugs, on fresh seeds
+    python -m tests.simulation.planted victim-gap     one bug
 
-A seed counts only if it passes without the bug. The bugs are defined in `planted_*.py`.
+A seed catches a bug if it fails with the bug and passes without it. The bugs are defined in
+`planted_*.py`. A miss only lowers the score. The exit status is 1 if a bug no longer fits the code,
+or if a seed fails without any bug.
 """
 
 from __future__ import annotations
@@ -13,17 +13,17 @@ from __future__ import annotations
 import argparse
 import importlib
 import inspect
-import logging
+import itertools
+import multiprocessing
 import os
 import re
 import sys
 import textwrap
 import time
-from collections.abc import Iterable, Iterator
-from concurrent.futures import ProcessPoolExecutor, as_completed
+from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
-from pathlib import Path
-from random import Random
+from functools import partial
+from random import Random, SystemRandom
 from types import CodeType, FunctionType
 from typing import Any, NamedTuple
 
@@ -35,7 +35,7 @@ from tests.simulation import (
     planted_rights,
 )
 from tests.simulation.planted_bugs import Bug, Change
-from tests.simulation.simulator import NoEnd, Report, run_bounded
+from tests.simulation.simulator import NoEnd, replay_hint, run_bounded
 from tests.simulation.swarm import OPERATOR_SEEDS, REPAIR_SEEDS, draw
 
 BUGS: dict[str, Bug] = {
@@ -46,60 +46,27 @@ BUGS: dict[str, Bug] = {
     **planted_repairs.BUGS,
 }
 
-_BROKEN_PATCH = ("NameError(", "AttributeError(", "TypeError(", "UnboundLocalError(")
-"""Errors that mean the mutated code is broken. The seed caught nothing; rewrite the bug."""
-
-_INVARIANTS = (
-    ("election safety", "one leader a term"),
-    ("leader completeness", "leader completeness"),
-    ("log matching", "log matching"),
-    ("promises:", "promises to other members"),
-    ("state machines", "same effects everywhere"),
-    ("membership:", "membership is raft's"),
-    ("quotas:", "usage of quotas is exact"),
-    ("model: entry", "answers of the model"),
-    ("stale:", "linearizability"),
-    ("was applied", "at most once"),
-    ("took effect outside", "linearizability"),
-    ("was refused with", "refused is without effect"),
-    ("was answered", "answers of the model"),
-    ("reads below", "compaction is final"),
-    ("got the lock", "locks in turn"),
-    ("watch of", "watch promises"),
-    ("rights:", "rights in force"),
-    ("gRPC:", "rules of gRPC"),
-    ("lease ", "leases live their time"),
-    ("states:", "same rows at rest"),
-    ("a structure is not sound", "structures are sound"),
-    ("CORRUPT alarm", "corruption check"),
-    (" fell from ", "nothing falls"),
-    ("finished a compaction", "nothing falls"),
-    ("no job works on", "compactions are finished"),
-    ("rows: ", "compactions keep what they must"),
-    ("request ids:", "an id names one request"),
-    ("evidence:", "damaged files are kept"),
-    ("founding:", "one cluster"),
-    *((f"rule {number}:", f"the operator's rule {number}") for number in (1, 2, 3, 5)),
-    ("liveness:", "liveness"),
-    (" ended: ", "members' own assertions"),
-    (" ended by itself", "members' own assertions"),
-    ("an unhandled error", "members' own assertions"),
+_BROKEN_MUTATION = re.compile(
+    r'NameError|UnboundLocalError|File "<wrong .*\n(?:AttributeError|TypeError)'
 )
+"""The mutated code itself does not run. Such errors further down are the bug's consequences."""
+_FIRST_ROUND_SECONDS = 3.0
 
 
 class CannotPlant(Exception):
-    """The code that a bug mutates no longer exists."""
+    """A bug no longer fits the code that it mutates."""
 
 
-class Catch(NamedTuple):
-    """The result of searching for one bug. `seed` is -1 if none of the `tried` seeds caught it."""
+class Hunt(NamedTuple):
+    """The search for one bug. `seed` has caught it if there is a `problem`, or else is the next
+    to try. With `is_real`, that seed fails without the bug too.
+    """
 
     name: str
     seed: int
-    tried: int
-    by: str
-    problem: str
-    seconds: float
+    tried: int = 0
+    problem: str = ""
+    is_real: bool = False
 
 
 # -- planting
@@ -153,105 +120,76 @@ def _wrong_code(change: Change) -> CodeType:
 # -- hunting
 
 
-def hunt(bug: Bug, seeds: Iterable[int]) -> Catch:
-    """Find the first of `seeds` that fails with the bug and passes without it.
+def seeds_for(bug: Bug, first: int) -> Iterator[int]:
+    """The seeds from `first` on whose runs have what the bug needs."""
+    if base := {"repairs": REPAIR_SEEDS, "operator": OPERATOR_SEEDS}.get(bug.needs):
+        return itertools.count(max(first, base + first % REPAIR_SEEDS))
+    return (
+        seed
+        for seed in itertools.count(first)
+        if not bug.needs or getattr(draw(seed, Random(seed)), bug.needs)
+    )
+
+
+def resume(hunt: Hunt, *, seconds: float, deadline: float) -> Hunt:
+    """Try more seeds, for `seconds` of CPU time or until the Unix time `deadline`.
+
     Raises CannotPlant.
     """
-    began, tried = time.process_time(), 0
-    for seed in seeds:
-        tried += 1
+    bug, end = BUGS[hunt.name], time.process_time() + seconds
+    for tried, seed in enumerate(seeds_for(bug, hunt.seed), hunt.tried):
+        if time.process_time() >= end or time.time() >= deadline:
+            return Hunt(bug.name, seed, tried)
         with planted(bug):
             report = run_bounded(seed)
         if not report.problem or NoEnd.__name__ in report.problem:
             continue  # An infinite loop is not an invariant violation.
-        broken = next((kind for kind in _BROKEN_PATCH if kind in report.problem), None)
-        if broken is not None:
-            raise CannotPlant(f"{bug.name} does not run: {report.problem[:1500]}")
-        if not run_bounded(seed).problem:
-            took = time.process_time() - began
-            return Catch(bug.name, seed, tried, invariant(report), report.problem, took)
-    return Catch(bug.name, -1, tried, "", "", time.process_time() - began)
+        if _BROKEN_MUTATION.search(report.problem + report.detail):
+            raise CannotPlant(f"{bug.name} does not run at seed {seed}: {report.problem[:1500]}")
+        real = run_bounded(seed).problem
+        return Hunt(bug.name, seed, tried + 1, real or report.problem, is_real=bool(real))
+    raise AssertionError("the seeds do not end")
 
 
-def invariant(report: Report) -> str:
-    """The name of the invariant that the report shows was violated."""
-    found = [(report.problem.find(sign), name) for sign, name in _INVARIANTS]
-    return min((where for where in found if where[0] >= 0), default=(0, "?"))[1]
-
-
-def seeds_of(bug: Bug, *, known: bool) -> list[int]:
-    """The seeds to try, skipping those that cannot expose the bug.
-
-    With `known`, the seed that last caught it comes first.
-    """
-    seeds = list(range(bug.within))
-    if bug.needs == "repairs":
-        seeds = [REPAIR_SEEDS + seed for seed in seeds]
-    elif bug.needs == "operator":
-        seeds = [OPERATOR_SEEDS + seed for seed in seeds]
-    elif bug.needs:
-        seeds = [seed for seed in seeds if getattr(draw(seed, Random(seed)), bug.needs)]
-    if not known:
-        return seeds
-    return [bug.seed, *(seed for seed in seeds if seed != bug.seed)]
-
-
-def hunt_named(name: str, seeds: list[int]) -> Catch:
-    """Search for a seed that catches one bug. Runs in its own process."""
-    logging.disable(logging.CRITICAL)
-    return hunt(BUGS[name], seeds)
-
-
-def record_seed(name: str, seed: int) -> None:
-    """Rewrite the `seed=` argument of a bug in the file that defines it."""
-    pattern = re.compile(rf'(bug\(\s*"{re.escape(name)}",.*?\bseed=)[\d_]+', re.DOTALL)
-    for path in Path(__file__).parent.glob("planted_*.py"):
-        source, found = pattern.subn(rf"\g<1>{seed:_}", path.read_text(), count=1)
-        if found:
-            # Replace the file atomically, because new workers may be importing it.
-            path.with_suffix(".new").write_text(source)
-            path.with_suffix(".new").replace(path)
-            return
-    raise LookupError(f"no file defines the bug {name}")
+def hunt_all(hunts: list[Hunt], *, minutes: float, jobs: int) -> Iterator[Hunt]:
+    """Yield each hunt when it ends. Every round gives the remaining bugs twice as much time."""
+    seconds, deadline = _FIRST_ROUND_SECONDS, time.time() + 60 * minutes
+    # A process for each hunt, so that no bug's state reaches the next.
+    with multiprocessing.get_context("spawn").Pool(jobs, maxtasksperchild=1) as pool:
+        while hunts and time.time() < deadline:
+            step = partial(resume, seconds=seconds, deadline=deadline)
+            results, hunts, seconds = pool.imap_unordered(step, hunts), [], 2 * seconds
+            for hunt in results:
+                if hunt.problem:
+                    yield hunt
+                else:
+                    hunts.append(hunt)
+    yield from hunts
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description="plant bugs, and see the simulation find them")
+    parser = argparse.ArgumentParser(description="plant bugs, and count how many are caught")
     parser.add_argument("names", nargs="*", metavar="NAME", help="all when none is given")
+    parser.add_argument("--minutes", type=float, default=15.0, help="the time budget (15)")
+    parser.add_argument("--seed", type=int, help="the first seed; drawn if not given")
     parser.add_argument("--jobs", type=int, default=os.cpu_count() or 1)
-    parser.add_argument("--known", action="store_true", help="try the recorded seeds first")
-    parser.add_argument("--refresh", action="store_true", help="--known, and record new seeds")
-    parser.add_argument("--seeds", type=int, help="from 0; each bug has its own number")
-    parser.add_argument("--why", action="store_true", help="print what was seen")
     arguments = parser.parse_args()
-    missed = 0
-    print(f"{'bug':27} {'caught by':27} {'seed':>10} {'tried':>5} {'seconds':>8}")
-    with ProcessPoolExecutor(arguments.jobs, max_tasks_per_child=1) as pool:
-        jobs = {}
-        for name in arguments.names or BUGS:
-            seeds = seeds_of(BUGS[name], known=arguments.known or arguments.refresh)
-            if arguments.seeds is not None:
-                seeds = list(range(arguments.seeds))
-            jobs[pool.submit(hunt_named, name, seeds)] = name
-        for job in as_completed(jobs):
-            try:
-                catch = job.result()
-            except CannotPlant as error:
-                print(f"{jobs[job]:27} CANNOT BE PLANTED: {error}", flush=True)
-                missed += 1
-                continue
-            missed += catch.seed < 0
-            seed = str(catch.seed) if catch.seed >= 0 else "-"
-            by = catch.by or "NOT CAUGHT"
-            print(
-                f"{catch.name:27} {by:27} {seed:>10} {catch.tried:>5} {catch.seconds:>8.1f}",
-                flush=True,
-            )
-            if arguments.refresh and catch.seed not in (-1, BUGS[catch.name].seed):
-                record_seed(catch.name, catch.seed)
-            if arguments.why:
-                print(f"    {catch.problem.partition(chr(10))[0][:400]}", flush=True)
-    return int(missed > 0)
+    if unknown := set(arguments.names) - BUGS.keys():
+        parser.error(f"no such bug: {', '.join(sorted(unknown))}")
+    first = SystemRandom().randrange(10**8) if arguments.seed is None else arguments.seed
+    hunts = [Hunt(name, first) for name in arguments.names or BUGS]
+    print(f"from seed {first}\n{'bug':27} {'seed':>10} {'tried':>5}  caught by", flush=True)
+    caught = real = 0
+    for hunt in hunt_all(hunts, minutes=arguments.minutes, jobs=arguments.jobs):
+        seed, problem = hunt.seed if hunt.problem else "-", hunt.problem.partition("\n")[0]
+        print(f"{hunt.name:27} {seed:>10} {hunt.tried:>5}  {problem[:100] or 'MISSED'}", flush=True)
+        if hunt.is_real:
+            print(f"That seed FAILS WITHOUT the bug too; {replay_hint(hunt.seed)}", flush=True)
+            real += 1
+        elif hunt.problem:
+            caught += 1
+    print(f"score: {caught} of {len(hunts)} planted bugs caught")
+    return int(real > 0)
 
 
 if __name__ == "__main__":

@@ -2,10 +2,6 @@
 
 A change names a function, a snippet that occurs exactly once in its source, and the replacement. If
 the snippet no longer matches, a test fails and the bug has to be adapted.
-
-`seed` is known to catch the bug; `make planted-seeds` refreshes it. `within` bounds the search from
-seed 0. It is several times the measured need, because any change to the random draws moves the
-seeds.
 """
 
 from __future__ import annotations
@@ -32,16 +28,12 @@ class Bug(NamedTuple):
     name: str
     what: str
     changes: tuple[Change, ...]
-    seed: int
-    within: int
     like: str = ""
     needs: str = ""
 
 
-def bug(
-    name: str, what: str, *changes: tuple[str, str, str], seed: int, within: int, like: str = ""
-) -> Bug:
-    return Bug(name, what, tuple(Change(*change) for change in changes), seed, within, like)
+def bug(name: str, what: str, *changes: tuple[str, str, str], like: str = "") -> Bug:
+    return Bug(name, what, tuple(Change(*change) for change in changes), like)
 
 
 RAFT = (
@@ -53,8 +45,6 @@ RAFT = (
             "job = WalJob(ready.hard_state, ",
             "job = WalJob(ready.hard_state and ready.hard_state._replace(vote=0), ",
         ),
-        seed=2,
-        within=50,
     ),
     bug(
         "vote-before-disk",
@@ -64,8 +54,6 @@ RAFT = (
             "if message.type in AFTER_APPEND:",
             "if message.type in AFTER_APPEND and message.type != MessageType.VOTE_RESPONSE:",
         ),
-        seed=20,
-        within=200,
     ),
     bug(
         "term-not-written",
@@ -75,8 +63,6 @@ RAFT = (
             "or (raft.term, raft.vote) != (before.term, before.vote)",
             "or False",
         ),
-        seed=2,
-        within=50,
     ),
     bug(
         "two-votes",
@@ -86,8 +72,6 @@ RAFT = (
             "or (raft.vote == NONE and raft.leader == NONE)",
             "or raft.leader == NONE",
         ),
-        seed=0,
-        within=50,
     ),
     bug(
         "vote-for-shorter-log",
@@ -97,8 +81,6 @@ RAFT = (
             "if may_grant and up_to_date and",
             "if may_grant and",
         ),
-        seed=21,
-        within=50,
     ),
     bug(
         "old-term-by-counting",
@@ -109,8 +91,6 @@ RAFT = (
             "if index <= self.committed or self.term(index) != term:",
             "if index <= self.committed:",
         ),
-        seed=27,
-        within=100,
     ),
     bug(
         "acknowledged-before-sync",
@@ -120,8 +100,6 @@ RAFT = (
             "if message.type in AFTER_APPEND:",
             "if message.type in AFTER_APPEND and message.type != MessageType.APPEND_RESPONSE:",
         ),
-        seed=4,
-        within=50,
     ),
     bug(
         "log-not-synced",
@@ -131,8 +109,6 @@ RAFT = (
             "sync=ready.must_sync",
             "sync=False",
         ),
-        seed=2,
-        within=50,
     ),
     bug(
         "leader-counts-itself",
@@ -143,8 +119,6 @@ RAFT = (
             "raft.append_due = True\n"
             "    raft.tracker.progress[raft.id].maybe_update(raft.log.last_index())",
         ),
-        seed=0,
-        within=50,
     ),
     bug(
         "old-append-truncates",
@@ -154,8 +128,6 @@ RAFT = (
             "known = self._count_known(entries)",
             "known = max(0, self.committed - previous)",
         ),
-        seed=3,
-        within=50,
     ),
     bug(
         "previous-term-unchecked",
@@ -165,8 +137,6 @@ RAFT = (
             "if not self.match_term(previous, previous_term):",
             "if previous > self.last_index():",
         ),
-        seed=11,
-        within=500,
     ),
     bug(
         "follower-commits-too-much",
@@ -176,8 +146,6 @@ RAFT = (
             "self.commit_to(min(commit, last_new))",
             "self.commit_to(last_new)",
         ),
-        seed=2,
-        within=50,
     ),
     bug(
         "learner-in-quorum",
@@ -187,8 +155,6 @@ RAFT = (
             "for voter in self.conf.voters",
             "for voter in members_of(self.conf)",
         ),
-        seed=34,
-        within=200,
     ),
     bug(
         "change-on-append",
@@ -200,8 +166,6 @@ RAFT = (
             "                from esker.raft.core import step\n"
             "                step.apply_conf_change(raft, decode_conf_change(data))",
         ),
-        seed=12,
-        within=50,
     ),
     bug(
         "forwarded-twice",
@@ -212,8 +176,6 @@ RAFT = (
             "for _ in range(2):\n"
             "        raft.send(Message(type=MessageType.PROPOSE, to=raft.leader, entries=entries))",
         ),
-        seed=0,
-        within=50,
     ),
     bug(
         "log-cut-too-early",
@@ -223,8 +185,6 @@ RAFT = (
             "self._checkpoints.shorten(self._machine.durable_index())",
             "self._checkpoints.shorten(self._applying.applied)",
         ),
-        seed=8,
-        within=50,
     ),
     bug(
         "torn-tail-kept",
@@ -234,8 +194,6 @@ RAFT = (
             "if crc != stored or tail != _TAILS[len(tail) - 1]:",
             "if False:",
         ),
-        seed=7,
-        within=50,
     ),
 )
 
@@ -248,8 +206,6 @@ READS = (
             "elif raft.tracker.is_only_voter(raft.id):",
             "elif True:",
         ),
-        seed=16,
-        within=50,
     ),
     bug(
         "read-before-first-commit",
@@ -259,8 +215,6 @@ READS = (
             "if not raft.committed_in_term():",
             "if False:",
         ),
-        seed=22,
-        within=100,
         like="etcd PR 14258",
     ),
     bug(
@@ -271,8 +225,6 @@ READS = (
             "if current is None or token not in current.tokens:",
             "if current is None:",
         ),
-        seed=118,
-        within=500,
     ),
     bug(
         "read-before-apply",
@@ -282,8 +234,6 @@ READS = (
             "if index <= self._applied():",
             "if True:",
         ),
-        seed=3,
-        within=50,
     ),
     bug(
         "newcomers-join-round",
@@ -294,8 +244,6 @@ READS = (
             "current.index = index\n"
             "    current.readers += self._gathering\n    self._gathering = []",
         ),
-        seed=20,
-        within=200,
     ),
 )
 
@@ -309,8 +257,6 @@ APPLY = (
             "self._loop.call_later(0.02, self.backend.end_entries, entries[-1].index",
         ),
         ("mvcc.overlay:Overlay.begin_entries", "self._in_entry = True", "pass"),
-        seed=1,
-        within=50,
     ),
     bug(
         "applied-index-ahead",
@@ -320,8 +266,6 @@ APPLY = (
             "self.backend.end_entries(entries[-1].index",
             "self.backend.end_entries(entries[-1].index + 1",
         ),
-        seed=0,
-        within=50,
     ),
     bug(
         "request-ids-reused",
@@ -331,8 +275,6 @@ APPLY = (
             "COUNTER_BITS | first_id",
             "COUNTER_BITS",
         ),
-        seed=1,
-        within=50,
     ),
     bug(
         "prev-kv-after-write",
@@ -342,8 +284,6 @@ APPLY = (
             "return prev_kv",
             "return writing.get(key) if request.prev_kv else None",
         ),
-        seed=0,
-        within=50,
     ),
     bug(
         "compares-see-the-past",
@@ -353,8 +293,6 @@ APPLY = (
             "plan_steps(store.view()",
             "plan_steps(ReadTxn(store, max(store.compact_rev, store.current_rev - 1))",
         ),
-        seed=0,
-        within=50,
     ),
     bug(
         "ignore-lease-detaches",
@@ -364,8 +302,6 @@ APPLY = (
             "lease = store.lease_of(key)",
             "lease = 0",
         ),
-        seed=2,
-        within=50,
     ),
     bug(
         "snapshot-half-taken",
@@ -375,8 +311,6 @@ APPLY = (
             "self.applier.restore(store)",
             "self.applier.store = store",
         ),
-        seed=0,
-        within=50,
     ),
     bug(
         "snapshot-without-index",
@@ -386,8 +320,6 @@ APPLY = (
             "for _ in store.restore():",
             "for _ in ():",
         ),
-        seed=0,
-        within=50,
     ),
     bug(
         "snapshot-old-index",
@@ -397,8 +329,6 @@ APPLY = (
             "self.applied = snapshot.index",
             "pass",
         ),
-        seed=0,
-        within=50,
         like="etcd PR 13933",
     ),
     bug(
@@ -409,8 +339,6 @@ APPLY = (
             "self._write(msgspec.structs.replace(current, isLearner=False))",
             "self._members[member.ID] = msgspec.structs.replace(current, isLearner=False)",
         ),
-        seed=7,
-        within=200,
     ),
     bug(
         "configuration-not-stored",
@@ -422,8 +350,6 @@ APPLY = (
             "        META, CONF_STATE, msgspec.msgpack.encode(conf_state)\n"
             "    )",
         ),
-        seed=0,
-        within=50,
     ),
 )
 
@@ -436,8 +362,6 @@ HISTORY = (
             "self.backend.put(META, SCHEDULED_COMPACTED_REV, encode_int(revision))",
             "pass",
         ),
-        seed=22,
-        within=100,
     ),
     bug(
         "compaction-not-resumed",
@@ -447,8 +371,6 @@ HISTORY = (
             "if pending is not None:",
             "if False:",
         ),
-        seed=22,
-        within=100,
     ),
     bug(
         "keep-one-less",
@@ -458,8 +380,6 @@ HISTORY = (
             "count -= 1",
             "pass",
         ),
-        seed=1,
-        within=100,
     ),
     bug(
         "tombstone-dropped",
@@ -474,8 +394,6 @@ HISTORY = (
             "if not dead or newest.main == revision:",
             "if not dead:",
         ),
-        seed=12,
-        within=100,
         like="etcd issue 18089",
     ),
     bug(
@@ -486,8 +404,6 @@ HISTORY = (
             "if revision < self._store.compact_rev:",
             "if revision < self._store.compact_rev - 3:",
         ),
-        seed=26,
-        within=500,
     ),
 )
 
@@ -500,8 +416,6 @@ WATCHES = (
             "self._place(watcher, reached)",
             "self._place(watcher, reached + 1)",
         ),
-        seed=2,
-        within=50,
         like="etcd issue 17529",
     ),
     bug(
@@ -512,8 +426,6 @@ WATCHES = (
             "self._place(watcher, reached)",
             "self._place(watcher, batch.end)",
         ),
-        seed=2,
-        within=50,
     ),
     bug(
         "event-twice",
@@ -523,8 +435,6 @@ WATCHES = (
             "options.start_rev or",
             "max(0, options.start_rev - 1) or",
         ),
-        seed=0,
-        within=50,
     ),
     bug(
         "slice-overlaps",
@@ -534,8 +444,6 @@ WATCHES = (
             "self._place(watcher, reached)",
             "self._place(watcher, max(watcher.min_rev + 1, reached - (reached == batch.end)))",
         ),
-        seed=1,
-        within=50,
     ),
     bug(
         "progress-too-early",
@@ -550,8 +458,6 @@ WATCHES = (
             "if watcher.progress_notify and watcher.state == State.SYNCED and not self.full:",
             "if watcher.progress_notify:",
         ),
-        seed=2,
-        within=200,
         like="etcd PR 15695",
     ),
     bug(
@@ -562,8 +468,6 @@ WATCHES = (
             "return revision < self.start_rev or revision < self.min_rev - 1",
             "return False",
         ),
-        seed=0,
-        within=50,
     ),
     bug(
         "watch-starts-late",
@@ -574,8 +478,6 @@ WATCHES = (
             "(options.start_rev or self.store.current_rev + 1)"
             " + (options.start_rev == self.store.current_rev)",
         ),
-        seed=6,
-        within=200,
     ),
     bug(
         "snapshot-forgets-watchers",
@@ -585,8 +487,6 @@ WATCHES = (
             "if older or not self.watched:",
             "self._synced_rev = store.current_rev\n    if older or not self.watched:",
         ),
-        seed=2,
-        within=200,
     ),
 )
 
@@ -599,8 +499,6 @@ LEASES = (
             "list(leases)",
             "[]",
         ),
-        seed=1,
-        within=50,
     ),
     bug(
         "lease-ends-early",
@@ -610,8 +508,6 @@ LEASES = (
             "expiry = begun + (lease.remaining_ttl or lease.TTL) * SECOND",
             "expiry = now",
         ),
-        seed=1,
-        within=50,
     ),
     bug(
         "renewal-not-counted",
@@ -621,8 +517,6 @@ LEASES = (
             "clock.expiry = clock.due = now + clock.ttl * SECOND",
             "pass",
         ),
-        seed=2,
-        within=50,
     ),
     bug(
         "lease-row-stays",
@@ -632,8 +526,6 @@ LEASES = (
             "self._backend.delete(LEASE, id_key(number))",
             "pass",
         ),
-        seed=6,
-        within=50,
     ),
     bug(
         "lease-ended-by-deposed",
@@ -653,8 +545,6 @@ LEASES = (
             "if term != self._entry.term:",
             "if False:",
         ),
-        seed=4,
-        within=50,
     ),
     bug(
         "renewed-by-deposed",
@@ -664,8 +554,6 @@ LEASES = (
             "ttl = None if self._doubtful else self.expiry.renew(number, now)",
             "ttl = self.expiry.renew(number, now)",
         ),
-        seed=69,
-        within=500,
     ),
 )
 

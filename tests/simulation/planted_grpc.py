@@ -13,8 +13,6 @@ _GRPC = (
             "size <= FRAME_BYTES and size <= stream.send_window and size <= self._window",
             "size <= FRAME_BYTES",
         ),
-        seed=1,
-        within=40,
     ),
     bug(
         "grpc-end-overtakes",
@@ -24,8 +22,6 @@ _GRPC = (
             "if stream.backlog is not None:",
             "if stream.backlog is not None and not trailers:",
         ),
-        seed=5,
-        within=40,
     ),
 )
 

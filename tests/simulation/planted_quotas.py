@@ -13,8 +13,6 @@ _QUOTAS = (
             "quota.cursor is None or key < quota.cursor",
             "quota.cursor is None or key < quota.cursor or keys > 0",
         ),
-        seed=47,
-        within=400,
     ),
     bug(
         "quota-kept-by-lease",
@@ -24,15 +22,11 @@ _QUOTAS = (
             "self._record(changes)",
             "pass",
         ),
-        seed=12,
-        within=100,
     ),
     bug(
         "quota-usage-not-stored",
         "writes update a quota's usage only in memory, so a restart or a snapshot loses it",
         ("node.apply.prefix_quotas:PrefixQuotas._record", "self._save(quota)", "pass"),
-        seed=2,
-        within=60,
     ),
 )
 

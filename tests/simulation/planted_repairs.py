@@ -9,8 +9,6 @@ _REPAIRS = (
         "wiped-keeps-id",
         "a wiped member starts again under its old ID",
         ("node.membership.decision:_without_files", "if cluster.has_started(seat):", "if False:"),
-        seed=1_000_000_006,
-        within=200,
     ),
     bug(
         "founded-by-quorum",
@@ -20,8 +18,6 @@ _REPAIRS = (
             "return missing",
             "return missing if len(missing) > len(flags.peers) // 2 else {}",
         ),
-        seed=1_000_000_183,
-        within=400,
     ),
     bug(
         "short-log-votes",
@@ -31,8 +27,6 @@ _REPAIRS = (
             "if offset >= len(terms) or terms[offset] != term:",
             "if False:",
         ),
-        seed=1_000_000_006,
-        within=200,
     ),
     bug(
         "new-id-repeated",
@@ -42,8 +36,6 @@ _REPAIRS = (
             "seams.jitter((1 << 64) - 1) + 1",
             "int.from_bytes(config.name.encode())",
         ),
-        seed=1_000_000_006,
-        within=100,
     ),
     bug(
         "never-promoted",
@@ -53,15 +45,11 @@ _REPAIRS = (
             "before.was_voter or self.is_voter(old)",
             "self.is_voter(old)",
         ),
-        seed=1_000_000_028,
-        within=200,
     ),
     bug(
         "replaced-by-voter",
         "the new ID is a voter at once, so one entry changes two voters",
         ("node.membership.reconfigure:MemberChanges.replace", "isLearner=True", "isLearner=False"),
-        seed=1_000_000_000,
-        within=20,
     ),
     bug(
         "moved-before-commit",
@@ -71,22 +59,16 @@ _REPAIRS = (
             "files, has_offered = self._files, False",
             'files, has_offered = self._files, False\n    files.set_aside("", has_quorum=False)',
         ),
-        seed=1_000_000_000,
-        within=20,
     ),
     bug(
         "evidence-deleted",
         "a repair deletes the damaged files, although there is room for them",
         ("node.storage.damage:DamagedFiles.make_room", "if any(", "if True or any("),
-        seed=1_000_000_000,
-        within=20,
     ),
     bug(
         "older-id-gives-up",
         "a member whose directory is a copy from before its last repair exits as removed",
         ("node.member.lifecycle:run_member", "if member.was_removed:", "if False:"),
-        seed=1_000_000_154,
-        within=400,
     ),
 )
 
@@ -95,8 +77,6 @@ _OPERATOR = (
         "serves-before-its-copy",
         "rule 1: a member without its state opens the client port",
         ("node.member.run:RunningMember._serve_clients", "await self._wait_for_state()", "pass"),
-        seed=2_000_000_001,
-        within=100,
     ),
     bug(
         "serves-without-users",
@@ -106,8 +86,6 @@ _OPERATOR = (
             "return not own.has_auth and",
             "return False and",
         ),
-        seed=2_000_000_001,
-        within=100,
     ),
     bug(
         "leader-trusts-follower",
@@ -117,15 +95,11 @@ _OPERATOR = (
             "self._access.require_root(self._access.current(request.caller))",
             "pass",
         ),
-        seed=2_000_000_001,
-        within=100,
     ),
     bug(
         "founds-without-listening",
         "rule 2: a member that lists only itself founds a cluster immediately",
         ("node.membership.decision:_has_listened", "not flags.listens or", "True or"),
-        seed=2_000_000_019,
-        within=100,
     ),
     bug(
         "twin-keeps-running",
@@ -135,8 +109,6 @@ _OPERATOR = (
             "if _gives_way(flags, directory, other):",
             "if False:",
         ),
-        seed=2_000_000_000,
-        within=100,
     ),
     bug(
         "founds-beside-a-peer",
@@ -151,8 +123,6 @@ _OPERATOR = (
             "0 if state is None else state.founds",
             "0 if state is None else flags.cluster_id",
         ),
-        seed=2_000_000_008,
-        within=100,
     ),
     bug(
         "founds-beside-a-restore",
@@ -162,15 +132,11 @@ _OPERATOR = (
             "(flags.cluster_id, flags.founder_id) == (cluster.state.cluster, seat.ID)",
             "flags.founder_id == seat.ID",
         ),
-        seed=2_000_000_006,
-        within=100,
     ),
     bug(
         "adopted-by-a-stranger",
         "rule 3: any cluster that lists a member's address is its own",
         ("node.membership.decision:_find_home", " and _is_own(flags, files, cluster, seat)", ""),
-        seed=2_000_000_000,
-        within=100,
     ),
     bug(
         "copy-runs-as-its-peer",
@@ -180,22 +146,16 @@ _OPERATOR = (
             "if copy := _as_copy(flags, directory, heard, own):",
             "if copy := None:",
         ),
-        seed=2_000_000_003,
-        within=100,
     ),
     bug(
         "seat-taken-on-one-word",
         "rule 3: one lagging peer is enough to take a seat that looks unused",
         ("node.membership.decision:_take_unused_seat", "if missing and ", "if False and "),
-        seed=2_000_000_000,
-        within=100,
     ),
     bug(
         "votes-below-the-floor",
         "rule 3: a member that was wiped early votes for a log that lacks its acknowledgments",
         ("raft.core.election:on_vote_request", " and is_above_floor", ""),
-        seed=2_000_000_000,
-        within=400,
     ),
     bug(
         "damage-is-permanent",
@@ -206,8 +166,6 @@ _OPERATOR = (
             "self.found = await self._find()\n    if self.found.condition is Condition.DAMAGED:\n"
             "        self.mark_forgetful(self.found.finding)",
         ),
-        seed=2_000_000_002,
-        within=100,
     ),
     bug(
         "never-founds-again",
@@ -217,22 +175,16 @@ _OPERATOR = (
             "is Condition.EMPTY:",
             "is Condition.EMPTY and heard.former is None:",
         ),
-        seed=2_000_000_007,
-        within=100,
     ),
     bug(
         "keeps-the-space",
         "rule 5: the damaged files keep the space that the copy needs",
         ("node.storage.damage:DamagedFiles.make_room", "if any(", "if False and any("),
-        seed=2_000_000_000,
-        within=100,
     ),
     bug(
         "repair-without-name",
         "rule 5: a member under repair is listed without its name",
         ("node.apply.members:_as_listed", "if member.name:", "if True:"),
-        seed=2_000_000_000,
-        within=100,
     ),
     bug(
         "promotion-needs-a-pause",
@@ -242,8 +194,6 @@ _OPERATOR = (
             "self._voters(seconds=0.0)",
             "self._voters()",
         ),
-        seed=2_000_000_002,
-        within=100,
     ),
 )
 """Each reverts the fix for one of the operator's moves in `moves.py`."""

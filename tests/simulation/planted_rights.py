@@ -19,8 +19,6 @@ _RIGHTS = (
             "self.auth.check(identity_of(data), request)",
             "pass",
         ),
-        seed=7,
-        within=100,
     ),
     bug(
         "rights-remembered",
@@ -30,8 +28,6 @@ _RIGHTS = (
             "self._set_state(state, self._users, self._roles)",
             "self._state, self.enabled, self.revision = state, state.enabled, state.revision",
         ),
-        seed=7,
-        within=100,
     ),
     bug(
         "rights-before-reading",
@@ -46,8 +42,6 @@ _RIGHTS = (
             "if reader.access.enabled:",
             "if reader.access.enabled and getattr(request, 'serializable', False):",
         ),
-        seed=11,
-        within=100,
     ),
     bug(
         "login-outlives-password",
@@ -57,8 +51,6 @@ _RIGHTS = (
             ", logins_from=self.revision",
             "",
         ),
-        seed=7,
-        within=100,
     ),
     bug(
         "login-overtaken",
@@ -68,8 +60,6 @@ _RIGHTS = (
             "if request.revision != self.revision:",
             "if False:",
         ),
-        seed=15,
-        within=100,
     ),
     bug(
         "watch-outlives-right",
@@ -79,8 +69,6 @@ _RIGHTS = (
             "if self._auth_revision != self._current_auth_revision():",
             "if False:",
         ),
-        seed=7,
-        within=100,
     ),
     bug(
         "silent-watch-goes-on",
@@ -90,8 +78,6 @@ _RIGHTS = (
             "if auth_state != self._auth_state:",
             "if False:",
         ),
-        seed=11,
-        within=400,
     ),
     bug(
         "snapshot-forgets-users",
@@ -101,8 +87,6 @@ _RIGHTS = (
             "self.auth.restore()",
             "pass",
         ),
-        seed=7,
-        within=100,
     ),
 )
 

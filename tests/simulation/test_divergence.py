@@ -180,5 +180,5 @@ BUGS = {
 @pytest.mark.system
 @pytest.mark.parametrize("name", BUGS)
 def test_a_planted_bug_is_caught(name: str) -> None:
-    with planted(Bug(name, "", (BUGS[name],), 1, 1)), pytest.raises((AssertionError, TimeoutError)):
+    with planted(Bug(name, "", (BUGS[name],))), pytest.raises((AssertionError, TimeoutError)):
         simulate(partial(member_returns, story=STORIES[name]))

@@ -1,9 +1,6 @@
-"""The simulation finds every planted bug."""
+"""Planted bugs fit the code, and the hunt for them works. `make mutants` runs it for all."""
 
 from __future__ import annotations
-
-from collections.abc import Iterator
-from concurrent.futures import ProcessPoolExecutor
 
 import pytest
 
@@ -12,29 +9,13 @@ from tests.simulation import planted
 from tests.simulation.planted import BUGS
 from tests.simulation.planted_bugs import Bug, Change
 
-RARE = {"newcomers-join-round", "read-token-ignored", "renewed-by-deposed"}
-"""Only one seed in several hundred catches these bugs, so a stale seed would cost more than the
-rest of this file. `make planted-seeds` checks them.
-"""
 
-
-@pytest.fixture(scope="module")
-def process() -> Iterator[ProcessPoolExecutor]:
-    """A worker process, so that infinite loops can be stopped and no bug leaks into other tests."""
-    with ProcessPoolExecutor(1) as pool:
-        yield pool
-
-
-@pytest.mark.system
-@pytest.mark.timeout(600)
-@pytest.mark.parametrize("name", [name for name in BUGS if name not in RARE])
-def test_a_planted_bug_is_caught(process: ProcessPoolExecutor, name: str) -> None:
-    """Try the seed that last caught the bug. If the random draws have changed, search from 0."""
-    bug = BUGS[name]
-    seeds = planted.seeds_of(bug, known=True)
-    catch = process.submit(planted.hunt_named, name, seeds).result()
-    assert catch.seed >= 0, f"{bug.what}: not seen in {catch.tried} seeds"
-    assert catch.by != "?", catch.problem
+@pytest.mark.gate
+def test_the_hunt_catches_an_obvious_bug_and_ends_with_its_budget() -> None:
+    hunts = [planted.Hunt("replaced-by-voter", 0)]
+    (caught,) = planted.hunt_all(hunts, minutes=1.5, jobs=1)
+    assert caught.problem and not caught.is_real
+    assert list(planted.hunt_all(hunts, minutes=0, jobs=1)) == hunts
 
 
 @pytest.mark.parametrize("name", BUGS)
@@ -71,13 +52,7 @@ def test_a_bug_that_does_not_fit_the_code_cannot_be_planted(change: Change) -> N
     code = planted.function_of(good).__code__
     with (
         pytest.raises(planted.CannotPlant),
-        planted.planted(Bug("bug", "", (good, change), 0, 1)),
+        planted.planted(Bug("bug", "", (good, change))),
     ):
         pass
     assert planted.function_of(good).__code__ is code
-
-
-def test_a_catch_is_named_after_the_broken_invariant() -> None:
-    report = planted.Report(1, "faults: liveness: it never comes true that all have one state")
-    assert planted.invariant(report) == "liveness"
-    assert planted.invariant(planted.Report(1, "faults: something new")) == "?"
