@@ -2,7 +2,7 @@
 ARG BASE_IMAGE=python:3.11-slim
 
 FROM ${BASE_IMAGE} AS build
-COPY pyproject.toml constraints.txt README.md LICENSE /usr/src/esker/
+COPY pyproject.toml setup.py constraints.txt README.md LICENSE /usr/src/esker/
 COPY esker /usr/src/esker/esker
 COPY raft /usr/src/esker/raft
 COPY mvcc /usr/src/esker/mvcc

@@ -14,8 +14,8 @@ from esker.node.api.console_messages import (
     TimesResponse,
     TopResponse,
 )
+from esker.node.api.messages import RangeStreamResponse
 from esker.node.api.quota_messages import PrefixQuotaRequest, PrefixQuotaResponse
-from esker.node.api.stream_messages import RangeStreamResponse
 
 _PACKAGES = {"Lock": "v3lockpb", "Election": "v3electionpb"}
 

@@ -22,7 +22,7 @@ This module runs on the event loop and decides when to close a batch. The others
     view.py           long reads in other threads, and copies for peers
 
 Only opening, closing and copying block on the disk. For why the writer is a thread and not a
-process, see the measurements in tests/bench/bench_backend.py.
+process, see docs/decisions.md.
 """
 
 from __future__ import annotations

@@ -70,6 +70,14 @@ class RangeResponse(ApiMessage):
     count: int = 0
 
 
+class RangeStreamResponse(ApiMessage):
+    """One part of the response to `KV/RangeStream`, which etcd 3.7 adds. Only the last part has
+    `more`, `count` and a header; the revision of the others is 0.
+    """
+
+    range_response: RangeResponse | None = None
+
+
 class PutRequest(ApiMessage, gc=False):
     key: bytes = b""
     value: bytes = b""

@@ -22,12 +22,12 @@ from esker.node.api.messages import (
     DeleteRangeResponse,
     PutResponse,
     RangeResponse,
+    RangeStreamResponse,
     ResponseOp,
     RevisionResponse,
     TxnResponse,
     WatchResponse,
 )
-from esker.node.api.stream_messages import RangeStreamResponse
 from esker.node.codec.descriptors import protobuf_class
 from esker.node.codec.dicts import nested_header
 from esker.node.codec.events import EventEncoder, shared_framer

@@ -24,9 +24,8 @@ from esker.mvcc.store import Store
 from esker.mvcc.tree_index import Span
 from esker.mvcc.txn import has_filters
 from esker.node.api.errors import LeaderChanged
-from esker.node.api.messages import RangeRequest, RangeResponse
+from esker.node.api.messages import RangeRequest, RangeResponse, RangeStreamResponse
 from esker.node.api.status import UNIMPLEMENTED, RequestFailed
-from esker.node.api.stream_messages import RangeStreamResponse
 from esker.node.apply.requests import Caller
 from esker.node.apply.txn import options_of
 from esker.node.kv.reader import Reader

@@ -18,9 +18,9 @@ from esker.node.api.console_messages import (
     TopResponse,
 )
 from esker.node.api.errors import NoSpace, UnsupportedForLearner
+from esker.node.api.messages import RangeStreamResponse
 from esker.node.api.quota_messages import PrefixQuotaRequest, PrefixQuotaResponse
 from esker.node.api.status import ErrorInfo, ErrorStatus, opaque_status
-from esker.node.api.stream_messages import RangeStreamResponse
 from esker.node.apply.requests import Caller
 from esker.node.replication.consensus import Consensus
 from esker.node.replication.validate import check

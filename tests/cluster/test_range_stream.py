@@ -8,8 +8,7 @@ from urllib.parse import urlsplit
 import grpc
 import pytest
 
-from esker.node.api.messages import RangeRequest
-from esker.node.api.stream_messages import RangeStreamResponse
+from esker.node.api.messages import RangeRequest, RangeStreamResponse
 from tests.cluster.conftest import NewCluster
 from tests.cluster.eskerctl import ok
 from tests.cluster.grpc_client import GrpcClient

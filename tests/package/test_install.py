@@ -31,7 +31,7 @@ def run(*command: str | Path, cwd: Path) -> str:
 def copy_source(target: Path) -> None:
     """Copy the files that the package is built from."""
     target.mkdir()
-    for name in ("pyproject.toml", "README.md", "LICENSE"):
+    for name in ("pyproject.toml", "setup.py", "README.md", "LICENSE"):
         shutil.copy(ROOT / name, target)
     for name in PACKAGES:
         ignore = shutil.ignore_patterns("__pycache__")
@@ -69,6 +69,17 @@ def test_wheel_has_all_files_below_one_name(archives: Path) -> None:
         if path.is_file() and "__pycache__" not in path.parts
     }
     assert names == expected
+
+
+@pytest.mark.usefixtures("archives")  # Without a package index, it skips the test.
+def test_a_checkout_without_symlinks_does_not_build(tmp_path: Path) -> None:
+    copy_source(source := tmp_path / "source")
+    link = source / "esker/node"
+    link.unlink()
+    link.write_text("../node")  # What git writes where it cannot create a link.
+    with pytest.raises(AssertionError, match="esker/node must be a symlink"):
+        run(sys.executable, "-m", "build", "--wheel", cwd=source)
+    assert not list(source.rglob("*.whl"))
 
 
 def test_example_project_works_in_an_environment_of_its_own(archives: Path, tmp_path: Path) -> None:

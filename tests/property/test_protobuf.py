@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from esker.mvcc.kv import KeyValue
-from esker.node.api import messages, stream_messages
+from esker.node.api import messages
 from esker.node.api.fields import Field, FieldKind, fields_of
 from esker.node.api.status import MalformedMessage
 from esker.node.codec import protobuf
@@ -22,8 +22,7 @@ from tests.protobuf_messages import MESSAGES, REQUESTS, google
 OWN_RESPONSES = [
     each
     for each in MESSAGES
-    if each.__module__ not in (messages.__name__, stream_messages.__name__)
-    and each.__name__.endswith("Response")
+    if each.__module__ != messages.__name__ and each.__name__.endswith("Response")
 ]
 """The responses that etcd lacks, so that no test can compare them with etcd's."""
 

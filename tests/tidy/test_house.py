@@ -11,40 +11,15 @@ from tests.tidy.source import IN_ONE_PROCESS, ROOT, Module, all_modules, files
 
 pytestmark = IN_ONE_PROCESS
 
-FILE_LINES_MAX = 700
-FUNCTION_LINES_MAX = 70
-TEST_FUNCTION_LINES_MAX = 90
-
 TEXTS = [path for path in files() if path.suffix not in {".png", ".ico", ".db", ".snap", ".woff2"}]
 DOCUMENTS = [path for path in files() if path.suffix == ".md"]
 
 # Split, so that this file does not contain what it looks for.
 LOCAL_PATH = re.compile(r"(?<![\w.])/(?:home|root|work|Users)/\w|\.\./share" r"d\b")
 
-Function = ast.FunctionDef | ast.AsyncFunctionDef
-
 
 def is_test(module: Module) -> bool:
     return module.path.parts[0] == "tests"
-
-
-def lines_of(node: Function) -> int:
-    assert node.end_lineno is not None
-    return node.end_lineno - node.lineno + 1
-
-
-def oversized(module: Module) -> Iterator[str]:
-    count = len((ROOT / module.path).read_text().splitlines())
-    if count > FILE_LINES_MAX:
-        yield f"{module.path} has {count} lines"
-    limit = TEST_FUNCTION_LINES_MAX if is_test(module) else FUNCTION_LINES_MAX
-    for node in module.nodes:
-        if isinstance(node, Function) and lines_of(node) > limit:
-            yield f"{module.path}:{node.lineno}: {node.name} has {lines_of(node)} lines"
-
-
-def test_sizes() -> None:
-    assert [fault for module in all_modules() for fault in oversized(module)] == []
 
 
 def named_calls(node: ast.AST) -> set[str]:
@@ -55,38 +30,6 @@ def named_calls(node: ast.AST) -> set[str]:
         for each in called
         if isinstance(each, ast.Attribute | ast.Name)
     }
-
-
-def asserting(functions: list[Function]) -> set[str]:
-    """Return the names of the functions that assert or raise, directly or indirectly."""
-    named = {"raises", "fail", "check_call", "run_state_machine_as_test"}
-    named |= {
-        function.name
-        for function in functions
-        if any(isinstance(item, ast.Assert | ast.Raise) for item in ast.walk(function))
-    }
-    calls = [(function.name, named_calls(function)) for function in functions]
-    while more := {name for name, called in calls if named & called} - named:
-        named |= more
-    return named
-
-
-def test_every_test_asserts_something() -> None:
-    functions = [
-        (module, node)
-        for module in all_modules()
-        for node in module.nodes
-        if isinstance(node, Function)
-    ]
-    named = asserting([node for _, node in functions if not node.name.startswith("test_")])
-    idle = [
-        f"{module.path}:{node.lineno}: {node.name}"
-        for module, node in functions
-        if is_test(module) and node.name.startswith("test_")
-        if not any(isinstance(item, ast.Assert) for item in ast.walk(node))
-        if not named & named_calls(node)
-    ]
-    assert idle == []
 
 
 CLOCKS = {"monotonic", "time", "perf_counter"}

@@ -8,7 +8,7 @@ from enum import IntEnum
 import pytest
 
 from esker.mvcc.kv import Event, KeyValue, WatchMessage
-from esker.node.api import console_messages, messages, quota_messages, stream_messages
+from esker.node.api import console_messages, messages, quota_messages
 from esker.node.api.fields import Field, FieldKind, camel_case, fields_of, wire_size
 from esker.node.api.messages import PutRequest, RequestOp, TxnRequest
 from tests.unit.node.fake_server import FakeServer
@@ -202,7 +202,7 @@ def described(field: Field) -> str:
 def test_names_numbers_and_types_match_etcd() -> None:
     defined = {
         name: cls
-        for module in (messages, console_messages, quota_messages, stream_messages)
+        for module in (messages, console_messages, quota_messages)
         for name, cls in vars(module).items()
         if inspect.isclass(cls) and issubclass(cls, messages.msgspec.Struct | Event)
         if not name.startswith("_") and name != "ApiMessage"

@@ -11,7 +11,7 @@ import pytest
 from esker.mvcc.steps import SLICE_BYTES
 from esker.node.api import messages as m
 from esker.node.api.log_messages import UserAddRequest
-from esker.node.api.stream_messages import RangeStreamResponse
+from esker.node.api.messages import RangeStreamResponse
 from tests.protobuf_messages import google
 from tests.unit.node.auth_fixture import HASH
 from tests.unit.node.lone_member import LoneMember
