@@ -29,7 +29,6 @@ from esker.analyzer.changes import (
 from esker.bbolt.reader import BboltFile, DamagedFile, FileBytes, is_bbolt
 from esker.mvcc.errors import CorruptionError, NewerFormat
 from esker.mvcc.lmdb.checksums import MANIFEST, MANIFEST_KEY, decode_manifest, unseal_all
-from esker.mvcc.lmdb.files import upgrade_revision
 from esker.mvcc.lmdb.pages import PageFile
 from esker.mvcc.schema import FINISHED_COMPACTED_REV, decode_int
 from esker.node.storage.truncation import TruncatedFile, check_complete, digests, is_lmdb
@@ -149,9 +148,8 @@ class EskerFile:
         self._tables = {name: environment.open_db(name, create=False) for name in names}
         with environment.begin() as txn:
             manifest = self._tables.get(MANIFEST.encode())
-            self._has_checksums = manifest is not None
-            if self._has_checksums:
-                decode_manifest(txn.get(MANIFEST_KEY, db=manifest), environment.path())
+            stored = None if manifest is None else txn.get(MANIFEST_KEY, db=manifest)
+            decode_manifest(stored, environment.path())
             compacted = dict(self._table(txn, b"meta")).get(FINISHED_COMPACTED_REV)
             self.compact_revision = decode_int(compacted) if compacted else 0
             self.leases = {
@@ -190,13 +188,11 @@ class EskerFile:
         with self._environment.begin(db=self._tables[b"key"]) as txn:
             cursor = txn.cursor()
             rows: list[Any] = list(islice(cursor, self._rows)) if cursor.set_range(start) else []
-        if self._has_checksums:
-            return unseal_all("key", rows)
-        return [upgrade_revision(*row) for row in rows]
+        return unseal_all("key", rows)
 
     def _table(self, txn: lmdb.Transaction, name: bytes) -> list[Row]:
         rows: list[Any] = list(txn.cursor(self._tables[name]))
-        return unseal_all(name.decode(), rows) if self._has_checksums else rows
+        return unseal_all(name.decode(), rows)
 
     def sizes(self) -> tuple[int, int]:
         with self._environment.begin() as txn:

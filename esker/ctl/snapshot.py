@@ -1,8 +1,7 @@
 """`snapshot save|status|verify|restore|convert` and `hashkv`: backups and migration.
 
 A snapshot is in etcd's format: a bbolt file followed by its SHA-256 digest. Every command that
-reads a file also accepts LMDB's format, which a member's own database and the snapshots of earlier
-releases have.
+reads a file also accepts LMDB's format, which a member's own database has.
 """
 
 from __future__ import annotations
@@ -450,7 +449,7 @@ def restore(
 def convert(args: Sequence[str]) -> None:
     """Convert a database to etcd's format: snapshot convert <filename> <new filename>.
 
-    The file is data.mdb from a stopped member, or a snapshot from an earlier esker release.
+    The file is data.mdb from a stopped member.
     """
     if len(args) != 2:
         fail("snapshot convert expects two arguments: a snapshot and a new file", BAD_ARGUMENTS)

@@ -27,7 +27,7 @@ from esker.mvcc.errors import BackendFailed, CorruptionError, MvccError, NewerFo
 from esker.mvcc.overlay import Row
 
 FORMAT = 2
-"""The version of the file format. Format 1 had no checksums and no manifest."""
+"""The version of the file format."""
 MANIFEST = "manifest"
 MANIFEST_KEY = b"manifest"
 CHECKSUM_BYTES = 4

@@ -1,4 +1,4 @@
-"""Whole database files that no member is writing: verifies, reads, upgrades and creates them.
+"""Whole database files that no member is writing: verifies, reads and creates them.
 
 Reading goes through pages.py, so no damage can crash the process. It takes about a second per
 million rows; call it in a pool thread if the member is serving.
@@ -19,7 +19,6 @@ from google_crc32c import value as crc32c
 from esker.mvcc.backend import KEY, META
 from esker.mvcc.errors import CorruptionError
 from esker.mvcc.lmdb.checksums import (
-    FORMAT,
     INTACT,
     MANIFEST,
     MANIFEST_KEY,
@@ -32,8 +31,6 @@ from esker.mvcc.lmdb.checksums import (
 )
 from esker.mvcc.lmdb.pages import PageFile
 from esker.mvcc.overlay import Row
-from esker.mvcc.record import encode_put, encode_tombstone
-from esker.mvcc.revision import decode_row_key, is_tombstone
 
 CONSISTENT_INDEX = b"consistentIndex"
 """The META key of the last entry that the rows cover. The value is (index, term), big-endian."""
@@ -47,8 +44,6 @@ SPARE_BYTES = 1 << 30
 ENGINE: dict[str, Any] = {"lib_version": 0} if hasattr(lmdb.Environment, "lib_version") else {}
 
 _INDEX = struct.Struct(">QQ")
-_FORMAT_1_PUT = struct.Struct(">BqqqI")
-"""1 | create_revision | version | lease | key length, followed by the key and the value."""
 
 
 def encode_index(index: int, term: int) -> bytes:
@@ -65,23 +60,9 @@ def decode_index(value: bytes | None) -> tuple[int, int]:
     return int(index), int(term)
 
 
-def upgrade_revision(key: bytes, row: bytes) -> Row:
-    """Convert a KEY row from format 1. Raises CorruptionError if it is invalid."""
-    main = decode_row_key(key).main
-    if is_tombstone(key):
-        return key, encode_tombstone(row)
-    start = _FORMAT_1_PUT.size
-    if len(row) >= start:
-        marker, created, version, lease, key_bytes = _FORMAT_1_PUT.unpack_from(row)
-        if marker == 1 and (end := start + key_bytes) <= len(row):
-            return key, encode_put(row[start:end], row[end:], created, main, version, lease)
-    raise CorruptionError(f"invalid put record for revision {main}")
-
-
 class DatabaseFile:
-    """A database in this format or an older one. Get one from `read_file`.
+    """A database file. Get one from `read_file`.
 
-    - `format`: the version of its format.
     - `tables`: the names of its tables, sorted.
     - `meta`: the rows of META.
     """
@@ -89,14 +70,13 @@ class DatabaseFile:
     def __init__(self, pages: PageFile, path: str) -> None:
         self._pages = pages
         self.tables = [name for name in pages.tables if name != MANIFEST]
-        self.format = FORMAT if MANIFEST in pages.tables else 1
-        if self.format > 1:
-            self._tallies = decode_manifest(dict(pages.rows(MANIFEST)).get(MANIFEST_KEY), path)
-            if differing := self._tallies.keys() ^ set(self.tables):
-                raise CorruptionError(f"table {min(differing)!r} is missing or unknown")
         if not {KEY, META} <= pages.tables.keys():
             raise CorruptionError("it does not have the tables of an esker database")
-        self.meta = dict(self._read(META))
+        manifest = dict(pages.rows(MANIFEST)) if MANIFEST in pages.tables else {}
+        self._tallies = decode_manifest(manifest.get(MANIFEST_KEY), path)
+        if differing := self._tallies.keys() ^ set(self.tables):
+            raise CorruptionError(f"table {min(differing)!r} is missing or unknown")
+        self.meta = dict(self._verified(META))
 
     @property
     def applied(self) -> tuple[int, int]:
@@ -104,20 +84,17 @@ class DatabaseFile:
         return decode_index(self.meta.get(CONSISTENT_INDEX))
 
     def rows(self, table: str) -> Iterator[Row]:
-        """Yield a table's rows, verified and in the current format; at most once per table.
+        """Yield a table's rows, verified; at most once per table.
 
         Missing rows are noticed only at the end. A table that the file lacks is empty.
         """
         if table == META:
             return iter(self.meta.items())
-        return self._read(table) if table in self.tables else iter(())
+        return self._verified(table) if table in self.tables else iter(())
 
     def check_free_list(self) -> None:
         """Check what only a writer needs. Read all the tables first."""
         self._pages.check_free_list()
-
-    def _read(self, table: str) -> Iterator[Row]:
-        return self._verified(table) if self.format > 1 else self._upgraded(table)
 
     def _verified(self, table: str) -> Iterator[Row]:
         rows = checksums = 0
@@ -128,13 +105,6 @@ class DatabaseFile:
             checksums += int.from_bytes(stored[-4:], "little")
             yield key, stored[:-4]
         check_tally(table, rows * ONE_ROW + checksums, self._tallies[table])
-
-    def _upgraded(self, table: str) -> Iterator[Row]:
-        for number, (key, row) in enumerate(self._pages.rows(table)):
-            # Damage must not make a file pass for one that has no checksums to verify.
-            if number == 0 and crc32c(key + row) == INTACT:
-                raise CorruptionError("the manifest is missing")
-            yield upgrade_revision(key, row) if table == KEY else (key, row)
 
 
 @contextmanager
@@ -212,6 +182,6 @@ def batches(rows: Iterable[Row]) -> Iterator[tuple[list[Row], int]]:
 
 
 def rewrite(source: str, target: str) -> None:
-    """Copy the verified rows of `source` to a new file in the current format."""
+    """Copy the verified rows of `source` to a new file."""
     with read_file(source) as file:
         write_file(target, os.path.getsize(source), file.tables, file.rows)

@@ -1,7 +1,7 @@
 """The on-disk layout, and how the database is replaced without losing data.
 
-A generation is a complete database in its own directory. Defragmenting, installing a peer's
-snapshot or upgrading the format creates a new one. The file CURRENT names the generation in use:
+A generation is a complete database in its own directory. Defragmenting or installing a peer's
+snapshot creates a new one. The file CURRENT names the generation in use:
 
     backend/CURRENT              "00000002\\n"; replaced atomically by a rename
     backend/00000002/data.mdb    the generation in use
@@ -30,14 +30,13 @@ from contextlib import contextmanager
 import lmdb
 
 from esker.mvcc.backend import META, BackendSize
-from esker.mvcc.errors import BackendFailed, CorruptionError
-from esker.mvcc.lmdb.checksums import FORMAT, Tables, failure_of, unseal
+from esker.mvcc.errors import CorruptionError
+from esker.mvcc.lmdb.checksums import Tables, failure_of, unseal
 from esker.mvcc.lmdb.files import (
     CONSISTENT_INDEX,
     ENGINE,
     TABLES_MAX,
     decode_index,
-    rewrite,
     verify,
 )
 from esker.mvcc.lmdb.pages import PageFile
@@ -213,8 +212,8 @@ class Generations:
         self._tables = tables
 
     def open(self) -> Generation:
-        """Verify and open the generation that CURRENT names, upgrading it if its format is older,
-        or create the first one. Remove all others.
+        """Verify and open the generation that CURRENT names, or create the first one.
+        Remove all others.
 
         Raises NewerFormat, or CorruptionError if the database is damaged or CURRENT is unreadable,
         names a missing generation, or is absent although a generation has data. No crash can cause
@@ -231,28 +230,12 @@ class Generations:
             self.stage(number)
             self.switch()
         else:
-            data = current_file(self.path)
             # Every start reads the whole file before LMDB does. So if damage kills a member inside
             # LMDB, its next start ends here.
-            if verify(data).format < FORMAT:
-                number += 1
-                self._upgrade(data, number)
+            verify(current_file(self.path))
             generation = self.load(self._file(f"{number:08d}"))
         self._remove_others(number)
         return generation
-
-    def _upgrade(self, source: str, number: int) -> None:
-        """Rewrite `source` as generation `number`. A crash before the switch changes nothing."""
-        directory = self.prepare(number)
-        try:
-            rewrite(source, os.path.join(directory, DATA))
-        except lmdb.Error as error:
-            self.unstage(number)
-            reason = f"cannot write an upgraded copy of the database: {error}"
-            raise BackendFailed(directory, reason) from error
-        sync_path(directory)
-        self.stage(number)
-        self.switch()
 
     def load(self, directory: str) -> Generation:
         """Open or create the database in `directory`."""

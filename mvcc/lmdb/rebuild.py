@@ -8,8 +8,7 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from esker.mvcc.errors import BackendFailed, CorruptionError
-from esker.mvcc.lmdb.checksums import FORMAT
-from esker.mvcc.lmdb.files import read_file, rewrite
+from esker.mvcc.lmdb.files import read_file
 from esker.mvcc.lmdb.generations import (
     DATA,
     Generation,
@@ -70,15 +69,12 @@ def build(
 
 
 def _adopt(source: str, target: str) -> tuple[int, int]:
-    """Put a verified snapshot at `target`, in the current format. Return its (index, term)."""
+    """Put a verified snapshot at `target`. Return its (index, term)."""
     with read_file(source) as file:
         applied = file.applied
         if applied == (0, 0):
             raise CorruptionError("it holds no consistentIndex")
-    if file.format < FORMAT:
-        rewrite(source, target)
-    else:
-        _link_or_copy(source, target)
+    _link_or_copy(source, target)
     return applied
 
 

@@ -10,8 +10,7 @@ class MemberAttributesRequest(ApiMessage):
     """Publishes a member's name and client URLs at startup. `origin` is a random number chosen at
     that start; the cluster keeps the first one it sees.
 
-    `version` is the member's protocol version; builds of version 1 omit and ignore it. `unknown`
-    lists the members whose version the sender has not stored, so that they publish it again.
+    `version` is the member's protocol version.
     """
 
     ID: Uint64 = 0
@@ -19,7 +18,6 @@ class MemberAttributesRequest(ApiMessage):
     clientURLs: list[str] = []
     origin: Uint64 = 0
     version: int = 1
-    unknown: list[Uint64] = []
 
 
 class LeaseCheckpoint(ApiMessage, gc=False):

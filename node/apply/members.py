@@ -297,17 +297,12 @@ class Members:
         return MembersResponse(listed(self))
 
     def publish(self, request: MemberAttributesRequest) -> MembersResponse:
-        """Store a started member's name, client URLs and version. Raises MemberNotFound.
-
-        Every member forgets the versions that the sender does not know. Their owners then publish
-        them again, after which all members have the same ones.
-        """
+        """Store a started member's name, client URLs and version. Raises MemberNotFound."""
         current = self._require(request.ID)
         self._write(
             msgspec.structs.replace(current, name=request.name, clientURLs=request.clientURLs)
         )
-        kept = self._members.keys() - request.unknown
-        versions = {number: known for number, known in self._versions.items() if number in kept}
+        versions = {number: known for number, known in self._versions.items() if self.get(number)}
         self._versions = versions | {request.ID: request.version}
         self._backend.put(CLUSTER, VERSIONS, _ENCODE(self._versions))
         if request.origin and not self.origin:

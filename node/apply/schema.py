@@ -83,7 +83,7 @@ _ALARM = struct.Struct(">QI")
 @contextmanager
 def decoding_rows(backend: Backend) -> Iterator[None]:
     """Report a row that the `with` block cannot decode as damage. Its checksum does not rule that
-    out: it may have been damaged before the database was upgraded to a format with checksums.
+    out: it may have been damaged in memory, before it was written.
     """
     try:
         yield

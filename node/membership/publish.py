@@ -28,7 +28,6 @@ async def publish(
 ) -> None:
     """Propose this member's attributes whenever the applied ones differ. Never returns.
 
-    That happens at startup, and when an upgrade loses the version (see `Members.publish`).
     `published` is called whenever they match. The first member to publish also sets the cluster's
     random origin. `jitter(n)` returns a random number below `n`.
     """
@@ -49,10 +48,7 @@ async def publish(
         if is_known():
             published()
         elif consensus.leader != NONE:
-            unknown = [number for number, version in members.versions().items() if version == 1]
-            request = MemberAttributesRequest(
-                own, config.name, urls, origin, PROTOCOL_VERSION, unknown
-            )
+            request = MemberAttributesRequest(own, config.name, urls, origin, PROTOCOL_VERSION)
             try:
                 await consensus.ask(request)
             except errors.ApplyError as error:

@@ -25,8 +25,6 @@ from esker.node.replication.consensus import Consensus
 
 log = logging.getLogger("esker.repair")
 
-REPLACE_VERSION = 2
-"""Members of an earlier protocol version cannot apply a replacement."""
 CHECK_SECONDS = 0.5
 BACKOFF_SECONDS_MAX = 600
 FORGET_SECONDS = 3600
@@ -98,10 +96,6 @@ class Repairs:
         return _Streak(member.ID, known.repairs + 1 if is_recent else 1, self._now())
 
     def _is_due(self, member: Member) -> bool:
-        versions = self._members.versions()
-        if any(versions[other] < REPLACE_VERSION for other in versions if other != member.ID):
-            self._postpone(member, "other members run an older version; finish the upgrade")
-            return False
         _, repairs, last = self._streaks[member.peerURLs[0]]
         seconds = min(2**repairs, BACKOFF_SECONDS_MAX) if repairs else 0
         if self._now() < last + seconds:

@@ -27,7 +27,7 @@ async def ask(discovery: Discovery, urls: Iterable[str], tell: bytes = b"") -> l
     for url, reply in (await discovery.ask(sorted(urls), tell=tell)).items():
         with suppress(ValueError):  # Whatever listens there is not a member.
             state = read_description(reply.description)
-            if reply.member:  # Protocol version 1 has the IDs only here.
+            if reply.member:  # Protocol version 2 has the member's ID only here.
                 state = msgspec.structs.replace(state, cluster=reply.cluster, member=reply.member)
             reports.append(Report(state, url))
     return reports

@@ -125,9 +125,7 @@ def _check_database(path: str) -> _Database:
         file = verify(path, inspect)
     except CorruptionError as error:
         return _Database(Verdict("database", False, str(error)))
-    detail = f"{path}, format {file.format}, at index {file.applied[0]}"
-    if file.format == 1:
-        detail += "; its rows have no checksums"
+    detail = f"{path}, at index {file.applied[0]}"
     cluster_id = int.from_bytes(cluster.get(CLUSTER_ID, b""))
     return _Database(Verdict("database", True, detail), file.applied, cluster_id)
 

@@ -4,9 +4,9 @@ One number covers everything that members exchange: messages, calls, log entries
 `tests/unit/formats.txt` records the version in which each of them appeared.
 """
 
-PROTOCOL_VERSION = 2
+PROTOCOL_VERSION = 3
 """The newest version that this build speaks."""
-OLDEST_PEER_VERSION = 1
+OLDEST_PEER_VERSION = 2
 """The oldest version that a peer may speak. It must include the previous release."""
 SNAPSHOT_VERSION = 2
 """The oldest version that can read this build's snapshots."""

@@ -17,8 +17,8 @@ connection would be committed again, overwriting newer values with old ones. Thi
 attacker who can read the IDs off the network and respond to the challenge; only TLS does.
 
 `version` is the layout of the handshake itself, and must match. `protocol` is the newest protocol
-version that the sender speaks (`raft.core.versions`); version 1 sends 0 and ignores the field. Each
-side rejects a peer that is too old for it, and accepts any newer one, which decides for itself.
+version that the sender speaks (`raft.core.versions`). Each side rejects a peer that is too old for
+it, and accepts any newer one, which decides for itself.
 
 A description is the sender's view of the membership, encoded by the state machine. The receiver may
 need it if members were added or moved while it was down. It may also reject the description, which
@@ -170,7 +170,7 @@ def read_hello(data: bytes) -> Hello | None:
     if len(data) < HELLO_BYTES:
         return None
     _, _, kind, protocol, *rest = _HELLO.unpack_from(data)
-    return Hello._make((VERSION, kind, *rest, protocol or 1))
+    return Hello._make((VERSION, kind, *rest, protocol))
 
 
 def read_hello_reply(data: bytes) -> HelloReply | None:
@@ -182,7 +182,7 @@ def read_hello_reply(data: bytes) -> HelloReply | None:
     if description is None:
         return None
     _, _, verdict, protocol, *rest = _REPLY.unpack_from(data)
-    return HelloReply._make((VERSION, verdict, *rest, description, protocol or 1))
+    return HelloReply._make((VERSION, verdict, *rest, description, protocol))
 
 
 def read_confirmation(data: bytes) -> tuple[Confirmation, bytes] | None:

@@ -1,4 +1,4 @@
-"""Rolling upgrades from the previous release, which is taken from the git history."""
+"""Rolling upgrades from the baseline, which is taken from the git history."""
 
 from __future__ import annotations
 
@@ -12,18 +12,19 @@ from pathlib import Path
 
 import pytest
 
-from esker.raft.core.versions import PROTOCOL_VERSION
+from esker.raft.core.versions import OLDEST_PEER_VERSION, PROTOCOL_VERSION
+from tests import baseline
 from tests.chaos.history import History
 from tests.chaos.load import Addresses, Load
 from tests.chaos.run import complaints, settle
 from tests.chaos.verdict import judge
-from tests.cluster.eskerctl import environment, ok, run
+from tests.cluster.eskerctl import environment, ok
 from tests.cluster.harness import ROOT, Cluster, Member, wait_until
+from tests.cluster.storage_faults import all_vote
 from tests.cluster.test_members import add, eventually, newcomer
 
 pytestmark = [pytest.mark.compat, pytest.mark.timeout(600)]
 
-PREVIOUS_RELEASE = "d3fce15fca6ecfffe019f18501dec47ccfd37486"
 FLAGS = {
     # A short log, so that a member that was down for a moment needs a snapshot.
     "snapshot-count": 20,
@@ -39,11 +40,11 @@ def old(tmp_path_factory: pytest.TempPathFactory) -> dict[str, str]:
     """The environment in which a member runs the previous release."""
     directory = tmp_path_factory.mktemp("previous-release")
     archive = directory / "source.tar"
-    command = ["git", "archive", f"--output={archive}", PREVIOUS_RELEASE]
+    command = ["git", "archive", f"--output={archive}", baseline.COMMIT]
     try:
         subprocess.run([*command, "esker", "raft", "mvcc", "node"], cwd=ROOT, check=True)
     except (FileNotFoundError, subprocess.CalledProcessError):
-        pytest.skip(f"commit {PREVIOUS_RELEASE[:7]} is not in the git history")
+        pytest.skip(f"commit {baseline.COMMIT[:7]} is not in the git history")
     with tarfile.open(archive) as source:
         source.extractall(directory)
     return {"PYTHONPATH": str(directory)}
@@ -56,7 +57,7 @@ def cluster(old: dict[str, str], tmp_path: Path) -> Iterator[Cluster]:
         for member in cluster:
             member.start(environment=old)
         cluster.wait_healthy()
-        assert [cluster_version(member) for member in cluster] == [None] * 3
+        assert cluster[0].client.metrics()["esker_protocol_version"] == OLDEST_PEER_VERSION
         yield cluster
         print(cluster.report())  # pytest shows this only after a failure.
 
@@ -113,13 +114,13 @@ def test_a_loaded_cluster_is_upgraded_one_member_at_a_time(cluster: Cluster) -> 
         leader = cluster.wait_leader()
         for member in (*cluster.followers(), leader):
             wait_writes(member)
-            assert {cluster_version(each) for each in cluster} <= {None, 1}
+            assert {cluster_version(each) for each in cluster} == {OLDEST_PEER_VERSION}
             upgrade(member)
         wait_all_upgraded(cluster)
         wait_writes(leader)
 
 
-def test_snapshots_go_only_from_the_old_release_to_the_new(
+def test_snapshots_go_in_both_directions(
     cluster: Cluster, old: dict[str, str], tmp_path: Path
 ) -> None:
     with checked_load(cluster):
@@ -149,51 +150,40 @@ def test_snapshots_go_only_from_the_old_release_to_the_new(
         received = snapshots_received(second)
         wait_writes(first)
         second.start(environment=old)
-        wait_until("the leader says why", lambda: "runs an older release" in first.log())
-        wait_writes(first)
-        assert snapshots_received(second) == received
+        wait_until("the old member has a snapshot", lambda: snapshots_received(second) > received)
+        wait_writes(second)
         upgrade(second)
-        assert snapshots_received(second) > received
 
         upgrade(last)
         wait_all_upgraded(cluster)
 
 
-def test_a_repair_waits_for_the_upgrade(cluster: Cluster) -> None:
-    wiped, leader, last = cluster
+@pytest.mark.parametrize("leader_is_upgraded", [False, True])
+def test_an_upgraded_member_is_repaired(cluster: Cluster, leader_is_upgraded: bool) -> None:
+    wiped, leader, _ = cluster
     leader.client.put(b"color", b"red")
-    upgrade(leader)
+    if leader_is_upgraded:
+        upgrade(leader)
     if not leader.leads:
         cluster.wait_leader().client.move_leader(leader.id)
     wiped.stop()
     wiped.wipe()
     wiped.start()
-    wait_until("the leader says why", lambda: "finish the upgrade" in leader.log())
-    upgrade(last)
-    wiped.wait_healthy()
+    wait_until("all vote", lambda: all_vote(cluster), 60)
+    assert cluster.wait_same_history()[2] == 2
+
+
+def test_every_member_is_rolled_back(cluster: Cluster, old: dict[str, str]) -> None:
+    for member in cluster:
+        upgrade(member)
     wait_all_upgraded(cluster)
+    cluster[0].client.put(b"color", b"red")
+    for member in cluster:
+        assert member.stop() == 0
+        member.start(environment=old)
+        member.wait_healthy()
     assert cluster.wait_same_history()[2] == 2
-
-
-def test_one_member_is_rolled_back(cluster: Cluster, old: dict[str, str]) -> None:
-    member, other, _ = cluster
-    member.client.put(b"color", b"red")
-    upgrade(member)
-    member.stop()
-    member.start(environment=old)
-    assert member.wait_exit() == 1
-    assert "consistentIndex has 20 bytes" in member.log()
-    upgrade(member)
-    assert not list(member.data_dir.rglob("*.damaged-*")), "the old release changed the data"
-
-    member.stop()
-    member.wipe()
-    replace = ("member", "replace", member.name)
-    wait_until("it is replaced", lambda: run(*replace, at=other.client_url).code == 0)
-    member.flags["initial-cluster-state"] = "existing"
-    member.start(environment=old)
-    member.wait_healthy()
-    assert cluster.wait_same_history()[2] == 2
+    assert not [path for member in cluster for path in member.data_dir.rglob("*.damaged-*")]
 
 
 def test_the_old_release_restores_a_new_backup(old: dict[str, str], tmp_path: Path) -> None:

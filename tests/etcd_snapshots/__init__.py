@@ -48,7 +48,7 @@ def write(name: str, database: bytes) -> int:
 
 
 def in_lmdb_format(snapshot: Path) -> Path:
-    """Write the snapshot beside itself in the format that earlier esker releases saved."""
+    """Write the snapshot beside itself in the format of a member's database, with a digest."""
     target = f"{snapshot}.esker"
     to_esker(str(snapshot), target, lambda done, left: None)
     append_digest(target)

@@ -12,19 +12,17 @@ import pytest
 from esker.ctl.__main__ import run
 from esker.node.storage.verification import salvageable_database, verify_backup
 from esker.raft.wal.disk import OsDisk
-from tests import etcd_snapshots, old_formats
-from tests.unit.mvcc.backends import LmdbRig, quick_folder
+from tests import baseline, etcd_snapshots
+from tests.unit.mvcc.backends import quick_folder
 
-DATABASE = "data/member/backend/00000002/data.mdb"
+DATABASE = "data/member/backend/00000001/data.mdb"
 Verify = Callable[[str], dict[str, str]]
 
 
 @pytest.fixture(autouse=True)
 def files(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
-    """`data` is a member in the current format, and `backup.db` is in format 1."""
     with quick_folder() as folder:
-        old_formats.unpack("format-1", folder)
-        LmdbRig(folder / "data" / "member").close()
+        baseline.unpack(folder)
         monkeypatch.chdir(folder)
         yield
 
@@ -49,19 +47,17 @@ def test_intact_files(verify: Verify) -> None:
     assert verify("data") == {"database": "ok", "WAL": "ok", "fit": "ok"}
     assert verify(DATABASE) == {"database": "ok"}
     assert salvageable_database("data/member/backend") == DATABASE
-    for backup in ("backup.db", str(etcd_snapshots.unpack("mixed-3.6", Path()))):
+    for backup in ("snapshot.db", str(etcd_snapshots.unpack("mixed-3.6", Path()))):
         assert verify(backup) == {"digest": "ok", "database": "ok"}
 
 
-@pytest.mark.parametrize("source", ["backup.db", DATABASE])
-@pytest.mark.parametrize(
-    "command", ["snapshot status {}", "snapshot convert {} etcd.db", "space --from {}"]
-)
+@pytest.mark.parametrize("source", ["snapshot.db", DATABASE])
+@pytest.mark.parametrize("command", ["snapshot status {}", "space --from {}"])
 def test_both_formats_can_be_read(source: str, command: str) -> None:
     assert run(command.format(source).split()) == 0
 
 
-@pytest.mark.parametrize("source", ["backup.db", DATABASE])
+@pytest.mark.parametrize("source", ["snapshot.db", DATABASE])
 def test_both_formats_can_be_restored(verify: Verify, source: str) -> None:
     assert run(["snapshot", "restore", source, "--skip-hash-check", "--data-dir=new"]) == 0
     assert salvageable_database("new/member/backend")
@@ -85,12 +81,12 @@ def test_no_command_accepts_a_damaged_row(
     ):
         assert run(command.format(DATABASE).split()) == 1
         assert capsys.readouterr().err == f"Error: {fault}\n"
-    assert {path.name for path in Path().iterdir()} == {"backup.db", "data"}
+    assert {path.name for path in Path().iterdir()} == {"backup", "data", "snapshot.db"}
 
 
 def test_only_the_digest_protects_rows_without_checksums(verify: Verify) -> None:
-    change("backup.db", b"long", b"lung")
-    assert verify("backup.db") == {"digest": "FAILED", "database": "ok"}
+    change("snapshot.db", b"long", b"lung")
+    assert verify("snapshot.db") == {"digest": "FAILED", "database": "ok"}
 
 
 def test_a_damaged_short_or_missing_log(verify: Verify) -> None:

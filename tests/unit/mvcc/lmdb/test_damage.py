@@ -195,7 +195,7 @@ def test_a_deleted_table_is_noticed(rig: LmdbRig, table: str) -> None:
     rig.close()
     with lmdb.open(str(rig.path / "00000001"), max_dbs=8) as env, env.begin(write=True) as txn:
         txn.drop(env.open_db(table.encode(), txn=txn))
-    with pytest.raises(CorruptionError, match="missing"):
+    with pytest.raises(CorruptionError, match=r"missing|does not have the tables"):
         rig.open()
 
 

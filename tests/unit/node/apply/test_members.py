@@ -239,10 +239,3 @@ def test_the_version_is_the_lowest_of_the_started_members(
     again = Members(backend)
     again.restore()
     assert again.version == members.version == 3
-
-
-def test_all_forget_the_versions_that_an_upgraded_member_missed(members: Members) -> None:
-    a, b, _ = (member.ID for member in first_members(CLUSTER, "token"))
-    members.publish(MemberAttributesRequest(a, "a", version=2))
-    members.publish(MemberAttributesRequest(b, "b", version=2, unknown=[a, b]))
-    assert members.versions() == {a: 1, b: 2}

@@ -39,23 +39,17 @@ def test_layout() -> None:
     hello = Hello(2, StreamKind.SNAPSHOT, 0xC, 1, 2, CHALLENGE)
     data = hello.pack()
     ids = b"".join(n.to_bytes(8, "big") for n in (0xC, 1, 2))
-    assert data == b"ESKR\x00\x02\x02\x02" + ids + CHALLENGE
+    assert data == b"ESKR\x00\x02\x02\x03" + ids + CHALLENGE
     assert len(data) == HELLO_BYTES
     assert read_hello(data + b"more") == hello
     answer = HelloReply(2, Verdict.ACCEPTED, 0xC, 2, RESPONSE, CHALLENGE, b"us")
     data = answer.pack()
     ids = b"".join(n.to_bytes(8, "big") for n in (0xC, 2))
-    assert data == b"ESKR\x00\x02\x00\x02" + ids + RESPONSE + CHALLENGE + b"\0\0\0\x02us"
+    assert data == b"ESKR\x00\x02\x00\x03" + ids + RESPONSE + CHALLENGE + b"\0\0\0\x02us"
     assert read_hello_reply(data) == answer
     confirmation = Confirmation(RESPONSE, b"them")
     assert confirmation.pack() == RESPONSE + b"\0\0\0\x04them"
     assert read_confirmation(confirmation.pack() + b"more") == (confirmation, b"more")
-
-
-def test_a_zero_in_place_of_the_protocol_is_version_1() -> None:
-    hello, reply = GOOD._replace(challenge=CHALLENGE), HelloReply(2, 0, 1, 2, RESPONSE, CHALLENGE)
-    assert read_hello(hello._replace(protocol=0).pack()) == hello._replace(protocol=1)
-    assert read_hello_reply(reply._replace(protocol=0).pack()) == reply._replace(protocol=1)
 
 
 def test_incomplete_messages_are_waited_for() -> None:
@@ -98,9 +92,9 @@ def test_challenges_are_new_each_time() -> None:
         (GOOD._replace(kind=StreamKind.SNAPSHOT, sender=3), Verdict.ACCEPTED),
         (Hello.discover(), Verdict.ACCEPTED),
         (GOOD._replace(version=VERSION + 1), Verdict.WRONG_VERSION),
-        (GOOD._replace(protocol=1), Verdict.ACCEPTED),
+        (GOOD._replace(protocol=2), Verdict.ACCEPTED),
         (GOOD._replace(protocol=200), Verdict.ACCEPTED),
-        (GOOD._replace(protocol=0), Verdict.WRONG_VERSION),
+        (GOOD._replace(protocol=1), Verdict.WRONG_VERSION),
         (GOOD._replace(cluster=0xD), Verdict.WRONG_CLUSTER),
         (GOOD._replace(receiver=4), Verdict.WRONG_MEMBER),
         (GOOD._replace(sender=4), Verdict.UNKNOWN_SENDER),
@@ -124,7 +118,7 @@ def test_verdicts(hello: Hello, verdict: Verdict) -> None:
         (Verdict.WRONG_MEMBER, "is member 7, not the expected one"),
         (
             Verdict.WRONG_VERSION,
-            "speaks protocol version 5 and this member 2, which are too far apart; upgrade the"
+            "speaks protocol version 5 and this member 3, which are too far apart; upgrade the"
             " cluster one release at a time",
         ),
         (Verdict.UNKNOWN_SENDER, "does not know this member (1)"),
