@@ -329,8 +329,8 @@ class LmdbBackend(Overlay):
         self._ended = True
         self._readers.close()
         self._rows.close()
+        self._writer.stop()  # A rebuild that is still running needs the loop's reader.
         self._readers.release(self._rows.generation)
-        self._writer.stop()
         newest = self._writer.generation
         if newest is not self._rows.generation:
             newest.release()

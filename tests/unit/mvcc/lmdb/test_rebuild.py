@@ -19,6 +19,7 @@ from esker.mvcc.lmdb import rebuild as lmdb_rebuild
 from esker.mvcc.lmdb.backend import BatchLimits, LmdbBackend
 from esker.mvcc.lmdb.files import verify
 from esker.mvcc.lmdb.generations import Generations
+from esker.mvcc.lmdb.writer import Writer
 from tests.unit.mvcc.backends import END, LmdbRig, quick_folder
 
 LEASE = "lease"
@@ -470,3 +471,18 @@ def test_copies_left_by_a_crash_are_removed_at_start(rig: LmdbRig) -> None:
     copy = rig.backend.open_copy()
     rig.reopen()
     assert not os.path.exists(copy.path)
+
+
+def test_closing_waits_for_a_rebuild(rig: LmdbRig, monkeypatch: pytest.MonkeyPatch) -> None:
+    gate, stop = rig.gate("defrag.before_copy"), Writer.stop
+
+    def stop_while_it_runs(writer: Writer) -> None:
+        gate.open.set()
+        stop(writer)
+
+    monkeypatch.setattr(Writer, "stop", stop_while_it_runs)
+    rig.backend.defragment(lambda error: None)
+    rig.backend.close()
+    rig.open()
+    assert names(rig.path) == {"CURRENT", "00000002"}
+    assert numbers(rig.backend) == list(range(1, 201))
