@@ -19,7 +19,7 @@ jobs:
   gate:
     name: Gate (Python ${{ matrix.python }})
     runs-on: ubuntu-24.04
-    timeout-minutes: 45
+    timeout-minutes: 30
     strategy:
       fail-fast: false
       matrix:
@@ -34,22 +34,42 @@ jobs:
       # As root, the script installs the system packages it needs, and tests can mount small disks.
       - run: sudo env "PATH=$PATH" .ci/run
 
-  test-all:
-    name: Extended tests (${{ matrix.part }})
-    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+  tier:
+    name: ${{ matrix.tier }}
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    timeout-minutes: 60
     strategy:
       fail-fast: false
       matrix:
-        part: [simulation, hypothesis, system]
+        # Fresh seeds fail for bugs that a change has not caused, so they stay out of pull requests.
+        tier: >-
+          ${{ fromJSON(github.event_name == 'pull_request'
+          && '["system", "compat", "deploy"]'
+          || '["system", "compat", "deploy", "explore", "mutants"]') }}
     steps:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+          fetch-depth: 0 # The upgrade tests run the baseline commit.
       - uses: actions/setup-python@v6
         with:
           python-version: "3.11"
-      # For kube-apiserver.
+      # For kube-apiserver, Helm and SeaweedFS.
       - uses: mamba-org/setup-micromamba@v2
-      - run: sudo env "PATH=$PATH" make test-all PARTS=${{ matrix.part }}
+      - name: Download the official release of etcd
+        env:
+          GH_TOKEN: ${{ github.token }}
+          RELEASE: v3.7.1
+        run: |
+          cd "$RUNNER_TEMP"
+          name=etcd-$RELEASE-linux-amd64
+          gh release download "$RELEASE" --repo etcd-io/etcd --pattern "$name.tar.gz" --pattern SHA256SUMS
+          sha256sum --check --ignore-missing SHA256SUMS
+          tar -xzf "$name.tar.gz"
+          echo "ETCD_BIN=$PWD/$name" >>"$GITHUB_ENV"
+      - run: sudo env "PATH=$PATH" "ETCD_BIN=$ETCD_BIN" make ${{ matrix.tier }}
+      - if: failure() && matrix.tier == 'explore'
+        uses: actions/upload-artifact@v4
+        with:
+          name: explore
+          path: build/explore

@@ -45,6 +45,17 @@ def check_read_only(cluster: Cluster) -> None:
         assert not client.healthy()
 
 
+@pytest.mark.gate
+def test_history_never_fills_the_quota_with_the_default_settings(new_cluster) -> None:
+    cluster = new_cluster(3, quota_backend_bytes=QUOTA_BYTES).start()
+    for number in range(QUOTA_BYTES * 3 // 2 // len(VALUE)):
+        cluster[number % 3].client.put(b"churn/%d" % (number % 10), VALUE)
+    for member in cluster:
+        assert not member.client.alarms()
+        assert int(member.client.status()["dbSizeInUse"]) < QUOTA_BYTES
+
+
+@pytest.mark.gate
 def test_recovery_with_etcds_procedure(new_cluster) -> None:
     cluster = new_cluster(3, quota_backend_bytes=QUOTA_BYTES, **ALL_HISTORY).start()
     client = cluster[0].client
