@@ -26,7 +26,7 @@ def hup(raft: Raft, *, forced: bool = False) -> None:
     if raft.role == Role.LEADER:
         return
     if not promotable(raft):
-        raft.note("does not campaign: no voter, or a snapshot is pending")
+        raft.note("does not campaign: not a voter, or a snapshot is pending")
         return
     if unapplied_conf_change(raft):
         raft.note("does not campaign: a configuration change is committed but not applied")
@@ -161,7 +161,7 @@ def vote_rejection(raft: Raft, kind: MessageType, to: int) -> Message:
 def on_vote_response(raft: Raft, message: Message) -> None:
     """Count a response to this member's vote or pre-vote request."""
     if message.reject and learn_commit(raft, message):
-        raft.note("gives up the election: a configuration change turns out to be committed")
+        raft.note("abandons the election: learned of a committed configuration change")
         raft.become_follower(raft.term, NONE)
         return
     count_vote(raft, message.sender, granted=not message.reject)
@@ -185,5 +185,5 @@ def learn_commit(raft: Raft, message: Message) -> bool:
 
 def on_timeout_now(raft: Raft, message: Message) -> None:
     """Campaign immediately, without a pre-vote: the leader is transferring leadership to us."""
-    raft.note(f"campaigns for {message.sender}, which hands over")
+    raft.note(f"campaigns: leadership transfer from {message.sender}")
     hup(raft, forced=True)

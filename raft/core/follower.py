@@ -78,7 +78,7 @@ def _restore(raft: Raft, snapshot: Snapshot) -> None:
         return
     log.restore(snapshot)
     raft.restoring.append(snapshot)
-    raft.note(f"restores the snapshot of {snapshot.index}, term {snapshot.term}")
+    raft.note(f"restores snapshot {snapshot.index}, term {snapshot.term}")
 
 
 # --- handlers

@@ -80,12 +80,12 @@ def _admit(raft: Raft, size: int) -> None:
     Otherwise a single large proposal could never be accepted.
     """
     if not raft.tracker.is_voter(raft.id):
-        raise ProposalDropped("this leader is no voter any more")
+        raise ProposalDropped("this leader is no longer a voter")
     if raft.transferee != NONE:
-        raise ProposalDropped(f"leadership is on its way to {raft.transferee}")
+        raise ProposalDropped(f"leadership is being transferred to {raft.transferee}")
     total = raft.uncommitted_bytes + size
     if raft.uncommitted_bytes and size and total > raft.config.max_uncommitted_bytes:
-        raise ProposalDropped(f"{raft.uncommitted_bytes} bytes wait for a quorum")
+        raise ProposalDropped(f"{raft.uncommitted_bytes} bytes are uncommitted")
     raft.uncommitted_bytes = total
 
 
@@ -183,7 +183,7 @@ def _send_snapshot(raft: Raft, peer: int, progress: Progress) -> bool:
     except SnapshotTemporarilyUnavailable as error:
         raft.note(f"no snapshot for {peer} yet: {error}")
         return False
-    raft.note(f"sends {peer} the snapshot of {snapshot.index}, it has {progress.match}")
+    raft.note(f"sends snapshot {snapshot.index} to {peer}, whose match index is {progress.match}")
     progress.become_snapshot(snapshot.index)
     raft.send(Message(type=MessageType.SNAPSHOT, to=peer, term=raft.term, snapshot=snapshot))
     return True
@@ -262,7 +262,7 @@ def check_quorum(raft: Raft) -> None:
     if own is not None:
         own.recent_active = True
     if not raft.tracker.quorum_active():
-        raft.note("steps down: no quorum was heard from")
+        raft.note("steps down: lost contact with a quorum")
         raft.become_follower(raft.term, NONE)
         return
     for peer, progress in raft.tracker.progress.items():
@@ -290,7 +290,7 @@ def transfer_leader(raft: Raft, target: int) -> None:
 
 
 def _send_timeout_now(raft: Raft, target: int) -> None:
-    raft.note(f"hands over to {target}")
+    raft.note(f"transfers leadership to {target}")
     raft.send(Message(type=MessageType.TIMEOUT_NOW, to=target, term=raft.term))
 
 
@@ -307,7 +307,7 @@ def maybe_depart(raft: Raft) -> None:
     last = raft.log.last_index()
     if raft.tracker.known_committed() < last:
         return
-    raft.note("steps down: it is no voter any more")
+    raft.note("steps down: no longer a voter")
     tracker = raft.tracker
     successors = [voter for voter in tracker.conf.voters if tracker.progress[voter].commit == last]
     _send_timeout_now(raft, successors[0])
@@ -335,7 +335,7 @@ def on_append_response(raft: Raft, message: Message) -> None:
         return
     if not message.reject and message.index > raft.log.last_index():
         raise StepRejected(
-            f"{message.sender} acknowledges {message.index}, the last is {raft.log.last_index()}"
+            f"{message.sender} acknowledges {message.index}, last index is {raft.log.last_index()}"
         )
     progress.heard(message.commit)
     if message.reject:
@@ -371,7 +371,7 @@ def _accepted(raft: Raft, message: Message, progress: Progress) -> None:
     elif progress.match + 1 >= raft.log.first_index():
         # The peer has installed a snapshot and we still have the entries after it, so replication
         # can resume. That snapshot may be a newer one than ours, sent by an earlier leader.
-        raft.note(f"{message.sender} is back at {progress.match} after a snapshot")
+        raft.note(f"resumes replication to {message.sender} at {progress.match} after a snapshot")
         progress.become_replicate()
     if progress.match > raft.log.committed:
         maybe_commit(raft)
@@ -418,7 +418,7 @@ def snapshot_reported(raft: Raft, peer: int, *, ok: bool) -> None:
     if progress is None or progress.state != ProgressState.SNAPSHOT:
         return
     if not ok:
-        raft.note(f"the snapshot of {progress.pending_snapshot} did not reach {peer}")
+        raft.note(f"failed to send snapshot {progress.pending_snapshot} to {peer}")
         progress.pending_snapshot = 0
     progress.become_probe()
     progress.paused = True

@@ -74,7 +74,7 @@ class RaftLog:
         if snapshot is not None:
             if index == snapshot.index:
                 return snapshot.term
-            raise EntriesCompacted(f"term of {index}, a snapshot of {snapshot.index} is on its way")
+            raise EntriesCompacted(f"term of {index}, snapshot {snapshot.index} is pending")
         return self.storage.term(index)
 
     def match_term(self, index: int, term: int) -> bool:

@@ -150,7 +150,7 @@ class Raft:
         self.pending_conf_index = last
         self.uncommitted_bytes = 0
         self._uncommitted_first = last + 2
-        self.note(f"is the leader, from {last + 1}")
+        self.note(f"is the leader, starting at index {last + 1}")
         self.log.append([Entry(self.term, last + 1, data=self.config.first_entry())])
         self.append_due = True
 

@@ -126,9 +126,9 @@ def check_message(message: Message, own: int) -> None:
     """
     kind = message.type
     if message.to != own:
-        raise StepRejected(f"a message for {message.to} came to {own}")
+        raise StepRejected(f"a message for {message.to} was delivered to {own}")
     if message.sender in (NONE, own):
-        raise StepRejected(f"a message from {message.sender} came to {own}")
+        raise StepRejected(f"a message from {message.sender} was delivered to {own}")
     if (message.term == 0) != (kind in TERMLESS):
         raise StepRejected(f"message type {kind} of term {message.term}")
     if kind == MessageType.APPEND:
@@ -138,7 +138,7 @@ def check_message(message: Message, own: int) -> None:
             or entries[-1].index != message.index + len(entries)
             or not 0 < entries[0].term <= entries[-1].term <= message.term
         ):
-            raise StepRejected(f"entries after {message.index} do not follow one another")
+            raise StepRejected(f"entries after {message.index} are not contiguous")
         if message.index < 0 or message.log_term > message.term:
             raise StepRejected(f"append after {message.index} of term {message.log_term}")
     elif kind == MessageType.SNAPSHOT:
@@ -175,7 +175,7 @@ def _tick_leader(raft: Raft) -> None:
         if raft.role != Role.LEADER:
             return
         if raft.transferee != NONE:
-            raft.note(f"gives up the transfer to {raft.transferee}")
+            raft.note(f"aborts the leadership transfer to {raft.transferee}")
             raft.end_transfer()
     if raft.heartbeat_elapsed >= raft.config.heartbeat_ticks:
         raft.heartbeat_elapsed = 0

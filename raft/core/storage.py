@@ -114,7 +114,7 @@ class MemoryStorage:
         if not entries:
             return
         cut = entries[0].index - self._start
-        assert cut <= len(self._entries), f"hole before {entries[0].index}"
+        assert cut <= len(self._entries), f"gap before {entries[0].index}"
         if cut < len(self._entries):
             self.size_bytes -= entries_bytes(self._entries[cut:])
             del self._entries[cut:]

@@ -31,7 +31,7 @@ class Unstable:
         """Append contiguous entries without a gap, replacing any from their first index on."""
         first = entries[0].index
         end = self.offset + len(self.entries)
-        assert first <= end, f"hole between {end} and {first}"
+        assert first <= end, f"gap between {end} and {first}"
         if first == end:
             self.entries.extend(entries)
         elif first <= self.offset:

@@ -158,4 +158,4 @@ class WalQueue:
 
     def check_invariants(self) -> None:
         assert self.durable_commit <= self.submitted_commit
-        assert self.busy or self.durable_commit == self.submitted_commit, "a commit got lost"
+        assert self.busy or self.durable_commit == self.submitted_commit, "a commit was lost"

@@ -104,7 +104,7 @@ class OutgoingStream(asyncio.Protocol):
             async with asyncio.timeout(seconds):
                 return await reply
         except TimeoutError:
-            raise PeerUnavailable("no reply in time") from None
+            raise PeerUnavailable("timed out waiting for the reply") from None
         finally:
             del self._calls[number]
 

@@ -188,4 +188,6 @@ class Peer:
 
     def check_invariants(self) -> None:
         assert not self._task.done(), f"no task connects to member {self.member:x}"
-        assert self.stream is None or not self._refusals, f"{self.member:x} refuses an open stream"
+        assert self.stream is None or not self._refusals, (
+            f"{self.member:x} is connected but refusing"
+        )

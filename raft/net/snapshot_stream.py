@@ -155,7 +155,7 @@ async def _read_file(reader: asyncio.StreamReader, sink: SnapshotSink, size: int
         if received != size:
             raise FrameError(f"received {received} bytes, expected {size}")
         if body != digest.digest():
-            raise FrameError("the checksum is not the sender's")
+            raise FrameError("checksum mismatch")
         await asyncio.to_thread(sink.finish)
     except BaseException:
         await asyncio.to_thread(sink.abort)

@@ -65,7 +65,7 @@ class TcpTransport:
 
     @property
     def _started(self) -> MessageReceiver:
-        assert self._receiver is not None, "start() comes first"
+        assert self._receiver is not None, "start() has not been called"
         return self._receiver
 
     # -- Transport

@@ -139,7 +139,9 @@ class Replay:
 
     def _take_head(self, at: int, record: Record) -> None:
         if record.kind != HEAD_KINDS[at]:
-            raise Damage(record.offset, f"a record of kind {record.kind} in the head", torn=False)
+            raise Damage(
+                record.offset, f"a record of kind {record.kind} in the segment header", torn=False
+            )
         if record.kind == RecordKind.METADATA:
             metadata = bytes(record.data)
             if self.segments and metadata != self.metadata:
@@ -209,7 +211,7 @@ class Replay:
     def _add(self, record: Record, batch: list[Entry]) -> None:
         for number, entry in enumerate(batch):
             if entry.index != batch[0].index + number:
-                raise Damage(record.offset, "a hole inside a batch of entries", torn=False)
+                raise Damage(record.offset, "a gap inside a batch of entries", torn=False)
         if not batch:
             return
         first = batch[0].index
@@ -217,7 +219,7 @@ class Replay:
             self.entries = batch
             return
         if first > self.last_index + 1:
-            why = f"a hole: entry {first} follows {self.last_index}"
+            why = f"gap in the log: entry {first} follows {self.last_index}"
             raise Damage(record.offset, why, torn=False)
         start = self.entries[0].index if self.entries else self.last_index + 1
         if first >= start:
@@ -244,7 +246,7 @@ class Replay:
         file = f"{path}/{self.segments[-1].name}"
         first, last = self.snapshot.index + 1, self.last_index
         if self.entries and self.entries[0].index != first:
-            why = f"a hole: the log starts at {self.entries[0].index}, expected {first}"
+            why = f"gap in the log: the log starts at {self.entries[0].index}, expected {first}"
             raise CorruptWal(file, self.end, why)
         if self.hard_state.commit > last:
             why = f"commit {self.hard_state.commit} beyond the last entry {last}"
@@ -260,7 +262,7 @@ def _decoded(record: Record, decode: Callable[[memoryview], _T]) -> _T:
     try:
         return decode(record.data)
     except ValueError as error:
-        raise Damage(record.offset, f"not decodable: {error}", torn=False) from error
+        raise Damage(record.offset, f"cannot be decoded: {error}", torn=False) from error
 
 
 def _list_segments(disk: Disk, path: str) -> list[Segment]:
@@ -274,7 +276,7 @@ def _list_segments(disk: Disk, path: str) -> list[Segment]:
         raise CorruptWal(path, 0, "no segment in this directory")
     for before, segment in pairwise(segments):
         if segment.sequence != before.sequence + 1:
-            why = f"the segment before it is missing ({before.name} is there)"
+            why = f"the segment before it is missing (found {before.name})"
             raise CorruptWal(f"{path}/{segment.name}", 0, why)
     return segments
 

@@ -249,7 +249,7 @@ class Wal:
                 last_index = max(last_index, marker)
             if job.entries:
                 first = job.entries[0].index
-                assert first <= last_index + 1, f"a hole: {first} follows {last_index}"
+                assert first <= last_index + 1, f"gap in the log: {first} follows {last_index}"
                 records.append((RecordKind.ENTRIES, codec.encode_entries(job.entries)))
                 last_index = job.entries[-1].index
             if job.hard_state is not None:

@@ -122,9 +122,9 @@ async def shake_hands(
     for piece in cut(hello, edges):
         handshake.data_received(piece)
     if transport.written and not transport.closed:
-        answer = read_hello_reply(transport.written)
-        assert answer is not None
-        for piece in cut(confirmation(answer.challenge), edges):
+        reply = read_hello_reply(transport.written)
+        assert reply is not None
+        for piece in cut(confirmation(reply.challenge), edges):
             if not accepted:
                 handshake.data_received(piece)
     handshake.connection_lost(None)

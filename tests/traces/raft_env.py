@@ -155,7 +155,7 @@ class RaftEnv:
         self._core(command).read_index(command.integer(1))
 
     def do_transfer(self, command: Command) -> None:
-        """transfer 1 2: asks 1 to hand over to 2"""
+        """transfer 1 2: asks 1 to transfer leadership to 2"""
         self._core(command).transfer_leader(command.integer(1))
 
     def do_forget_leader(self, command: Command) -> None:
@@ -166,7 +166,7 @@ class RaftEnv:
         self._core(command).leader_gone(command.integer(1))
 
     def do_unreachable(self, command: Command) -> None:
-        """unreachable 1 2: 1 hears that messages to 2 were lost"""
+        """unreachable 1 2: reports to 1 that its messages to 2 were lost"""
         self._core(command).report_unreachable(command.integer(1))
 
     def do_snapshot_sent(self, command: Command) -> None:
@@ -244,7 +244,7 @@ class RaftEnv:
                 line += f", leader {status.leader}"
             line += f", commit {status.commit}, applied {status.applied}, last {status.last_index}"
             if status.lead_transferee:
-                line += f", hands over to {status.lead_transferee}"
+                line += f", transferring to {status.lead_transferee}"
             self.out.append(line + f", {describe_conf(status.conf_state)}")
             for peer, progress in status.progress.items():
                 if peer != status.id:
@@ -333,7 +333,7 @@ class RaftEnv:
                     node.conf_state = node.core.apply_conf_change(decode_conf_change(entry.data))
                     self.out.append(f"{member} is in {describe_conf(node.conf_state)}")
                 except ConfChangeRejected as error:
-                    self.out.append(f"{member} refused {entry.index}: {error}")
+                    self.out.append(f"{member} rejected {entry.index}: {error}")
             node.applied = entry.index
         node.core.applied(node.applied)
 

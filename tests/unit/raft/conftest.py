@@ -42,7 +42,7 @@ async def start_node() -> AsyncIterator[StartNode]:
     yield start
     for node in nodes:
         if isinstance(node.wal, RecordingWal):
-            node.wal.at_once = True
+            node.wal.immediate = True
             node.wal.write()
         await node.stop()
     assert [error for node in nodes for error in node.errors] == []

@@ -31,8 +31,8 @@ async def eventually(condition: Callable[[], object]) -> None:
         await asyncio.sleep(0.001)
 
 
-async def refuse(sender: int, kind: int, body: bytes) -> bytes:
-    raise CallFailed("this member answers no questions")
+async def reject_call(sender: int, kind: int, body: bytes) -> bytes:
+    raise CallFailed("this member serves no calls")
 
 
 class Network:
@@ -145,7 +145,7 @@ class Machine:
         self.roles: list[tuple[SoftState, int]] = []
         self.leaders_gone: list[int] = []
         self.reads: list[tuple[int, int]] = []
-        self.refused: list[int] = []
+        self.rejected: list[int] = []
         self.installed: list[int] = []
         self.install_gate: asyncio.Event | None = None
         self.no_snapshot = False
@@ -182,7 +182,7 @@ class Machine:
         try:
             self.conf_state = configure(True)
         except ConfChangeRejected:
-            self.lines.append(b"refused")
+            self.lines.append(b"rejected")
             assert configure(False) == self.conf_state
         self._applied(entry)
 
@@ -192,7 +192,7 @@ class Machine:
         self.on_apply(entry)
 
     def blocked(self, resume: Callable[[], None]) -> bool:
-        assert self.slices == 0, "asked while an entry has only begun"
+        assert self.slices == 0, "called in the middle of an entry"
         self.resume = resume
         return self.is_blocked
 
@@ -213,7 +213,7 @@ class Machine:
         self.reads.append((token, index))
 
     def dropped(self, ids: Sequence[int], entries: Sequence[bytes]) -> None:
-        self.refused += ids
+        self.rejected += ids
 
     async def open_snapshot(self) -> Copy:
         if self.no_snapshot:
@@ -239,12 +239,12 @@ class RecordingWal:
         self.jobs: list[tuple[WalJob, bool]] = []
         self.waiting: list[Callable[[], None]] = []
         self.released: list[int] = []
-        self.at_once = False
+        self.immediate = False
 
     def submit(self, job: WalJob, on_done: Callable[[], None], *, sync: bool) -> None:
         self.jobs.append((job, sync))
         self.waiting.append(on_done)
-        if self.at_once:
+        if self.immediate:
             asyncio.get_running_loop().call_soon(self.write, 1)
 
     def release(self, before: int) -> None:
@@ -325,7 +325,7 @@ class Node:
             snapshots=snapshots,
             state_machine=self.machine,
             on_fatal=self.errors.append,
-            serve=refuse,
+            serve=reject_call,
             clients_watch=lambda: self.machine.watched,
         )
 

@@ -27,7 +27,7 @@ CLUSTER = 0xC
 CHALLENGE = bytes(range(16))
 
 
-class Refusing(RaftError):
+class NoRoom(RaftError):
     """Raised by a receiver that has no room for a snapshot."""
 
 
@@ -114,7 +114,7 @@ class Recorder:
 
     def begin_snapshot(self, message: Message, size: int) -> Sink:
         if self.no_room:
-            raise Refusing("no room")
+            raise NoRoom("no room")
         self.sinks.append(Sink(self))
         return self.sinks[-1]
 
@@ -125,7 +125,7 @@ class Recorder:
             await asyncio.get_running_loop().create_future()
         if kind == 3:
             return bytes(CALL_BYTES_MAX + 1)
-        raise CallFailed("no such question")
+        raise CallFailed("no such method")
 
     def fail(self, error: BaseException) -> None:
         self.errors.append(error)
@@ -266,13 +266,13 @@ def hello(sender: int = 1, to: int = 2, **fields: int) -> Hello:
     return Hello(VERSION, StreamKind.MESSAGES, CLUSTER, sender, to, CHALLENGE)._replace(**fields)
 
 
-async def read_whole_answer(reader: asyncio.StreamReader) -> HelloReply:
+async def read_whole_reply(reader: asyncio.StreamReader) -> HelloReply:
     data = b""
-    while (answer := read_hello_reply(data)) is None:
+    while (reply := read_hello_reply(data)) is None:
         piece = await reader.read(1)
         assert piece, f"the connection ended after {data!r}"
         data += piece
-    return answer
+    return reply
 
 
 async def greeted(
@@ -281,9 +281,9 @@ async def greeted(
     """A connection after its handshake; `then` comes with the Confirmation."""
     reader, writer = await open_raw(member)
     writer.write((first or hello()).pack())
-    answer = await read_whole_answer(reader)
-    assert (answer.verdict, answer.response) == (Verdict.ACCEPTED, CHALLENGE)
-    writer.write(Confirmation(answer.challenge, description).pack() + then)
+    reply = await read_whole_reply(reader)
+    assert (reply.verdict, reply.response) == (Verdict.ACCEPTED, CHALLENGE)
+    writer.write(Confirmation(reply.challenge, description).pack() + then)
     return reader, writer
 
 

@@ -71,7 +71,7 @@ def test_5_2_the_election_timeout_is_randomised() -> None:
         assert core.role == Role.PRE_CANDIDATE
 
 
-def test_5_2_a_candidate_increments_its_term_votes_for_itself_and_asks_in_parallel() -> None:
+def test_5_2_a_candidate_increments_its_term_votes_for_itself_and_requests_votes() -> None:
     core = Core()
     sent = core.campaign()
     assert [(m.type, m.to, m.term) for m in sent] == [
@@ -82,7 +82,7 @@ def test_5_2_a_candidate_increments_its_term_votes_for_itself_and_asks_in_parall
 
 
 @pytest.mark.parametrize(
-    ("voters", "grants", "refusals", "role"),
+    ("voters", "grants", "rejections", "role"),
     [
         ((1, 2, 3), 0, 0, Role.CANDIDATE),
         ((1, 2, 3), 1, 0, Role.LEADER),
@@ -97,14 +97,14 @@ def test_5_2_a_candidate_increments_its_term_votes_for_itself_and_asks_in_parall
     ],
 )
 def test_5_2_a_majority_of_votes_wins(
-    voters: tuple[int, ...], grants: int, refusals: int, role: Role
+    voters: tuple[int, ...], grants: int, rejections: int, role: Role
 ) -> None:
     core = Core(voters=voters)
     core.campaign()
     if len(voters) == 5:
         core.step(MessageType.PRE_VOTE_RESPONSE, 3, core.term + 1)
     others = iter(range(2, 6))
-    for _ in range(refusals):
+    for _ in range(rejections):
         core.step(MessageType.VOTE_RESPONSE, next(others), 1, reject=True)
     for _ in range(grants):
         core.step(MessageType.VOTE_RESPONSE, next(others), 1)
@@ -114,15 +114,15 @@ def test_5_2_a_majority_of_votes_wins(
 def test_5_2_each_member_votes_once_per_term_first_come_first_served() -> None:
     core = Core()
     for candidate, granted in ((2, True), (3, False), (2, True)):
-        (answer,) = core.step(MessageType.VOTE, candidate, 1)
-        assert answer.reject is not granted
+        (response,) = core.step(MessageType.VOTE, candidate, 1)
+        assert response.reject is not granted
     assert core.storage.initial_state()[0].vote == 2
 
 
 def test_5_2_the_vote_survives_a_restart() -> None:
     core = Core(hard_state=HardState(term=1, vote=2))
-    (answer,) = core.step(MessageType.VOTE, 3, 1)
-    assert answer.reject
+    (response,) = core.step(MessageType.VOTE, 3, 1)
+    assert response.reject
 
 
 def test_5_2_a_candidate_accepts_a_leader_of_its_own_term() -> None:
@@ -191,7 +191,7 @@ def test_5_3_a_follower_learns_of_commits_and_applies_in_log_order() -> None:
 
 
 def test_5_3_commit_is_bound_by_the_last_new_entry() -> None:
-    """Entries behind those of the append are not confirmed. The leader may have others there."""
+    """Entries after those of the append are not confirmed. The leader may have others there."""
     core = Core(terms=(1, 1, 1))
     core.step(MessageType.APPEND, 2, 2, index=1, log_term=1, commit=3)
     assert status_of(core.node).commit == 1
@@ -203,9 +203,9 @@ def test_5_3_commit_is_bound_by_the_last_new_entry() -> None:
 )
 def test_5_3_the_consistency_check(log_term: int, index: int, reject: bool) -> None:
     core = Core(terms=(1, 2))
-    (answer,) = core.step(MessageType.APPEND, 2, 3, log_term=log_term, index=index)
-    assert answer.reject is reject
-    assert answer.index == index
+    (response,) = core.step(MessageType.APPEND, 2, 3, log_term=log_term, index=index)
+    assert response.reject is reject
+    assert response.index == index
 
 
 @pytest.mark.parametrize(
@@ -249,7 +249,7 @@ def test_5_3_figure_7_every_follower_is_brought_to_the_leaders_log(terms: tuple[
     rejections = 0
     for _ in range(10):
         for message in to_two:
-            answers = follower.step(
+            responses = follower.step(
                 MessageType.APPEND,
                 2,
                 8,
@@ -258,17 +258,17 @@ def test_5_3_figure_7_every_follower_is_brought_to_the_leaders_log(terms: tuple[
                 entries=message.entries,
                 commit=message.commit,
             )
-            (answer,) = answers
-            rejections += answer.reject
+            (response,) = responses
+            rejections += response.reject
             to_two = of_type(
                 leader.step(
                     MessageType.APPEND_RESPONSE,
                     2,
                     8,
-                    index=answer.index,
-                    reject=answer.reject,
-                    reject_hint=answer.reject_hint,
-                    log_term=answer.log_term,
+                    index=response.index,
+                    reject=response.reject,
+                    reject_hint=response.reject_hint,
+                    log_term=response.log_term,
                 ),
                 MessageType.APPEND,
             )
@@ -288,8 +288,8 @@ def test_5_4_1_a_vote_needs_a_log_at_least_as_complete(
     last_term: int, last_index: int, granted: bool
 ) -> None:
     core = Core(terms=(1, 2))
-    (answer,) = core.step(MessageType.VOTE, 2, 3, log_term=last_term, index=last_index)
-    assert answer.reject is not granted
+    (response,) = core.step(MessageType.VOTE, 2, 3, log_term=last_term, index=last_index)
+    assert response.reject is not granted
 
 
 def test_5_4_2_only_entries_of_the_own_term_are_committed_by_counting() -> None:

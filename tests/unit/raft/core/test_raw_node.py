@@ -285,8 +285,8 @@ def test_a_commit_waits_for_the_next_append_if_the_caller_says_so() -> None:
     core = Core()
     core.lead()
     for member in (2, 3):
-        answer = Message(type=MessageType.APPEND_RESPONSE, to=1, sender=member, term=1, index=1)
-        core.node.step(answer)
+        response = Message(type=MessageType.APPEND_RESPONSE, to=1, sender=member, term=1, index=1)
+        core.node.step(response)
     ready = core.node.ready(lambda follower: follower == 2)
     assert [(message.to, message.commit) for message in ready.messages] == [(2, 1)]
     for announced in ([(3, 1)], []):

@@ -19,18 +19,18 @@ def test_the_only_voter_holds_reads_until_its_whole_log_is_committed_again() -> 
     node = RawNode(Config(id=1, jitter=lambda n: 0, applied=1), storage)
     node.campaign()
     node.read_index(7)
-    answered: list[ReadState] = []
+    confirmed: list[ReadState] = []
     for _ in range(10):
         if not node.has_ready():
             break
         ready = node.ready()
         storage.append(ready.entries)
-        answered += ready.read_states
-        if not answered:
+        confirmed += ready.read_states
+        if not confirmed:
             node.read_index(8)
         if ready.mark is not None:
             node.appended(ready.mark)
         if ready.committed:
             node.applied(ready.committed[-1].index)
-    assert answered, "the reads were never answered"
-    assert min(read.index for read in answered) >= 3
+    assert confirmed, "the reads were never confirmed"
+    assert min(read.index for read in confirmed) >= 3

@@ -10,19 +10,19 @@ from tests.raft_status import status_of
 from tests.unit.raft.core_fixture import Core
 
 
-def leader(*answers: int) -> Core:
+def leader(*responders: int) -> Core:
     """Return a leader whose followers have confirmed its first entry in this order."""
-    core = Core(voters=(1, *sorted(answers)))
+    core = Core(voters=(1, *sorted(responders)))
     core.node.campaign()
     for kind in (MessageType.PRE_VOTE_RESPONSE, MessageType.VOTE_RESPONSE):
-        for member in answers:
+        for member in responders:
             core.step(kind, member, 1)
-    for member in answers:
+    for member in responders:
         core.step(MessageType.APPEND_RESPONSE, member, 1, index=1)
     return core
 
 
-def served_at_once(core: Core) -> list[int]:
+def served_immediately(core: Core) -> list[int]:
     ready = core.node.ready(delay=lambda follower: True)
     core.storage.append(ready.entries)
     core.node.appended(ready.mark)
@@ -30,35 +30,35 @@ def served_at_once(core: Core) -> list[int]:
 
 
 @pytest.mark.parametrize(
-    ("answers", "quorum"), [((2,), [2]), ((3, 2), [3]), ((5, 2, 4, 3), [2, 5])]
+    ("responders", "quorum"), [((2,), [2]), ((3, 2), [3]), ((5, 2, 4, 3), [2, 5])]
 )
-def test_a_quorum_is_never_delayed(answers: tuple[int, ...], quorum: list[int]) -> None:
-    core = leader(*answers)
+def test_a_quorum_is_never_delayed(responders: tuple[int, ...], quorum: list[int]) -> None:
+    core = leader(*responders)
     core.node.propose([b"a"])
-    assert served_at_once(core) == quorum
+    assert served_immediately(core) == quorum
 
 
 def test_a_spare_follower_gets_one_append_and_replaces_a_silent_follower() -> None:
     core = leader(2, 3)
     for data in (b"a", b"b"):
         core.node.propose([data])
-        assert served_at_once(core) == [2]
+        assert served_immediately(core) == [2]
     core.node.send_delayed()
     assert [(each.to, len(each.entries)) for each in core.finish()] == [(3, 2)]
     core.step(MessageType.APPEND_RESPONSE, 3, 1, index=3)
     assert status_of(core.node).commit == 3
     core.node.propose([b"c"])
-    assert served_at_once(core) == [3]
+    assert served_immediately(core) == [3]
 
 
 def test_the_only_follower_that_is_left_is_not_spare() -> None:
     core = leader(2, 3)
     core.node.apply_conf_change(ConfChange(ConfChangeType.REMOVE, 2))
     core.node.propose([b"a"])
-    assert served_at_once(core) == [3]
+    assert served_immediately(core) == [3]
 
 
-def test_a_read_asks_the_spare_follower_too() -> None:
+def test_a_read_contacts_the_spare_follower_too() -> None:
     core = leader(2, 3)
     core.node.read_index(7)
-    assert served_at_once(core) == [2, 3]
+    assert served_immediately(core) == [2, 3]

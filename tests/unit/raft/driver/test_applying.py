@@ -27,7 +27,7 @@ def conf_change(index: int) -> Entry:
 
 
 class Bench:
-    """`applying` over a test machine, with this object as its WalQueue. `remembered` is the last
+    """`applying` over a test machine, with this object as its WalQueue. `synced_commit` is the last
     commit index that a crash would not lose.
     """
 
@@ -36,7 +36,7 @@ class Bench:
         self.machine.index = applied
         self.machine.conf_state = BEFORE
         self.turns = 0
-        self.remembered = 1000
+        self.synced_commit = 1000
         self.durable_commit = applied
         self.applying = Applying(
             self.machine,
@@ -50,7 +50,7 @@ class Bench:
         self.turns += 1
 
     def ensure_commit_durable(self, index: int) -> bool:
-        return index <= self.remembered
+        return index <= self.synced_commit
 
     def commit(self, *entries: Entry) -> None:
         self.applying.commit_to(entries[-1].index)
@@ -142,11 +142,11 @@ def test_configuration_changes_go_alone() -> None:
 
 def test_a_configuration_change_waits_until_its_commit_is_durable() -> None:
     bench = Bench()
-    bench.remembered = 1
+    bench.synced_commit = 1
     bench.commit(line(1), conf_change(2), line(3))
     assert bench.run() == [[1]]
     assert bench.run() == []
-    bench.remembered = 2
+    bench.synced_commit = 2
     assert bench.run() == [[2], [3]]
 
 

@@ -28,7 +28,7 @@ from tests.unit.raft.driver_fixture import (
     RecordingWal,
     StartNode,
     eventually,
-    refuse,
+    reject_call,
 )
 
 NEVER = 3600.0
@@ -251,7 +251,7 @@ async def test_owed_commit_is_written_on_stop(start_node: StartNode) -> None:
     node.wal.write()
     node.receive(Message(type=MessageType.HEARTBEAT, to=1, sender=2, term=1, commit=1))
     await turn()
-    node.wal.at_once = True
+    node.wal.immediate = True
     await node.driver.stop()
     assert node.wal.jobs[-1] == (WalJob(HardState(1, 0, 1)), True)
 
@@ -288,7 +288,7 @@ async def test_the_ids_of_rejected_proposals_are_reported(start_node: StartNode)
         node.driver.propose(bytes(300), number)
     await turn()
     # Each batch has one proposal. The first 900 bytes fit, and the others do not.
-    assert node.machine.refused == [3, 4]
+    assert node.machine.rejected == [3, 4]
 
 
 async def test_forwarded_batches_fit_into_a_message(start_node: StartNode) -> None:
@@ -377,7 +377,7 @@ async def test_configuration_changes_are_applied_alone(start_node: StartNode) ->
     await turn()
     node.wal.write()
     assert node.machine.batches == [[1], [2], [3, 4], [5]]
-    assert node.machine.lines == [b"x", b"x", b"x", b"refused"]
+    assert node.machine.lines == [b"x", b"x", b"x", b"rejected"]
     assert node.driver.conf_state == ConfState(voters=(1, 2, 3), learners=(4,))
 
 
@@ -394,7 +394,7 @@ async def test_a_configuration_waits_until_its_commit_is_durable(start_node: Sta
     assert node.wal.jobs[1:] == [(WalJob(HardState(1, 0, 3)), True)]
     node.receive(append(index=3, commit=3))
     await turn()
-    assert [job.hard_state for job, _ in node.wal.jobs[2:]] == [None], "it is asked for once"
+    assert [job.hard_state for job, _ in node.wal.jobs[2:]] == [None], "it is requested once"
     node.wal.write()
     await turn()
     assert node.machine.batches == [[1], [2], [3]]
@@ -414,7 +414,7 @@ async def test_long_applies_come_in_bounded_batches(start_node: StartNode) -> No
 async def test_a_long_entry_leaves_the_loop_to_others(start_node: StartNode) -> None:
     """Between the entry's slices, this member follows a new leader and acks its heartbeat."""
     node = await start_node(1, tick_seconds=NEVER)
-    node.wal.at_once = True
+    node.wal.immediate = True
     node.receive(append(line(1, b"long 20"), line(2), commit=2))
     await turn()
     assert node.machine.slices > 0
@@ -429,7 +429,7 @@ async def test_a_long_entry_leaves_the_loop_to_others(start_node: StartNode) -> 
 
 async def test_a_stop_leaves_a_long_entry_half_done(start_node: StartNode) -> None:
     node = await start_node(1, tick_seconds=NEVER)
-    node.wal.at_once = True
+    node.wal.immediate = True
     node.receive(append(line(1, b"long 20"), commit=1))
     await turn()
     await node.driver.stop()
@@ -552,7 +552,7 @@ async def test_machine_without_its_entries_is_rejected(applied: int) -> None:
             transport=MemoryTransport(Network(), 1),
             snapshots=None,
             state_machine=Machine(),
-            serve=refuse,
+            serve=reject_call,
             on_fatal=lambda error: None,
         )
 

@@ -80,7 +80,7 @@ async def test_lagging_member_gets_a_snapshot(start_node: StartNode, tmp_path: P
     lagging.machine.install_gate.set()
     await eventually(lambda: lagging.machine.lines == leader.machine.lines)
     assert lagging.machine.installed != []
-    # While a snapshot is on its way, and some time after, the entries behind it stay.
+    # While a snapshot is in flight, and for a while afterwards, the entries after it are kept.
     first = leader.log_start
     await leader.propose(*[b"more %d" % i for i in range(30)])
     leader.checkpoint(leader.machine.index)

@@ -36,14 +36,16 @@ def test_a_member_that_heard_a_leader_does_not_hasten() -> None:
 
 
 def test_a_hastened_election_deposes_no_leader() -> None:
-    """A member that comes back to a live leader asks for pre-votes. The members that hear the
-    leader refuse them, and the member follows at the next heartbeat, in the same term.
+    """A member that rejoins a live leader requests pre-votes. The members that hear from the
+    leader reject them, and the member follows at the next heartbeat, in the same term.
     """
     core, follower = Core(jitter=0, terms=(1,)), Core(jitter=0, terms=(1,))
     core.node.hasten_election()
-    (asked, _) = of_type(core.tick(), MessageType.PRE_VOTE)
+    (request, _) = of_type(core.tick(), MessageType.PRE_VOTE)
     follower.step(MessageType.HEARTBEAT, 3, 1)
-    follower.step(MessageType.PRE_VOTE, 2, asked.term, index=asked.index, log_term=asked.log_term)
+    follower.step(
+        MessageType.PRE_VOTE, 2, request.term, index=request.index, log_term=request.log_term
+    )
     assert (follower.term, status_of(follower.node).leader) == (1, 3)
     core.step(MessageType.HEARTBEAT, 3, 1)
     assert (core.role, core.term) == (Role.FOLLOWER, 1)

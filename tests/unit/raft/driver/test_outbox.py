@@ -53,7 +53,7 @@ async def test_only_messages_that_closely_follow_another_are_delayed() -> None:
     assert not leader.outbox.delay(3)
 
 
-async def test_members_with_watching_clients_hear_of_commits_immediately() -> None:
+async def test_members_with_watching_clients_learn_of_commits_immediately() -> None:
     leader = Leader()
     leader.outbox.response_from(2, eager=True)
     assert [leader.outbox.notify(member) for member in (2, 3)] == [True, False]
@@ -61,7 +61,7 @@ async def test_members_with_watching_clients_hear_of_commits_immediately() -> No
     assert not leader.outbox.notify(2)
 
 
-async def test_a_member_that_forwards_a_request_hears_of_commits_immediately() -> None:
+async def test_a_member_that_forwards_a_request_learns_of_commits_immediately() -> None:
     leader = Leader()
     assert not leader.outbox.notify(2)
     leader.outbox.forwarded_by(2)
@@ -80,22 +80,22 @@ async def test_watching_follower_says_so_in_its_responses(
     watching, other = (node for node in nodes if not node.leads)
     watching.machine.watched = True
 
-    def told() -> list[bool]:
+    def eager_flags() -> list[bool]:
         return [message.eager for message in watching.transport.sent]
 
-    await eventually(lambda: any(told()))
+    await eventually(lambda: any(eager_flags()))
     await leader.propose(b"line")
     watching.machine.watched = False
-    await eventually(lambda: not told()[-1])
-    answers = (MessageType.APPEND_RESPONSE, MessageType.HEARTBEAT_RESPONSE)
-    assert all(message.type in answers for message in watching.transport.sent if message.eager)
+    await eventually(lambda: not eager_flags()[-1])
+    responses = (MessageType.APPEND_RESPONSE, MessageType.HEARTBEAT_RESPONSE)
+    assert all(message.type in responses for message in watching.transport.sent if message.eager)
     assert not any(message.eager for message in other.transport.sent)
 
 
 def test_responses_without_the_last_field_can_be_decoded() -> None:
-    answer = Message(type=MessageType.HEARTBEAT_RESPONSE, to=1, sender=2, term=1, eager=True)
-    fields = msgspec.msgpack.decode(codec.encode_message(answer))
+    response = Message(type=MessageType.HEARTBEAT_RESPONSE, to=1, sender=2, term=1, eager=True)
+    fields = msgspec.msgpack.decode(codec.encode_message(response))
     assert codec.decode_message(msgspec.msgpack.encode(fields)).eager
     shorter = codec.decode_message(msgspec.msgpack.encode(fields[:-1]))
     assert shorter == Message(type=MessageType.HEARTBEAT_RESPONSE, to=1, sender=2, term=1)
-    assert codec.decode_message(msgspec.msgpack.encode([*fields, "later"])) == answer
+    assert codec.decode_message(msgspec.msgpack.encode([*fields, "later"])) == response

@@ -42,11 +42,11 @@ def test_layout() -> None:
     assert data == b"ESKR\x00\x02\x02\x03" + ids + CHALLENGE
     assert len(data) == HELLO_BYTES
     assert read_hello(data + b"more") == hello
-    answer = HelloReply(2, Verdict.ACCEPTED, 0xC, 2, RESPONSE, CHALLENGE, b"us")
-    data = answer.pack()
+    reply = HelloReply(2, Verdict.ACCEPTED, 0xC, 2, RESPONSE, CHALLENGE, b"us")
+    data = reply.pack()
     ids = b"".join(n.to_bytes(8, "big") for n in (0xC, 2))
     assert data == b"ESKR\x00\x02\x00\x03" + ids + RESPONSE + CHALLENGE + b"\0\0\0\x02us"
-    assert read_hello_reply(data) == answer
+    assert read_hello_reply(data) == reply
     confirmation = Confirmation(RESPONSE, b"them")
     assert confirmation.pack() == RESPONSE + b"\0\0\0\x04them"
     assert read_confirmation(confirmation.pack() + b"more") == (confirmation, b"more")
@@ -79,9 +79,9 @@ def test_a_description_that_is_too_long() -> None:
 
 def test_challenges_are_new_each_time() -> None:
     hellos = [Hello.new(ours(), StreamKind.MESSAGES, 2) for _ in range(3)]
-    answers = [HelloReply.new(ours(), hellos[0], Verdict.ACCEPTED) for _ in range(3)]
-    assert len({each.challenge for each in (*hellos, *answers)}) == 6
-    assert {each.response for each in answers} == {hellos[0].challenge}
+    replies = [HelloReply.new(ours(), hellos[0], Verdict.ACCEPTED) for _ in range(3)]
+    assert len({each.challenge for each in (*hellos, *replies)}) == 6
+    assert {each.response for each in replies} == {hellos[0].challenge}
     assert len(hellos[0].challenge) == CHALLENGE_BYTES
 
 

@@ -26,7 +26,7 @@ from tests.unit.raft.transport_fixture import (
     greeted,
     hello,
     open_raw,
-    read_whole_answer,
+    read_whole_reply,
     snapshot_message,
 )
 
@@ -139,7 +139,7 @@ async def test_a_recorded_snapshot_is_rejected(start_member: StartMember) -> Non
     two = await start_member(2)
     reader, writer = await open_raw(two)
     writer.write(SNAPSHOT.pack() + Confirmation(CHALLENGE, b"").pack() + header(4) + CHUNK + END)
-    assert (await read_whole_answer(reader)).verdict == Verdict.ACCEPTED
+    assert (await read_whole_reply(reader)).verdict == Verdict.ACCEPTED
     assert await ends(reader) == b""
     assert two.recorder.sinks == []
     writer.close()

@@ -34,7 +34,7 @@ from tests.unit.raft.transport_fixture import (
     hello,
     message,
     open_raw,
-    read_whole_answer,
+    read_whole_reply,
 )
 
 # -- messages
@@ -82,7 +82,7 @@ async def test_messages_to_a_peer_that_does_not_read_are_dropped_and_reported(
 
     async def accept(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         accepted.append(writer)
-        writer.write(await answer_to(reader))
+        writer.write(await reply_to(reader))
         writer.transport.pause_reading()
 
     server = await asyncio.start_server(accept, "127.0.0.1", 0)
@@ -99,7 +99,7 @@ async def test_messages_to_a_peer_that_does_not_read_are_dropped_and_reported(
     accepted[0].transport.abort()
 
 
-async def answer_to(reader: asyncio.StreamReader, response: bytes | None = None) -> bytes:
+async def reply_to(reader: asyncio.StreamReader, response: bytes | None = None) -> bytes:
     """The HelloReply of member 2 to a Hello, perhaps with a wrong response."""
     data = await reader.readexactly(len(hello().pack()))
     response = data[-len(CHALLENGE) :] if response is None else response
@@ -149,10 +149,10 @@ async def test_the_second_url_is_tried_when_the_first_is_dead(start_member: Star
     one.dial(2, dead, two.url)
     await one.recorder.until(lambda: one.recorder.round_trips)
     assert one.transport.counters[2].connect_failures == 1
-    assert one.recorder.dead == [], "the member answers at one of its URLs"
+    assert one.recorder.dead == [], "the member responds at one of its URLs"
 
 
-async def test_a_member_that_comes_back_is_connected_as_soon_as_it_connects(
+async def test_a_member_that_returns_is_connected_as_soon_as_it_connects(
     start_member: StartMember, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("esker.raft.net.peer.BACKOFF_SECONDS", (3600.0, 3600.0))
@@ -296,7 +296,7 @@ async def test_an_old_reply_is_rejected(
     """An attacker may have recorded an HelloReply of member 2 and send it again."""
 
     async def accept(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        writer.write(await answer_to(reader, response=CHALLENGE))
+        writer.write(await reply_to(reader, response=CHALLENGE))
         await reader.read()
         writer.close()
 
@@ -411,8 +411,8 @@ async def test_a_member_of_another_version_is_rejected(
     two = await start_member(2)
     reader, writer = await open_raw(two)
     writer.write(b"ESKR\x00\x01\x01\x00" + bytes(24))
-    answer = await ends(reader)
-    assert answer[:7] == b"ESKR\x00\x02" + bytes([Verdict.WRONG_VERSION])
+    reply = await ends(reader)
+    assert reply[:7] == b"ESKR\x00\x02" + bytes([Verdict.WRONG_VERSION])
     assert "uses handshake version 1, but this member uses 2" in caplog.text
     writer.close()
 
@@ -435,7 +435,7 @@ async def test_a_replayed_connection_is_rejected(
     recorded = hello().pack() + Confirmation(CHALLENGE, b"").pack() + frame
     reader, writer = await open_raw(two)
     writer.write(recorded)
-    assert (await read_whole_answer(reader)).verdict == Verdict.ACCEPTED
+    assert (await read_whole_reply(reader)).verdict == Verdict.ACCEPTED
     assert await ends(reader) == b""
     assert two.recorder.messages == []
     assert "the response to an old challenge" in caplog.text
@@ -453,9 +453,9 @@ async def test_the_handshake_may_come_in_pieces(start_member: StartMember) -> No
             await asyncio.sleep(0)
 
     await send(hello().pack(), 3, 20, 40)
-    answer = await read_whole_answer(reader)
+    reply = await read_whole_reply(reader)
     frame = pack_frame(FrameType.MESSAGE, encode_message(message(2)))
-    await send(Confirmation(answer.challenge, b"one").pack() + frame, 15, 18, 22, 30)
+    await send(Confirmation(reply.challenge, b"one").pack() + frame, 15, 18, 22, 30)
     await two.recorder.until(lambda: two.recorder.messages)
     assert two.roster.learned == [(1, b"one")]
     writer.close()
@@ -471,10 +471,10 @@ async def test_nothing_is_read_after_the_handshake_of_a_rejected_caller(
         two.roster.removed.add(1)
     reader, writer = await open_raw(two)
     writer.write(hello().pack())
-    answer = await read_whole_answer(reader)
-    assert answer.verdict == verdict
+    reply = await read_whole_reply(reader)
+    assert reply.verdict == verdict
     frame = pack_frame(FrameType.MESSAGE, encode_message(message(2)))
-    writer.write(Confirmation(answer.challenge, b"").pack() + frame)
+    writer.write(Confirmation(reply.challenge, b"").pack() + frame)
     assert await ends(reader) == b""
     assert two.recorder.messages == []
     writer.close()
@@ -485,10 +485,10 @@ async def test_discovery_works_without_ids(start_member: StartMember) -> None:
     two.roster.description = b"the members"
     reader, writer = await open_raw(two)
     writer.write(Hello.discover().pack())
-    answer = read_hello_reply(await ends(reader))
-    assert answer is not None
-    assert (answer.verdict, answer.cluster, answer.member) == (Verdict.ACCEPTED, CLUSTER, 2)
-    assert answer.description == b"the members"
+    reply = read_hello_reply(await ends(reader))
+    assert reply is not None
+    assert (reply.verdict, reply.cluster, reply.member) == (Verdict.ACCEPTED, CLUSTER, 2)
+    assert reply.description == b"the members"
     writer.close()
 
 
@@ -522,8 +522,8 @@ async def test_handshakes_that_close_slowly_are_bounded_too(
         if unknown_member:
             hello = Hello(VERSION, StreamKind.MESSAGES, CLUSTER, 99, 2, CHALLENGE)
             handshake.data_received(hello.pack())
-            answer = read_hello_reply(transport.written)
-            handshake.data_received(Confirmation(answer.challenge, b"").pack())
+            reply = read_hello_reply(transport.written)
+            handshake.data_received(Confirmation(reply.challenge, b"").pack())
         else:
             handshake.data_received(Hello.discover().pack())
     rest = "close" if unknown_member else ""  # The other may yet send its description.
@@ -539,7 +539,7 @@ async def test_the_handshake_has_a_time_limit(
     half[1].write(hello().pack()[:10])
     unconfirmed[1].write(hello().pack())
     assert await ends(half[0]) == b""
-    assert (await read_whole_answer(unconfirmed[0])).verdict == Verdict.ACCEPTED
+    assert (await read_whole_reply(unconfirmed[0])).verdict == Verdict.ACCEPTED
     assert await ends(unconfirmed[0]) == b""
     for _, writer in (half, unconfirmed):
         writer.close()
@@ -566,9 +566,9 @@ async def test_a_stream_stays_until_the_newer_one_has_finished_its_handshake(
     for right in (False, True):
         reader, writer = await open_raw(two)
         writer.write(hello().pack())
-        answer = await read_whole_answer(reader)
-        assert answer.verdict == Verdict.ACCEPTED
-        response = answer.challenge if right else CHALLENGE
+        reply = await read_whole_reply(reader)
+        assert reply.verdict == Verdict.ACCEPTED
+        response = reply.challenge if right else CHALLENGE
         writer.write(Confirmation(response, b"older").pack())
         assert await ends(reader) == b""
         writer.close()
@@ -603,9 +603,9 @@ async def test_bytes_that_cannot_be_read_close_the_stream(
 async def test_calls(start_member: StartMember) -> None:
     one, two = await start_member(1), await start_member(2)
     await one.connected(two)
-    answers = await asyncio.gather(*[one.transport.call(2, 1, b"%d" % i) for i in range(20)])
-    assert answers == [b"1:%d" % i for i in range(20)]
-    with pytest.raises(CallFailed, match="no such question"):
+    replies = await asyncio.gather(*[one.transport.call(2, 1, b"%d" % i) for i in range(20)])
+    assert replies == [b"1:%d" % i for i in range(20)]
+    with pytest.raises(CallFailed, match="no such method"):
         await one.transport.call(2, 7, b"")
     with pytest.raises(CallFailed, match="too large"):
         await one.transport.call(2, 3, b"")
@@ -618,7 +618,7 @@ async def test_calls(start_member: StartMember) -> None:
 async def test_a_call_without_a_reply(start_member: StartMember) -> None:
     one, two = await start_member(1), await start_member(2)
     await one.connected(two)
-    with pytest.raises(PeerUnavailable, match="in time"):
+    with pytest.raises(PeerUnavailable, match="timed out"):
         await one.transport.call(2, 2, b"", 0.01)
     waiting = asyncio.ensure_future(one.transport.call(2, 2, b""))
     await asyncio.sleep(0)

@@ -83,10 +83,10 @@ def test_a_directory_is_locked_once(place: tuple[Disk, str]) -> None:
 def test_preallocation_without_support_writes_zeros(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def refuse(descriptor: int, offset: int, size: int) -> None:
+    def unsupported(descriptor: int, offset: int, size: int) -> None:
         raise OSError(errno.EOPNOTSUPP, "not supported")
 
-    monkeypatch.setattr(os, "posix_fallocate", refuse)
+    monkeypatch.setattr(os, "posix_fallocate", unsupported)
     file = OsDisk().open(f"{tmp_path}/a", create=True)
     file.preallocate((1 << 20) + 7)
     assert file.read_at(0, 1 << 22) == bytes((1 << 20) + 7)

@@ -19,7 +19,7 @@ PATH = "/wal"
 
 class SlowWal(Wal):
     """Stops in each write until `go` is set, and says so in `busy`. `groups` are the numbers of
-    jobs that were written at once.
+    jobs that were written together.
     """
 
     busy: threading.Event
@@ -105,7 +105,7 @@ async def test_callbacks_run_on_the_loop(disk: FaultyDisk) -> None:
     thread.submit(job(1), lambda: ran.set_result(threading.current_thread()), sync=True)
     assert await ran is threading.current_thread()
     disk.crash()
-    assert len(reopened(disk)) == 1, "durable when told"
+    assert len(reopened(disk)) == 1, "durable before the callback"
     await thread.stop()
 
 
@@ -116,9 +116,9 @@ async def test_a_job_without_sync_is_written_but_not_synced(disk: FaultyDisk) ->
         pass
     thread = thread_of(wal)
     syncs = disk.syncs
-    told = asyncio.Event()
-    thread.submit(job(1), told.set, sync=False)
-    await told.wait()
+    notified = asyncio.Event()
+    thread.submit(job(1), notified.set, sync=False)
+    await notified.wait()
     assert disk.syncs == syncs
     await thread.stop()
     assert len(reopened(disk)) == 1

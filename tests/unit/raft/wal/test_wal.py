@@ -291,7 +291,7 @@ def test_leftovers_are_removed_on_opening(disk: FaultyDisk) -> None:
 def test_a_missing_segment_is_rejected(disk: FaultyDisk, missing: int) -> None:
     filled(disk).close()
     disk.remove(f"{PATH}/{segments(disk)[missing]}")
-    with pytest.raises(CorruptWal, match=r"hole|missing"):
+    with pytest.raises(CorruptWal, match=r"gap|missing"):
         reopen(disk)
     assert len(verify(disk, PATH)) == 1
 
@@ -357,7 +357,7 @@ def test_a_commit_beyond_the_log_is_rejected(disk: FaultyDisk) -> None:
 
 def test_an_append_that_breaks_the_rules_is_not_written(disk: FaultyDisk) -> None:
     wal = create(disk)
-    with pytest.raises(AssertionError, match="hole"):
+    with pytest.raises(AssertionError, match="gap"):
         wal.append(None, entries(2, 2), None, sync=True)
     with pytest.raises(AssertionError, match="marker"):
         wal.append(None, [], Snapshot(1, 1), sync=True)
