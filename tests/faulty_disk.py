@@ -280,11 +280,11 @@ class FaultyDisk:
         path: str,
         make: Callable[[str], Callable[[dict[str, _Node]], None]],
         allowed: Callable[[_Node | None], bool],
-        refusal: int,
+        failure_code: int,
     ) -> None:
         directory, name = self._parent(path)
         if not allowed(directory.names.get(name)):
-            raise OSError(refusal, os.strerror(refusal), path)
+            raise OSError(failure_code, os.strerror(failure_code), path)
         if self.count():
             raise PowerCut
         directory.change(make(name))

@@ -55,7 +55,7 @@ class Judge:
         assert seen == entry, f"{member} applies {entry}, another member applied {seen}"
         self.last_committed = max(self.last_committed, entry.index)
 
-    def asks(self, token: int) -> None:
+    def request_read(self, token: int) -> None:
         self.reads[token] = self.last_committed
 
     def may_read(self, token: int, index: int) -> None:
@@ -259,7 +259,7 @@ class World:
         """Take one random step: usually progress, sometimes a fault."""
         random = self.random
         kind = random.choices(
-            ["tick", "deliver", "take", "write", "apply", "ask", "fault"],
+            ["tick", "deliver", "take", "write", "apply", "request", "fault"],
             [self.ticks, 20, 20, 15, 15, 4, self.faults],
         )[0]
         able = self.able(kind)
@@ -278,8 +278,8 @@ class World:
             member.write()
         elif kind == "apply":
             member.apply()
-        elif kind == "ask":
-            self.ask(member)
+        elif kind == "request":
+            self.send_request(member)
         else:
             self.fault(member)
         member.core.check_invariants()
@@ -297,7 +297,7 @@ class World:
             return [member for member in members if member.to_apply]
         return members
 
-    def ask(self, member: Member) -> None:
+    def send_request(self, member: Member) -> None:
         """Send a random client or admin request."""
         kind = self.random.choices(
             ["propose", "read", "change", "transfer", "forget", "gone", "checkpoint"],
@@ -310,7 +310,7 @@ class World:
                 member.core.propose([b"%d-%d" % (self.proposed, each) for each in range(count)])
             elif kind == "read":
                 token = len(self.judge.reads) + 1
-                self.judge.asks(token)
+                self.judge.request_read(token)
                 member.core.read_index(token)
             elif kind == "change":
                 self.propose_change(member)

@@ -124,10 +124,10 @@ class Step(NamedTuple):
     lag: int
 
 
-ASKERS = st.sampled_from(["u", "u", "v", "root", "root", "nobody", "", None])
+CALLERS = st.sampled_from(["u", "u", "v", "root", "root", "nobody", "", None])
 LAGS = st.sampled_from([0, 0, 0, 0, 1])
 steps = st.one_of(
-    st.builds(Step, of_keys, ASKERS, LAGS),
+    st.builds(Step, of_keys, CALLERS, LAGS),
     st.builds(Step, of_users, st.sampled_from(["root", "root", "root", "u", ""]), LAGS),
 )
 
@@ -176,7 +176,9 @@ class Model:
 
     # -- decisions
 
-    def refusal(self, caller: Caller, request: object, machine: Machine) -> type[Exception] | None:
+    def rejection(
+        self, caller: Caller, request: object, machine: Machine
+    ) -> type[Exception] | None:
         """Why auth rejects `request`, or None."""
         if not self.enabled or (caller is not None and not caller.user):
             return None
@@ -244,12 +246,12 @@ class Model:
     def change(self, request: object) -> type[Exception] | None:
         """Execute an authorized user or role request. Return the reason if it is rejected."""
         before = (self.enabled, repr(self.users), repr(self.hashes), repr(self.roles))
-        refusal = self.attempt(request)
+        rejection = self.attempt(request)
         after = (self.enabled, repr(self.users), repr(self.hashes), repr(self.roles))
         always = isinstance(request, UserChangePasswordRequest | AuthRoleGrantPermissionRequest)
-        if refusal is None and (before != after or always):
+        if rejection is None and (before != after or always):
             self.revision += not isinstance(request, AuthEnableRequest)
-        return refusal
+        return rejection
 
     def attempt(self, request: object) -> type[Exception] | None:
         match request:
@@ -348,7 +350,7 @@ def on_lease(lease: int, machine: Machine) -> Iterator[tuple[int, bytes]]:
 
 
 AUTH_TYPES = get_args(AuthRequest)
-REFUSED = (errors.UserEmpty, errors.AuthOldRevision, errors.PermissionDenied)
+REJECTED = (errors.UserEmpty, errors.AuthOldRevision, errors.PermissionDenied)
 
 
 def same_views(machine: Machine, model: Model) -> None:
@@ -370,30 +372,30 @@ def test_users_and_permissions_agree_with_the_model(log: list[Step], decoded: bo
     machine, model = Machine(), Model()
     for step in log:
         caller = model.caller(step)
-        refusal = model.refusal(caller, step.request, machine)
+        rejection = model.rejection(caller, step.request, machine)
         result = machine.apply(step.request, caller, decoded=decoded)
-        if refusal is None and type(step.request) in AUTH_TYPES:
-            refusal = model.change(step.request)
-            assert type(result) is refusal or (
-                refusal is None and not isinstance(result, Exception)
+        if rejection is None and type(step.request) in AUTH_TYPES:
+            rejection = model.change(step.request)
+            assert type(result) is rejection or (
+                rejection is None and not isinstance(result, Exception)
             )
-        elif refusal is None:
-            assert not isinstance(result, REFUSED)
+        elif rejection is None:
+            assert not isinstance(result, REJECTED)
         else:
-            assert type(result) is refusal
+            assert type(result) is rejection
         same_views(machine, model)
     machine.check()
 
 
 @settings(max_examples=examples(150), deadline=None)
-@given(logs(), st.lists(st.one_of(ranges, txns_of(ops)), min_size=1, max_size=6), ASKERS)
+@given(logs(), st.lists(st.one_of(ranges, txns_of(ops)), min_size=1, max_size=6), CALLERS)
 def test_reads_outside_the_log_get_the_same_decision(
     log: list[Step], requests: list[RangeRequest | TxnRequest], user: str | None
 ) -> None:
     machine, model = Machine(), Model()
     for step in log:
         caller = model.caller(step)
-        if model.refusal(caller, step.request, machine) is None:
+        if model.rejection(caller, step.request, machine) is None:
             machine.apply(step.request, caller)
             if type(step.request) in AUTH_TYPES:
                 model.change(step.request)
@@ -401,10 +403,10 @@ def test_reads_outside_the_log_get_the_same_decision(
     for request in requests:
         try:
             machine.auth.check(caller, request)
-            refusal = None
+            rejection = None
         except errors.RequestError as error:
-            refusal = type(error)
-        assert refusal is model.refusal(caller, request, machine)
+            rejection = type(error)
+        assert rejection is model.rejection(caller, request, machine)
 
 
 @settings(max_examples=examples(200), deadline=None)
@@ -433,7 +435,7 @@ def tables_of(machine: Machine) -> list[object]:
     """A member's users and roles, as rows and as decisions."""
     machine.check()
     rows = [machine.backend.range(t, b"", b"\xff", 0) for t in ("auth", "auth_users", "auth_roles")]
-    rights = [
+    allowed = [
         (may(key), may(key, b"\0"))
         for user in (*machine.auth.users(), "nobody")
         for may in (
@@ -442,7 +444,7 @@ def tables_of(machine: Machine) -> list[object]:
         )
         for key in UNIVERSE
     ]
-    return [rows, rights, machine.auth.revision, machine.hash_kv()]
+    return [rows, allowed, machine.auth.revision, machine.hash_kv()]
 
 
 @settings(max_examples=examples(80), deadline=None)
@@ -454,8 +456,8 @@ def test_members_that_crash_and_replay_agree(
     steady, model, entries, results = Machine(), Model(), [], []
     for index, step in enumerate(log, 1):
         caller = model.caller(step)
-        refusal = model.refusal(caller, step.request, steady)
-        if refusal is None and type(step.request) in AUTH_TYPES:
+        rejection = model.rejection(caller, step.request, steady)
+        if rejection is None and type(step.request) in AUTH_TYPES:
             model.change(step.request)
         entries.append(encode(index, step.request, caller))
         results.append(outcome(steady.entry(index, entries[-1], step.request)))

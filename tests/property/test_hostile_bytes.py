@@ -196,14 +196,14 @@ def test_frames(pieces: list[bytes]) -> None:
         assert parser._held == came - left <= FRAME_MAX + 4
 
 
-class Shelf:
+class SnapshotReceiver:
     """Receives a snapshot."""
 
     def __init__(self) -> None:
         self.ended = ""
         self.messages: list[Message] = []
 
-    def begin_snapshot(self, message: Message, size: int) -> Shelf:
+    def begin_snapshot(self, message: Message, size: int) -> SnapshotReceiver:
         return self
 
     def write(self, chunk: bytes) -> None:
@@ -256,25 +256,25 @@ HUGE = pack_frame(FrameType.SNAPSHOT_HEADER, b"\xff" * 8 + codec.encode_message(
 @example(HEADER + pack_frame(FrameType.SNAPSHOT_CHUNK, b"more than six"))
 def test_snapshot_streams(data: bytes) -> None:
     """The receiver completes an intact snapshot, and otherwise aborts and logs the reason."""
-    shelf, line = Shelf(), Line()
+    receiver, line = SnapshotReceiver(), Line()
 
     async def receive() -> None:
         reader = asyncio.StreamReader()
         reader.feed_data(data)
         reader.feed_eof()
-        await receive_snapshot(reader, line, shelf)  # type: ignore[arg-type]
+        await receive_snapshot(reader, line, receiver)  # type: ignore[arg-type]
 
     try:
         asyncio.run(receive())
     except (OSError, EOFError, FrameError, RaftError):
-        assert shelf.messages == [] and shelf.ended in ("", "aborted")
+        assert receiver.messages == [] and receiver.ended in ("", "aborted")
         assert line.said[4:6] == b"\x06\0"
     else:
-        assert len(shelf.messages) == 1 and shelf.ended == "finished"
+        assert len(receiver.messages) == 1 and receiver.ended == "finished"
         assert STREAM[len(HEADER) :] in data
 
 
-QUESTIONS = {
+REQUESTS = {
     PeerMethod.LEASE_RENEW: Renewal,
     PeerMethod.HASH_KV: HashRequest,
     PeerMethod.CHANGE_MEMBERS: ChangeRequest,
@@ -283,26 +283,26 @@ QUESTIONS = {
 
 @FEW
 @given(
-    st.sampled_from(sorted(QUESTIONS)).flatmap(
-        lambda k: st.tuples(st.just(k), spoiled(named(QUESTIONS[k])))
+    st.sampled_from(sorted(REQUESTS)).flatmap(
+        lambda k: st.tuples(st.just(k), spoiled(named(REQUESTS[k])))
     )
 )
 def test_calls(case: tuple[PeerMethod, bytes]) -> None:
     kind, body = case
-    asked: list[Any] = []
+    received: list[Any] = []
 
-    async def answer(question: Any) -> Any:
-        asked.append(question)
-        return question
+    async def respond(request: Any) -> Any:
+        received.append(request)
+        return request
 
     calls = PeerRpc(None)  # type: ignore[arg-type]
-    calls.register(kind, QUESTIONS[kind], answer)
+    calls.register(kind, REQUESTS[kind], respond)
     try:
         asyncio.run(calls.serve(1, kind, body))
     except CallFailed:
-        assert asked == []
+        assert received == []
     else:
-        assert type(asked[0]) is QUESTIONS[kind]
+        assert type(received[0]) is REQUESTS[kind]
 
 
 MACHINE = Machine()

@@ -112,7 +112,7 @@ def twice(body: bytes) -> bytes:
     return b"{%b,%b}" % (inner, inner) if inner else body
 
 
-class Answer(NamedTuple):
+class Response(NamedTuple):
     status: int
     body: Any
 
@@ -155,19 +155,19 @@ class Stage:
             (auth.revision, auth.enabled),
         )
 
-    def ask(self, path: str, raw: bytes) -> Answer | None:
+    def exchange(self, path: str, raw: bytes) -> Response | None:
         """Send a body. Return None if the call blocks on other clients, or is an empty stream."""
-        return self.runner.run(self._ask(path, raw))
+        return self.runner.run(self._exchange(path, raw))
 
-    async def _ask(self, path: str, raw: bytes) -> Answer | None:
+    async def _exchange(self, path: str, raw: bytes) -> Response | None:
         reader, writer = await asyncio.open_connection(*self.member.address)
-        patience = MOMENT if path in (*WAIT, *STREAMS) else SECONDS
+        timeout = MOMENT if path in (*WAIT, *STREAMS) else SECONDS
         try:
             writer.write(raw)
-            async with asyncio.timeout(patience):
-                return await first_answer(reader)
+            async with asyncio.timeout(timeout):
+                return await first_response(reader)
         except TimeoutError:
-            assert patience < SECONDS, f"no response to {path}"
+            assert timeout < SECONDS, f"no response to {path}"
             return None
         finally:
             writer.transport.abort()
@@ -257,7 +257,7 @@ def request(path: str, body: bytes, way: str, token: str = "") -> bytes:
     return f"{head}{more}Content-Length: {len(body)}\r\n\r\n".encode() + body
 
 
-async def first_answer(reader: asyncio.StreamReader) -> Answer:
+async def first_response(reader: asyncio.StreamReader) -> Response:
     head = await reader.readuntil(b"\r\n\r\n")
     status = int(head.split(b" ", 2)[1])
     fields = dict(line.lower().split(b": ", 1) for line in head.split(b"\r\n")[1:-2])
@@ -265,7 +265,7 @@ async def first_answer(reader: asyncio.StreamReader) -> Answer:
         size = int(fields[b"content-length"])
     else:
         size = int(await reader.readline(), 16)
-    return Answer(status, json.loads(await reader.readexactly(size) or b"null"))
+    return Response(status, json.loads(await reader.readexactly(size) or b"null"))
 
 
 def frame(kind: int, body: bytes) -> bytes:
@@ -299,18 +299,18 @@ def stage() -> Iterator[Stage]:
         yield stage
 
 
-def check_error(path: str, answer: Answer) -> None:
+def check_error(path: str, response: Response) -> None:
     """An error must use etcd's message, and must not be an internal error."""
-    body = answer.body
+    body = response.body
     if "error" in body and isinstance(body["error"], dict):  # the last message of a stream
         body = {**body["error"], "error": body["error"]["message"]}
     assert body["error"] == body["message"], body
     code = body["code"]
-    assert answer.status == HTTP_STATUS[code], answer
-    if answer.status >= 500:
+    assert response.status == HTTP_STATUS[code], response
+    if response.status >= 500:
         # As in etcd, these report some of the caller's errors as UNKNOWN.
         opaque = path.startswith(("/v3/lock/", "/v3/election/", "/v3/auth/authenticate"))
-        assert code == 15 or (code == 2 and opaque), answer
+        assert code == 15 or (code == 2 and opaque), response
 
 
 def test_all_paths_are_fuzzed() -> None:
@@ -327,9 +327,9 @@ def test_any_body(service: str, stage: Stage, data: st.DataObject) -> None:
     body = data.draw(bodies(REQUESTS[path]), label="body")
     way = data.draw(st.sampled_from(["plain", "plain", "browser", "chunked"]), label="way")
     before = stage.state()
-    answer = stage.ask(path, request(path, body, way))
-    if answer is not None and answer.status != 200:
-        check_error(path, answer)
+    response = stage.exchange(path, request(path, body, way))
+    if response is not None and response.status != 200:
+        check_error(path, response)
         assert stage.state() == before
     stage.settle()
 
@@ -395,7 +395,7 @@ def test_any_sequence_of_requests(calls: list[tuple[str, Any, str, str]], auth: 
             tokens |= {user: run(member.record_login(user)) for user in ("root", "ann")}
         for path, body, way, user in calls:
             raw = request(path, json.dumps(body).encode(), way, tokens.get(user, ""))
-            response = stage.ask(path, raw)
+            response = stage.exchange(path, raw)
             if response is not None and response.status != 200:
                 check_error(path, response)
             elif response is not None and path not in STREAMS:
@@ -451,9 +451,9 @@ def test_any_token(locked: Stage, token: bytes, way: str) -> None:
     shown = b"\r\nAuthorization: %b\r\n\r\n" % re.sub(rb"[\x00-\x1f\x7f]", b"x", token)
     raw = request(path, b'{"key":"YQ=="}', way).replace(b"\r\n\r\n", shown)
     before = locked.state()
-    answer = locked.ask(path, raw)
-    assert answer is not None and answer.status in (400, 401)
-    check_error(path, answer)
+    response = locked.exchange(path, raw)
+    assert response is not None and response.status in (400, 401)
+    check_error(path, response)
     assert locked.state() == before
     assert locked.faults == []
 

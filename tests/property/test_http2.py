@@ -38,7 +38,7 @@ class Pair:
         self.cut = cut
         self.bodies: dict[int, bytes] = {}
         self.heads: dict[int, Any] = {}
-        self.answers: dict[int, bytes] = {}
+        self.responses: dict[int, bytes] = {}
         self.ended: set[int] = set()
         self.begun = False
 
@@ -52,7 +52,7 @@ class Pair:
             assert not self.server.failure
             while to_client := self.take():
                 for event in self.client.receive_data(to_client):
-                    self.hear(event)
+                    self.on_event(event)
 
     def take(self) -> bytes:
         self.server.send_backlog()
@@ -75,11 +75,11 @@ class Pair:
                     self.server.send(stream, b"", self.bodies[stream])
                 self.server.send(stream, b"", b"", TRAILERS)
 
-    def hear(self, event: Any) -> None:
+    def on_event(self, event: Any) -> None:
         match event:
             case h2.events.DataReceived():
                 number = event.stream_id
-                self.answers[number] = self.answers.get(number, b"") + event.data
+                self.responses[number] = self.responses.get(number, b"") + event.data
                 self.client.acknowledge_received_data(event.flow_controlled_length, number)
             case h2.events.StreamEnded():
                 self.ended.add(event.stream_id)
@@ -92,7 +92,7 @@ class Pair:
     bodies=st.lists(st.binary(max_size=50) | st.integers(0, 50_000).map(bytes), max_size=5),
     timeout=st.sampled_from([None, "1S", "123456u"]),
 )
-def test_requests_and_answers_of_any_size(
+def test_requests_and_responses_of_any_size(
     window: int, times: int, cut: int, bodies: list[bytes], timeout: str | None
 ) -> None:
     window = max(window, sum(map(len, bodies)) * times // 50)
@@ -114,7 +114,7 @@ def test_requests_and_answers_of_any_size(
     pair.exchange()
     streams = range(1, 2 * len(bodies), 2)
     assert pair.ended == set(streams)
-    assert [pair.answers.get(stream, b"") for stream in streams] == [
+    assert [pair.responses.get(stream, b"") for stream in streams] == [
         each * times for each in bodies
     ]
     for number, stream in enumerate(streams):

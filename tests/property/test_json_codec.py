@@ -129,7 +129,7 @@ def objects(message: type, depth: int = 2, of: Any = values) -> st.SearchStrateg
 def texts(message: type) -> st.SearchStrategy[bytes]:
     whole = st.one_of(objects(message, of=usual), objects(message)).flatmap(
         lambda value: st.sampled_from([(",", ":"), (", ", ": "), ("\n,\t", " :\r")]).map(
-            lambda blanks: json.dumps(value, separators=blanks).encode()
+            lambda separators: json.dumps(value, separators=separators).encode()
         )
     )
     return st.one_of(whole, st.builds(damage, whole, st.integers(0, 999), st.binary(max_size=2)))

@@ -35,12 +35,12 @@ class Race:
 
     async def renew(self, number: int) -> None:
         server = self.server
-        asked = server.now
+        sent = server.now
         with suppress(errors.ApplyError):
             (ttl,) = await server.leases.renew([number])
             if ttl:
                 assert server.lessor.exists(number), "renewed, and gone"
-                self.renewed[number] = max(self.renewed[number], asked)
+                self.renewed[number] = max(self.renewed[number], sent)
 
     def apply(self) -> None:
         """Apply the oldest proposal. It has no effect if the term has changed."""
@@ -81,7 +81,7 @@ class Race:
                     server.apply(errors.RequestTimedOut())
             case "depose":
                 # The next leader does not know the leases.
-                server.peer_rpc.answers = [Renewed([0])] * 99
+                server.peer_rpc.responses = [Renewed([0])] * 99
                 server.follow(term=self.term)
             case "lead":
                 if not server.leases.clock.term:

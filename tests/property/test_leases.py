@@ -47,7 +47,7 @@ class Leases(RuleBasedStateMachine):
         self.now = self.scanned = self.stood = self.entered = 0
         self.term = 0
         self.renewed: dict[int, int] = {}
-        self.under_way: list[Request] = []
+        self.in_flight: list[Request] = []
         self.elect()
         self.promote()
         for number, ttl in ((1, 2), (2**63 - 1, 3), (-(2**63), TTL_MAX)):
@@ -141,8 +141,8 @@ class Leases(RuleBasedStateMachine):
                 self.scanned = self.now
                 return
 
-    @rule(restart=st.booleans(), at_once=st.booleans())
-    def change_leader(self, restart: bool, at_once: bool) -> None:
+    @rule(restart=st.booleans(), immediately=st.booleans())
+    def change_leader(self, restart: bool, immediately: bool) -> None:
         """The old leader's proposals may still arrive during its successor's term."""
         self.expiry.demote()
         self.expiry.check_invariants([])
@@ -150,15 +150,15 @@ class Leases(RuleBasedStateMachine):
             self.machine.backend.force_commit()
             self.machine = Machine(self.machine.backend)
         self.elect()
-        if at_once:
+        if immediately:
             self.promote()
 
-    @precondition(lambda self: self.under_way)
+    @precondition(lambda self: self.in_flight)
     @rule(place=st.integers(0, 2), kept=st.booleans())
     def arrive(self, place: int, kept: bool) -> None:
         """Apply or lose one pending proposal."""
-        if place < len(self.under_way):
-            request = self.under_way.pop(place)
+        if place < len(self.in_flight):
+            request = self.in_flight.pop(place)
             if kept:
                 assert isinstance(request, LeaseExpireRequest | LeaseCheckpointRequest)
                 void = isinstance(self.apply(request), NotLeader)
@@ -172,7 +172,7 @@ class Leases(RuleBasedStateMachine):
         until = self.now + ms
         while self.scanned + SCAN <= until:
             self.now = self.scanned = self.scanned + SCAN
-            self.under_way += self.scan()
+            self.in_flight += self.scan()
         self.now = until
 
     @rule(ms=st.integers(2 * SCAN, 30 * SECOND))

@@ -67,9 +67,9 @@ def first_rows() -> Rows:
 class Replica(Member):
     """A member whose state machine is the table of members."""
 
-    world: Town
+    world: MembershipWorld
 
-    def __init__(self, number: int, world: Town, start: Snapshot) -> None:
+    def __init__(self, number: int, world: MembershipWorld, start: Snapshot) -> None:
         self.durable_rows: Rows = world.rows.get(start.index, ())
         super().__init__(number, world, start)
 
@@ -112,7 +112,7 @@ class Replica(Member):
 
     def _apply_change(self, entry: Entry) -> None:
         change = decode_conf_change(entry.data)
-        asked = decode_change(change.context)
+        requested = decode_change(change.context)
         applier: Any = SimpleNamespace(
             members=self.table, alarms=Alarms(MemoryBackend()), _hit=lambda name: None
         )
@@ -121,11 +121,11 @@ class Replica(Member):
             return self.core.apply_conf_change(change) if accepted else self.table.conf_state
 
         try:
-            result = Applier.apply_conf_change(applier, asked, advance)
+            result = Applier.apply_conf_change(applier, requested, advance)
         except ConfChangeRejected as error:
             result = error
         self.conf = self.table.conf_state
-        self.world.changed(asked, result)
+        self.world.changed(requested, result)
 
     def _apply_request(self, data: bytes) -> None:
         _, request = decode(data)
@@ -135,7 +135,7 @@ class Replica(Member):
             elif isinstance(request, MemberAttributesRequest):
                 self.table.publish(request)
         except ApplyError:
-            self.world.refused += 1
+            self.world.rejected += 1
 
     def _compare(self) -> None:
         """Compare the table with Raft's configuration and with other members at the same index."""
@@ -150,7 +150,7 @@ class Replica(Member):
         assert self.world.rows.setdefault(self.applied, rows) == rows, f"differ at {self.applied}"
 
 
-class Town(World):
+class MembershipWorld(World):
     """Members 1 to 3 are the first voters. The others may be added, each at most once."""
 
     def __init__(self, seed: int) -> None:
@@ -159,31 +159,31 @@ class Town(World):
         self.standing: dict[int, set[int]] = {}
         self.gone: set[int] = set()
         self.accepted: dict[ChangeKind, int] = dict.fromkeys(ChangeKind, 0)
-        self.refused = self.requests = 0
+        self.rejected = self.requests = 0
         self.faults = self.random.choice([0.1, 0.5])
         self.members = {number: Replica(number, self, FIRST) for number in (1, 2, 3)}  # type: ignore[assignment]
         for number in range(4, MEMBERS_MAX + 1):
             self.members[number] = Replica(number, self, Snapshot())
 
     def propose_change(self, member: Member) -> None:
-        """Do nothing: `ask` proposes all changes here."""
+        """Do nothing: `send_request` proposes all changes here."""
 
-    def ask(self, member: Member) -> None:
+    def send_request(self, member: Member) -> None:
         kind = self.random.choice(["world", "change", "change", "publish", "update"])
         if kind == "change":
             member = self.leader() or member
         assert isinstance(member, Replica)
         try:
             if kind == "world":
-                super().ask(member)
+                super().send_request(member)
             elif kind == "change":
-                self._ask_change(member)
+                self._propose_change(member)
             else:
-                self._ask_request(member, kind)
+                self._propose_request(member, kind)
         except (ProposalDropped, ApplyError):
-            self.refused += 1
+            self.rejected += 1
 
-    def _ask_request(self, member: Replica, kind: str) -> None:
+    def _propose_request(self, member: Replica, kind: str) -> None:
         self.requests += 1
         if kind == "publish":
             rows = member.table.list()
@@ -195,7 +195,7 @@ class Town(World):
             request = MemberUpdateRequest(self.random.randint(1, MEMBERS_MAX), [url])
         member.core.propose([encode(self.requests, request)])
 
-    def _ask_change(self, member: Replica) -> None:
+    def _propose_change(self, member: Replica) -> None:
         """Check a change as the leader does, then propose it. Only one change may be pending."""
         if status_of(member.core).role != Role.LEADER or member.core.conf_change_pending():
             return
@@ -256,13 +256,13 @@ class Town(World):
         assert grows_from_one or len(left) > len(voters) // 2, f"{change} leaves {left} of {voters}"
 
 
-def run(seed: int, steps: int) -> Town:
-    town = Town(seed)
+def run(seed: int, steps: int) -> MembershipWorld:
+    world = MembershipWorld(seed)
     for step in range(steps):
-        town.step()
+        world.step()
         if step % 200 == 0:
-            town.check_logs()
-    return town
+            world.check_logs()
+    return world
 
 
 STEPS = 2000 if settings().derandomize else 6000
@@ -277,8 +277,8 @@ def test_table_and_configuration_agree(seed: int) -> None:
 
 def test_changes_of_every_kind_are_made_and_rejected() -> None:
     """Unless changes are both accepted and rejected, the other tests are vacuous."""
-    towns = [run(seed, 4000) for seed in (1, 7, 8)]
+    worlds = [run(seed, 4000) for seed in (1, 7, 8)]
     for kind in ChangeKind:
-        assert sum(town.accepted[kind] for town in towns) > 3, kind
-    assert sum(town.refused for town in towns) > 10
-    assert sum(len(town.judge.leaders) for town in towns) > 3
+        assert sum(world.accepted[kind] for world in worlds) > 3, kind
+    assert sum(world.rejected for world in worlds) > 10
+    assert sum(len(world.judge.leaders) for world in worlds) > 3

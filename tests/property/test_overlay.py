@@ -100,10 +100,10 @@ class OverlayMachine(RuleBasedStateMachine):
         self.overlay.check_invariants()
         for table, rows in self.rows.items():
             assert self.overlay.range(table, b"", b"\xff", 0) == sorted(rows.items())
-        asked = [b"%d" % number for number in range(10)]
-        wanted = [self.rows[LEASE].get(key) for key in asked]
-        assert [self.overlay.get(LEASE, key) for key in asked] == wanted
-        assert self.overlay.get_many(LEASE, asked) == wanted
+        requested = [b"%d" % number for number in range(10)]
+        wanted = [self.rows[LEASE].get(key) for key in requested]
+        assert [self.overlay.get(LEASE, key) for key in requested] == wanted
+        assert self.overlay.get_many(LEASE, requested) == wanted
 
 
 OverlayCase = OverlayMachine.TestCase

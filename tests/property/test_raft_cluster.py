@@ -47,7 +47,7 @@ def converge(world: World) -> None:
     assert world.judge.committed[status.commit].index == status.last_index
     assert b"at last" in [entry.data for entry in world.judge.committed.values()]
     for member in (*status.conf_state.voters, *status.conf_state.learners):
-        assert world.members[member].applied == status.commit, f"{member} is behind"
+        assert world.members[member].applied == status.commit, f"{member} is lagging"
     world.check_logs()
 
 

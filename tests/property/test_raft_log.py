@@ -110,7 +110,7 @@ class LogMachine(RuleBasedStateMachine):
         assert log.applied <= self.stable
 
     @invariant()
-    def refuses_what_is_not_there(self) -> None:
+    def rejects_missing_indexes(self) -> None:
         for index, error in (
             (self.base - 1, EntriesCompacted),
             (len(self.entries) + 1, Unavailable),

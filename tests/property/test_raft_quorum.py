@@ -30,8 +30,8 @@ def naive_vote(voters: list[int], votes: dict[int, bool]) -> VoteResult:
     """Try every way the remaining members could vote: always won, always lost, or undecided."""
     silent = [voter for voter in voters if voter not in votes]
     outcomes = []
-    for answers in product((False, True), repeat=len(silent)):
-        final = votes | dict(zip(silent, answers, strict=True))
+    for late_votes in product((False, True), repeat=len(silent)):
+        final = votes | dict(zip(silent, late_votes, strict=True))
         outcomes.append(sum(final[voter] for voter in voters) * 2 > len(voters))
     if all(outcomes):
         return VoteResult.WON

@@ -116,10 +116,10 @@ REQUESTS: dict[type, st.SearchStrategy[Any]] = {
     ),
     AuthRoleRevokePermissionRequest: st.builds(AuthRoleRevokePermissionRequest, ROLE, KEY, END),
 }
-ASKERS = st.one_of(
+CALLERS = st.one_of(
     st.just(CLUSTER), st.none(), st.builds(Identity, USER, st.sampled_from([1, 4, 8]))
 )
-STEPS = st.tuples(st.one_of(*REQUESTS.values()), ASKERS)
+STEPS = st.tuples(st.one_of(*REQUESTS.values()), CALLERS)
 USUAL = [
     AuthRoleAddRequest("own"),
     UserAddRequest("root", HASH),

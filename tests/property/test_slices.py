@@ -26,7 +26,7 @@ from tests.property.test_txn import entries_of, finish, logs, outcome, state_of
 from tests.unit.mvcc.history import events_between
 from tests.unit.node.apply_fixture import Crash, Machine
 
-QUESTIONS = [
+QUERIES = [
     (b"\0", b"\0", RangeOptions()),
     (b"\0", b"\0", RangeOptions(keys_only=True)),
     (b"\0", b"\0", RangeOptions(count_only=True)),
@@ -45,8 +45,8 @@ def slice_bytes(size: int) -> Iterator[None]:
         esker.mvcc.steps.SLICE_BYTES = usual
 
 
-def answers(machine: Machine) -> list[object]:
-    return [machine.store.range(*question) for question in QUESTIONS]
+def query_results(machine: Machine) -> list[object]:
+    return [machine.store.range(*query) for query in QUERIES]
 
 
 class Watched(Machine):
@@ -61,14 +61,14 @@ class Watched(Machine):
         self.between_slices = self.look
 
     def entry(self, index: int, data: bytes, request: Request | None = None) -> object:
-        self.before = answers(self)
+        self.before = query_results(self)
         return super().entry(index, data, request)
 
     def look(self) -> None:
         # An entry's last slices only move keys between leases, so all its writes are readable by
         # then.
         if self.store.current_rev == self.before[0].revision:
-            assert answers(self) == self.before
+            assert query_results(self) == self.before
         chance = self.random.random()
         if chance < 0.2 and self.jobs and self.jobs[0].step(1):
             self.jobs.pop(0)

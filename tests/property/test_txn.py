@@ -157,7 +157,7 @@ def test_a_conditional_put_matches_the_general_path(target: int, put: PutRequest
 
 
 @pytest.mark.parametrize("option", RangeRequest.__struct_fields__[2:])
-def test_a_key_is_read_at_once_as_in_steps(option: str) -> None:
+def test_reading_a_key_directly_and_in_steps_agree(option: str) -> None:
     """`read_key` and `range_steps` agree for every option."""
     machine = Machine()
     for each in (PutRequest(b"a", b"1"), PutRequest(b"b"), PutRequest(b"a", b"2")):

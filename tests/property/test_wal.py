@@ -38,7 +38,7 @@ def reopen(disk: FaultyDisk) -> tuple[Wal, WalState]:
     return Wal.open(disk, PATH, segment_bytes=SEGMENT_BYTES, reserve_bytes=512)
 
 
-class Twin:
+class LogModel:
     """The expected contents of a log. A change returns a new object."""
 
     def __init__(self) -> None:
@@ -54,30 +54,30 @@ class Twin:
     def last_term(self) -> int:
         return self.entries[-1].term if self.entries else self.snapshot.term
 
-    def after(self, jobs: Sequence[WalJob]) -> list[Twin]:
+    def after(self, jobs: Sequence[WalJob]) -> list[LogModel]:
         """The states that a power loss may leave while `jobs` are written as one batch.
 
         The last state contains all jobs. The batch's final hard state is written last, so a
         snapshot that depends on it, and any entries after that snapshot, only count from that point
         on.
         """
-        twin = copy(self)
+        model = copy(self)
         states = []
         held = False
         for job in jobs:
             if job.snapshot is not None:
-                twin._take_snapshot(job.snapshot)
+                model._take_snapshot(job.snapshot)
                 held = held or job.snapshot.index > self.hard_state.commit
-                states += [] if held else [copy(twin)]
+                states += [] if held else [copy(model)]
             if job.entries:
                 first = job.entries[0].index
-                kept = [entry for entry in twin.entries if entry.index < first]
-                twin.entries = kept + list(job.entries)
-                states += [] if held else [copy(twin)]
+                kept = [entry for entry in model.entries if entry.index < first]
+                model.entries = kept + list(job.entries)
+                states += [] if held else [copy(model)]
         hard_states = [job.hard_state for job in jobs if job.hard_state is not None]
         if hard_states:
-            twin.hard_state = hard_states[-1]
-        return [*states, twin]
+            model.hard_state = hard_states[-1]
+        return [*states, model]
 
     def _take_snapshot(self, snapshot: Snapshot) -> None:
         terms = {entry.index: entry.term for entry in self.entries}
@@ -93,9 +93,9 @@ class Twin:
         return WalState(METADATA, hard_state, self.snapshot, self.entries)
 
 
-def run(wal: Wal, twin: Twin, job: WalJob, *, sync: bool) -> Twin:
+def run(wal: Wal, model: LogModel, job: WalJob, *, sync: bool) -> LogModel:
     wal.append_jobs([job], sync=sync)
-    return twin.after([job])[-1]
+    return model.after([job])[-1]
 
 
 def value(random: Random, size_max: int) -> bytes:
@@ -104,31 +104,31 @@ def value(random: Random, size_max: int) -> bytes:
     return random.choice((bytes(size), random.randbytes(size), b"\0" * 30 + b"x" * size))
 
 
-def random_job(random: Random, twin: Twin, size_max: int = 1500) -> WalJob:
+def random_job(random: Random, model: LogModel, size_max: int = 1500) -> WalJob:
     """A random follower job: new entries, overwritten entries, a commit, a vote, or a snapshot."""
-    term, vote, commit = twin.hard_state
-    term = max(term, twin.last_term)
+    term, vote, commit = model.hard_state
+    term = max(term, model.last_term)
     kind = random.choice(
         ("append", "append", "append", "overwrite", "commit", "vote", "checkpoint", "install")
     )
     snapshot = None
     entries: list[Entry] = []
-    first = twin.last + 1
+    first = model.last + 1
     if kind == "overwrite":
         term += 1
-        first = random.randint(commit + 1, twin.last + 1)
+        first = random.randint(commit + 1, model.last + 1)
     if kind in ("append", "overwrite"):
         entries = [
             Entry(term, index, random.randrange(2), value(random, size_max))
             for index in range(first, first + random.randint(1, 4))
         ]
     elif kind == "commit":
-        commit = random.randint(commit, twin.last)
+        commit = random.randint(commit, model.last)
     elif kind == "vote":
         term, vote = term + 1, random.randrange(1, 4)
-    elif kind == "checkpoint" and commit > twin.snapshot.index:
-        index = random.randint(twin.snapshot.index + 1, commit)
-        terms = {entry.index: entry.term for entry in twin.entries}
+    elif kind == "checkpoint" and commit > model.snapshot.index:
+        index = random.randint(model.snapshot.index + 1, commit)
+        terms = {entry.index: entry.term for entry in model.entries}
         snapshot = Snapshot(index, terms[index], ConfState((1, 2, 3)))
     elif kind == "install":
         term += 1
@@ -148,19 +148,19 @@ class WalMachine(RuleBasedStateMachine):
         self.size_max = self.random.choice((50, 700, 1500))
         self.disk = new_disk()
         self.wal = create(self.disk)
-        self.twin = Twin()
-        self.possible = [self.twin]
+        self.model = LogModel()
+        self.possible = [self.model]
 
     @rule(sync=st.booleans(), count=st.integers(1, 3))
     def append(self, sync: bool, count: int) -> None:
         jobs: list[WalJob] = []
-        latest = self.twin
+        latest = self.model
         for _ in range(count):
             jobs.append(random_job(self.random, latest, self.size_max))
-            latest = self.twin.after(jobs)[-1]
+            latest = self.model.after(jobs)[-1]
         self.wal.append_jobs(jobs, sync=sync)
-        self.possible = [latest] if sync else self.possible + self.twin.after(jobs)
-        self.twin = latest
+        self.possible = [latest] if sync else self.possible + self.model.after(jobs)
+        self.model = latest
 
     @rule()
     def prepare(self) -> None:
@@ -168,25 +168,25 @@ class WalMachine(RuleBasedStateMachine):
 
     @rule(back=st.integers(0, 3))
     def release(self, back: int) -> None:
-        self.wal.release(max(0, self.twin.snapshot.index - back))
+        self.wal.release(max(0, self.model.snapshot.index - back))
 
     @rule()
     def close_and_reopen(self) -> None:
         self.wal.close()
         assert verify(self.disk, PATH) == []
         self.wal, state = reopen(self.disk)
-        assert state == self.twin.state()
-        self.possible = [self.twin]
+        assert state == self.model.state()
+        self.possible = [self.model]
 
     @rule()
     def lose_power(self) -> None:
         self.disk.crash(self.random)
         self.wal, state = reopen(self.disk)
-        matching = [twin for twin in self.possible if twin.state() == state]
+        matching = [model for model in self.possible if model.state() == state]
         assert matching, state
         # Two logs may read the same with and without a raised term; the disk has the raised one.
-        self.twin = matching[0]
-        self.possible = [self.twin]
+        self.model = matching[0]
+        self.possible = [self.model]
 
     @rule()
     def open_twice(self) -> None:
@@ -195,7 +195,7 @@ class WalMachine(RuleBasedStateMachine):
         self.wal.close()
         self.wal, second = reopen(self.disk)
         assert first == second
-        self.possible = [self.twin]
+        self.possible = [self.model]
 
 
 TestWalMachine = WalMachine.TestCase
@@ -210,16 +210,16 @@ SMALL_LOG = (
 )
 
 
-def small_log() -> tuple[FaultyDisk, str, list[tuple[int, Twin]]]:
+def small_log() -> tuple[FaultyDisk, str, list[tuple[int, LogModel]]]:
     """A single-segment log: its disk, its file, and the end offset and state after each sync."""
     disk = new_disk()
     wal = create(disk)
-    twin = Twin()
+    model = LogModel()
     path = f"{PATH}/{next(name for name in disk.list(PATH) if name.endswith('.wal'))}"
-    states = [(used(disk, path), twin)]
+    states = [(used(disk, path), model)]
     for job in SMALL_LOG:
-        twin = run(wal, twin, job, sync=True)
-        states.append((used(disk, path), twin))
+        model = run(wal, model, job, sync=True)
+        states.append((used(disk, path), model))
     wal.close()
     return disk, path, states
 
@@ -240,7 +240,7 @@ def test_a_lost_tail_leaves_the_earlier_appends(how: str) -> None:
         whole = max(number for number, (end, _) in enumerate(states) if end <= size)
         before = states[whole][1]
         possible = [before, *before.after([SMALL_LOG[whole]])]
-        assert state in [twin.state() for twin in possible], f"from byte {size} on"
+        assert state in [model.state() for model in possible], f"from byte {size} on"
         assert disk.size(path) == SEGMENT_BYTES
         assert verify(disk, PATH) == [], "the tail is gone for good"
 
@@ -285,16 +285,16 @@ def test_length_fields_are_not_trusted(offset: int, word: bytes) -> None:
     assert all(entry in final or entry.index <= 2 for entry in state.entries)
 
 
-def life(disk: FaultyDisk, acknowledged: list[Twin], possible: list[Twin]) -> None:
+def life(disk: FaultyDisk, acknowledged: list[LogModel], possible: list[LogModel]) -> None:
     """Take a log through power losses, a release, a reopen and an overwrite, recording each state
     along the way.
     """
     wal = create(disk)
     random = Random(7)
     for number in range(24):
-        twin = possible[-1]
-        job = random_job(random, twin)
-        possible.extend(twin.after([job]))
+        model = possible[-1]
+        job = random_job(random, model)
+        possible.extend(model.after([job]))
         wal.append_jobs([job], sync=number % 3 > 0)
         if number % 3:
             acknowledged[:] = [possible[-1]]
@@ -310,7 +310,7 @@ def life(disk: FaultyDisk, acknowledged: list[Twin], possible: list[Twin]) -> No
 
 def operations_of_a_life() -> int:
     disk = new_disk()
-    life(disk, [], [Twin()])
+    life(disk, [], [LogModel()])
     return disk.operations
 
 
@@ -320,8 +320,8 @@ def test_a_power_cut_at_any_operation_keeps_acknowledged_data(seed: int | None) 
     for cut_at in range(new_disk().operations, total):
         disk = new_disk()
         disk.cut_at = cut_at
-        acknowledged: list[Twin] = []
-        possible = [Twin()]
+        acknowledged: list[LogModel] = []
+        possible = [LogModel()]
         with pytest.raises(PowerCut):
             life(disk, acknowledged, possible)
         disk.crash(Random(seed + 10 * cut_at) if seed is not None else None)
@@ -331,5 +331,5 @@ def test_a_power_cut_at_any_operation_keeps_acknowledged_data(seed: int | None) 
             continue
         wal, state = reopen(disk)
         wal.close()
-        assert state in [twin.state() for twin in possible], f"power cut at {cut_at}"
+        assert state in [model.state() for model in possible], f"power cut at {cut_at}"
         assert reopen(disk)[1] == state

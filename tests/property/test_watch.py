@@ -122,9 +122,9 @@ class Client:
         self.ready = False
         self.stream = WatchStream(machine.watches, self.on_ready)
         self.readers: dict[int, list[Reader]] = {}
-        self.refusals: list[str] = []
-        self.asked = 0
-        self.answered = False
+        self.rejections: list[str] = []
+        self.progress_requests = 0
+        self.progress_received = False
         self.within: Reader | None = None
         """The watcher in the middle of a fragmented response, which nothing may interrupt."""
 
@@ -148,11 +148,11 @@ class Client:
             assert self.within is self.readers[response.watch_id][0]
             assert response.notice is not None
         if response.watch_id == -1 and response.created:
-            assert response.canceled and response.cancel_reason == self.refusals.pop(0)
+            assert response.canceled and response.cancel_reason == self.rejections.pop(0)
         elif response.watch_id == -1:
-            assert self.asked, "progress that no client asked for"
-            self.asked -= 1
-            self.answered = True
+            assert self.progress_requests, "progress that no client requested"
+            self.progress_requests -= 1
+            self.progress_received = True
             for readers in self.readers.values():
                 for reader in readers:
                     if reader.created:
@@ -330,7 +330,7 @@ class WatchMachine(RuleBasedStateMachine):
             client.readers.setdefault(given, []).append(Reader(options, absolute or future))
             return
         assert given == -1
-        client.refusals.append(reason)
+        client.rejections.append(reason)
 
     @rule(who=st.integers(0, 2), which=st.integers(0, 3))
     def cancel(self, who: int, which: int) -> None:
@@ -365,7 +365,7 @@ class WatchMachine(RuleBasedStateMachine):
         if of_each:
             client.stream.notify_progress()
             return
-        client.asked += 1
+        client.progress_requests += 1
         client.stream.request_progress()
 
     @rule(who=st.integers(0, 2))
@@ -416,8 +416,8 @@ class WatchMachine(RuleBasedStateMachine):
         while self.position < len(self.log.entries):
             self.advance()
         for client in self.clients:
-            client.asked += 1
-            client.answered = False
+            client.progress_requests += 1
+            client.progress_received = False
             client.stream.request_progress()
         busy = True
         while busy:
@@ -430,7 +430,7 @@ class WatchMachine(RuleBasedStateMachine):
         for client in self.clients:
             readers = [reader for each in client.readers.values() for reader in each]
             ahead = any(reader.options.start_rev > current for reader in readers)
-            assert (client.answered or ahead) and not client.refusals
+            assert (client.progress_received or ahead) and not client.rejections
             assert len(readers) == len(client.stream)
             for reader in readers:
                 client.nothing_missing(reader, current)

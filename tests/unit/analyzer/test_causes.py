@@ -1,4 +1,4 @@
-"""Typical histories and the cause that each must produce. Healthy ones accuse nobody."""
+"""Typical histories and the cause that each must produce. Healthy ones produce no finding."""
 
 from __future__ import annotations
 
@@ -296,7 +296,7 @@ def test_objects_are_counted_by_owner(points: int, monkeypatch: pytest.MonkeyPat
 @pytest.mark.parametrize(
     ("kind", "owner"), [("Node", ""), ("Lease", "Node"), ("CiliumEndpoint", "Pod")]
 )
-def test_nodes_and_what_each_node_or_pod_needs_are_no_pile(kind: str, owner: str) -> None:
+def test_nodes_and_what_each_node_or_pod_needs_are_not_a_pile(kind: str, owner: str) -> None:
     story = Story()
     for name in (f"worker-{number}" for number in range(150)):
         metadata = {"ownerReferences": [{"kind": owner, "name": name}] if owner else []}

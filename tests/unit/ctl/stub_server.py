@@ -18,11 +18,11 @@ TOKENS = ("first", "second")
 
 class StubServer(grpc.GenericRpcHandler):
     """Accepts only the newest token. Range echoes its limit as the count, and waits for `proceed`.
-    Watch sends two messages and then nothing. `asked` lists each call's method and token.
+    Watch sends two messages and then nothing. `calls` lists each call's method and token.
     """
 
     def __init__(self, credentials: grpc.ServerCredentials | None = None) -> None:
-        self.asked: list[tuple[str, str]] = []
+        self.calls: list[tuple[str, str]] = []
         self.peers: set[str] = set()
         self.token = ""
         self.proceed = threading.Event()
@@ -41,12 +41,12 @@ class StubServer(grpc.GenericRpcHandler):
 
         def handle(requests: Iterator[bytes], context: Any) -> Iterator[bytes]:
             request = next(requests)
-            self.asked.append((name, token))
+            self.calls.append((name, token))
             self.peers.add(context.peer())
             if name == "Authenticate":
                 if reader(m.AuthenticateRequest)(request).password != "secret":
                     context.abort(grpc.StatusCode.INVALID_ARGUMENT, "authentication failed")
-                self.token = TOKENS[self.asked.count((name, "")) - 1]
+                self.token = TOKENS[self.calls.count((name, "")) - 1]
                 yield encode(m.AuthenticateResponse, {"token": self.token})
             elif token != self.token:
                 context.abort(grpc.StatusCode.UNAUTHENTICATED, "etcdserver: invalid auth token")

@@ -38,7 +38,7 @@ def test_a_rejected_token_is_replaced(server: StubServer) -> None:
     assert client.call("kv/range", {"limit": 2}) == {"count": "2"}
     server.token = TOKENS[1]
     assert client.call("kv/range", {"limit": 3}) == {"count": "3"}
-    assert [token for path, token in server.asked if path == "Range"] == [
+    assert [token for path, token in server.calls if path == "Range"] == [
         *("first", "first"),
         *("first", "second"),
     ]
@@ -70,7 +70,7 @@ def test_a_call_in_progress_survives_a_graceful_shutdown(server: StubServer) -> 
     server.proceed.clear()
     with ThreadPoolExecutor() as pool:
         response = pool.submit(client_of(server).call, "kv/range", {"limit": 1})
-        wait_until("the request", lambda: ("Range", "first") in server.asked)
+        wait_until("the request", lambda: ("Range", "first") in server.calls)
         server.server.stop(grace=60).wait(0.1)
         server.proceed.set()
         assert response.result() == {"count": "1"}
@@ -112,7 +112,7 @@ def test_the_client_knows_every_rpc_of_a_member() -> None:
 def test_a_wrong_password_has_its_own_error(server: StubServer) -> None:
     with pytest.raises(AuthenticationFailed, match="authentication failed"):
         client_of(server, "guess").call("kv/range", {})
-    assert [path for path, _ in server.asked] == ["Authenticate"]
+    assert [path for path, _ in server.calls] == ["Authenticate"]
 
 
 def test_many_writers_share_a_plan(server: StubServer) -> None:
@@ -124,7 +124,7 @@ def test_many_writers_share_a_plan(server: StubServer) -> None:
     )
     assert (len(measured.latencies), len(seen), measured.errors) == (20, 20, {})
     assert measured.rate == 20 / measured.duration
-    assert {token for path, token in server.asked if path == "Put"} == {"first"}
+    assert {token for path, token in server.calls if path == "Put"} == {"first"}
 
 
 def test_errors_are_counted_by_their_text(server: StubServer) -> None:
@@ -170,7 +170,7 @@ def test_a_given_token_is_sent_without_logging_in(
     command = ["get", "a", f"--endpoints={server.endpoint}", "--user=root", "--debug"]
     assert run([*command, "--auth-jwt-token=signed"]) == 0
     assert run([*command, "--auth-jwt-token=expired"]) == 1
-    assert server.asked == [("Range", "signed"), ("Range", "expired")]
+    assert server.calls == [("Range", "signed"), ("Range", "expired")]
     assert "signed" not in capsys.readouterr().err
 
 
@@ -180,7 +180,7 @@ def test_size_limits(
     command = ["get", "a", "--limit=7", f"--endpoints={server.endpoint}"]
     assert run([*command, "--max-request-bytes=4"]) == 1
     assert "larger than --max-request-bytes (5 vs. 4)" in capsys.readouterr().err
-    assert not server.asked
+    assert not server.calls
     monkeypatch.setenv("ETCDCTL_MAX_RECV_BYTES", "1")
     assert run(command) == 1
     assert "larger than --max-recv-bytes" in capsys.readouterr().err

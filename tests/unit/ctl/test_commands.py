@@ -23,10 +23,10 @@ class Recorder:
 
     def __init__(self) -> None:
         self.responses: dict[str, Any] = {}
-        self.asked: list[tuple[str, Mapping[str, Any]]] = []
+        self.calls: list[tuple[str, Mapping[str, Any]]] = []
 
     def call(self, path: str, body: Mapping[str, Any], endpoint: str | None = None) -> Any:
-        self.asked.append((path, body))
+        self.calls.append((path, body))
         response = self.responses.get(path, {})
         response = response.pop(0) if isinstance(response, list) else response
         if isinstance(response, Exception):
@@ -225,7 +225,7 @@ def test_output(
     assert capsys.readouterr() == (printed, "")
 
 
-ASKED = [
+REQUESTS = [
     ("lease grant 9", "lease/grant", {"TTL": 9}),
     ("lease revoke -- -1f", "lease/revoke", {"ID": "-31"}),
     ("lease timetolive 1f --keys", "lease/timetolive", {"ID": "31", "keys": True}),
@@ -246,7 +246,7 @@ ASKED = [
 ]
 
 
-@pytest.mark.parametrize(("line", "path", "body"), ASKED, ids=lambda part: str(part)[:40])
+@pytest.mark.parametrize(("line", "path", "body"), REQUESTS, ids=lambda part: str(part)[:40])
 def test_requests(
     line: str,
     path: str,
@@ -262,7 +262,7 @@ def test_requests(
     assert run(line.split()) == 0
     if isinstance(body, tuple):
         body = dict(zip(("role", "key", "range_end"), body, strict=True))
-    assert cluster.asked == [(path, body)]
+    assert cluster.calls == [(path, body)]
 
 
 GRANTED = [
@@ -279,7 +279,7 @@ def test_ranges_of_granted_permissions(
 ) -> None:
     assert run(["role", "grant-permission", "r", *rest.split()]) == 0
     permission = {"permType": kind, "key": key, "range_end": end}
-    assert cluster.asked == [("auth/role/grant", {"name": "r", "perm": permission})]
+    assert cluster.calls == [("auth/role/grant", {"name": "r", "perm": permission})]
 
 
 REJECTED = [
@@ -353,14 +353,14 @@ def test_rejected_arguments(
     printed = capsys.readouterr()
     assert printed.out == ""
     assert printed.err.startswith(f"Error: {message}")
-    assert all(path == "lease/keepalive" for path, _ in cluster.asked)
+    assert all(path == "lease/keepalive" for path, _ in cluster.calls)
 
 
 def test_auth_enable_gives_root_its_role(cluster: Recorder) -> None:
     missing = CallError("etcdserver: root user does not have root role", 9)
     cluster.responses = {"auth/enable": [missing, {}]}
     assert run(["auth", "enable"]) == 0
-    assert [path for path, _ in cluster.asked] == [
+    assert [path for path, _ in cluster.calls] == [
         "auth/enable",
         "auth/role/add",
         "auth/user/grant",

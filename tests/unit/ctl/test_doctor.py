@@ -39,10 +39,10 @@ class BusyMembers:
         header = {"header": {"revision": newest}}
         if path != "maintenance/hashkv":
             return {**header, "leader": 1, "dbSize": 300, "dbSizeInUse": 100}
-        asked = int(body.get("revision", 0))
-        if 0 < asked <= self.compacted:
+        requested = int(body.get("revision", 0))
+        if 0 < requested <= self.compacted:
             raise CallError("etcdserver: mvcc: required revision has been compacted")
-        revision = asked or newest
+        revision = requested or newest
         named = {"hash_revision": revision} if self.is_esker else {}
         value = 2 * revision + (url == self.damaged)
         return {**header, **named, "hash": value, "compact_revision": self.compacted}

@@ -68,7 +68,7 @@ def problems(**changed: Any) -> list[Problem]:
     ],
     ids=["healthy", "32 ms", "one slow fsync", "etcd learner", "well used", "a client compacts"],
 )
-def test_what_is_no_problem(changed: dict[str, Any]) -> None:
+def test_harmless_states_are_not_reported(changed: dict[str, Any]) -> None:
     assert problems(**changed) == []
 
 

@@ -16,7 +16,7 @@ HEADER = {"cluster_id": "7", "member_id": "9", "revision": "3", "raft_term": "2"
 
 
 @pytest.fixture
-def asked(monkeypatch: pytest.MonkeyPatch) -> list[Mapping[str, Any]]:
+def requests(monkeypatch: pytest.MonkeyPatch) -> list[Mapping[str, Any]]:
     """Record the requests. The response echoes the requested quota, or reports the flag's."""
     bodies: list[Mapping[str, Any]] = []
 
@@ -65,14 +65,14 @@ def asked(monkeypatch: pytest.MonkeyPatch) -> list[Mapping[str, Any]]:
     ],
 )
 def test_output(
-    asked: list[Mapping[str, Any]],
+    requests: list[Mapping[str, Any]],
     capsys: Captured,
     line: str,
     body: Mapping[str, Any],
     printed: str,
 ) -> None:
     assert run(line.split()) == 0
-    assert asked == [body]
+    assert requests == [body]
     assert capsys.readouterr().out == printed + "\n"
 
 
@@ -112,10 +112,10 @@ def test_sizes(size: str, count: int) -> None:
     ],
 )
 def test_bad_input_is_rejected_before_anything_changes(
-    asked: list[Mapping[str, Any]], capsys: Captured, arguments: list[str], complaint: str
+    requests: list[Mapping[str, Any]], capsys: Captured, arguments: list[str], complaint: str
 ) -> None:
     assert run(["quota", *arguments]) != 0
-    assert asked == []
+    assert requests == []
     assert capsys.readouterr().err == f"Error: {complaint}\n"
 
 

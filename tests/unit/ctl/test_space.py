@@ -208,14 +208,14 @@ def test_a_report_in_a_progress_response_is_ignored(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """That report may predate the command."""
-    asked = threading.Event()
+    requested = threading.Event()
 
     def call(_: Client, path: str, body: dict[str, Any], _endpoint: str | None = None) -> Any:
         if path == "maintenance/times":
             return {"times": {"now": 0, "samples": []}}
         if body.get("progress"):
-            asked.set()
-        assert asked.wait(20)
+            requested.set()
+        assert requested.wait(20)
         return {"percent": 100, "report": {"fresh": body.get("fresh"), "findings": []}}
 
     monkeypatch.setattr(Client, "call", call)

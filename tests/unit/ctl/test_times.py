@@ -35,7 +35,7 @@ def test_a_time_resolves_backwards(seconds: float, now: float, found: tuple[floa
         (2002, "is in the future"),
     ],
 )
-def test_a_time_without_a_useful_answer(seconds: float, message: str) -> None:
+def test_a_time_without_a_usable_revision(seconds: float, message: str) -> None:
     with pytest.raises(UnknownTime, match=message):
         resolve(TIMELINE, 2000, seconds)
 

@@ -54,14 +54,14 @@ def authority(tmp_path: Path) -> Authority:
 
 @pytest.fixture
 def serve(authority: Authority) -> Iterator[Serve]:
-    """Starts an HTTPS server. With `ask`, it requires a client certificate from the same CA."""
+    """Starts an HTTPS server. With `client_auth`, clients need a certificate from the same CA."""
     servers: list[tuple[HTTPServer, threading.Thread]] = []
 
-    def start(*, ask: bool = False, newest: ssl.TLSVersion = ssl.TLSVersion.TLSv1_3) -> str:
+    def start(*, client_auth: bool = False, newest: ssl.TLSVersion = ssl.TLSVersion.TLSv1_3) -> str:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.load_cert_chain(*authority.issue("server"))
         context.maximum_version = newest
-        if ask:
+        if client_auth:
             context.verify_mode = ssl.CERT_REQUIRED
             context.load_verify_locations(authority.certificate)
         server = Server(("127.0.0.1", 0), Handler)
@@ -112,26 +112,26 @@ def test_plain_text_to_a_tls_port(serve: Serve) -> None:
 def test_the_server_requires_a_certificate(
     serve: Serve, authority: Authority, newest: ssl.TLSVersion
 ) -> None:
-    endpoint = serve(ask=True, newest=newest)
+    endpoint = serve(client_auth=True, newest=newest)
     assert failure(endpoint, files(authority)).endswith((f"{CERTIFICATE_REQUIRED})", f"{CLOSED})"))
 
 
 def test_a_certificate_from_another_ca(serve: Serve, authority: Authority, tmp_path: Path) -> None:
     stranger = files(Authority(tmp_path / "other", "stranger"), "client")
-    told = failure(serve(ask=True), stranger._replace(ca=str(authority.certificate)))
-    assert CERTIFICATE_REJECTED in told or CLOSED in told
-    told = failure(serve(), stranger)
-    assert "the server's certificate is not valid" in told
-    assert "pass the CA with --cacert" in told
+    message = failure(serve(client_auth=True), stranger._replace(ca=str(authority.certificate)))
+    assert CERTIFICATE_REJECTED in message or CLOSED in message
+    message = failure(serve(), stranger)
+    assert "the server's certificate is not valid" in message
+    assert "pass the CA with --cacert" in message
 
 
 def test_a_server_without_tls(authority: Authority) -> None:
     with Server(("127.0.0.1", 0), Handler) as server:
         thread = threading.Thread(target=server.handle_request)
         thread.start()
-        told = failure(f"127.0.0.1:{server.server_port}", files(authority))
+        message = failure(f"127.0.0.1:{server.server_port}", files(authority))
         thread.join()
-    assert "the server does not use TLS" in told
+    assert "the server does not use TLS" in message
 
 
 def test_the_files_are_checked(authority: Authority, tmp_path: Path) -> None:

@@ -39,13 +39,13 @@ class ScriptedClient:
     def __init__(self, *streams: Sequence[Message | Exception]) -> None:
         self.settings = SimpleNamespace(endpoints=("one", "two"))
         self.streams = list(streams)
-        self.asked: list[tuple[str, list[Message]]] = []
+        self.calls: list[tuple[str, list[Message]]] = []
         self.forgotten: list[str] = []
 
     def open(
         self, path: str, bodies: Sequence[Message], endpoint: str, first_timeout: float | None
     ) -> Any:
-        self.asked.append((endpoint, list(bodies)))
+        self.calls.append((endpoint, list(bodies)))
         messages = self.streams.pop(0)
         if messages and isinstance(messages[0], Exception):
             raise messages[0]
@@ -58,7 +58,7 @@ class ScriptedClient:
         return True
 
     def starts(self) -> list[int]:
-        return [bodies[0]["create_request"]["start_revision"] for _, bodies in self.asked]
+        return [bodies[0]["create_request"]["start_revision"] for _, bodies in self.calls]
 
 
 class ScriptedStream:
@@ -105,7 +105,7 @@ def test_a_broken_watch_resumes_on_the_next_endpoint() -> None:
     )
     assert taken(watching(scripted), 4) == [5, 7, 8, 10]
     assert scripted.starts() == [0, 8, 9]
-    assert [endpoint for endpoint, _ in scripted.asked] == ["one", "two", "one"]
+    assert [endpoint for endpoint, _ in scripted.calls] == ["one", "two", "one"]
 
 
 def test_a_watch_without_events_resumes_from_its_creation() -> None:
@@ -150,8 +150,8 @@ def test_a_progress_request_follows_the_watch_on_a_new_stream() -> None:
     watch.request_progress()
     revisions = [int(next(responses)["header"]["revision"]) for _ in range(3)]
     assert revisions == [6, 9, 10]
-    assert [len(bodies) for _, bodies in scripted.asked] == [1, 2, 1]
-    assert scripted.asked[1][1][1] == {"progress_request": {}}
+    assert [len(bodies) for _, bodies in scripted.calls] == [1, 2, 1]
+    assert scripted.calls[1][1][1] == {"progress_request": {}}
     assert scripted.starts() == [0, 5, 7]
 
 
@@ -181,7 +181,7 @@ def test_a_watch_without_a_reachable_endpoint_fails_immediately() -> None:
     scripted = ScriptedClient([BROKEN], [BROKEN])
     with pytest.raises(Unreachable):
         taken(watching(scripted), 1)
-    assert len(scripted.asked) == 2
+    assert len(scripted.calls) == 2
 
 
 @pytest.mark.parametrize("text", ["etcdserver: no leader", "etcdserver: leader changed"])
@@ -190,7 +190,7 @@ def test_a_retried_stream_waits_for_a_leader(text: str) -> None:
     scripted = ScriptedClient([{"kv": 1}, CallError(text)], [CallError(text)], [{"kv": 2}])
     responses = stream_with_retry(scripted, "election/observe", lambda: [{}])  # type: ignore[arg-type]
     assert [next(responses), next(responses)] == [{"kv": 1}, {"kv": 2}]
-    assert [endpoint for endpoint, _ in scripted.asked] == ["one", "two", "one"]
+    assert [endpoint for endpoint, _ in scripted.calls] == ["one", "two", "one"]
 
 
 @pytest.mark.parametrize("first", [[CallError("etcdserver: no leader")], []])
@@ -207,4 +207,4 @@ def test_a_permanent_error_ends_a_retried_stream() -> None:
     scripted = ScriptedClient([CallError("no leader", 14)], [CallError("permission denied", 7)])
     with pytest.raises(CallError, match="permission denied"):
         list(stream_with_retry(scripted, "election/observe", lambda: [{}]))  # type: ignore[arg-type]
-    assert len(scripted.asked) == 2
+    assert len(scripted.calls) == 2

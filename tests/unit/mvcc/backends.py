@@ -156,9 +156,9 @@ class LmdbRig:
         )
 
     def flush(self) -> None:
-        told: list[bool] = []
-        self.backend.force_commit(lambda: told.append(True))
-        self.run_until(lambda: told)
+        notified: list[bool] = []
+        self.backend.force_commit(lambda: notified.append(True))
+        self.run_until(lambda: notified)
 
     def rebuild(self, start: Callable[[Callable[[Exception | None], None]], None]) -> object:
         """Run a defragmentation or install to completion and return its outcome."""

@@ -140,7 +140,7 @@ def test_no_per_key_object_is_tracked_by_the_garbage_collector():
 
 def lived_through(rig: Rig, seed: int) -> list[object]:
     """A store's results after random changes, with restarts once everything is durable."""
-    chance, told = random.Random(seed), []
+    chance, results = random.Random(seed), []
     store, job = Store(rig.backend), None
     for index in range(1, 121):
         kind = chance.choice("pppppddcssfr")
@@ -164,12 +164,12 @@ def lived_through(rig: Rig, seed: int) -> list[object]:
             rig.reopen()
             store = restored(rig.backend)
             job = store.pending_compaction()
-        told.append((store.status(), store.range(b"\0", b"\0"), dict(store.leases)))
+        results.append((store.status(), store.range(b"\0", b"\0"), dict(store.leases)))
     rig.flush()
     view = store.backend.snapshot()
-    told.append(list(store.hash_kv(view))[-1])
+    results.append(list(store.hash_kv(view))[-1])
     view.close()
-    return [*told, store.backend.range(KEY, b"\0", b"\xff", 0)]
+    return [*results, store.backend.range(KEY, b"\0", b"\xff", 0)]
 
 
 @pytest.mark.parametrize("seed", range(4))

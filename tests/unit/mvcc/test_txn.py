@@ -263,7 +263,7 @@ def test_a_multi_step_write_is_invisible_until_it_ends(store, deleted, short_sli
     """Every kind of read before, during and after a delete that spans several loop iterations."""
     fill(store, 5)
     store.write().end()
-    questions = [
+    queries = [
         RangeOptions(),
         RangeOptions(limit=3),
         RangeOptions(keys_only=True),
@@ -271,13 +271,13 @@ def test_a_multi_step_write_is_invisible_until_it_ends(store, deleted, short_sli
         RangeOptions(limit=2, sort_order=SortOrder.DESCEND),
         RangeOptions(sort_target=SortTarget.VALUE, sort_order=SortOrder.DESCEND),
     ]
-    before = [store.range(*ALL, options) for options in questions]
+    before = [store.range(*ALL, options) for options in queries]
     begun = store.view().range_steps(*ALL)
     next(begun)
     writing = store.write()
     steps = writing.delete_steps(b"000", b"%03d" % deleted, prev_kv=True)
     for _ in steps:
-        assert [store.range(*ALL, options) for options in questions] == before
+        assert [store.range(*ALL, options) for options in queries] == before
         assert store.range(b"000") == RangeResult([before[0].kvs[0]], 1, False, 6)
         next(begun, None)
     assert writing.end() == (7 if deleted else 6)
@@ -304,27 +304,29 @@ def test_a_delete_returns_the_previous_pairs(store, short_slices):
         RangeOptions(keys_only=True, revision=41),
         RangeOptions(min_mod_revision=41),
     ],
-    ids=["present", "past", "backwards", "past keys", "filtered"],
+    ids=["current", "past", "backwards", "past keys", "filtered"],
 )
 def test_large_values_make_short_steps(store, options):
     """Each step reads only a few rows and reports how many bytes it keeps."""
     for number in range(40):
         put(store, b"%02d" % number, bytes(SLICE_BYTES))
-    for number in range(40 if options.keys_only else 0):  # Or the index would have the answer.
+    for number in range(40 if options.keys_only else 0):  # Or the index alone would suffice.
         put(store, b"%02d" % number)
     put(store, b"x")
     whole = store.range(*ALL, options)
-    store.backend.reads, reads, told = 0, [], 0
+    store.backend.reads, reads, reported = 0, [], 0
     steps = store.view().range_steps(*ALL, options)
     with pytest.raises(StopIteration) as end:
         while True:
-            told += next(steps).kept
+            reported += next(steps).kept
             reads.append(store.backend.reads)
             store.backend.reads = 0
     assert end.value.value == whole
     assert max(reads) <= FIRST_ROWS and len(reads) > 20
     kept = sum(len(kv.value) for kv in whole.kvs)
-    assert kept <= told <= kept + SLICE_BYTES + 41 * (PAIR_BYTES + 50), "one extra pair sets `more`"
+    assert kept <= reported <= kept + SLICE_BYTES + 41 * (PAIR_BYTES + 50), (
+        "one extra pair sets `more`"
+    )
 
 
 def test_a_compaction_between_steps_fails_the_read(store, short_slices):

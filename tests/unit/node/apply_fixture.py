@@ -121,7 +121,7 @@ class Machine:
         self.auth.check_invariants()
 
 
-def refused(result: object) -> type[Exception]:
+def error_type(result: object) -> type[Exception]:
     """The type of a rejection; fails for a response."""
     assert isinstance(result, ApplyError | MvccError), result
     return type(result)

@@ -26,7 +26,7 @@ def as_user(machine: Machine, name: str) -> Identity:
 
 
 def done(machine: Machine, *requests: Request) -> None:
-    """Apply them as root (while authentication is off: as anybody); none is refused."""
+    """Apply the requests as root, or anonymously while auth is off. None may be rejected."""
     for request in requests:
         result = machine.apply(request, as_user(machine, "root"))
         assert isinstance(result, RevisionResponse), (request, result)

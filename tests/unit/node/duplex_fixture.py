@@ -11,7 +11,7 @@ from esker.node.services.methods import Access, Credentials, Duplex, Sink
 
 
 class Echo:
-    """A session that answers each message with itself. The message "raise" raises an error, and the
+    """A session that echoes each message. The message "raise" raises an error, and the
     message "finish" ends the stream.
     """
 

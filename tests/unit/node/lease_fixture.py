@@ -22,35 +22,35 @@ OWN, OTHER = 1, 2
 
 
 class FakePeers:
-    """The other members. They give `answers` in this order. Shared renewals get their TTLs from
+    """The other members. They return `responses` in this order. Shared renewals get their TTLs from
     `ttls_now`, and are rejected without it, as by an older release.
     """
 
     def __init__(self) -> None:
         self.handlers: dict[PeerMethod, Callable[[Any], Any]] = {}
-        self.asked: list[tuple[int, PeerMethod, Any]] = []
-        self.answers: list[Any] = []
+        self.calls: list[tuple[int, PeerMethod, Any]] = []
+        self.responses: list[Any] = []
         self.ttls_now: dict[int, int] | None = None
 
-    def register(self, kind: PeerMethod, question: type, handler: Callable[[Any], Any]) -> None:
+    def register(self, kind: PeerMethod, request_type: type, handler: Callable[[Any], Any]) -> None:
         self.handlers[kind] = handler
 
     async def call(
-        self, member: int, kind: PeerMethod, question: Any, answer: type, seconds: float
+        self, member: int, kind: PeerMethod, request: Any, response_type: type, seconds: float
     ) -> Any:
         if kind is PeerMethod.LEASE_RENEW_NOW and self.ttls_now is None:
             raise CallFailed("unknown call")
-        self.asked.append((member, kind, question))
+        self.calls.append((member, kind, request))
         if kind is PeerMethod.LEASE_RENEW_NOW and self.ttls_now is not None:
-            return RenewedNow(list(map(self.ttls_now.get, question.IDs)))
-        result = self.answers.pop(0)
+            return RenewedNow(list(map(self.ttls_now.get, request.IDs)))
+        result = self.responses.pop(0)
         if isinstance(result, Exception):
             raise result
         return result
 
 
 class FakeServer:
-    """A member with a list as its log. `apply` answers the oldest proposal, `confirm` all reads."""
+    """A member whose log is a list. `apply` completes the oldest proposal, `confirm` all reads."""
 
     def __init__(self, election_ms: int = 1000) -> None:
         self.lessor = Lessor(MemoryBackend())

@@ -1,4 +1,4 @@
-"""A whole member without raft: a proposal is committed in the next turn of the loop.
+"""A whole member without raft: a proposal is committed in the next loop iteration.
 
 Everything between a client's bytes and the applied entry is real: HTTP server, gate, services,
 consensus, apply module, and a store over a backend in memory.
@@ -42,7 +42,7 @@ TERM = 2
 
 
 class LoneDriver:
-    """The driver of a cluster that agrees at once."""
+    """The driver of a cluster that commits immediately."""
 
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
@@ -76,7 +76,7 @@ class LoneDriver:
             raise
 
     def read_index(self, token: int) -> None:
-        """Confirm a read in the next turn of the loop. With `confirms` False, `confirm` does it."""
+        """Confirm a read in the next loop iteration. With `confirms` False, `confirm` does it."""
         self._reads.append(token)
         if self.confirms:
             self._loop.call_soon(self.confirm)
@@ -143,7 +143,7 @@ class LoneMember:
         assert self.driver.failed == []
 
     async def change(self, *requests: Request, caller: Identity = CLUSTER) -> None:
-        """Apply requests that are not refused."""
+        """Apply requests that are not rejected."""
         for request in requests:
             await self.parts.consensus.ask(request, caller)
 
@@ -185,7 +185,7 @@ async def _first(reader: asyncio.StreamReader) -> tuple[int, Any]:
 
 class _Elsewhere:
     """Replaces the work on files and members, which a lone member does not have. Each call
-    fails, except the question about the size of the database.
+    fails, except the query for the database size.
     """
 
     def size(self) -> BackendSize:

@@ -90,11 +90,11 @@ def test_batch_closes_when_it_is_full(folder: Path, limit: BatchLimits) -> None:
 
 
 def test_an_empty_forced_commit_completes(rig: LmdbRig) -> None:
-    told: list[int] = []
-    rig.backend.force_commit(lambda: told.append(1))
-    rig.backend.force_commit(lambda: told.append(2))
-    rig.run_until(lambda: len(told) == 2)
-    assert told == [1, 2]
+    notified: list[int] = []
+    rig.backend.force_commit(lambda: notified.append(1))
+    rig.backend.force_commit(lambda: notified.append(2))
+    rig.run_until(lambda: len(notified) == 2)
+    assert notified == [1, 2]
 
 
 def test_close_leaves_out_half_an_entry(rig: LmdbRig) -> None:
@@ -138,15 +138,15 @@ def end_other_half(rig: LmdbRig) -> None:
 
 
 def test_forced_commit_waits_for_the_end_of_the_entry(rig: LmdbRig) -> None:
-    told: list[int] = []
+    notified: list[int] = []
     begin_half(rig)
-    rig.backend.force_commit(lambda: told.append(rig.backend.durable_index))
+    rig.backend.force_commit(lambda: notified.append(rig.backend.durable_index))
     rig.run_posted()
     assert not rig.backend.info().waiting_batches
     rig.backend.put(LEASE, b"b", b"2")
     rig.backend.end_entries(2, 1)
-    rig.run_until(lambda: told)
-    assert told == [2]
+    rig.run_until(lambda: notified)
+    assert notified == [2]
 
 
 def test_neither_age_nor_size_closes_a_batch_inside_an_entry(folder: Path) -> None:
@@ -445,19 +445,19 @@ def test_large_batch_is_freed_in_slices(folder: Path, monkeypatch: pytest.Monkey
 
 def test_full_map_is_fatal_and_names_the_file(folder: Path) -> None:
     rig = LmdbRig(folder, map_size=1 << 20)
-    told: list[int] = []
+    notified: list[int] = []
     put_entries(rig.backend, 1, 1, b"x" * (2 << 20))
-    rig.backend.force_commit(lambda: told.append(1))
+    rig.backend.force_commit(lambda: notified.append(1))
     rig.run_until(lambda: rig.errors)
     (error,) = rig.errors
     assert isinstance(error, BackendFailed)
     assert str(rig.path) in str(error) and "MAP_FULL" in str(error)
     assert rig.blocked()
     put_entries(rig.backend, 2, 2)
-    rig.backend.force_commit(lambda: told.append(2))
+    rig.backend.force_commit(lambda: notified.append(2))
     while not rig.posts.empty():
         rig.posts.get()()
-    assert told == [] and len(rig.errors) == 1
+    assert notified == [] and len(rig.errors) == 1
     rig.reopen()
     assert rig.backend.applied() == (0, 0)
     rig.close()
@@ -549,7 +549,7 @@ def test_commits_continue_during_a_long_read(rig: LmdbRig) -> None:
     view.close()
 
 
-READ_FOR_EVER = """
+READ_FOREVER = """
 import lmdb, sys, time
 environment = lmdb.open(sys.argv[1], readonly=True, create=False)
 with environment.begin():
@@ -563,7 +563,7 @@ def test_a_killed_reader_process_pins_no_pages(rig: LmdbRig) -> None:
     put_entries(rig.backend, 1, 100, b"v" * 3000)
     rig.flush()
     directory = rig.path / (rig.path / "CURRENT").read_text().strip()
-    command = [sys.executable, "-c", READ_FOR_EVER, str(directory)]
+    command = [sys.executable, "-c", READ_FOREVER, str(directory)]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as reader:
         assert reader.stdout is not None
         assert reader.stdout.readline() == "reading\n"

@@ -108,7 +108,7 @@ def test_requests_continue_during_the_copy(rig: LmdbRig) -> None:
         rig.backend.end_entries(index, 1)
     rig.backend.delete(KEY, row(5))
     rig.backend.end_entries(231, 1)
-    assert rig.backend.info().waiting_batches == 2, "the open batch grows while the writer is away"
+    assert rig.backend.info().waiting_batches == 2, "the open batch grows while the writer is busy"
     assert not rig.blocked()
     assert rig.backend.info().rebuilding == "defrag"
     assert rig.backend.get(KEY, row(230)) == b"late"
@@ -335,16 +335,16 @@ def received(tmp_path: Path) -> Path:
 
 
 def test_install_replaces_everything(rig: LmdbRig, received: Path) -> None:
-    told: list[int] = []
+    notified: list[int] = []
     rig.backend.put(LEASE, b"our lease", b"1")
     rig.backend.end_entries(201, 1)
-    rig.backend.force_commit(lambda: told.append(1))
+    rig.backend.force_commit(lambda: notified.append(1))
     assert rig.rebuild(lambda done: rig.backend.install(received, done)) is None
     assert rig.backend.applied() == (900, 4)
     assert rig.backend.durable_index == 900
     assert numbers(rig.backend) == [890]
     assert rig.backend.range(LEASE, b"", END, 0) == [(b"their lease", b"1")]
-    assert told == [1]
+    assert notified == [1]
     assert not received.exists()
     assert rig.backend.size().size < 200 * 2000
     wait_gone(rig, "00000001")
@@ -424,11 +424,11 @@ def test_install_of_a_bad_file_changes_nothing(
 
 
 def test_a_commit_forced_during_a_failed_install_completes(rig: LmdbRig, tmp_path: Path) -> None:
-    told: list[int] = []
+    notified: list[int] = []
     outcome: list = []
     rig.backend.install(tmp_path / "missing", outcome.append)
-    rig.backend.force_commit(lambda: told.append(1))
-    rig.run_until(lambda: told)
+    rig.backend.force_commit(lambda: notified.append(1))
+    rig.run_until(lambda: notified)
     assert "No such file" in str(outcome[0])
 
 

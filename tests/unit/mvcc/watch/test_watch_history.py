@@ -73,22 +73,22 @@ def test_a_watcher_far_behind_does_not_delay_the_others() -> None:
     near = rig.watch(b"a", start_rev=995)
     for _ in range(2):
         rig.watches.catch_up()
-    heard = rig.stream.take()
-    assert [r.watch_id for r in heard].count(far) == 1
-    assert revisions([r for r in heard if r.watch_id == near])[-1] == 1001
-    assert revisions([r for r in heard + rig.settle() if r.watch_id == far])[-1] == 1001
+    received = rig.stream.take()
+    assert [r.watch_id for r in received].count(far) == 1
+    assert revisions([r for r in received if r.watch_id == near])[-1] == 1001
+    assert revisions([r for r in received + rig.settle() if r.watch_id == far])[-1] == 1001
 
 
 def test_many_watchers_do_not_starve_one_that_is_far_behind() -> None:
     rig = Rig(Limits(slice_rows=10))
     rig.puts(200)
     far = rig.watch(b"a", start_rev=1)
-    heard: list[WatchMessage] = []
+    received: list[WatchMessage] = []
     for _ in range(40):
         rig.stream.watch(A._replace(start_rev=rig.store.current_rev))
         rig.watches.catch_up()
-        heard += rig.stream.take()
-    assert revisions([r for r in heard if r.watch_id == far])[-1] >= 190
+        received += rig.stream.take()
+    assert revisions([r for r in received if r.watch_id == far])[-1] >= 190
 
 
 def test_many_lagging_watchers_are_served_in_batches() -> None:
@@ -97,9 +97,9 @@ def test_many_lagging_watchers_are_served_in_batches() -> None:
     for _ in range(50):
         rig.stream.watch(A._replace(start_rev=2))
     rig.stream.take()
-    heard = rig.settle()
-    assert sorted(r.watch_id for r in heard) == list(range(50))
-    assert all(revisions([r]) == [2, 3, 4] for r in heard)
+    received = rig.settle()
+    assert sorted(r.watch_id for r in received) == list(range(50))
+    assert all(revisions([r]) == [2, 3, 4] for r in received)
 
 
 # Compaction
@@ -176,17 +176,17 @@ def test_a_compaction_does_not_cancel_a_synced_watcher(rig: Rig) -> None:
 def test_17529_a_cancel_without_room_waits_and_skips_nothing() -> None:
     rig = Rig(TIGHT)
     rig.watch(b"a")
-    heard: list[WatchMessage] = []
+    received: list[WatchMessage] = []
     for _ in range(20):
         rig.puts(5)
         rig.compact(rig.store.current_rev)
         for _ in range(3):
             rig.watches.catch_up()
             rig.watches.check_invariants()
-    heard += rig.settle()
-    assert revisions(heard) == [2, 3], "only this event had room; min_rev is 4 from here on"
-    assert heard[-1] == WatchMessage(0, 0, canceled=True, compact_revision=101)
-    assert sum(r.canceled for r in heard) == 1
+    received += rig.settle()
+    assert revisions(received) == [2, 3], "only this event had room; min_rev is 4 from here on"
+    assert received[-1] == WatchMessage(0, 0, canceled=True, compact_revision=101)
+    assert sum(r.canceled for r in received) == 1
 
 
 def test_22294_each_stale_watcher_gets_one_cancel_and_is_freed() -> None:
@@ -196,12 +196,12 @@ def test_22294_each_stale_watcher_gets_one_cancel_and_is_freed() -> None:
         rig.stream.watch(A._replace(start_rev=2))
         rig.stream.take()
     rig.compact(8)
-    heard: list[WatchMessage] = []
+    received: list[WatchMessage] = []
     for _ in range(200):
         rig.watches.catch_up()
-        heard += rig.stream.take()
-    assert sorted(r.watch_id for r in heard) == list(range(2000))
-    assert all(r.canceled and r.compact_revision == 8 for r in heard)
+        received += rig.stream.take()
+    assert sorted(r.watch_id for r in received) == list(range(2000))
+    assert all(r.canceled and r.compact_revision == 8 for r in received)
     assert rig.watches.status()[:3] == (1, 0, 0) and not rig.watches.behind
 
 
@@ -212,7 +212,7 @@ def test_20286_a_watcher_with_a_future_start_gets_no_older_events() -> None:
     rig = Rig(TIGHT)
     rig.put(b"a")
     rig.watch(b"a", start_rev=52)
-    heard: list[WatchMessage] = []
+    received: list[WatchMessage] = []
     for i in range(60):
         rig.put(b"a")
         if i % 7 == 0:
@@ -220,8 +220,8 @@ def test_20286_a_watcher_with_a_future_start_gets_no_older_events() -> None:
         if i % 3 == 0:
             rig.watches.catch_up()
         if i % 11 == 0:
-            heard += rig.stream.take()
-    assert revisions(heard + rig.settle()) == list(range(52, 63))
+            received += rig.stream.take()
+    assert revisions(received + rig.settle()) == list(range(52, 63))
 
 
 def test_15515_revisions_increase_when_a_snapshot_replaces_the_store() -> None:
@@ -230,7 +230,7 @@ def test_15515_revisions_increase_when_a_snapshot_replaces_the_store() -> None:
     rig.watch(b"a", b"c")
     rig.watch(b"a", start_rev=1)
     rig.watch(b"a", start_rev=40)
-    heard: dict[int, list[int]] = {0: [], 1: [], 2: []}
+    received: dict[int, list[int]] = {0: [], 1: [], 2: []}
     for position in (5, 20, 10, 19, 30, 30, 45):
         store = Store(MemoryBackend())
         log += [b"a"] * (position - len(log))
@@ -240,9 +240,9 @@ def test_15515_revisions_increase_when_a_snapshot_replaces_the_store() -> None:
             txn.end()
         rig.restart(store)
         for response in rig.settle():
-            heard[response.watch_id] += revisions([response])
+            received[response.watch_id] += revisions([response])
     everything = list(range(2, 47))
-    assert heard == {0: everything, 1: everything, 2: everything[38:]}
+    assert received == {0: everything, 1: everything, 2: everything[38:]}
 
 
 def test_a_snapshot_without_the_missing_history_cancels_the_watcher() -> None:

@@ -42,10 +42,10 @@ def test_a_watcher_gets_history_and_then_live_events_once(rig: Rig) -> None:
     rig.puts(5)
     rig.watch(b"a", start_rev=3)
     rig.puts(2)
-    heard = rig.settle()
+    received = rig.settle()
     rig.puts(2)
-    assert revisions(heard + rig.settle()) == [3, 4, 5, 6, 7, 8, 9, 10]
-    assert heard[0].revision == 8, "a replay's header is the present"
+    assert revisions(received + rig.settle()) == [3, 4, 5, 6, 7, 8, 9, 10]
+    assert received[0].revision == 8, "a replay's header has the current revision"
 
 
 @pytest.mark.parametrize(
@@ -113,8 +113,8 @@ def test_slices_of_history_never_split_a_transaction() -> None:
     rig.put(*(b"%03d" % i for i in range(50)))
     rig.put(b"a", b"b", b"c")
     rig.watch(b"", b"\x00", start_rev=1)
-    heard = rig.settle()
-    assert [len(events([response])) for response in heard] == [50, 3]
+    received = rig.settle()
+    assert [len(events([response])) for response in received] == [50, 3]
 
 
 def test_the_size_of_a_slice_is_limited_by_rows_bytes_and_matches() -> None:
@@ -265,8 +265,8 @@ def test_filters_drop_events_and_empty_batches(rig: Rig) -> None:
     rig.watch(b"a", no_put=True, no_delete=True)
     rig.put(b"a")
     rig.delete(b"a")
-    heard = rig.stream.take()
-    assert [(r.watch_id, events([r])[0].type) for r in heard] == [
+    received = rig.stream.take()
+    assert [(r.watch_id, events([r])[0].type) for r in received] == [
         (1, EventType.PUT),
         (0, EventType.DELETE),
     ]
@@ -355,11 +355,11 @@ def test_a_slow_stream_does_not_delay_others() -> None:
     other.watch(A)
     other.take()
     rig.watch(b"a")
-    heard = []
+    received = []
     for _ in range(10):
         rig.put(b"a")
-        heard += revisions(other.take())
-    assert heard == list(range(2, 12))
+        received += revisions(other.take())
+    assert received == list(range(2, 12))
 
 
 # Very many watchers
@@ -526,7 +526,7 @@ def test_15695_progress_never_overtakes_events() -> None:
     rig = Rig(TIGHT)
     rig.watch(b"a")
     rig.watch(b"", b"\x00", progress_notify=True)
-    heard: dict[int, int] = {0: 1, 1: 1}
+    received: dict[int, int] = {0: 1, 1: 1}
     progress_responses = 0
     for i in range(200):
         rig.put(b"a")
@@ -538,12 +538,12 @@ def test_15695_progress_never_overtakes_events() -> None:
             rig.stream.notify_progress()
         for response in rig.stream.take() if i % 5 == 0 else ():
             if response.notice is not None:
-                heard[response.watch_id] = revisions([response])[-1]
+                received[response.watch_id] = revisions([response])[-1]
             elif response.watch_id == -1:
                 progress_responses += 1
-                assert min(heard.values()) >= response.revision
+                assert min(received.values()) >= response.revision
             else:
-                assert heard[response.watch_id] >= response.revision
+                assert received[response.watch_id] >= response.revision
     assert progress_responses > 0
 
 
@@ -582,12 +582,12 @@ def test_a_full_queue_takes_no_progress() -> None:
 # Edge cases of start and cancellation
 
 
-@pytest.mark.parametrize(("start", "heard"), [(0, [4]), (1, [2, 3, 4]), (3, [3, 4]), (4, [4])])
-def test_20707_starts_of_every_kind(rig: Rig, start: int, heard: list[int]) -> None:
+@pytest.mark.parametrize(("start", "received"), [(0, [4]), (1, [2, 3, 4]), (3, [3, 4]), (4, [4])])
+def test_20707_starts_of_every_kind(rig: Rig, start: int, received: list[int]) -> None:
     rig.puts(2)
     rig.watch(b"a", start_rev=start)
     rig.put(b"a")
-    assert revisions(rig.settle()) == heard
+    assert revisions(rig.settle()) == received
 
 
 def test_20707_the_maximum_start_revision_is_never_reached(rig: Rig) -> None:

@@ -145,9 +145,9 @@ ETCD = [
     ("error", "code", "status", "text"), ETCD, ids=[type(row[0]).__name__ for row in ETCD]
 )
 def test_status_matches_etcd(error: Exception, code: int, status: int, text: str) -> None:
-    told = status_of(error)
-    assert (told.code, told.status, told.text) == (code, status, text)
-    assert json.loads(told.body()) == {"error": text, "message": text, "code": code}
+    actual = status_of(error)
+    assert (actual.code, actual.status, actual.text) == (code, status, text)
+    assert json.loads(actual.body()) == {"error": text, "message": text, "code": code}
 
 
 def test_every_error_is_in_the_table_above() -> None:
@@ -184,9 +184,9 @@ def test_every_request_error_has_a_status(caplog: pytest.LogCaptureFixture) -> N
     kinds = (apply_errors.RequestError, apply_errors.Retryable, apply_errors.OutcomeUnknown)
     for cls in vars(apply_errors).values():
         if inspect.isclass(cls) and issubclass(cls, kinds):
-            told = status_of(PREFIX_FULL if cls is type(PREFIX_FULL) else cls("why"))
-            assert told.code != errors.INTERNAL
-            assert json.loads(told.chunk())["error"]["http_status"]
+            actual = status_of(PREFIX_FULL if cls is type(PREFIX_FULL) else cls("why"))
+            assert actual.code != errors.INTERNAL
+            assert json.loads(actual.chunk())["error"]["http_status"]
     assert not caplog.records
 
 
@@ -206,9 +206,9 @@ def test_an_error_missing_from_the_table_has_the_code_of_its_base_class() -> Non
 
 def test_an_unexpected_error_is_internal_and_logged(caplog: pytest.LogCaptureFixture) -> None:
     with caplog.at_level(logging.ERROR, "esker.api"):
-        told = status_of(KeyError("secret"))
-    assert (told.code, told.status) == (13, 500)
-    assert "secret" not in told.text
+        actual = status_of(KeyError("secret"))
+    assert (actual.code, actual.status) == (13, 500)
+    assert "secret" not in actual.text
     assert caplog.records[0].exc_info is not None
 
 

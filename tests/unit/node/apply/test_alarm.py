@@ -107,16 +107,16 @@ def test_each_alarm_rejects_certain_requests(kind: int, alarms: Alarms) -> None:
     }
     request = KINDS[kind]()
     alarms.activate(1, NOSPACE)
-    assert (refusal(alarms, request) is NoSpace) == (type(request) in grow)
+    assert (rejection(alarms, request) is NoSpace) == (type(request) in grow)
     alarms.activate(1, CORRUPT)
-    assert (refusal(alarms, request) is Corrupt) == (type(request) in change), "named first"
+    assert (rejection(alarms, request) is Corrupt) == (type(request) in change), "named first"
     alarms.deactivate(1, NOSPACE)
-    assert (refusal(alarms, request) is Corrupt) == (type(request) in change)
+    assert (rejection(alarms, request) is Corrupt) == (type(request) in change)
     alarms.deactivate(1, CORRUPT)
-    assert refusal(alarms, request) is None
+    assert rejection(alarms, request) is None
 
 
-def refusal(alarms: Alarms, request: Any) -> type[Exception] | None:
+def rejection(alarms: Alarms, request: Any) -> type[Exception] | None:
     try:
         alarms.check(request)
     except ApplyError as error:

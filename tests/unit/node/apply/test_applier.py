@@ -38,7 +38,7 @@ from esker.raft.core.errors import ConfChangeRejected
 from esker.raft.core.types import ConfState
 from tests.memory_backend import MemoryBackend
 from tests.unit.mvcc.history import events_between
-from tests.unit.node.apply_fixture import Machine, put_op, refused, txn_op
+from tests.unit.node.apply_fixture import Machine, error_type, put_op, txn_op
 
 
 @pytest.fixture
@@ -77,7 +77,7 @@ def test_new_leaders_empty_entry_does_nothing(machine: Machine) -> None:
     assert machine.store.current_rev == 1
 
 
-def test_prev_kv_only_when_asked_for_and_there(machine: Machine) -> None:
+def test_prev_kv_only_when_requested_and_the_key_existed(machine: Machine) -> None:
     assert machine.put(b"a", b"1", prev_kv=True) == PutResponse(2, None)
     assert machine.put(b"a", b"2", prev_kv=True) == PutResponse(3, KeyValue(b"a", b"1", 2, 2, 1))
     assert machine.put(b"a", b"3") == PutResponse(4, None)
@@ -113,7 +113,7 @@ def test_a_rejection_is_a_result_and_leaves_no_trace(
     machine: Machine, request_: Request, error: type[Exception]
 ) -> None:
     before = machine.hash_kv()
-    assert refused(machine.apply(request_, decoded=False)) is error
+    assert error_type(machine.apply(request_, decoded=False)) is error
     assert machine.store.current_rev == 1
     assert machine.hash_kv() == before
     assert machine.backend.applied()[0] == 1
@@ -164,13 +164,13 @@ def test_compaction_hands_out_its_job_and_returns_the_current_revision(machine: 
     assert machine.apply(CompactionRequest(2)) == CompactionResponse(3)
     assert [job.revision for job in machine.jobs] == [2]
     assert machine.store.compact_rev == 2
-    assert refused(machine.apply(CompactionRequest(2))) is Compacted
+    assert error_type(machine.apply(CompactionRequest(2))) is Compacted
     assert len(machine.jobs) == 1
 
 
 def test_compaction_at_zero_works_once(machine: Machine) -> None:
     assert machine.apply(CompactionRequest(0)) == CompactionResponse(1)
-    assert refused(machine.apply(CompactionRequest(0))) is Compacted
+    assert error_type(machine.apply(CompactionRequest(0))) is Compacted
 
 
 # -- leases
@@ -178,7 +178,7 @@ def test_compaction_at_zero_works_once(machine: Machine) -> None:
 
 def test_grant_put_revoke(machine: Machine) -> None:
     assert machine.apply(LeaseGrantRequest(10, 7)) == LeaseGrantResponse(1, 7, 10)
-    assert refused(machine.apply(LeaseGrantRequest(20, 7))) is errors.LeaseExists
+    assert error_type(machine.apply(LeaseGrantRequest(20, 7))) is errors.LeaseExists
     machine.put(b"b", lease=7)
     machine.put(b"a", lease=7)
     machine.put(b"c")
@@ -186,7 +186,7 @@ def test_grant_put_revoke(machine: Machine) -> None:
     assert machine.keys() == [b"c"]
     events = events_between(machine.store, 5, 6)
     assert [event.kv.key for event in events] == [b"a", b"b"], "one revision, ascending keys"
-    assert refused(machine.apply(LeaseRevokeRequest(7))) is errors.LeaseNotFound
+    assert error_type(machine.apply(LeaseRevokeRequest(7))) is errors.LeaseNotFound
 
 
 def test_revoke_without_keys_takes_no_revision(machine: Machine) -> None:
@@ -252,7 +252,7 @@ def prepared(*alarms: AlarmType) -> Machine:
 
 @pytest.mark.parametrize("request_", GROWING)
 def test_nospace_rejects_requests_that_grow_the_store(request_: Request) -> None:
-    assert refused(prepared(AlarmType.NOSPACE).apply(request_)) is errors.NoSpace
+    assert error_type(prepared(AlarmType.NOSPACE).apply(request_)) is errors.NoSpace
 
 
 @pytest.mark.parametrize("request_", FREEING)
@@ -265,7 +265,7 @@ def test_nospace_allows_requests_that_delete_or_read(request_: Request) -> None:
 def test_corrupt_rejects_every_change_and_comes_first(
     request_: Request, alarms: tuple[AlarmType, ...]
 ) -> None:
-    assert refused(prepared(*alarms).apply(request_)) is errors.Corrupt
+    assert error_type(prepared(*alarms).apply(request_)) is errors.Corrupt
 
 
 def test_alarms_can_be_cleared_under_both() -> None:
@@ -287,8 +287,8 @@ def test_proposer_and_follower_agree_for_a_txn_with_an_old_range() -> None:
         success=[put_op(b"x"), RequestOp(request_range=RangeRequest(b"a", revision=99))]
     )
     proposer, follower = Machine(), Machine()
-    assert refused(proposer.apply(request, decoded=True)) is FutureRevision
-    assert refused(follower.apply(request, decoded=False)) is FutureRevision
+    assert error_type(proposer.apply(request, decoded=True)) is FutureRevision
+    assert error_type(follower.apply(request, decoded=False)) is FutureRevision
     assert proposer.hash_kv() == follower.hash_kv()
     assert proposer.keys() == follower.keys() == []
 
@@ -322,16 +322,16 @@ def a_cluster(machine: Machine) -> list[Member]:
 def test_an_accepted_change_moves_raft_then_the_rows(machine: Machine) -> None:
     first, second = a_cluster(machine)
     moved = ConfState(voters=(first.ID,))
-    asked: list[bool] = []
+    calls: list[bool] = []
 
     def advance(accepted: bool) -> ConfState:
-        asked.append(accepted)
+        calls.append(accepted)
         assert machine.members.get(second.ID) is not None
         return moved
 
     change = MemberChange(1, ChangeKind.REMOVE, Member(second.ID))
     assert machine.applier.apply_conf_change(change, advance) == MembersResponse([first])
-    assert asked == [True]
+    assert calls == [True]
     assert machine.members.conf_state == moved
     assert machine.members.is_removed(second.ID)
 
@@ -348,15 +348,15 @@ def test_a_removed_member_leaves_no_alarm_for_a_full_database(machine: Machine) 
 def test_a_rejected_change_reaches_raft_as_one_that_changes_nothing(machine: Machine) -> None:
     a_cluster(machine)
     fail_if_auth_changed = machine.members.conf_state
-    asked: list[bool] = []
+    calls: list[bool] = []
 
     def advance(accepted: bool) -> ConfState:
-        asked.append(accepted)
+        calls.append(accepted)
         return fail_if_auth_changed
 
     change = MemberChange(1, ChangeKind.REMOVE, Member(77))
-    assert refused(machine.applier.apply_conf_change(change, advance)) is errors.MemberNotFound
-    assert asked == [False]
+    assert error_type(machine.applier.apply_conf_change(change, advance)) is errors.MemberNotFound
+    assert calls == [False]
     assert len(machine.members.list()) == 2
 
 
@@ -450,5 +450,5 @@ def test_executed_requests_are_counted(machine: Machine) -> None:
     machine.apply(LeaseRevokeRequest(7))
     counts, lessor = machine.store.counts, machine.lessor
     assert (counts.puts, counts.put_bytes, counts.deletes) == (2, 4, 1)
-    assert (counts.ranges, counts.txns) == (2, 1), "refused requests are not counted"
+    assert (counts.ranges, counts.txns) == (2, 1), "rejected requests are not counted"
     assert (lessor.granted_total, lessor.revoked_total) == (1, 1)

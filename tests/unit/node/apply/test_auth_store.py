@@ -28,7 +28,7 @@ from esker.node.apply.auth_store import EVERYTHING
 from esker.node.apply.requests import CLUSTER, Request
 from esker.node.apply.responses import AuthTokenResponse
 from tests.memory_backend import MemoryBackend
-from tests.unit.node.apply_fixture import Machine, refused
+from tests.unit.node.apply_fixture import Machine, error_type
 from tests.unit.node.auth_fixture import (
     HASH,
     READ,
@@ -69,9 +69,9 @@ def test_a_new_cluster_is_open_at_revision_one() -> None:
 
 
 def test_it_takes_a_user_root_with_the_role_root(machine: Machine) -> None:
-    assert refused(machine.apply(AuthEnableRequest())) is errors.RootUserMissing
+    assert error_type(machine.apply(AuthEnableRequest())) is errors.RootUserMissing
     done(machine, UserAddRequest("root", HASH))
-    assert refused(machine.apply(AuthEnableRequest())) is errors.RootRoleMissing
+    assert error_type(machine.apply(AuthEnableRequest())) is errors.RootRoleMissing
     done(machine, AuthUserGrantRoleRequest("root", "root"))
     assert not machine.auth.enabled
     assert machine.apply(AuthEnableRequest()) == RevisionResponse(1)
@@ -142,7 +142,7 @@ def test_a_rejected_change_is_none(
     machine: Machine, request_: Request, error: type[Exception]
 ) -> None:
     revision = machine.auth.revision
-    assert refused(machine.apply(request_, decoded=False)) is error
+    assert error_type(machine.apply(request_, decoded=False)) is error
     assert machine.auth.revision == revision
     assert machine.auth.users() == ["alice"]
     assert machine.auth.roles_of("alice") == ["editor"]
@@ -166,12 +166,12 @@ def test_root_stays_while_it_is_needed(
         done(machine, AuthRoleAddRequest("root"))
     switch_on(machine)
     root = as_user(machine, "root")
-    assert refused(machine.apply(request_, root)) is errors.InvalidAuthManagement
+    assert error_type(machine.apply(request_, root)) is errors.InvalidAuthManagement
     machine.check()
     done(machine, AuthDisableRequest())
     if with_role or not isinstance(request_, AuthRoleDeleteRequest):
         done(machine, request_)
-        assert refused(machine.apply(AuthEnableRequest())) in (
+        assert error_type(machine.apply(AuthEnableRequest())) in (
             errors.RootUserMissing,
             errors.RootRoleMissing,
         )
@@ -278,18 +278,18 @@ def test_a_role_with_very_many_users_is_deleted_in_slices(machine: Machine) -> N
     names = [f"user{number}" for number in range(3 * keys_in_slice())]
     for name in names:
         done(machine, UserAddRequest(name), AuthUserGrantRoleRequest(name, "editor"))
-    rights: list[bool] = []
+    allowed: list[bool] = []
 
     def look() -> None:
         users = (names[0], names[-1], "alice")
-        rights.append(
+        allowed.append(
             all(machine.auth.permission_set_of(user).may_write(b"a", b"c") for user in users)
         )
 
     machine.between_slices = look
     done(machine, AuthRoleDeleteRequest("editor"))
-    assert len(rights) >= 3
-    assert all(rights)
+    assert len(allowed) >= 3
+    assert all(allowed)
     assert not any(machine.auth.roles_of(name) for name in (*names, "alice"))
     assert not machine.auth.permission_set_of(names[0]).may_write(b"a")
     machine.check()
@@ -313,7 +313,7 @@ def test_no_grant_gives_a_user_too_many_permissions(
         AuthUserGrantRoleRequest("alice", "other"),
     ):
         error = machine.apply(request, CLUSTER)
-        assert refused(error) is errors.InvalidArgument
+        assert error_type(error) is errors.InvalidArgument
         assert "user alice would have 3 permissions, but the limit is 2" in str(error)
     assert machine.auth.revision == revision
     machine.check()
@@ -358,11 +358,11 @@ def test_a_user_without_a_password_does_not_get_one(machine: Machine) -> None:
 
 def test_a_token_reaches_the_members_table_with_its_place_in_the_log(machine: Machine) -> None:
     switch_on(machine)
-    heard: list[tuple[str, bytes, int]] = []
-    machine.auth.token_observers.append(lambda *token: heard.append(token))
+    notified: list[tuple[str, bytes, int]] = []
+    machine.auth.token_observers.append(lambda *token: notified.append(token))
     request = AuthTokenRequest("alice", DIGEST, machine.auth.revision)
     assert machine.apply(request, CLUSTER, decoded=False) == AuthTokenResponse(machine.index)
-    assert heard == [("alice", DIGEST, machine.index)]
+    assert notified == [("alice", DIGEST, machine.index)]
 
 
 def test_a_token_is_rejected_after_a_change_and_without_a_password(
@@ -370,8 +370,8 @@ def test_a_token_is_rejected_after_a_change_and_without_a_password(
 ) -> None:
     done(machine, UserAddRequest("bot"))
     switch_on(machine)
-    heard: list[tuple[str, bytes, int]] = []
-    machine.auth.token_observers.append(lambda *token: heard.append(token))
+    notified: list[tuple[str, bytes, int]] = []
+    machine.auth.token_observers.append(lambda *token: notified.append(token))
     now = machine.auth.revision
     for name, revision, error in [
         ("alice", now - 1, errors.AuthOldRevision),
@@ -380,14 +380,14 @@ def test_a_token_is_rejected_after_a_change_and_without_a_password(
         ("bot", now, errors.AuthFailed),
     ]:
         request = AuthTokenRequest(name, DIGEST, revision)
-        assert refused(machine.apply(request, CLUSTER)) is error
+        assert error_type(machine.apply(request, CLUSTER)) is error
     for caller in (None, as_user(machine, "alice"), as_user(machine, "root")):
         request = AuthTokenRequest("alice", DIGEST, now)
-        assert refused(machine.apply(request, caller)) in (
+        assert error_type(machine.apply(request, caller)) in (
             errors.UserEmpty,
             errors.PermissionDenied,
         )
-    assert heard == []
+    assert notified == []
 
 
 @pytest.mark.parametrize(
@@ -428,7 +428,7 @@ def test_everything_survives_a_restart(machine: Machine) -> None:
     assert again.auth.hashed_password_of("alice") == HASH
     assert again.auth.permission_set_of("alice").may_write(b"a", b"c")
     assert again.auth.is_root("root")
-    assert refused(again.put(b"a")) is errors.UserEmpty
+    assert error_type(again.put(b"a")) is errors.UserEmpty
 
 
 def test_a_change_of_users_is_lost_and_replayed_with_its_index(machine: Machine) -> None:

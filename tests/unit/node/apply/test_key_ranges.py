@@ -18,8 +18,8 @@ def union(*spans: Span) -> KeyRanges:
     for key, range_end in spans:
         ranges.add(key, end_of(key, range_end))
         ranges.check_invariants()
-    at_once = KeyRanges(Permission(0, *span) for span in sorted(spans))
-    assert vars(at_once) == vars(ranges)
+    in_bulk = KeyRanges(Permission(0, *span) for span in sorted(spans))
+    assert vars(in_bulk) == vars(ranges)
     return ranges
 
 
@@ -40,7 +40,7 @@ def test_contains_all() -> None:
 
 
 @pytest.mark.parametrize(
-    ("spans", "asked", "covered"),
+    ("spans", "requested", "covered"),
     [
         ([], (b"a", b""), False),
         ([(b"a", b"")], (b"a", b""), True),
@@ -68,8 +68,8 @@ def test_contains_all() -> None:
         ([(b"c", b"a")], (b"c", b""), False),
     ],
 )
-def test_covers(spans: list[Span], asked: Span, covered: bool) -> None:
-    key, range_end = asked
+def test_covers(spans: list[Span], requested: Span, covered: bool) -> None:
+    key, range_end = requested
     assert union(*spans).covers(key, end_of(key, range_end)) == covered
 
 

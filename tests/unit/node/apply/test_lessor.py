@@ -20,7 +20,7 @@ from esker.node.apply.lessor import Lease, Lessor
 from esker.node.apply.requests import Request
 from tests.memory_backend import MemoryBackend
 from tests.unit.mvcc.history import events_between
-from tests.unit.node.apply_fixture import Machine, refused
+from tests.unit.node.apply_fixture import Machine, error_type
 
 INT64_MAX = 2**63 - 1
 
@@ -100,7 +100,7 @@ def test_restore_replaces_the_leases_in_memory(lessor: Lessor) -> None:
     assert lessor.attached(7) == []
 
 
-def test_observers_are_told_of_every_grant_and_revoke(lessor: Lessor) -> None:
+def test_observers_are_notified_of_every_grant_and_revoke(lessor: Lessor) -> None:
     granted: list[Lease] = []
     revoked: list[int] = []
     lessor.grant_observers.append(granted.append)
@@ -126,7 +126,7 @@ def test_an_expired_lease_is_deleted_like_a_revoked_one(machine: Machine) -> Non
     assert machine.apply(LeaseExpireRequest(7, 1)) == LeaseRevokeResponse(4)
     events = events_between(machine.store, 4, 5)
     assert [event.kv.key for event in events] == [b"a", b"b"], "one revision, ascending keys"
-    assert refused(machine.apply(LeaseExpireRequest(7, 1))) is errors.LeaseNotFound
+    assert error_type(machine.apply(LeaseExpireRequest(7, 1))) is errors.LeaseNotFound
     machine.check()
 
 
@@ -138,7 +138,7 @@ def test_requests_of_another_term_have_no_effect(machine: Machine, term: int) ->
     ]
     for request in requests:
         for decoded in (True, False):
-            assert refused(machine.apply(request, decoded=decoded)) is errors.NotLeader
+            assert error_type(machine.apply(request, decoded=decoded)) is errors.NotLeader
     assert machine.lessor.get(7).remaining_ttl == 0
     assert machine.keys() == [b"a", b"b"]
 
@@ -158,5 +158,5 @@ def test_a_checkpoint_outlives_a_restart_and_a_renewal_takes_it_back(machine: Ma
 
 def test_no_lease_ends_while_the_store_may_be_corrupt(machine: Machine) -> None:
     machine.apply(AlarmRequest(AlarmAction.ACTIVATE, 1, AlarmType.CORRUPT))
-    assert refused(machine.apply(LeaseExpireRequest(7, 1))) is errors.Corrupt
+    assert error_type(machine.apply(LeaseExpireRequest(7, 1))) is errors.Corrupt
     assert machine.keys() == [b"a", b"b"]

@@ -117,7 +117,7 @@ def test_bootstrap_only_once(members: Members) -> None:
 def test_check_and_changes_nothing(members: Members) -> None:
     voter = next(member for member in members.list() if not member.isLearner)
     before = members.list()
-    refusals: list[tuple[MemberChange, type[Exception]]] = [
+    rejections: list[tuple[MemberChange, type[Exception]]] = [
         (change(ADD, Member(voter.ID, peerURLs=["http://n:1"])), errors.MemberExists),
         (change(ADD, Member(0, peerURLs=["http://n:1"])), errors.InvalidArgument),
         (change(ADD, Member(2**64, peerURLs=["http://n:1"])), errors.InvalidArgument),
@@ -129,7 +129,7 @@ def test_check_and_changes_nothing(members: Members) -> None:
         (change(PROMOTE, Member(voter.ID)), errors.NotLearner),
         (change(PROMOTE, A_LEARNER), errors.LearnerNotReady),
     ]
-    for each, error in refusals:
+    for each, error in rejections:
         with pytest.raises(error):
             members.check(each)
     assert members.list() == before

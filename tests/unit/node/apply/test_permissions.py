@@ -38,7 +38,7 @@ from esker.node.api.messages import (
 from esker.node.apply.lessor import Lessor
 from esker.node.apply.permissions import RULES, PermissionSet, permits
 from esker.node.apply.requests import CLUSTER, KINDS, Identity, Request
-from tests.unit.node.apply_fixture import Machine, put_op, refused, txn_op
+from tests.unit.node.apply_fixture import Machine, error_type, put_op, txn_op
 from tests.unit.node.auth_fixture import (
     HASH,
     READ,
@@ -175,7 +175,7 @@ def test_no_depth_and_no_branch_hides_an_op(
     request = TxnRequest([], *branches)
     before = machine.hash_kv()
     result = machine.apply(request, as_user(machine, "alice"), decoded=False)
-    assert refused(result) is errors.PermissionDenied
+    assert error_type(result) is errors.PermissionDenied
     assert machine.hash_kv() == before
 
 
@@ -240,23 +240,23 @@ def test_every_request_is_allowed_while_authentication_is_off() -> None:
 
 
 def test_an_entry_without_a_user_is_rejected(machine: Machine) -> None:
-    assert refused(machine.put(b"a")) is errors.UserEmpty
-    assert refused(machine.apply(LeaseGrantRequest(10, 11), decoded=False)) is errors.UserEmpty
+    assert error_type(machine.put(b"a")) is errors.UserEmpty
+    assert error_type(machine.apply(LeaseGrantRequest(10, 11), decoded=False)) is errors.UserEmpty
 
 
 def test_an_unknown_user_may_nothing_at_all(machine: Machine) -> None:
     nobody = as_user(machine, "nobody")
     for request in (LeaseGrantRequest(10, 11), TxnRequest(), AlarmRequest()):
-        assert refused(machine.apply(request, nobody)) is errors.PermissionDenied
+        assert error_type(machine.apply(request, nobody)) is errors.PermissionDenied
 
 
 def test_a_user_identified_before_the_last_change_must_retry(machine: Machine) -> None:
     alice = as_user(machine, "alice")
     assert isinstance(machine.apply(PutRequest(b"w"), alice), PutResponse)
     add_user(machine, "carol")
-    assert refused(machine.apply(PutRequest(b"w"), alice)) is errors.AuthOldRevision
-    assert refused(machine.apply(PutRequest(b"z"), alice)) is errors.AuthOldRevision
-    assert refused(machine.apply(PutRequest(b"w"), Identity("nobody", 1))) is (
+    assert error_type(machine.apply(PutRequest(b"w"), alice)) is errors.AuthOldRevision
+    assert error_type(machine.apply(PutRequest(b"z"), alice)) is errors.AuthOldRevision
+    assert error_type(machine.apply(PutRequest(b"w"), Identity("nobody", 1))) is (
         errors.AuthOldRevision
     )
 
@@ -267,7 +267,7 @@ def test_the_members_themselves_need_no_permission(machine: Machine) -> None:
     assert isinstance(machine.apply(LeaseRevokeRequest(7), CLUSTER), LeaseRevokeResponse)
     assert machine.value(b"z") is None
     result = machine.apply(MemberAttributesRequest(9, "m"), CLUSTER)
-    assert refused(result) is errors.MemberNotFound
+    assert error_type(result) is errors.MemberNotFound
 
 
 def test_permissions_end_with_the_role_or_permission_that_gave_them(machine: Machine) -> None:
@@ -275,7 +275,7 @@ def test_permissions_end_with_the_role_or_permission_that_gave_them(machine: Mac
     alice = as_user(machine, "alice")
     assert allowed(machine, "alice", PutRequest(b"w"))
     done(machine, AuthRoleDeleteRequest("alice"))
-    assert refused(machine.apply(PutRequest(b"w"), alice)) is errors.AuthOldRevision
+    assert error_type(machine.apply(PutRequest(b"w"), alice)) is errors.AuthOldRevision
     assert not allowed(machine, "alice", PutRequest(b"w"))
     assert isinstance(
         machine.apply(LeaseGrantRequest(10, 11), as_user(machine, "alice")), LeaseGrantResponse
@@ -286,8 +286,8 @@ def test_a_rejection_by_permission_comes_before_one_by_alarm(machine: Machine) -
     root = as_user(machine, "root")
     machine.apply(AlarmRequest(AlarmAction.ACTIVATE, 1, 1), root)
     alice = as_user(machine, "alice")
-    assert refused(machine.apply(PutRequest(b"z"), alice)) is errors.PermissionDenied
-    assert refused(machine.apply(PutRequest(b"w"), alice)) is errors.NoSpace
+    assert error_type(machine.apply(PutRequest(b"z"), alice)) is errors.PermissionDenied
+    assert error_type(machine.apply(PutRequest(b"w"), alice)) is errors.NoSpace
 
 
 def test_a_lease_that_a_txn_names_often_is_judged_once(

@@ -17,7 +17,7 @@ from esker.node.api.messages import (
 from esker.node.api.quota_messages import PrefixQuotaRequest
 from esker.node.apply import prefix_quotas
 from esker.node.replication.validate import check
-from tests.unit.node.apply_fixture import Machine, put_op, refused
+from tests.unit.node.apply_fixture import Machine, error_type, put_op
 
 
 def limit(machine: Machine, prefix: bytes, max_bytes: int, max_keys: int = 0) -> object:
@@ -32,7 +32,7 @@ def test_a_prefix_over_its_quota_can_only_shrink() -> None:
     machine = Machine()
     machine.put(b"a/1", b"1234567")
     limit(machine, b"a/", 5)
-    assert refused(machine.put(b"a/1", b"12345678")) is PrefixQuotaExceeded
+    assert error_type(machine.put(b"a/1", b"12345678")) is PrefixQuotaExceeded
     for key, value in ((b"a/1", b"7654321"), (b"a/1", b"123456"), (b"a0", bytes(100))):
         assert isinstance(machine.put(key, value), PutResponse)
     assert usage(machine) == [(9, 1)]
@@ -44,7 +44,7 @@ def test_a_txn_is_judged_by_its_net_effect_and_rejected_as_a_whole() -> None:
     limit(machine, b"a/", 100, max_keys=1)
     machine.put(b"a/1")
     puts = [put_op(b"b"), put_op(b"a/2")]
-    assert refused(machine.apply(TxnRequest(success=puts))) is PrefixQuotaExceeded
+    assert error_type(machine.apply(TxnRequest(success=puts))) is PrefixQuotaExceeded
     assert machine.keys() == [b"a/1"]
     delete = RequestOp(request_delete_range=DeleteRangeRequest(b"a/1"))
     assert isinstance(machine.apply(TxnRequest(success=[*puts, delete])), TxnResponse)
@@ -69,7 +69,7 @@ def test_the_number_of_quotas_is_limited() -> None:
     machine = Machine()
     for number in range(prefix_quotas.QUOTAS_MAX):
         limit(machine, b"%d/" % number, 1)
-    assert refused(limit(machine, b"more/", 1)) is InvalidArgument
+    assert error_type(limit(machine, b"more/", 1)) is InvalidArgument
     assert not isinstance(limit(machine, b"0/", 2), Exception)
 
 

@@ -28,7 +28,7 @@ from esker.node.api.messages import (
 )
 from esker.node.apply.txn import is_read_only, is_serializable, read_txn_steps
 from tests.unit.mvcc.history import events_between
-from tests.unit.node.apply_fixture import Crash, Machine, put_op, refused, txn_op
+from tests.unit.node.apply_fixture import Crash, Machine, error_type, put_op, txn_op
 
 EQUAL, GREATER, LESS, NOT_EQUAL = CompareResult
 VERSION, CREATE, MOD, VALUE, LEASE = CompareTarget
@@ -216,7 +216,7 @@ def test_a_key_deleted_by_the_same_txn_keeps_nothing(machine: Machine) -> None:
 
 # -- checked before anything is written
 
-REFUSED: list[tuple[RequestOp, type[Exception]]] = [
+REJECTED: list[tuple[RequestOp, type[Exception]]] = [
     (range_op(b"k", revision=5), FutureRevision),
     (range_op(b"k", revision=2), Compacted),
     (range_op(b"k", revision=-1), Compacted),
@@ -227,7 +227,7 @@ REFUSED: list[tuple[RequestOp, type[Exception]]] = [
 ]
 
 
-@pytest.mark.parametrize(("op", "error"), REFUSED)
+@pytest.mark.parametrize(("op", "error"), REJECTED)
 @pytest.mark.parametrize("depth", [0, 2])
 def test_a_rejection_on_the_path_rejects_the_whole_txn(
     machine: Machine, op: RequestOp, error: type[Exception], depth: int
@@ -236,7 +236,7 @@ def test_a_rejection_on_the_path_rejects_the_whole_txn(
     for _ in range(depth):
         op = txn_op([op])
     before = machine.hash_kv()
-    assert refused(machine.apply(TxnRequest(success=[put_op(b"first"), op]))) is error
+    assert error_type(machine.apply(TxnRequest(success=[put_op(b"first"), op]))) is error
     assert machine.value(b"first") is None
     assert machine.store.current_rev == 4
     assert machine.hash_kv() == before
@@ -245,19 +245,19 @@ def test_a_rejection_on_the_path_rejects_the_whole_txn(
 
 def test_revisions_are_checked_after_everything_else(machine: Machine) -> None:
     branch = [txn_op([range_op(b"k", revision=9)]), put_op(b"a", lease=9)]
-    assert refused(machine.apply(TxnRequest(success=branch))) is errors.LeaseNotFound
+    assert error_type(machine.apply(TxnRequest(success=branch))) is errors.LeaseNotFound
 
 
 def test_a_negative_revision_is_of_the_past(machine: Machine) -> None:
     """Before its first compaction a store has -1 as its compacted revision."""
     assert isinstance(machine.apply(TxnRequest(success=[range_op(b"k", revision=-1)])), TxnResponse)
     read = TxnRequest(success=[range_op(b"k", revision=-2)])
-    assert refused(machine.apply(read)) is Compacted
+    assert error_type(machine.apply(read)) is Compacted
     with pytest.raises(Compacted):
         finish(read_txn_steps(machine.store, read))
 
 
-@pytest.mark.parametrize("op", [op for op, _ in REFUSED])
+@pytest.mark.parametrize("op", [op for op, _ in REJECTED])
 def test_the_branch_not_taken_is_not_checked(machine: Machine, op: RequestOp) -> None:
     request = TxnRequest(success=[put_op(b"first"), txn_op([], [op])], failure=[op])
     assert isinstance(machine.apply(request), TxnResponse)
@@ -270,7 +270,7 @@ def test_a_lease_that_the_txn_cannot_see_yet_is_unknown(machine: Machine) -> Non
     request = TxnRequest(
         success=[txn_op([put_op(b"n", b"1")]), txn_op([put_op(b"n", ignore_value=True)])]
     )
-    assert refused(machine.apply(request)) is errors.KeyNotFound
+    assert error_type(machine.apply(request)) is errors.KeyNotFound
 
 
 @pytest.mark.parametrize("step", range(4))

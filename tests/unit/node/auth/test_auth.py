@@ -84,7 +84,7 @@ async def test_correct_password_gets_a_token(member: LoneMember) -> None:
 
 
 @pytest.mark.parametrize(
-    ("name", "password", "answer"),
+    ("name", "password", "expected"),
     [
         ("alice", "wrong", FAILED),
         ("alice", "", FAILED),
@@ -96,15 +96,15 @@ async def test_correct_password_gets_a_token(member: LoneMember) -> None:
     ],
 )
 async def test_wrong_names_and_passwords(
-    member: LoneMember, name: str, password: str, answer: tuple[int, str]
+    member: LoneMember, name: str, password: str, expected: tuple[int, str]
 ) -> None:
-    assert await authenticate(member, name, password) == answer
+    assert await authenticate(member, name, password) == expected
 
 
 async def test_authenticating_fails_while_authentication_is_off(member: LoneMember) -> None:
     await member.change(AuthDisableRequest())
-    answer = (400, "etcdserver: authentication is not enabled")
-    assert await authenticate(member, "alice", ALICE_PASSWORD) == answer
+    expected = (400, "etcdserver: authentication is not enabled")
+    assert await authenticate(member, "alice", ALICE_PASSWORD) == expected
 
 
 def changing_meanwhile(member: LoneMember, *changes: Any) -> None:
@@ -153,10 +153,10 @@ async def test_change_between_password_check_and_apply_is_detected(member: LoneM
 
 async def test_an_empty_new_password_locks_the_user_out(member: LoneMember) -> None:
     token = await member.record_login("root")
-    for password, answer in (("", FAILED[0]), ("new", 200)):
+    for password, expected in (("", FAILED[0]), ("new", 200)):
         body = {"name": "alice", "password": password}
         assert (await member.ask("/auth/user/changepw", body, token))[0] == 200
-        assert (await authenticate(member, "alice", password))[0] == answer
+        assert (await authenticate(member, "alice", password))[0] == expected
 
 
 async def test_client_may_supply_a_password_hash(member: LoneMember) -> None:
@@ -194,16 +194,16 @@ async def test_a_rejected_change_has_no_effect(
 ) -> None:
     token = await member.record_login("root")
     before = member.auth.revision
-    status, answer = await member.ask("/auth/" + path, body, token)
+    status, response = await member.ask("/auth/" + path, body, token)
     assert status == 400
-    assert text in answer["message"]
+    assert text in response["message"]
     assert member.auth.revision == before
 
 
 async def test_lone_surrogate_is_malformed(member: LoneMember) -> None:
     for body in ({"name": "\ud800"}, {"name": "alice", "password": "\udfff"}):
-        status, answer = await member.ask("/auth/authenticate", body)
-        assert (status, answer["code"]) == (400, 3)
+        status, response = await member.ask("/auth/authenticate", body)
+        assert (status, response["code"]) == (400, 3)
 
 
 async def test_status_and_lists(member: LoneMember) -> None:
@@ -404,8 +404,8 @@ async def test_a_put_that_a_role_change_overtakes_is_proposed_again(member: Lone
     parts = member.parts
     caller = member.auth.identify(await member.record_login("alice"), "")
     await member.change(AuthRoleAddRequest("b"))
-    answer = await parts.consensus.ask(PutRequest(b"a", b"1"), caller)
-    assert answer.revision == 2
+    response = await parts.consensus.ask(PutRequest(b"a", b"1"), caller)
+    assert response.revision == 2
     with pytest.raises(errors.PermissionDenied):
         await parts.consensus.ask(PutRequest(b"z", b"1"), caller)
     await member.change(AuthUserDeleteRequest("alice"))

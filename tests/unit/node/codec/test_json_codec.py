@@ -96,7 +96,7 @@ def test_accepted(text: str, message: Any) -> None:
     assert decoder(type(message))(text.encode()) == message
 
 
-REFUSED: list[tuple[type, str]] = [
+REJECTED: list[tuple[type, str]] = [
     (RangeRequest, text)
     for text in (
         "{",
@@ -152,11 +152,11 @@ REFUSED: list[tuple[type, str]] = [
         '{"compare":[{"target":"COLOUR"}]}',
     )
 ]
-REFUSED += [(AlarmRequest, '{"memberID":-1}'), (AlarmRequest, '{"memberID":18446744073709551616}')]
+REJECTED += [(AlarmRequest, '{"memberID":-1}'), (AlarmRequest, '{"memberID":18446744073709551616}')]
 
 
 @pytest.mark.parametrize(
-    ("message", "text"), REFUSED, ids=[f"{m.__name__} {text[:40]}" for m, text in REFUSED]
+    ("message", "text"), REJECTED, ids=[f"{m.__name__} {text[:40]}" for m, text in REJECTED]
 )
 def test_rejected(message: type, text: str) -> None:
     with pytest.raises(MalformedMessage):

@@ -24,7 +24,7 @@ class Caller:
     def __init__(self) -> None:
         self.member = LoneMember()
         self.store = self.member.parts.replica.store
-        self.answers: list[Any] = []
+        self.results: list[Any] = []
         for number in range(KEYS):
             self.put(b"%04d" % number, b"old")
 
@@ -33,17 +33,17 @@ class Caller:
         writing.put(key, value)
         writing.end()
 
-    def ask(self, request: RangeRequest | TxnRequest) -> Cancel:
+    def begin_read(self, request: RangeRequest | TxnRequest) -> Cancel:
         """Begin a read that takes more than one slice."""
-        give_up = self.member.parts.reader.read(request, self.answers.append)
-        assert self.answers == []
+        give_up = self.member.parts.reader.read(request, self.results.append)
+        assert self.results == []
         return give_up
 
-    async def answer(self) -> Any:
+    async def response(self) -> Any:
         for _ in range(100):
             await asyncio.sleep(0)
-        [answer] = self.answers
-        return answer
+        [result] = self.results
+        return result
 
 
 @pytest.fixture
@@ -59,10 +59,10 @@ def both() -> TxnRequest:
 
 async def test_a_txn_reads_one_revision_however_long_it_takes(caller: Caller) -> None:
     revision = caller.store.current_rev
-    caller.ask(both())
+    caller.begin_read(both())
     caller.put(b"1999", b"new")
     caller.put(b"2000", b"new")
-    response = await caller.answer()
+    response = await caller.response()
     assert isinstance(response, TxnResponse)
     assert response.revision == revision
     first, second, third = response.responses
@@ -78,40 +78,42 @@ async def test_a_txn_reads_one_revision_however_long_it_takes(caller: Caller) ->
 async def test_a_compaction_between_slices_restarts_the_read(
     caller: Caller, request_: RangeRequest | TxnRequest
 ) -> None:
-    """A client that asks for the present is never told that it is compacted."""
-    caller.ask(request_)
+    """A read of the current revision never fails as compacted."""
+    caller.begin_read(request_)
     caller.put(b"1999", b"new")
     caller.store.compact(caller.store.current_rev)
-    response = await caller.answer()
+    response = await caller.response()
     last = response if isinstance(response, RangeResponse) else response.responses[-1]
     assert last.kvs[-1].value == b"new"
     assert (last.revision, last.count) == (caller.store.current_rev, KEYS)
 
 
 async def test_a_revision_that_is_compacted_meanwhile_is_gone(caller: Caller) -> None:
-    caller.ask(RangeRequest(b"\0", b"\0", revision=caller.store.current_rev, serializable=True))
+    caller.begin_read(
+        RangeRequest(b"\0", b"\0", revision=caller.store.current_rev, serializable=True)
+    )
     caller.put(b"1999", b"new")
     caller.store.compact(caller.store.current_rev)
-    assert isinstance(await caller.answer(), Compacted)
+    assert isinstance(await caller.response(), Compacted)
 
 
 async def test_a_canceled_read_gets_no_response(caller: Caller) -> None:
-    give_up = caller.ask(both())
+    give_up = caller.begin_read(both())
     give_up()
     for _ in range(100):
         await asyncio.sleep(0)
-    assert caller.answers == []
+    assert caller.results == []
 
 
 async def test_a_damaged_page_fails_the_read_and_stops_the_member(
     caller: Caller, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    caller.ask(EVERYTHING)
+    caller.begin_read(EVERYTHING)
     damage = BackendFailed("db", "a damaged page")
 
     def get_many(table: str, keys: object) -> None:
         raise damage
 
     monkeypatch.setattr(caller.store.backend, "get_many", get_many)
-    assert await caller.answer() is damage
+    assert await caller.response() is damage
     assert caller.member.driver.failed == [damage]

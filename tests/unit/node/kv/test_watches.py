@@ -175,8 +175,8 @@ async def test_no_history_is_read_while_a_snapshot_replaces_the_store() -> None:
 async def test_waiting_for_an_event_after_a_revision() -> None:
     store = filled(3)
     async with running(store) as watches:
-        at_once = await watches.first(WatchOptions(b"a", start_rev=3))
-        assert [event.kv.mod_revision for event in at_once.events] == [3, 4]
+        immediate = await watches.first(WatchOptions(b"a", start_rev=3))
+        assert [event.kv.mod_revision for event in immediate.events] == [3, 4]
         later = asyncio.ensure_future(watches.first(WatchOptions(b"a", start_rev=5)))
         await asyncio.sleep(0)
         put(store, b"b")

@@ -89,14 +89,14 @@ async def test_at_most_fifty_revokes_are_in_flight(server: FakeServer) -> None:
 
 
 async def test_failed_revokes_are_retried(server: FakeServer) -> None:
-    def refuse(request: Any, done: Any, caller: Any) -> None:
+    def reject(request: Any, done: Any, caller: Any) -> None:
         done(errors.TooManyRequests())
 
     server.lead()
     for number in range(1, 501):
         server.lessor.grant(number, 2)
     server.pass_time(2.6)
-    kept, server.propose = server.propose, refuse  # type: ignore[method-assign]
+    kept, server.propose = server.propose, reject  # type: ignore[method-assign]
     server.confirm()
     assert server.leases.clock.expired_total == 0
     server.propose = kept  # type: ignore[method-assign]
@@ -160,11 +160,11 @@ async def test_a_leader_that_was_replaced_during_a_pause_renews_no_lease(
     server.now += 60
     renewal = asyncio.create_task(server.leases.renew([7]))
     await turns()
-    server.peer_rpc.answers = [Renewed([5])]
+    server.peer_rpc.responses = [Renewed([5])]
     server.follow()
     server.confirm()
     assert await renewal == [5]
-    assert server.peer_rpc.asked == [(OTHER, PeerMethod.LEASE_RENEW, Renewal([7]))]
+    assert server.peer_rpc.calls == [(OTHER, PeerMethod.LEASE_RENEW, Renewal([7]))]
     assert server.leases.clock.renewed_total == 0
 
 
@@ -207,7 +207,7 @@ async def test_pending_renewal_moves_to_the_new_leader(
     server.pass_time(2.6)
     renewal = asyncio.create_task(server.leases.renew([7]))
     await turns()
-    server.peer_rpc.answers = [Renewed([2])]
+    server.peer_rpc.responses = [Renewed([2])]
     server.follow()
     assert await renewal == [2]
     assert server.lessor.exists(7)
@@ -215,13 +215,13 @@ async def test_pending_renewal_moves_to_the_new_leader(
 
 async def test_follower_retries_until_a_leader_responds(server: FakeServer) -> None:
     server.follow()
-    server.peer_rpc.answers = [PeerUnavailable("gone"), CallFailed("NotLeader()"), Renewed([9])]
+    server.peer_rpc.responses = [PeerUnavailable("gone"), CallFailed("NotLeader()"), Renewed([9])]
     renewal = asyncio.create_task(server.leases.renew([7]))
     for _ in range(3):
         await turns()
         server.follow(OTHER)
     assert await renewal == [9]
-    assert len(server.peer_rpc.asked) == 3
+    assert len(server.peer_rpc.calls) == 3
 
 
 async def test_renewal_times_out_without_a_leader(
@@ -232,7 +232,7 @@ async def test_renewal_times_out_without_a_leader(
     with pytest.raises(errors.NoLeader):
         await server.leases.renew([7])
     server.leader = OTHER
-    server.peer_rpc.answers = [PeerUnavailable("gone")]
+    server.peer_rpc.responses = [PeerUnavailable("gone")]
     with pytest.raises(errors.RequestTimedOut):
         await server.leases.time_left(7)
 
@@ -253,10 +253,10 @@ async def test_renewals_share_an_rpc_and_only_a_doubtful_lease_gets_its_own(
 ) -> None:
     server.follow()
     server.peer_rpc.ttls_now = {7: 70, 8: 80, 9: 90}
-    server.peer_rpc.answers = [Renewed([0])]
+    server.peer_rpc.responses = [Renewed([0])]
     ttls = await asyncio.gather(*map(server.leases.renew, ([7], [5], [9, 8])))
     assert ttls == [[70], [0], [90, 80]]
-    assert server.peer_rpc.asked == [
+    assert server.peer_rpc.calls == [
         (OTHER, PeerMethod.LEASE_RENEW_NOW, Renewal([7, 5, 9, 8])),
         (OTHER, PeerMethod.LEASE_RENEW, Renewal([5])),
     ]
@@ -267,13 +267,13 @@ async def test_a_shared_rpc_has_a_maximum_size(server: FakeServer) -> None:
     server.peer_rpc.ttls_now = {7: 70}
     ttls = await asyncio.gather(*[server.leases.renew([7]) for _ in range(BATCH_MAX + 2)])
     assert ttls == [[70]] * (BATCH_MAX + 2)
-    assert [len(request.IDs) for _, _, request in server.peer_rpc.asked] == [BATCH_MAX, 2]
+    assert [len(request.IDs) for _, _, request in server.peer_rpc.calls] == [BATCH_MAX, 2]
 
 
 async def test_a_renewal_survives_the_client_that_was_to_send_it(server: FakeServer) -> None:
     server.follow()
     server.peer_rpc.ttls_now = {7: 70, 8: 80}
-    server.peer_rpc.answers = [Renewed([80])]
+    server.peer_rpc.responses = [Renewed([80])]
     first, second = (asyncio.create_task(server.leases.renew([number])) for number in (7, 8))
     await turns(1)
     first.cancel()
@@ -337,18 +337,18 @@ async def test_only_the_leader_serves_lease_rpcs(server: FakeServer) -> None:
     server.lead()
     server.lessor.grant(7, 10)
     assert await renew(Renewal([7, 7])) == Renewed([10, 10])
-    asked = asyncio.create_task(left(TimeToLiveRequest(7)))
+    pending = asyncio.create_task(left(TimeToLiveRequest(7)))
     await turns()
     server.confirm()
-    assert await asked == TimeToLiveReply(10, 10)
+    assert await pending == TimeToLiveReply(10, 10)
 
 
 async def test_time_to_live_uses_the_leaders_clock(server: FakeServer) -> None:
     async def left(number: int) -> TimeToLiveReply:
-        asked = asyncio.create_task(server.leases.time_left(number))
+        pending = asyncio.create_task(server.leases.time_left(number))
         await turns()
         server.confirm()
-        return await asked
+        return await pending
 
     server.lead()
     assert await left(7) == TimeToLiveReply(-1)

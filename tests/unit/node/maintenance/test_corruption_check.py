@@ -47,7 +47,7 @@ def test_members_that_differ(hashes: dict[int, int], members: int, suspects: lis
 
 
 class FakeCluster:
-    """The leader of three members, at revision 20. `answers` holds its peers' responses."""
+    """The leader of three members, at revision 20. `replies` holds its peers' responses."""
 
     def __init__(self) -> None:
         self.member_id, self.is_leader = OWN, True
@@ -62,11 +62,11 @@ class FakeCluster:
         self.own: Any = [HashKV(5, 20, 10, 20)]
         self.transport = SimpleNamespace(call=self._call)
         self.peer_rpc = PeerRpc(self.transport)  # type: ignore[arg-type]
-        self.answers: dict[int, HashReply | Exception] = {
+        self.replies: dict[int, HashReply | Exception] = {
             B: HashReply(5, 10, 20, 10),
             C: HashReply(5, 10, 20, 10),
         }
-        self.asked: list[int] = []
+        self.queried: list[int] = []
 
     async def hash_kv(self, revision: int, compact_revision: int | None) -> HashKV:
         value = self.own.pop(0) if len(self.own) > 1 else self.own[0]
@@ -76,11 +76,11 @@ class FakeCluster:
 
     async def _call(self, member: int, kind: int, body: bytes, seconds: float) -> bytes:
         assert kind == PeerMethod.HASH_KV
-        self.asked.append(msgspec.msgpack.decode(body, type=HashRequest).revision)
-        answer = self.answers[member]
-        if isinstance(answer, Exception):
-            raise answer
-        return msgspec.msgpack.encode(answer)
+        self.queried.append(msgspec.msgpack.decode(body, type=HashRequest).revision)
+        reply = self.replies[member]
+        if isinstance(reply, Exception):
+            raise reply
+        return msgspec.msgpack.encode(reply)
 
     def linearizable(self, done: Any) -> None:
         done(None)
@@ -108,11 +108,11 @@ async def checked(cluster: FakeCluster) -> list[int]:
 async def test_equal_members_raise_nothing() -> None:
     cluster = FakeCluster()
     assert await checked(cluster) == []
-    assert cluster.asked == [20, 20]
+    assert cluster.queried == [20, 20]
 
 
 @pytest.mark.parametrize(
-    ("answer", "suspects"),
+    ("reply", "suspects"),
     [
         (HashReply(6, 10, 20, 10), [C]),
         (HashReply(6, 11, 20, 11), [C]),  # not comparable, but ahead in compactions
@@ -124,22 +124,22 @@ async def test_equal_members_raise_nothing() -> None:
     ],
 )
 async def test_one_odd_response_among_good_ones(
-    answer: HashReply | Exception, suspects: list[int]
+    reply: HashReply | Exception, suspects: list[int]
 ) -> None:
     cluster = FakeCluster()
-    cluster.answers[C] = answer
+    cluster.replies[C] = reply
     assert await checked(cluster) == suspects
 
 
 async def test_without_a_majority_no_member_is_named() -> None:
     cluster = FakeCluster()
-    cluster.answers = {B: HashReply(6, 10, 20, 10), C: PeerUnavailable("no")}
+    cluster.replies = {B: HashReply(6, 10, 20, 10), C: PeerUnavailable("no")}
     assert await checked(cluster) == [0]
 
 
 async def test_an_alarm_is_raised_once() -> None:
     cluster = FakeCluster()
-    cluster.answers[C] = HashReply(6, 10, 20, 10)
+    cluster.replies[C] = HashReply(6, 10, 20, 10)
     cluster.old_alarms = {C}
     assert await checked(cluster) == []
 
@@ -164,14 +164,14 @@ async def test_only_the_leader_checks() -> None:
     cluster = FakeCluster()
     cluster.is_leader = False
     assert await checked(cluster) == []
-    assert cluster.asked == []
+    assert cluster.queried == []
 
 
 async def test_initial_check_fails_on_any_mismatch() -> None:
     cluster = FakeCluster()
     await check_of(cluster).check_at_start()
     cluster = FakeCluster()
-    cluster.answers[B] = HashReply(6, 10, 20, 10)
+    cluster.replies[B] = HashReply(6, 10, 20, 10)
     with pytest.raises(CorruptMember, match="at revision 20 differs from that of 2"):
         await check_of(cluster).check_at_start()
 
@@ -182,11 +182,11 @@ async def test_the_newest_compaction_hash_is_compared_once() -> None:
     cluster.store.compaction_hashes += [HashKV(111, 11, 10, 20), HashKV(112, 12, 11, 20)]
     with pytest.raises(CallFailed):
         await cluster.peer_rpc.serve(B, PeerMethod.HASH_KV, msgspec.msgpack.encode(HashRequest(0)))
-    cluster.answers = {B: HashReply(112, 11, 20, 10), C: HashReply(7, 11, 20, 10)}
+    cluster.replies = {B: HashReply(112, 11, 20, 10), C: HashReply(7, 11, 20, 10)}
     await check.check_compactions()
     await check.check_compactions()
     assert cluster.suspects == [C]
-    assert cluster.asked == [12, 12], "each compaction is compared once"
+    assert cluster.queried == [12, 12], "each compaction is compared once"
 
 
 async def test_a_compaction_may_end_while_others_are_compared() -> None:
@@ -196,13 +196,13 @@ async def test_a_compaction_may_end_while_others_are_compared() -> None:
     cluster.store.compaction_hashes.extend(
         HashKV(100 + number, number, number, 20) for number in (2, 3)
     )
-    cluster.answers = {B: HashReply(None, 0, 20, 10), C: PeerUnavailable("down")}
+    cluster.replies = {B: HashReply(None, 0, 20, 10), C: PeerUnavailable("down")}
     calling = cluster.transport.call
 
-    async def call(*asked: object) -> bytes:
+    async def call(*arguments: object) -> bytes:
         cluster.store.compaction_hashes.append(HashKV(104, 4, 4, 20))
-        return await calling(*asked)
+        return await calling(*arguments)
 
     cluster.transport.call = call
     await check.check_compactions()
-    assert (cluster.asked, cluster.suspects) == ([3, 3, 2, 2], [])
+    assert (cluster.queried, cluster.suspects) == ([3, 3, 2, 2], [])

@@ -1,4 +1,4 @@
-"""Defragmentation, hashes and copies, and their cleanup when the caller goes away."""
+"""Defragmentation, hashes and copies, and their cleanup when the caller is canceled."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ class Bench:
     def _hit(self, name: str) -> None:
         if name == "snapshot.before_copy":
             self._loop.call_soon_threadsafe(self.copying.set)
-            assert self.may_copy.wait(10), "the test did not let the copy go on"
+            assert self.may_copy.wait(10), "the test did not let the copy continue"
 
     def write(self, index: int) -> None:
         self.backend.put(META, b"row", b"%d" % index)
@@ -89,22 +89,22 @@ async def test_defragmentation_frees_the_rows_of_a_running_compaction(bench: Ben
 
 async def test_abandoned_hash_leaves_the_commit_to_others(bench: Bench) -> None:
     bench.write(1)
-    asking = asyncio.create_task(bench.work.hash())
+    hashing = asyncio.create_task(bench.work.hash())
     await asyncio.sleep(0)
-    asking.cancel()
+    hashing.cancel()
     await bench.commit()
     assert bench.backend.info().readers == 0
-    assert asking.cancelled()
+    assert hashing.cancelled()
 
 
 async def test_hash_without_a_free_view_is_rejected(bench: Bench) -> None:
     bench.write(1)
     views = [bench.backend.snapshot() for _ in range(VIEWS_MAX)]
-    asking = asyncio.create_task(bench.work.hash())
+    hashing = asyncio.create_task(bench.work.hash())
     await asyncio.sleep(0)
     await bench.commit()
     with pytest.raises(BackendFailed):
-        await asking
+        await hashing
     for view in views:
         view.close()
 
@@ -114,10 +114,10 @@ async def test_disk_error_reaches_the_client(bench: Bench, monkeypatch: pytest.M
     bench.may_copy.set()
     full = OSError(errno.ENOSPC, "No space left on device", str(bench.path))
 
-    def refuse(*_: object) -> None:
+    def fail(*_: object) -> None:
         raise full
 
-    monkeypatch.setattr("esker.mvcc.lmdb.rebuild.copy_compact", refuse)
+    monkeypatch.setattr("esker.mvcc.lmdb.rebuild.copy_compact", fail)
     with pytest.raises(CopyFailed, match="No space left on device"):
         await bench.work.defragment()
     assert status_of(CopyFailed("why")) == ErrorStatus(UNKNOWN, "etcdserver: why")

@@ -16,7 +16,7 @@ from tests.unit.node.member.test_run import settings
 
 
 async def run(flags: list[str]) -> None:
-    """Open a member, and stop it at once."""
+    """Open a member, and stop it immediately."""
     shutdown = Shutdown()
 
     def opened(_member: RunningMember) -> None:

@@ -26,7 +26,7 @@ REAL = real_state("n1")
 N1, N2, N3 = REAL.members
 
 
-def hearing(*states: Description) -> Heard:
+def heard_from(*states: Description) -> Heard:
     """n1 and n2 have said this, in that order."""
     reports = [Report(state, url(f"n{number}")) for number, state in enumerate(states, 1)]
     return Heard(reports, inf)
@@ -51,14 +51,14 @@ def test_a_lagging_peer_is_not_believed(
     earlier: Member, later: Member, action: Action, order: int
 ) -> None:
     n1, n2 = [with_seat(earlier, 10), with_seat(later, 12)][::order]
-    heard = hearing(n1, replace(n2, member=N2.ID))
+    heard = heard_from(n1, replace(n2, member=N2.ID))
     decision = decide(flags_of("n3", "existing"), EMPTY, heard)
     assert (decision.action, decision.seat) == (action, later)
 
 
 def test_the_id_of_an_interrupted_repair_is_never_taken() -> None:
     state = replace(with_seat(Member(4, "", N3.peerURLs), 12), repaired=[4])
-    assert decide(flags_of("n3", "existing"), EMPTY, hearing(state)).action is Action.REPLACE
+    assert decide(flags_of("n3", "existing"), EMPTY, heard_from(state)).action is Action.REPLACE
 
 
 def at_unused_seat(*peers: str, is_learner: bool = False, seconds: float = 0) -> Decision:
@@ -120,7 +120,7 @@ def test_a_peer_that_holds_its_files_back_is_not_taken_for_new(condition: Condit
     waiting = Decision(Action.REPLACE, Reason.SEAT_USED, Cluster(lagging), N2)
     directory = Directory(condition, real_state("n2"))
     said = announcement(flags_of("n2", "all members"), directory, waiting, Heard())
-    decision = decide(flags_of("n3", "all members"), EMPTY, hearing(lagging, said))
+    decision = decide(flags_of("n3", "all members"), EMPTY, heard_from(lagging, said))
     assert decision.reason is Reason.MISSING_VOTERS
 
 
@@ -157,13 +157,13 @@ def test_one_member_with_old_files_stops_only_an_unused_cluster(
     own = Directory(
         Condition.INTACT, replace(real_state("n3"), origin=9, index=5, revision=revision)
     )
-    assert decide(flags_of("n3", "all members"), own, hearing(REAL)).reason is reason
+    assert decide(flags_of("n3", "all members"), own, heard_from(REAL)).reason is reason
 
 
 def test_a_forced_cluster_does_not_give_way_to_the_members_that_it_has_removed() -> None:
     state = replace(real_state("n3"), origin=9, members=[N3])
     forced = Directory(Condition.INTACT, state, removed=[N1.ID, N2.ID])
-    heard = hearing(replace(REAL, has_leader=True, index=1000))
+    heard = heard_from(replace(REAL, has_leader=True, index=1000))
     assert decide(flags_of("n3", "all members"), forced, heard).action is Action.OPEN
 
 
@@ -210,7 +210,7 @@ def test_stale_flags_do_not_stop_a_cluster_that_has_moved(size: int) -> None:
     for names in ("b", ""):
         members = [Member(7 + n, names, each.peerURLs) for n, each in enumerate(REAL.members)]
         other = Description(900, members, 5, 5, member=8, has_leader=True)
-        decision = decide(flags_of("n1", "all members"), own, hearing(other, other))
+        decision = decide(flags_of("n1", "all members"), own, heard_from(other, other))
         assert decision.action is Action.OPEN
 
 
@@ -220,21 +220,23 @@ def test_a_copy_can_be_forced_elsewhere_while_the_original_runs(force: str, size
     original = replace(REAL, members=REAL.members[:size], has_leader=True, index=900, process=1)
     copy = replace(REAL, origin=9, members=[replace(N1, name="test")]) if force == "false" else REAL
     flags = flags_of("test", "only itself", f"--force-new-cluster={force}")
-    assert decide(flags, Directory(Condition.INTACT, copy), hearing(original)).action is Action.OPEN
+    assert (
+        decide(flags, Directory(Condition.INTACT, copy), heard_from(original)).action is Action.OPEN
+    )
 
 
 def test_two_copies_of_a_lone_restore_do_not_both_serve() -> None:
     own = replace(REAL, members=[replace(N1, name="n3")], has_leader=True, index=5)
     other = replace(REAL, members=[N1], origin=9, has_leader=True, process=1)
     decision = decide(
-        flags_of("n3", "all members"), Directory(Condition.INTACT, own), hearing(other)
+        flags_of("n3", "all members"), Directory(Condition.INTACT, own), heard_from(other)
     )
     assert decision.reason is Reason.SIBLING
 
 
 def test_a_damaged_member_that_has_moved_does_not_take_the_seat_at_its_old_address() -> None:
     moved, added = replace(N3, peerURLs=[url("moved")]), Member(4, "", N3.peerURLs)
-    heard = hearing(replace(REAL, members=[added, N1, N2, moved]))
+    heard = heard_from(replace(REAL, members=[added, N1, N2, moved]))
     decision = decide(flags_of("n3", "all members"), directory_of("n3", "damaged"), heard)
     assert (decision.action, decision.seat) == (Action.REPLACE, moved)
 
@@ -242,7 +244,7 @@ def test_a_damaged_member_that_has_moved_does_not_take_the_seat_at_its_old_addre
 @pytest.mark.parametrize(("revision", "action"), [(1, Action.OPEN), (2, Action.WAIT)])
 def test_a_member_that_was_left_out_serves_no_old_data(revision: int, action: Action) -> None:
     """The others were restored or founded anew. If they have no data, they must hear from it."""
-    heard = hearing(replace(REAL, origin=9, index=5, revision=revision, has_leader=True))
+    heard = heard_from(replace(REAL, origin=9, index=5, revision=revision, has_leader=True))
     decision = decide(flags_of("n3", "all members"), directory_of("n3", "intact"), heard)
     assert (decision.action, decision.reason) == (action, Reason.RIVAL)
 
@@ -250,7 +252,7 @@ def test_a_member_that_was_left_out_serves_no_old_data(revision: int, action: Ac
 @pytest.mark.parametrize(("seconds", "action"), [(1.0, Action.REPLACE), (5.0, Action.OPEN)])
 def test_suspect_files_are_replaced_only_if_that_is_quick(seconds: float, action: Action) -> None:
     suspect = directory_of("n3", "intact")._replace(condition=Condition.SUSPECT)
-    heard = hearing(REAL)._replace(seconds=seconds)
+    heard = heard_from(REAL)._replace(seconds=seconds)
     assert decide(flags_of("n3", "all members"), suspect, heard).action is action
 
 

@@ -35,10 +35,10 @@ def connected() -> tuple[Wire, MemberForwarder]:
 async def test_successful_call() -> None:
     _, others = connected()
 
-    async def told() -> MemberRequest:
+    async def respond() -> MemberRequest:
         return MemberRequest(7)
 
-    others.register(PeerMethod.STATUS, told)
+    others.register(PeerMethod.STATUS, respond)
     assert await others.ask(1, PeerMethod.STATUS, MemberRequest, 1.0) == MemberRequest(7)
     with pytest.raises(MemberNotFound):
         await others.ask(2, PeerMethod.STATUS, MemberRequest, 1.0)
@@ -47,10 +47,10 @@ async def test_successful_call() -> None:
 async def test_client_learns_why_the_call_failed() -> None:
     wire, others = connected()
 
-    async def refused() -> EmptyMessage:
+    async def fail() -> EmptyMessage:
         raise CopyFailed("the disk is full")
 
-    others.register(PeerMethod.DEFRAGMENT, refused)
+    others.register(PeerMethod.DEFRAGMENT, fail)
     with pytest.raises(MemberUnreachable, match="the disk is full"):
         await others.ask(1, PeerMethod.DEFRAGMENT, EmptyMessage, 1.0)
     with pytest.raises(CallFailed):

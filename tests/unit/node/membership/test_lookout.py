@@ -18,14 +18,14 @@ OLD = real_state("n1")
 N1, N2, N3 = OLD.members
 
 
-def lookout_of(own: Description, told: Sequence[Description], **parts: Mock) -> Lookout:
+def lookout_of(own: Description, descriptions: Sequence[Description], **parts: Mock) -> Lookout:
     """The lookout of n1, which is not connected to n3. The caller may change `own` later."""
     return Lookout(
         flags_of("n1", "all members"),
         lambda: Directory(Condition.INTACT, replace(own)),
         Mock(peers={N3.ID: N3.peerURLs}),
         parts.get("repairs", Mock()),
-        reports=[Report(state) for state in told],
+        reports=[Report(state) for state in descriptions],
         transport=Mock(active_since=lambda _member: None),
         discovery=parts.get("discovery", Mock()),
         alert=Mock(),
@@ -48,16 +48,16 @@ async def test_an_offer_holds_only_for_the_cluster_that_it_was_made_to(
     origin: int, is_taken: bool
 ) -> None:
     offer = Description(0, [], OLD.origin, OLD.cluster, new_id=9, replaces=N3.ID)
-    asked = asyncio.Event()
+    probed = asyncio.Event()
 
     async def ask(urls: Sequence[str], tell: bytes) -> dict[str, Mock]:
-        asked.set()
+        probed.set()
         return {urls[0]: Mock(description=describe(offer), member=0)}
 
     repairs = Mock(replace=AsyncMock(return_value=False))
     lookout = lookout_of(replace(OLD, origin=origin), [], repairs=repairs, discovery=Mock(ask=ask))
     running = asyncio.create_task(lookout.run())
-    await asked.wait()
+    await probed.wait()
     running.cancel()
     await asyncio.wait([running])
     assert repairs.replace.called is is_taken

@@ -287,15 +287,15 @@ async def test_change_is_forwarded_to_the_leader() -> None:
     """The response comes from a real leader, encoded as on the wire."""
     leading = FakeCluster()
     changes_of(leading)
-    asked = FakeCluster(leader=3)
-    asked.called = lambda body: leading.peer_rpc.serve(1, 4, body)
-    asked.applied_index = 8
-    adding = await start_adding(changes_of(asked))
+    follower = FakeCluster(leader=3)
+    follower.called = lambda body: leading.peer_rpc.serve(1, 4, body)
+    follower.applied_index = 8
+    adding = await start_adding(changes_of(follower))
     added = Member(5, peerURLs=URLS)
     leading.waiting[0](MembersResponse([added], added))
     await asyncio.sleep(0.02)
     assert not adding.done(), "not applied here yet"
-    asked.applied_index = 9
+    follower.applied_index = 9
     assert await adding == MembersResponse([added], added)
 
 
@@ -304,22 +304,22 @@ async def test_change_is_forwarded_to_the_leader() -> None:
 )
 async def test_the_leader_checks_the_caller(caller: Caller, error: type[Exception]) -> None:
     """The follower lags, and does not know that authentication is enabled."""
-    leading, asked = FakeCluster(), FakeCluster(leader=3)
+    leading, follower = FakeCluster(), FakeCluster(leader=3)
     leading.access.store.enabled = True
     changes_of(leading)
-    asked.called = lambda body: leading.peer_rpc.serve(1, 4, body)
+    follower.called = lambda body: leading.peer_rpc.serve(1, 4, body)
     with pytest.raises(error):
-        await changes_of(asked).remove(2, caller)
+        await changes_of(follower).remove(2, caller)
     assert leading.proposed == []
 
 
 @pytest.mark.parametrize("error", [NotLearner, errors.InvalidArgument, Unhealthy])
 async def test_leaders_error_is_passed_on(error: type[Exception]) -> None:
-    async def refuse(_body: bytes) -> bytes:
+    async def reject(_body: bytes) -> bytes:
         return encode(ChangeReply(refusal=error.__name__, why="why"))
 
     cluster = FakeCluster(leader=3)
-    cluster.called = refuse
+    cluster.called = reject
     with pytest.raises(error, match="why"):
         await changes_of(cluster).promote(2, None)
 
@@ -339,9 +339,9 @@ async def test_no_leader_is_reported_after_the_timeout_and_a_follower_does_not_a
     changes = changes_of(cluster)
     with pytest.raises(errors.NoLeader):
         await changes.remove(2, None)
-    question = encode(ChangeRequest(ChangeKind.REMOVE, 2))
-    answer = await cluster.peer_rpc.serve(1, 4, question)
-    assert b"NotLeader" in answer
+    request = encode(ChangeRequest(ChangeKind.REMOVE, 2))
+    response = await cluster.peer_rpc.serve(1, 4, request)
+    assert b"NotLeader" in response
     assert cluster.proposed == []
 
 

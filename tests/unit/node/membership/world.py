@@ -92,7 +92,7 @@ class Machine:
         self.name, self.url, self.flags, self.directory = name, url(name), flags, directory
         self.is_on = self.is_running = False
         self.heard = Heard()
-        self.answer: Description | None = None
+        self.announced: Description | None = None
         self.decision = Decision(Action.WAIT, Reason.LISTENING)
         self.has_leader = False
 
@@ -103,7 +103,7 @@ class Machine:
     def says(self) -> Description | None:
         if self.is_running:
             return replace(self.state, has_leader=self.has_leader, process=self.heard.process)
-        return self.answer
+        return self.announced
 
     def lists(self, other: Machine) -> bool:
         return Cluster(self.state).member_at({other.url}) is not None
@@ -160,7 +160,7 @@ class World:
             for each in old.members
         ]
         for waiting in self.machines:
-            offer, seat = waiting.answer, Cluster(state).member_at({waiting.url})
+            offer, seat = waiting.announced, Cluster(state).member_at({waiting.url})
             if offer and seat and offer.replaces == seat.ID and offer.is_same_cluster(state):
                 learner = Member(offer.new_id, seat.name, seat.peerURLs, isLearner=True)
                 state.members = [learner if each is seat else each for each in state.members]
@@ -171,12 +171,12 @@ class World:
             machine.directory = Directory(Condition.INTACT, own)
             self.used.add((state.cluster, state.origin, own.member))
 
-    def _reports(self, machine: Machine, asked: set[str]) -> list[Report]:
+    def _reports(self, machine: Machine, probed: set[str]) -> list[Report]:
         reports = []
         for other in self.machines:
             if (state := other.says()) is None:
                 continue
-            if other.url in asked:
+            if other.url in probed:
                 reports.append(Report(state, other.url))
             if other.is_running and other.lists(machine) and not machine.is_seated(other.state):
                 seat = Cluster(state).member_at({machine.url})
@@ -186,13 +186,13 @@ class World:
     def _look_out(self, machine: Machine) -> None:
         own = machine.says()
         assert own is not None
-        asked = {m.url for m in self.machines if machine.lists(m) and not m.is_seated(own)}
+        probed = {m.url for m in self.machines if machine.lists(m) and not m.is_seated(own)}
         seat = Cluster(own).get(own.member)
         if len(own.members) == 1:
-            asked.update(*machine.flags.peers.values())
+            probed.update(*machine.flags.peers.values())
         elif seat and not machine.has_leader:
-            asked.update(seat.peerURLs)
-        heard = Heard(self._reports(machine, asked), inf, process=own.process)
+            probed.update(seat.peerURLs)
+        heard = Heard(self._reports(machine, probed), inf, process=own.process)
         directory = machine.directory
         decision = decide(machine.flags, directory, heard)
         if any(own.is_same_cluster(r.state) and self._removes(r.state, own) for r in heard.reports):
@@ -214,13 +214,13 @@ class World:
             heard = heard._replace(seconds=heard.seconds + TICK_SECONDS)
         else:
             heard = Heard(process=next(self._numbers), new_id=next(self._numbers))
-        asked = {url for urls in heard.peers(flags).values() for url in urls}
-        asked.update(url for member in directory.state.members for url in member.peerURLs)
-        heard = heard._replace(reports=self._reports(machine, asked))
+        probed = {url for urls in heard.peers(flags).values() for url in urls}
+        probed.update(url for member in directory.state.members for url in member.peerURLs)
+        heard = heard._replace(reports=self._reports(machine, probed))
         decision = machine.decision = decide(flags, directory, heard)
-        machine.heard, machine.answer = heard, None
+        machine.heard, machine.announced = heard, None
         if decision.action in (Action.WAIT, Action.REPLACE):
-            machine.answer = announcement(flags, directory, decision, heard)
+            machine.announced = announcement(flags, directory, decision, heard)
             if decision.is_waiting_for_home and decision.cluster:
                 machine.heard = heard._replace(former=decision.cluster.state)
         elif decision.action is Action.EXIT:

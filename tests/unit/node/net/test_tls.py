@@ -136,7 +136,7 @@ def test_openssl_has_every_suite() -> None:
         assert name in {cipher["name"] for cipher in context.get_ciphers()}
 
 
-REFUSED = [
+REJECTED = [
     (["--key-file=CERT"], "--cert-file and --key-file must be given together"),
     (["--client-cert-auth"], "--client-cert-auth: needs --trusted-ca-file"),
     (["--client-crl-file=CERT"], "--client-crl-file: needs --trusted-ca-file"),
@@ -166,7 +166,9 @@ HTTPS = [
 ]
 
 
-@pytest.mark.parametrize(("arguments", "fault"), REFUSED, ids=[" ".join(row[0]) for row in REFUSED])
+@pytest.mark.parametrize(
+    ("arguments", "fault"), REJECTED, ids=[" ".join(row[0]) for row in REJECTED]
+)
 def test_invalid_flags(arguments: list[str], fault: str, authority: Authority) -> None:
     given = [argument.replace("CERT", str(authority.certificate)) for argument in arguments]
     with pytest.raises(ConfigError) as caught:

@@ -124,7 +124,7 @@ def test_certificates_from_another_ca(run: Run, ours: Authority, tmp_path: Path)
     members = peer_sockets(config_of(ours))
     run(no_connection, members, peer_sockets(config_of(theirs)))
     run(no_connection, members, None, "http")
-    # Here the dialling side trusts the listener, and only the listener refuses.
+    # Here the dialing side trusts the listener, and only the listener rejects its peer.
     run(no_connection, peer_sockets(config_of(ours, theirs)), peer_sockets(config_of(theirs)))
 
 
@@ -191,7 +191,7 @@ def test_pending_handshakes_are_bounded(
     run(too_many, peer_sockets(config_of(ours)))
 
 
-async def many_at_once(config: NodeConfig) -> None:
+async def connect_concurrently(config: NodeConfig) -> None:
     tls = peer_listener(config)
     assert tls is not None
     listener = await listen_tls(tls, asyncio.Protocol, "127.0.0.1", 0)
@@ -209,7 +209,7 @@ def test_the_bound_holds_when_many_connections_wait_to_be_accepted(
     run: Run, ours: Authority, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("esker.node.net.tls_listener.PENDING_MAX", 3)
-    run(many_at_once, config_of(ours))
+    run(connect_concurrently, config_of(ours))
 
 
 async def unfinished(sockets: Sockets) -> None:
@@ -265,7 +265,7 @@ def call(port: int, context: ssl.SSLContext) -> str:
         return error.reason
 
 
-async def refused(config: NodeConfig, context: ssl.SSLContext, alert: str) -> None:
+async def assert_rejected(config: NodeConfig, context: ssl.SSLContext, alert: str) -> None:
     tls = client_listener(config)
     assert tls is not None
     listener = await listen_tls(tls, asyncio.Protocol, "127.0.0.1", 0)
@@ -303,4 +303,4 @@ def test_client_without_the_required_certificate_receives_an_alert(
         expired = shown == "expired"
         issuer = ours if expired else Authority(tmp_path, "other")
         context.load_cert_chain(*issuer.issue("client", expired=expired))
-    run(refused, config, context, alert)
+    run(assert_rejected, config, context, alert)

@@ -69,11 +69,11 @@ def test_rejections(machine: Machine) -> None:
 
 def test_a_full_database_rejects_only_requests_that_add_to_it(machine: Machine) -> None:
     full = new_admission(machine, 743)
-    refused: list[bool] = []
-    full.full_observers.append(lambda needed: refused.append(True))
+    rejected: list[bool] = []
+    full.full_observers.append(lambda needed: rejected.append(True))
     assert full.admit(PutRequest(b"k")) is not None
     assert full.admit(LeaseGrantRequest(5, 5)) is None
-    assert refused == [True]
+    assert rejected == [True]
     larger = new_admission(machine, 5000)
     assert isinstance(larger.admit(LeaseGrantRequest(5, 5)), NoSpace)
     assert larger.admit(DeleteRangeRequest(b"a")) is None

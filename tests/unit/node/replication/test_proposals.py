@@ -1,4 +1,4 @@
-"""Proposals: ids are unique, each waiter is woken once, the late are told."""
+"""Proposals: IDs are unique, each waiter is woken once, and late ones time out."""
 
 from __future__ import annotations
 
@@ -53,32 +53,32 @@ def test_take_all_empties_the_registry() -> None:
 
 def test_proposals_forwarded_to_a_dead_leader_are_lost() -> None:
     proposals = Proposals(1, first_id=0)
-    answers: list[object] = []
+    responses: list[object] = []
     for number in (1, 2):
-        proposals.register(number, None, answers.append, 1.0)
+        proposals.register(number, None, responses.append, 1.0)
     proposals.fail_lost()
-    assert answers == []
+    assert responses == []
     proposals.leader_gone()
-    proposals.register(3, None, answers.append, 1.0)
+    proposals.register(3, None, responses.append, 1.0)
     assert proposals.take(1) is not None, "it was committed after all"
     for _ in range(2):
         proposals.fail_lost()
-        assert [type(error) for error in answers] == [LeaderFailed]
+        assert [type(error) for error in responses] == [LeaderFailed]
     assert proposals.take(2) is None
     assert proposals.take(3) is not None, "it went to the next leader"
 
 
 def test_a_held_proposal_outlives_a_dead_leader_but_not_its_deadline() -> None:
     proposals = Proposals(1, first_id=0)
-    answers: list[object] = []
+    responses: list[object] = []
     for number in (1, 2, 3):
-        proposals.register(number, None, answers.append, float(number))
+        proposals.register(number, None, responses.append, float(number))
         proposals.hold(number, b"entry")
     proposals.leader_gone()
     proposals.fail_lost()
     proposals.expire(1.5)
     proposals.withdraw(2)
-    assert [type(error) for error in answers] == [RequestTimedOut, NoLeader]
+    assert [type(error) for error in responses] == [RequestTimedOut, NoLeader]
     assert proposals.release_held() == {3: b"entry"}
     proposals.withdraw(3)
     assert proposals.take(3) is not None, "Raft has the entry, so it cannot be withdrawn"

@@ -9,12 +9,12 @@ class Bench:
     """Reads over a scripted leader and a virtual clock."""
 
     def __init__(self) -> None:
-        self.asked: list[int] = []
+        self.requests: list[int] = []
         self.soon: list = []
         self.index = 0
         self.time = 0.0
         self.reads = LinearizableReads(
-            request_index=self.asked.append,
+            request_index=self.requests.append,
             applied=lambda: self.index,
             call_soon=self.soon.append,
             now=lambda: self.time,
@@ -28,9 +28,9 @@ class Bench:
             call()
 
     def read(self) -> list:
-        answers: list = []
-        self.reads.wait(answers.append)
-        return answers
+        responses: list = []
+        self.reads.wait(responses.append)
+        return responses
 
     def sweep(self, seconds: float) -> None:
         self.time += seconds
@@ -41,7 +41,7 @@ def test_readers_of_one_loop_iteration_share_one_round() -> None:
     bench = Bench()
     first, second = bench.read(), bench.read()
     bench.turn()
-    assert bench.asked == [101]
+    assert bench.requests == [101]
     bench.reads.ready(101, 0)
     assert (first, second) == ([None], [None])
 
@@ -54,44 +54,44 @@ def test_a_reader_that_comes_during_a_round_waits_for_the_next_one() -> None:
     bench.turn()
     bench.reads.ready(101, 0)
     assert (first, second) == ([None], [])
-    assert bench.asked == [101, 102]
+    assert bench.requests == [101, 102]
     bench.reads.ready(102, 0)
     assert second == [None]
 
 
 def test_a_response_waits_until_its_index_is_applied() -> None:
     bench = Bench()
-    answers = bench.read()
+    responses = bench.read()
     bench.turn()
     bench.reads.ready(101, 5)
-    assert answers == []
+    assert responses == []
     bench.index = 4
     bench.reads.applied(4)
-    assert answers == []
+    assert responses == []
     bench.index = 5
     bench.reads.applied(5)
-    assert answers == [None]
+    assert responses == [None]
 
 
 def test_a_response_from_before_a_leader_change_is_dropped() -> None:
     bench = Bench()
-    answers = bench.read()
+    responses = bench.read()
     bench.turn()
     bench.reads.leader_changed()
     bench.reads.ready(101, 0)
-    assert answers == []
+    assert responses == []
     bench.reads.ready(102, 0)
-    assert answers == [None]
+    assert responses == [None]
 
 
 def test_a_silent_round_is_retried_under_a_new_token_and_either_may_complete_it() -> None:
     bench = Bench()
-    answers = bench.read()
+    responses = bench.read()
     bench.turn()
     bench.sweep(0.6)
-    assert bench.asked == [101, 102]
+    assert bench.requests == [101, 102]
     bench.reads.ready(101, 0)
-    assert answers == [None]
+    assert responses == [None]
 
 
 def test_a_late_duplicate_response_confirms_nobody_else() -> None:
@@ -114,17 +114,17 @@ def test_readers_past_their_deadline_get_an_error_and_the_next_round_starts() ->
     bench.sweep(4.5)
     assert isinstance(first[0], TimeoutError)
     assert second == []
-    bench.reads.ready(bench.asked[-1], 0)
+    bench.reads.ready(bench.requests[-1], 0)
     assert second == [None]
 
 
 def test_readers_waiting_for_apply_time_out_too() -> None:
     bench = Bench()
-    answers = bench.read()
+    responses = bench.read()
     bench.turn()
     bench.reads.ready(101, 9)
     bench.sweep(8.0)
-    assert isinstance(answers[0], TimeoutError)
+    assert isinstance(responses[0], TimeoutError)
 
 
 def test_stopping_fails_all_reads() -> None:
@@ -132,8 +132,8 @@ def test_stopping_fails_all_reads() -> None:
     applying = bench.read()
     bench.turn()
     bench.reads.ready(101, 9)
-    asking = bench.read()
+    pending = bench.read()
     bench.turn()
     gathering = bench.read()
     bench.reads.fail_all(RuntimeError("stopped"))
-    assert [len(a) for a in (applying, asking, gathering)] == [1, 1, 1]
+    assert [len(a) for a in (applying, pending, gathering)] == [1, 1, 1]

@@ -29,7 +29,7 @@ class Bench:
         account.open(name, lambda: self.evicted.append(name))
         return account
 
-    def ask(self, account: Account, size: int) -> Hold:
+    def request(self, account: Account, size: int) -> Hold:
         hold = Hold(account)
         if hold.try_resize(size):
             self.granted.append(hold)
@@ -51,11 +51,11 @@ class Bench:
 def test_a_heavy_client_waits_while_a_light_one_continues() -> None:
     bench = Bench()
     heavy, light = bench.account("heavy"), bench.account("light")
-    holds = [bench.ask(heavy, 10 * MIB) for _ in range(8)]
+    holds = [bench.request(heavy, 10 * MIB) for _ in range(8)]
     assert bench.granted == holds[:6], "five fit, and the sixth gets the overdraft"
-    assert not bench.ask(heavy, SMALL_BYTES).waiting
-    assert not bench.ask(light, 12 * MIB).waiting
-    assert bench.ask(light, MIB).waiting, "its fair share is 12.5 MiB"
+    assert not bench.request(heavy, SMALL_BYTES).waiting
+    assert not bench.request(light, 12 * MIB).waiting
+    assert bench.request(light, MIB).waiting, "its fair share is 12.5 MiB"
     holds[5].release()
     bench.run()
     assert [hold.waiting for hold in holds[6:]] == [False, True]
@@ -64,7 +64,7 @@ def test_a_heavy_client_waits_while_a_light_one_continues() -> None:
 def test_the_overdraft_goes_to_each_waiting_client_in_turn() -> None:
     bench = Bench()
     first, second = bench.account("first"), bench.account("second")
-    holds = [bench.ask(account, 300 * MIB) for account in (first, first, first, second)]
+    holds = [bench.request(account, 300 * MIB) for account in (first, first, first, second)]
     for _ in holds:
         bench.run()
         assert bench.budget.used == 300 * MIB
@@ -76,15 +76,15 @@ def test_the_overdraft_is_returned_when_memory_is_no_longer_scarce() -> None:
     """A request that waits for a lock could otherwise block its own client's large reads."""
     bench = Bench()
     client = bench.account("client")
-    burst = bench.ask(bench.account("other"), 50 * MIB)
-    assert bench.ask(client, 2 * SMALL_BYTES) is bench.budget.overdraft
+    burst = bench.request(bench.account("other"), 50 * MIB)
+    assert bench.request(client, 2 * SMALL_BYTES) is bench.budget.overdraft
     burst.release()
-    assert not bench.ask(client, 60 * MIB).waiting
+    assert not bench.request(client, 60 * MIB).waiting
 
 
 def test_a_huge_response_to_a_write_does_not_close_its_connection() -> None:
     bench = Bench()
-    bench.ask(bench.account("reader"), 60 * MIB)
+    bench.request(bench.account("reader"), 60 * MIB)
     Hold(bench.account("writer")).resize(300 * MIB)
     bench.run()
     assert bench.evicted == []
@@ -102,12 +102,12 @@ def test_the_heaviest_clients_are_evicted_over_the_limit(caplog: pytest.LogCaptu
 def test_a_stalled_client_is_evicted_only_when_another_client_waits() -> None:
     bench = Bench()
     stalled, other = bench.account("stalled"), bench.account("other")
-    bench.ask(bench.account("slow watcher"), MIB)
+    bench.request(bench.account("slow watcher"), MIB)
     for _ in range(8):
-        bench.ask(stalled, 10 * MIB)
+        bench.request(stalled, 10 * MIB)
     bench.sweep(3 * STALL_SECONDS)
     assert bench.evicted == []
-    bench.ask(other, 20 * MIB)
+    bench.request(other, 20 * MIB)
     bench.sweep(1)
     assert bench.evicted == ["stalled"]
 
@@ -116,8 +116,8 @@ def test_a_stalled_client_is_evicted_only_when_another_client_waits() -> None:
 def test_a_trickle_does_not_count_as_progress(rate: int, evicted: list[str]) -> None:
     bench = Bench()
     reader = bench.account("reader")
-    bench.ask(reader, 60 * MIB)
-    bench.ask(bench.account("other"), 20 * MIB)
+    bench.request(reader, 60 * MIB)
+    bench.request(bench.account("other"), 20 * MIB)
     for _ in range(3 * STALL_SECONDS):
         reader.progress += rate
         bench.sweep(1)
@@ -127,10 +127,10 @@ def test_a_trickle_does_not_count_as_progress(rate: int, evicted: list[str]) -> 
 def test_a_busy_client_that_keeps_the_overdraft_does_not_starve_a_light_one() -> None:
     bench = Bench()
     busy = bench.account("busy")
-    holds = [bench.ask(busy, 10 * MIB) for _ in range(8)]
+    holds = [bench.request(busy, 10 * MIB) for _ in range(8)]
     for number in range(50):
         bench.account(f"idle {number}")
-    put = bench.ask(bench.account("light"), MIB)
+    put = bench.request(bench.account("light"), MIB)
     assert put.waiting, "it exceeds the fair share of 52 connections"
     busy.progress += 10 * MIB
     bench.sweep(1)
@@ -139,10 +139,10 @@ def test_a_busy_client_that_keeps_the_overdraft_does_not_starve_a_light_one() ->
 
 def test_a_read_that_waits_halfway_is_not_stalled() -> None:
     bench = Bench()
-    partial_read, running = bench.ask(bench.account("a"), 45 * MIB), bench.account("b")
-    bench.ask(running, 30 * MIB)
+    partial_read, running = bench.request(bench.account("a"), 45 * MIB), bench.account("b")
+    bench.request(running, 30 * MIB)
     partial_read.wait(46 * MIB, print)
-    bench.ask(bench.account("c"), 20 * MIB)
+    bench.request(bench.account("c"), 20 * MIB)
     for _ in range(3 * STALL_SECONDS):
         running.progress += 10 * MIB
         bench.sweep(1)
@@ -158,7 +158,7 @@ def test_every_request_is_granted_within_the_limit(
 ) -> None:
     bench = Bench()
     accounts = [bench.account(str(number)) for number in range(4)]
-    holds = [bench.ask(accounts[number], size) for number, size in requests]
+    holds = [bench.request(accounts[number], size) for number, size in requests]
     for _ in holds:
         bench.run()
         overdraft = bench.budget.overdraft

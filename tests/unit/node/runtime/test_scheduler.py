@@ -105,14 +105,14 @@ def test_all_work_runs_once_in_order_and_iterations_are_short(
     turns: list[list[tuple[str, float]]],
 ) -> None:
     loop = Loop()
-    asked: list[str] = []
+    calls: list[str] = []
     done: list[str] = []
     while turns or not loop.idle:
         begun = loop.now
         for client, seconds in turns.pop() if turns else []:
-            asked.append(f"{client}{len(asked)}")
-            loop.scheduler.run(client, loop.work, asked[-1], seconds)
+            calls.append(f"{client}{len(calls)}")
+            loop.scheduler.run(client, loop.work, calls[-1], seconds)
         done += loop.turn().split()
         # Each of the three periods may be exceeded by one piece of work.
         assert loop.now - begun <= 6.001 * ITERATION_SECONDS
-    assert sorted(done, key=lambda name: name[0]) == sorted(asked, key=lambda name: name[0])
+    assert sorted(done, key=lambda name: name[0]) == sorted(calls, key=lambda name: name[0])

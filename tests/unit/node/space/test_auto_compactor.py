@@ -34,7 +34,7 @@ class Clock:
         self.policy = policy
         self.proposed: list[tuple[float, float]] = []
         """(when, age of the target)."""
-        self.answer: Callable[[int], bool] = lambda target: True
+        self.accepts: Callable[[int], bool] = lambda target: True
 
     @classmethod
     def leading(cls, retention_ms: int) -> Clock:
@@ -46,7 +46,7 @@ class Clock:
         target = self.policy.tick(self.now_ms, int(self.now_ms) + 1)
         if target is not None:
             self.proposed.append((self.now_ms, self.now_ms - target + 1))
-            if self.answer(target):
+            if self.accepts(target):
                 self.policy.succeeded(target, self.now_ms)
 
     def run(self, until_ms: float) -> None:
@@ -127,7 +127,7 @@ def test_manual_compaction_does_not_shorten_the_retention() -> None:
 
 def test_a_failure_is_retried_after_one_sample_at_a_newer_revision() -> None:
     clock = Clock.leading(HOUR)
-    clock.answer = lambda target: len(clock.proposed) > 2
+    clock.accepts = lambda target: len(clock.proposed) > 2
     clock.run(2 * HOUR + 12 * MINUTE)
     assert clock.proposed == [
         (HOUR, HOUR),

@@ -54,12 +54,12 @@ class Reports:
     """Returns REPORT for each analysis, or the failure."""
 
     def __init__(self) -> None:
-        self.asked = 0
+        self.calls = 0
         self.failure: AnalysisFailed | None = None
 
     async def report(self, _prefix: bytes, *, progress: bool, fresh: bool) -> tuple[int, bytes]:
         assert fresh and not progress
-        self.asked += 1
+        self.calls += 1
         if self.failure is not None:
             raise self.failure
         return 100, json.dumps(REPORT).encode()
@@ -101,9 +101,9 @@ async def full(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Full]:
 
 
 async def details(full: Full) -> Any:
-    status, answer = await full.member.ask("/kv/put", {"key": "YQ=="})
-    assert (status, answer["message"], answer["error"]) == (429, EXCEEDED, EXCEEDED)
-    (detail,) = answer["details"]
+    status, response = await full.member.ask("/kv/put", {"key": "YQ=="})
+    assert (status, response["message"], response["error"]) == (429, EXCEEDED, EXCEEDED)
+    (detail,) = response["details"]
     assert detail["@type"] == "type.googleapis.com/google.rpc.ErrorInfo"
     assert (detail["reason"], detail["domain"]) == ("DATABASE_SPACE_EXCEEDED", "esker")
     return detail["metadata"]
@@ -121,18 +121,18 @@ async def test_sizes_are_left_out_if_an_operator_raised_the_alarm(full: Full) ->
     """The response is then the same as etcd's."""
     request = AlarmRequest(AlarmAction.ACTIVATE, MEMBER, AlarmType.NOSPACE)
     await full.member.parts.consensus.ask(request, None)
-    _, answer = await full.member.ask("/kv/put", {"key": "YQ=="})
-    assert answer["message"] == EXCEEDED and "details" not in answer
+    _, response = await full.member.ask("/kv/put", {"key": "YQ=="})
+    assert response["message"] == EXCEEDED and "details" not in response
 
 
 async def test_each_alarm_is_explained_once(full: Full, caplog: pytest.LogCaptureFixture) -> None:
     await full.explain()
-    assert full.reports.asked == 0
+    assert full.reports.calls == 0
     for times in (1, 2):
         await full.set_alarm(AlarmAction.ACTIVATE)
         await full.explain()
         await full.explain()
-        assert full.reports.asked == times
+        assert full.reports.calls == times
         await full.set_alarm(AlarmAction.DEACTIVATE)
         await full.explain()
     lines = [line for line in caplog.messages if "NOSPACE alarm blocks writes" in line]
@@ -151,7 +151,7 @@ async def test_figures_from_before_a_compaction_are_dropped(
     assert "reclaimable" not in full.explanation.facts()
     await full.explain()
     assert "reclaimable" in full.explanation.facts()
-    assert full.reports.asked == 2
+    assert full.reports.calls == 2
     assert sum("NOSPACE alarm blocks writes" in line for line in caplog.messages) == 1
 
 
@@ -163,7 +163,7 @@ async def test_failed_analysis_is_not_retried_immediately(
     await full.set_alarm(AlarmAction.ACTIVATE)
     caplog.set_level(logging.WARNING)
     await full.explain()
-    assert full.reports.asked == 1
+    assert full.reports.calls == 1
     assert "failed to analyze the database" in caplog.messages
     assert set(await details(full)) == {"quota", "in_use", "raised_by"}
 

@@ -152,9 +152,9 @@ async def test_a_running_analysis_shows_its_progress_and_ends_with_the_member(
     slow.chmod(0o700)
     monkeypatch.setattr(space_reports.sys, "executable", str(slow))
     monkeypatch.setattr(space_reports, "PROGRESS_SECONDS", 0.01)
-    answer = 0, b""
-    while answer != (42, b""):
-        answer = await member.reports.report(b"", progress=True)
+    response = 0, b""
+    while response != (42, b""):
+        response = await member.reports.report(b"", progress=True)
     await member.stop()
     with pytest.raises(ProcessLookupError):
         os.kill(int((tmp_path / "pid").read_text()), 0)

@@ -175,11 +175,11 @@ async def test_damaged_snapshot_is_rejected_and_nothing_changes(
     (file,) = unadopted(b"1")
     flip(file)
     before = contents(data)
-    with pytest.raises(BootstrapError) as refusal:
+    with pytest.raises(BootstrapError) as caught:
         await reopened(data)
     assert contents(data) == before
-    for told in (file.path, "damaged"):
-        assert told in str(refusal.value)
+    for expected in (file.path, "damaged"):
+        assert expected in str(caught.value)
     flip(file)
     close(await reopened(data))
 

@@ -111,14 +111,14 @@ async def test_barrier_fires_after_the_finished_marker_is_durable(running) -> No
 
 async def test_reset_releases_barriers_and_abandons_the_running_job(running) -> None:
     compactor, backend = running
-    answered = []
+    finished = []
     compactor.submit(FakeJob(backend, 5, 1_000_000))
     compactor.submit(FakeJob(backend, 6, 1))
-    compactor.barrier(lambda: answered.append("barrier"))
+    compactor.barrier(lambda: finished.append("barrier"))
     while "step 5" not in backend.events:  # noqa: ASYNC110 - the job has no event to wait for
         await asyncio.sleep(0)
     compactor.reset()
-    assert answered == ["barrier"]
+    assert finished == ["barrier"]
     await reached(compactor)
     assert "step 6" not in backend.events
     assert compactor.idle
@@ -200,11 +200,11 @@ async def test_each_job_is_reported_finished_once_durable(
     running: tuple[Compactor, FakeBackend],
 ) -> None:
     compactor, backend = running
-    told: list[str] = []
+    notified: list[str] = []
     done = asyncio.Event()
     for job in (FakeJob(backend, 5, 2), FakeJob(backend, 9, 1)):
         compactor.submit(job)
-        compactor.barrier(lambda: told.append(backend.events[-1]))
+        compactor.barrier(lambda: notified.append(backend.events[-1]))
     compactor.barrier(done.set)
     await done.wait()
-    assert told == ["commit", "commit"]
+    assert notified == ["commit", "commit"]

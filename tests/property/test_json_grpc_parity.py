@@ -152,7 +152,7 @@ def inside(request: Any) -> TxnRequest:
 NESTED = inside(inside(inside(PutRequest(b"a", b"1"))))
 
 
-class Answer(NamedTuple):
+class Response(NamedTuple):
     """`status` is the HTTP status, which is derived from the gRPC code."""
 
     status: int
@@ -182,26 +182,26 @@ class Connection:
 
 
 class JsonCall(Connection):
-    """A call over JSON. `answer` returns None while the call is blocked."""
+    """A call over JSON. `response` returns None while the call is blocked."""
 
     def __init__(self, member: LoneMember, call: Call, token: str) -> None:
         super().__init__(member)
-        self._response = METHODS[call.path].response
+        self._response_type = METHODS[call.path].response
         body = json.dumps(as_json(call.request)).encode()
         head = f"POST {call.path} HTTP/1.1\r\nHost: x\r\nContent-Length: {len(body)}\r\n"
         if token:
             head += f"Authorization: {token}\r\n"
         self.send(head.encode() + b"\r\n" + body)
 
-    def answer(self) -> Answer | None:
+    def response(self) -> Response | None:
         data = self.received()
         if not data:
             return None
         head, _, text = data.partition(b"\r\n\r\n")
-        status, answer = int(head.split()[1]), json.loads(text)
+        status, response = int(head.split()[1]), json.loads(text)
         if status != 200:
-            return Answer(status, answer["code"], answer["error"])
-        return Answer(200, fields=plain(self._response, answer))
+            return Response(status, response["code"], response["error"])
+        return Response(200, fields=plain(self._response_type, response))
 
 
 class GrpcCall(Connection):
@@ -210,44 +210,44 @@ class GrpcCall(Connection):
     def __init__(self, member: LoneMember, call: Call, token: str) -> None:
         super().__init__(member)
         method = METHODS[call.path]
-        self._response = method.response
+        self._response_type = method.response
         self._client = GrpcClient()
         self._message = b""
         stream = self._client.begin(grpc_path(method).decode()[1:], token)
         self._client.send(stream, writer(method.request)(call.request), last=True)
         self.send(self._client.take())
 
-    def answer(self) -> Answer | None:
+    def response(self) -> Response | None:
         for part in self._client.receive(self.received()):
             match part:
                 case Message(_, data):
                     self._message = data
                 case End(_, 0):
-                    return from_protobuf(self._response, self._message)
+                    return from_protobuf(self._response_type, self._message)
                 case End(_, code, text):
-                    return Answer(HTTP_STATUS[code], code, text)
+                    return Response(HTTP_STATUS[code], code, text)
         self.send(self._client.take())
         return None
 
 
 class JsonStream(Connection):
-    """A stream over a WebSocket. `answers` returns the responses and errors since its last call."""
+    """A stream over a WebSocket. `responses` yields the messages and errors since its last call."""
 
     def __init__(self, member: LoneMember, path: str, token: str) -> None:
         super().__init__(member)
-        self._response = RESPONSES[path]
+        self._response_type = RESPONSES[path]
         head = f"GET {path} HTTP/1.1\r\nHost: x\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
         head += "Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n"
         if token:
             head += f"Authorization: {token}\r\n"
         self.send(head.encode() + b"\r\n")
 
-    def ask(self, request: Any) -> None:
+    def send_request(self, request: Any) -> None:
         """Send one text frame, masked with zeros."""
         text = json.dumps(as_json(request)).encode()
         self.send(b"\x81\xfe" + len(text).to_bytes(2) + bytes(4) + text)
 
-    def answers(self) -> Iterator[Answer]:
+    def responses(self) -> Iterator[Response]:
         data = self.received()
         if data.startswith(b"HTTP/1.1 101"):
             data = data.partition(b"\r\n\r\n")[2]
@@ -255,11 +255,11 @@ class JsonStream(Connection):
             start = {126: 4, 127: 10}.get(data[1], 2)
             end = start + (int.from_bytes(data[2:start]) or data[1])
             if data[0] == 0x81:
-                answer = json.loads(data[start:end])
-                if error := answer.get("error"):
-                    yield Answer(error["http_code"], error["grpc_code"], error["message"])
+                response = json.loads(data[start:end])
+                if error := response.get("error"):
+                    yield Response(error["http_code"], error["grpc_code"], error["message"])
                 else:
-                    yield Answer(200, fields=plain(self._response, answer["result"]))
+                    yield Response(200, fields=plain(self._response_type, response["result"]))
             data = data[end:]
 
 
@@ -268,28 +268,28 @@ class GrpcStream(Connection):
 
     def __init__(self, member: LoneMember, path: str, token: str) -> None:
         super().__init__(member)
-        self._method, self._response = STREAMS[path], RESPONSES[path]
+        self._method, self._response_type = STREAMS[path], RESPONSES[path]
         self._client = GrpcClient()
         self._stream = self._client.begin(grpc_path(self._method).decode()[1:], token)
         self.send(self._client.take())
 
-    def ask(self, request: Any) -> None:
+    def send_request(self, request: Any) -> None:
         self._client.send(self._stream, writer(self._method.request)(request))
         self.send(self._client.take())
 
-    def answers(self) -> Iterator[Answer]:
+    def responses(self) -> Iterator[Response]:
         for part in self._client.receive(self.received()):
             match part:
                 case Message(_, data):
-                    yield from_protobuf(self._response, data)
+                    yield from_protobuf(self._response_type, data)
                 case End(_, code, text):
-                    yield Answer(HTTP_STATUS[code], code, text)
+                    yield Response(HTTP_STATUS[code], code, text)
         self.send(self._client.take())
 
 
-def from_protobuf(response: Any, data: bytes) -> Answer:
-    answer = MessageToDict(google(response).FromString(data), preserving_proto_field_name=True)
-    return Answer(200, fields=plain(response, answer))
+def from_protobuf(response: Any, data: bytes) -> Response:
+    decoded = MessageToDict(google(response).FromString(data), preserving_proto_field_name=True)
+    return Response(200, fields=plain(response, decoded))
 
 
 def as_json(message: Any) -> dict[str, Any]:
@@ -308,7 +308,7 @@ def as_json(message: Any) -> dict[str, Any]:
     }
 
 
-def plain(message: Any, answer: dict[str, Any]) -> dict[str, Any]:
+def plain(message: Any, response: dict[str, Any]) -> dict[str, Any]:
     """The fields of a JSON response, with numbers parsed and defaults filled in."""
 
     def item(field: Field, value: Any) -> Any:
@@ -323,9 +323,9 @@ def plain(message: Any, answer: dict[str, Any]) -> dict[str, Any]:
 
     fields: dict[str, Any] = {}
     for field in fields_of(message):
-        value = answer.get(field.name)
+        value = response.get(field.name)
         if field.kind is FieldKind.HEADER:
-            fields["header"] = plain(ResponseHeader, answer.get("header", {}))
+            fields["header"] = plain(ResponseHeader, response.get("header", {}))
         elif field.repeated:
             fields[field.name] = [item(field, each) for each in value or ()]
         else:
@@ -344,7 +344,7 @@ async def log_in(member: LoneMember) -> dict[str, str]:
     }
 
 
-async def answers(calls: list[Call], *, auth: bool) -> list[tuple[Any, Any]]:
+async def responses(calls: list[Call], *, auth: bool) -> list[tuple[Any, Any]]:
     """Send all calls to two identical members, and return the responses to each."""
     members = LoneMember(), LoneMember()
     await members[0].client_port.http.clients.load_app()
@@ -369,13 +369,13 @@ async def _both(pair: list[Any]) -> tuple[Any, Any]:
     deadline = asyncio.get_running_loop().time() + WAITING_SECONDS
     while None in got and asyncio.get_running_loop().time() < deadline:
         await asyncio.sleep(0.01)
-        got = [old or each.answer() for old, each in zip(got, pair, strict=True)]
+        got = [old or each.response() for old, each in zip(got, pair, strict=True)]
     return got[0], got[1]
 
 
-async def stream_answers(
+async def stream_responses(
     kind: type[JsonStream | GrpcStream], path: str, steps: list[Any], user: str | None
-) -> list[list[Answer]]:
+) -> list[list[Response]]:
     """Return a stream's responses after each step, until it ends.
 
     A step is a request on the stream or another client's call. If `user` is None, auth is off.
@@ -392,10 +392,10 @@ async def stream_answers(
             await asyncio.sleep(WAITING_SECONDS)
             other.end()
         else:
-            stream.ask(step)
+            stream.send_request(step)
             await asyncio.sleep(WAITING_SECONDS)
-        found.append(list(stream.answers()))
-        if any(answer.error for answer in found[-1]):
+        found.append(list(stream.responses()))
+        if any(response.error for response in found[-1]):
             break
     stream.end()
     await member.stop()
@@ -420,8 +420,8 @@ def test_every_method_is_tested() -> None:
 @settings(max_examples=examples(120))
 @given(calls=st.lists(CALLS, min_size=1, max_size=12), auth=st.booleans())
 @example(calls=[Call("/v3/kv/txn", NESTED, "")], auth=False)
-def test_json_and_grpc_get_the_same_answers(calls: list[Call], auth: bool) -> None:
-    found = simulated(answers(calls, auth=auth))
+def test_json_and_grpc_get_the_same_responses(calls: list[Call], auth: bool) -> None:
+    found = simulated(responses(calls, auth=auth))
     for call, (over_json, over_grpc) in zip(calls, found, strict=True):
         assert over_json == over_grpc, call
 
@@ -429,11 +429,11 @@ def test_json_and_grpc_get_the_same_answers(calls: list[Call], auth: bool) -> No
 @pytest.mark.parametrize("path", STREAM_REQUESTS)
 @settings(max_examples=examples(300))
 @given(data=st.data(), user=st.none() | CALLERS)
-def test_streams_get_the_same_answers(path: str, data: st.DataObject, user: str | None) -> None:
+def test_streams_get_the_same_responses(path: str, data: st.DataObject, user: str | None) -> None:
     step = st.booleans().flatmap(lambda writes: WRITES if writes else STREAM_REQUESTS[path])
     steps = data.draw(st.lists(step, min_size=8, max_size=20))
-    over_json = simulated(stream_answers(JsonStream, path, steps, user))
-    assert simulated(stream_answers(GrpcStream, path, steps, user)) == over_json
+    over_json = simulated(stream_responses(JsonStream, path, steps, user))
+    assert simulated(stream_responses(GrpcStream, path, steps, user)) == over_json
 
 
 @pytest.mark.parametrize(("kind", "size"), [(JsonStream, len('{"ID": 7}')), (GrpcStream, 2)])
@@ -442,8 +442,8 @@ async def test_the_requests_of_a_stream_count_as_received_bytes(kind: Any, size:
     await member.client_port.http.clients.load_app()
     await member.change(LeaseGrantRequest(60, 7))
     stream = kind(member, "/v3/lease/keepalive", "")
-    stream.ask(LeaseKeepAliveRequest(7))
-    await until(lambda: list(stream.answers()))
+    stream.send_request(LeaseKeepAliveRequest(7))
+    await until(lambda: list(stream.responses()))
     assert member.client_port.counters.received_bytes == size
     stream.end()
     await member.stop()
