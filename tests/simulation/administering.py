@@ -71,26 +71,26 @@ class Administrator(Client):
         self._pause = random.choice((0.05, 0.2, 1.0))
 
     async def run(self) -> None:
-        await self._insist(self._beginning())
+        await self._send_with_retry(self._beginning())
         while self.running:
-            await self.rest(self._pause)
-            await self._insist(self.random.choice(self._changes)())
+            await self.random_sleep(self._pause)
+            await self._send_with_retry(self.random.choice(self._changes)())
         await self._prove()
 
-    async def _insist(self, requests: list[AuthRequest]) -> None:
+    async def _send_with_retry(self, requests: list[AuthRequest]) -> None:
         """Send the requests in order, retrying each until it succeeds or is rejected as invalid."""
         for request in requests:
             while self.running:
                 result = await self._administer(request)
-                refused = isinstance(result, errors.RequestError)
+                rejected = isinstance(result, errors.RequestError)
                 if isinstance(result, RevisionResponse) or (
-                    refused and not isinstance(result, _TRY_AGAIN)
+                    rejected and not isinstance(result, _TRY_AGAIN)
                 ):
                     break
-                await self.rest(0.1)
+                await self.random_sleep(0.1)
 
     async def _administer(self, request: AuthRequest) -> Any:
-        return await self.ask(
+        return await self.send(
             self.pick(),
             "administer",
             request,
@@ -104,7 +104,7 @@ class Administrator(Client):
             result = await self._administer(AuthRoleAddRequest("last"))
             if isinstance(result, RevisionResponse | errors.RoleExists):
                 return
-            await self.rest(0.5)
+            await self.random_sleep(0.5)
         raise Violation(f"liveness: root cannot administer after healing: {result!r}")
 
     # -- kinds of change

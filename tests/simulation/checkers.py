@@ -29,7 +29,7 @@ from tests.model import Rejected
 from tests.simulation.accounts import PASSWORDS, ROOT, Accounts
 from tests.simulation.history import Applied, History, Operation, Violation
 from tests.simulation.model import LogModel
-from tests.simulation.watching import Hearing, WatchLog
+from tests.simulation.watching import WatchAudit, WatchLog
 
 _WRITES = ("put", "delete", "txn", "compact", "grant", "revoke", "administer")
 _REPEATABLE = ("compact", "revoke", "administer")
@@ -83,10 +83,10 @@ class Story:
                 f" a recount gives {usage}"
             )
         if isinstance(entry.result, Exception) and entry.effects:
-            raise Violation(f"model: entry {entry.index}, {request}, was refused, and wrote rows")
+            raise Violation(f"model: entry {entry.index}, {request}, was rejected, but wrote rows")
         if response is not None and not _agree(entry.result, response):
             raise Violation(
-                f"model: entry {entry.index}, {request}, is answered {entry.result!r};"
+                f"model: entry {entry.index}, {request}, returned {entry.result!r};"
                 f" it should be {response!r}"
             )
 
@@ -147,21 +147,27 @@ def _check_write(story: Story, operation: Operation) -> None:
     indices = story.indices.get(_body(_as_proposed(operation)), [])
     repeatable = operation.name in _REPEATABLE
     if len(indices) > 1 and not repeatable:
-        raise Violation(f"{_told(operation)} was applied {len(indices)} times, at {indices}")
+        raise Violation(f"{_describe(operation)} was applied {len(indices)} times, at {indices}")
     if operation.ended is None:
         return
     result = operation.result
-    answers = [story.responses[index] for index in indices]
+    logged = [story.responses[index] for index in indices]
     if isinstance(result, Exception):
-        wrong = [each for each in answers if not isinstance(each, str)]
+        wrong = [each for each in logged if not isinstance(each, str)]
         if wrong and not repeatable:
-            raise Violation(f"{_told(operation)} was refused with {result!r}, and yet: {wrong[0]}")
+            raise Violation(
+                f"{_describe(operation)} was rejected with {result!r}, but the log has {wrong[0]}"
+            )
         return
-    if not any(_agree(_as_sent(result), _as_sent(answer)) for answer in answers):
-        raise Violation(f"{_told(operation)} was answered {result!r}; the log says {answers}")
+    if not any(_agree(_as_sent(result), _as_sent(candidate)) for candidate in logged):
+        raise Violation(
+            f"{_describe(operation)} got the response {result!r}; the log says {logged}"
+        )
     entry = story.history.entries[indices[0]]
     if not repeatable and not operation.begun < entry.number < operation.ended:
-        raise Violation(f"{_told(operation)} took effect outside of its time, in entry {entry}")
+        raise Violation(
+            f"{_describe(operation)} took effect outside its interval, in entry {entry}"
+        )
 
 
 def _as_proposed(operation: Operation) -> Any:
@@ -172,7 +178,7 @@ def _as_proposed(operation: Operation) -> Any:
 def _check_read(story: Story, operation: Operation) -> None:
     request, result = operation.request, operation.result
     if isinstance(result, FutureRevision | Compacted):
-        _check_refused_read(story, operation)
+        _check_rejected_read(story, operation)
         return
     if isinstance(result, Exception) or operation.name in ("unlock", "renew", "log in"):
         return
@@ -183,19 +189,25 @@ def _check_read(story: Story, operation: Operation) -> None:
         else:
             expected = model.read_txn(request, result.revision)
     except Rejected as error:
-        raise Violation(f"{_told(operation)} was answered {result!r}, not {error}") from error
+        raise Violation(
+            f"{_describe(operation)} got the response {result!r}, not {error}"
+        ) from error
     if result != expected:
-        raise Violation(f"{_told(operation)} was answered {result!r}; it should be {expected!r}")
+        raise Violation(
+            f"{_describe(operation)} got the response {result!r}; expected {expected!r}"
+        )
 
 
-def _check_refused_read(story: Story, operation: Operation) -> None:
+def _check_rejected_read(story: Story, operation: Operation) -> None:
     """A read may fail as compacted only if some client requested that compaction."""
     request, result = operation.request, operation.result
     if isinstance(result, Compacted) and isinstance(request, RangeRequest):
         if not any(revision > request.revision for _, revision in story.compactions):
-            raise Violation(f"{_told(operation)} was answered {result!r}; nothing was compacted")
+            raise Violation(
+                f"{_describe(operation)} got the response {result!r}; nothing was compacted"
+            )
     elif isinstance(request, RangeRequest) and request.revision < 2:
-        raise Violation(f"{_told(operation)} was answered {result!r}")
+        raise Violation(f"{_describe(operation)} got the response {result!r}")
 
 
 def _check_lock(story: Story, operation: Operation) -> None:
@@ -204,7 +216,7 @@ def _check_lock(story: Story, operation: Operation) -> None:
     if operation.ended is None or isinstance(held, Exception):
         return
     if not story.model.holds_lock(held.key, b"lock/", held.revision):
-        raise Violation(f"{_told(operation)} got the lock out of turn: {held}")
+        raise Violation(f"{_describe(operation)} got the lock out of turn: {held}")
 
 
 def _check_real_time(story: Story) -> None:
@@ -228,13 +240,13 @@ def _check_real_time(story: Story) -> None:
         if operation.name in _FRESH:
             if seen < floor:
                 raise Violation(
-                    f"stale: {_told(operation)} saw revision {seen}, but {_told(before)} was"
-                    f" answered before with {floor}"
+                    f"stale: {_describe(operation)} saw revision {seen}, but {_describe(before)}"
+                    f" had already returned {floor}"
                 )
             at = getattr(operation.request, "revision", 0)
             if operation.name == "range" and 0 < at < floor_compacted:
                 raise Violation(
-                    f"{_told(operation)} reads below {floor_compacted}, compacted before"
+                    f"{_describe(operation)} reads below {floor_compacted}, compacted before"
                 )
         if seen > revision:
             revision, latest = seen, operation
@@ -242,9 +254,9 @@ def _check_real_time(story: Story) -> None:
             compacted = max(compacted, operation.request.revision)
 
 
-def _told(operation: Operation | None) -> str:
+def _describe(operation: Operation | None) -> str:
     if operation is None:
-        return "nobody"
+        return "no operation"
     return (
         f"operation {operation.number} ({operation.name} {operation.request} of {operation.client}"
         f" at {operation.member}, {operation.begun_at:.4f} to {operation.ended_at:.4f})"
@@ -261,17 +273,17 @@ def check_watches(story: Story, logs: list[WatchLog], final: int) -> None:
     """
     for log in logs:
         due = 0
-        for what, revision, events in log.heard:
-            due = _check_heard(story, log, due, (what, revision, events))
+        for what, revision, events in log.received:
+            due = _check_watch_message(story, log, due, (what, revision, events))
         if log.last and due and (missing := _matching(story, log, due, final + 1)):
-            raise Violation(f"watch {_watch(log)} was never told of {missing[:3]}, from {due} on")
+            raise Violation(f"watch {_watch(log)} never received {missing[:3]}, from {due} on")
 
 
-def _check_heard(
-    story: Story, log: WatchLog, due: int, heard: tuple[str, int, tuple[Event, ...]]
+def _check_watch_message(
+    story: Story, log: WatchLog, due: int, message: tuple[str, int, tuple[Event, ...]]
 ) -> int:
     """The revision of the next event that must arrive."""
-    what, revision, events = heard
+    what, revision, events = message
     if what == "created":
         return due or revision + 1
     if what == "compacted":
@@ -283,7 +295,7 @@ def _check_heard(
             raise Violation(f"watch {_watch(log)}, due {due}, goes back to progress {revision}")
         missing = _matching(story, log, due, revision + 1)
         if missing:
-            raise Violation(f"watch {_watch(log)} is told progress {revision} without {missing}")
+            raise Violation(f"watch {_watch(log)} received progress {revision} without {missing}")
         return revision + 1
     if what != "events":
         return revision
@@ -291,7 +303,7 @@ def _check_heard(
     expected = _matching(story, log, due, end)
     given = [event._replace(prev_kv=None) for event in events]
     if given != [event._replace(prev_kv=None) for event in expected]:
-        raise Violation(f"watch {_watch(log)}, due {due}, is given {given}; not {expected}")
+        raise Violation(f"watch {_watch(log)}, due {due}, received {given}; expected {expected}")
     for event, wanted in zip(events, expected, strict=True):
         _check_prev(story, log, event, wanted)
     if end > revision + 1:
@@ -325,7 +337,7 @@ def _watch(log: WatchLog) -> str:
 # -- rows that survive compaction
 
 
-class Rest(NamedTuple):
+class CompactedState(NamedTuple):
     """A member after all compactions have finished. `rows` are the keys of its revision table."""
 
     revision: int
@@ -333,20 +345,20 @@ class Rest(NamedTuple):
     rows: list[bytes]
 
 
-def check_rows(story: Story, rest: Rest) -> None:
+def check_rows(story: Story, state: CompactedState) -> None:
     """Exactly these rows remain: those after the compacted revision, those of keys that were live
     at it, and the tombstones written at that very revision.
     """
-    compacted = rest.compacted
+    compacted = state.compacted
     expected = set()
     for every in story.model.versions.values():
-        versions = [version for version in every if version.main <= rest.revision]
+        versions = [version for version in every if version.main <= state.revision]
         old = [version for version in versions if version.main <= compacted]
         kept = [each for each in old[-1:] if each.kv is not None or each.main == compacted]
         for version in kept + versions[len(old) :]:
             key = row_key if version.kv is not None else tombstone_key
             expected.add(key(version.main, version.sub))
-    found = set(rest.rows)
+    found = set(state.rows)
     if found != expected:
         lost = [decode_row_key(key) for key in sorted(expected - found)]
         left = [decode_row_key(key) for key in sorted(found - expected)]
@@ -378,7 +390,8 @@ def check_leases(story: Story, *, margin: float = 0.002) -> None:
         lived = ends[number] - operation.begun_at
         if lived + margin < ttls[number]:
             raise Violation(
-                f"lease {number} of {ttls[number]} s ended {lived:.3f} s after {_told(operation)}"
+                f"lease {number} of {ttls[number]} s ended {lived:.3f} s"
+                f" after {_describe(operation)}"
             )
 
 
@@ -396,13 +409,13 @@ def _expiries(story: Story) -> dict[int, float]:
 # -- permissions
 
 
-def check_rights(story: Story) -> None:
+def check_permissions(story: Story) -> None:
     """Every request came from a logged-in user who was authorized at its log index, or at the time
     of the response. No authorized request was denied.
     """
     for operation in story.history.operations:
         if operation.user == ROOT and isinstance(operation.result, PermissionDenied):
-            raise Violation(f"rights: {_told(operation)} was denied to root")
+            raise Violation(f"permissions: {_describe(operation)} was denied to root")
         if operation.name == "log in":
             _check_login(story, operation)
         elif operation.name in _READS:
@@ -420,7 +433,9 @@ def _check_login(story: Story, operation: Operation) -> None:
     user = story.accounts_at(int(index)).users.get(operation.user)
     known = user is not None and user.hashed_password == PASSWORDS[operation.request]
     if not known or (request.name, request.digest) != (operation.user, digest_of(letters)):
-        raise Violation(f"rights: {_told(operation)} was let in as {user}, by {request}")
+        raise Violation(
+            f"permissions: {_describe(operation)} was logged in as {user}, by {request}"
+        )
 
 
 def _check_writer(story: Story, operation: Operation) -> None:
@@ -436,7 +451,8 @@ def _check_writer(story: Story, operation: Operation) -> None:
             or not accounts.holds(caller.user, login)
         ):
             raise Violation(
-                f"rights: {_told(operation)} was done for {caller}, logged in at {login}"
+                f"permissions: {_describe(operation)} was executed for {caller},"
+                f" logged in at {login}"
             )
 
 
@@ -448,8 +464,8 @@ def _check_reader(story: Story, operation: Operation) -> None:
     may = _may_read(accounts, operation.user, operation.token, operation.request)
     if may == denied:
         raise Violation(
-            f"rights: {_told(operation)} was {'denied' if denied else 'answered'} at index"
-            f" {operation.applied}, where it was {operation.user}'s right: {may}, {accounts}"
+            f"permissions: {_describe(operation)} was {'denied' if denied else 'served'} at index"
+            f" {operation.applied}, where permitted={may} for {operation.user}: {accounts}"
         )
 
 
@@ -464,22 +480,23 @@ def _login(token: str) -> int:
     return int(token.partition(".")[2] or 0)
 
 
-def check_hearings(story: Story, hearings: list[Hearing]) -> None:
+def check_watch_permissions(story: Story, audits: list[WatchAudit]) -> None:
     """A watch reveals nothing that its user may not read.
 
     It is canceled when the permission is revoked, and no earlier.
     """
-    for hearing in hearings:
-        span = RangeRequest(hearing.key, hearing.range_end)
-        expected = [(index, True) for index, response in hearing.responses if response.notice]
-        if hearing.last:
-            expected.append((hearing.last, True))
-        if "permission denied" in hearing.ended:
-            expected.append((hearing.responses[-1][0], False))
-        for index, right in expected:
+    for audit in audits:
+        span = RangeRequest(audit.key, audit.range_end)
+        expected = [(index, True) for index, response in audit.responses if response.notice]
+        if audit.last:
+            expected.append((audit.last, True))
+        if "permission denied" in audit.ended:
+            expected.append((audit.responses[-1][0], False))
+        for index, allowed in expected:
             accounts = story.accounts_at(index)
-            if _may_read(accounts, hearing.user, hearing.token, span) != right:
+            if _may_read(accounts, audit.user, audit.token, span) != allowed:
                 raise Violation(
-                    f"rights: {hearing.user}, logged in at {_login(hearing.token)}, watches {span},"
-                    f" {'told' if right else 'denied'} at index {index}: {accounts}"
+                    f"permissions: {audit.user}, logged in at {_login(audit.token)},"
+                    f" watches {span}, {'served' if allowed else 'denied'} at index {index}:"
+                    f" {accounts}"
                 )

@@ -41,7 +41,7 @@ METHODS: dict[type, tuple[str, type]] = {
 }
 """The method path and response type for each request type."""
 
-Heard = Callable[[Message | End], None]
+Receiver = Callable[[Message | End], None]
 """A callback that receives the parts of a response."""
 
 
@@ -59,23 +59,23 @@ class Channel:
             connection = self._connections[member.name] = Connection(member, self._random)
         return connection
 
-    async def ask(self, member: SimMember, request: Any) -> Any:
+    async def call(self, member: SimMember, request: Any) -> Any:
         """Send a request and return the response or error, or an End if the connection closes."""
         path, response = METHODS[type(request)]
         connection = self.to(member)
-        answer: asyncio.Future[End] = asyncio.get_running_loop().create_future()
+        future: asyncio.Future[End] = asyncio.get_running_loop().create_future()
         messages: list[bytes] = []
 
-        def heard(part: Message | End) -> None:
+        def receive(part: Message | End) -> None:
             if isinstance(part, Message):
                 messages.append(part.data)
-            elif not answer.done():
-                answer.set_result(part)
+            elif not future.done():
+                future.set_result(part)
 
-        stream = connection.begin(path, heard)
+        stream = connection.begin(path, receive)
         connection.send(stream, writer(type(request))(request), last=True)
         try:
-            end = await answer
+            end = await future
         finally:
             connection.cancel(stream)
         if end.refused or end.text == _CLOSED:
@@ -83,7 +83,7 @@ class Channel:
         if end.code:
             return _error(end)
         if len(messages) != 1:
-            raise Violation(f"gRPC: {len(messages)} messages answer {request}")
+            raise Violation(f"gRPC: {len(messages)} responses to {request}")
         return read(response, messages[0])
 
 
@@ -97,7 +97,7 @@ class Connection:
     response.
 
     - `_arrivals`: when the most recently sent bytes arrive, per direction.
-    - `_heard`: response callbacks, by stream.
+    - `_receivers`: response callbacks, by stream.
     """
 
     def __init__(self, member: SimMember, random: Random) -> None:
@@ -105,7 +105,7 @@ class Connection:
         self._life = member.life
         self._random = random
         self._http2 = GrpcClient(_WINDOW_BYTES)
-        self._heard: dict[int, Heard] = {}
+        self._receivers: dict[int, Receiver] = {}
         self._member_end = _MemberEnd(self)
         self._accepted = self._closed = False
         self._arrivals = {True: 0.0, False: 0.0}
@@ -117,9 +117,9 @@ class Connection:
 
     # -- calls
 
-    def begin(self, path: str, heard: Heard) -> int:
+    def begin(self, path: str, receive: Receiver) -> int:
         stream = self._http2.begin(path)
-        self._heard[stream] = heard
+        self._receivers[stream] = receive
         return stream
 
     def send(self, stream: int, message: bytes, *, last: bool = False) -> None:
@@ -128,7 +128,7 @@ class Connection:
 
     def cancel(self, stream: int) -> None:
         """Cancel a call, unless it has already ended."""
-        self._heard.pop(stream, None)
+        self._receivers.pop(stream, None)
         self._http2.cancel(stream)
         self._flush()
 
@@ -177,15 +177,15 @@ class Connection:
             self._close(refused=False)
             return
         for part in self._http2.receive(data):
-            heard = self._heard.get(part.stream)
-            if heard is not None:
-                heard(part)
+            receive = self._receivers.get(part.stream)
+            if receive is not None:
+                receive(part)
         self._flush()
 
     def _close(self, *, refused: bool) -> None:
         self._closed = True
-        heard, self._heard = self._heard, {}
-        for stream, each in heard.items():
+        receivers, self._receivers = self._receivers, {}
+        for stream, each in receivers.items():
             each(End(stream, UNAVAILABLE, _CLOSED, refused))
 
 
@@ -247,7 +247,7 @@ class _MemberEnd(asyncio.Transport):
 def _error(end: End) -> Exception:
     """The error that the member returned."""
     if end.code == INTERNAL:
-        raise Violation(f"gRPC: a member has met an unexpected error: {end}")
+        raise Violation(f"gRPC: a member returned an unexpected error: {end}")
     return _ERRORS.get(end.text) or OutcomeUnknown(end.text)
 
 

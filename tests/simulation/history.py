@@ -251,7 +251,7 @@ class History:
     # -- events from clients
 
     def begin(self, client: str, member: str, name: str, request: Any) -> Operation:
-        begun = self.journal.note("ask", client, member, name, request)
+        begun = self.journal.note("request", client, member, name, request)
         number = len(self.operations)
         operation = Operation(number, client, member, name, request, begun, self.now())
         self.operations.append(operation)
@@ -259,8 +259,8 @@ class History:
 
     def end(self, operation: Operation, result: Any) -> None:
         """Record a response, or an error that guarantees the request had no effect."""
-        told = repr(result) if not isinstance(result, Exception) else _error(result)
-        operation.ended = self.journal.note("answer", operation.client, operation.number, told)
+        outcome = repr(result) if not isinstance(result, Exception) else _error(result)
+        operation.ended = self.journal.note("response", operation.client, operation.number, outcome)
         operation.ended_at = self.now()
         operation.result = result
 

@@ -47,10 +47,10 @@ class Journal:
 
 
 def _line(time: float, kind: str, who: str, facts: tuple[Any, ...]) -> str:
-    told = " ".join(_told(fact) for fact in facts)
-    return f"{time:10.4f} {who:8} {kind:12} {told}"
+    details = " ".join(_format(fact) for fact in facts)
+    return f"{time:10.4f} {who:8} {kind:12} {details}"
 
 
-def _told(fact: Any) -> str:
+def _format(fact: Any) -> str:
     text = fact if isinstance(fact, str) else repr(fact)
     return text if len(text) <= _FACT_CHARS else text[:_FACT_CHARS] + "..."

@@ -39,7 +39,7 @@ class Keeper:
     - `evidence`: the files that each member has last reported as damaged.
     - `unmounted`: whether most members are running on the wrong, empty directories.
     - `to_be_removed`: members that may be removed at any time.
-    - `asked_to_stop`: members that are expected to exit.
+    - `stop_requested`: members that are expected to exit.
     """
 
     def __init__(
@@ -57,7 +57,7 @@ class Keeper:
         self.evidence: dict[str, Evidence] = {}
         self.unmounted = False
         self.to_be_removed: dict[str, None] = {}
-        self.asked_to_stop: dict[str, None] = {}
+        self.stop_requested: dict[str, None] = {}
         self._admin = Client(cluster, history, random, "admin")
         self._restart_at: dict[str, float] = {}
         self._retired: dict[str, None] = {}
@@ -69,16 +69,16 @@ class Keeper:
     ) -> Awaitable[Any]:
         """Call a method of one member as an operator would."""
 
-        async def asked() -> Any:
+        async def attempt() -> Any:
             result = await self._admin.call(
                 member,
                 lambda parts, done: member.spawn(lambda: call(parts), done),  # type: ignore[arg-type, return-value]
             )
-            told = "lost" if result is LOST else f"{type(result).__name__} {result}"
-            self.history.journal.note("operator", member.name, name, told)
+            outcome = "lost" if result is LOST else f"{type(result).__name__} {result}"
+            self.history.journal.note("operator", member.name, name, outcome)
             return result
 
-        return asked()
+        return attempt()
 
     async def add(self) -> None:
         member = self.cluster.some()
@@ -170,7 +170,7 @@ class Keeper:
         return (
             member.serving
             and not member.shutdown.begun.is_set()
-            and not member.disk.size(f"/{member.name}/member/backend/platter")
+            and not member.disk.size(f"/{member.name}/member/backend/database")
             and all(each.members.is_voter(member.number) for each in (member, leader))
             and member.parts.consensus.applied_index >= self.broken[member.name]
         )
@@ -184,7 +184,7 @@ class Keeper:
         disk.free = ROOM
         member.slowness = 1.0
         self.hurt.pop(member.name, None)
-        self.asked_to_stop.pop(member.name, None)
+        self.stop_requested.pop(member.name, None)
 
     async def _follow_membership(self) -> None:
         """Start added members, retire removed ones, and promote the learners that it added."""
@@ -233,7 +233,7 @@ class Keeper:
             removed = any(each.members.is_removed(number) for each in self.cluster.living()) or (
                 member.state is not None and member.state.replica.applier.members.is_removed(number)
             )
-            if name not in self.asked_to_stop and name not in self.broken and not removed:
+            if name not in self.stop_requested and name not in self.broken and not removed:
                 raise Violation(f"{name} ended by itself")
             return
         hurt = name in self.hurt and isinstance(failure, WalError | OSError)
@@ -262,9 +262,9 @@ class Keeper:
             member.disk.sync_error = member.disk.write_error = None
             member.disk.free = ROOM
 
-    def ask_to_stop(self, member: SimMember) -> None:
+    def request_stop(self, member: SimMember) -> None:
         """Stop the member permanently."""
-        self.asked_to_stop[member.name] = None
+        self.stop_requested[member.name] = None
         self._retired[member.name] = None
         member.call(member.shutdown.stop)
 

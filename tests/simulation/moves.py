@@ -25,7 +25,7 @@ from tests.simulation.sim_network import peer_url
 
 
 def _rot(member: SimMember, data: bytes = b"rotten") -> None:
-    member.disk.replace(f"/{member.name}/member/backend/platter", data)
+    member.disk.replace(f"/{member.name}/member/backend/database", data)
 
 
 def _rename_wal(member: SimMember, old: str, new: str) -> None:
@@ -75,7 +75,7 @@ async def wipe_while_the_others_are_down(operator: Operator) -> None:
     await operator.start(*others)
     await operator.until("the empty cluster has stopped", lambda: "stays down" in str(twin.failure))
     await asyncio.sleep(2.0)
-    if twin.listening or len(twin.platter.rows().tables.get("key", ())) != written - 1:
+    if twin.listening or len(twin.database_file.rows().tables.get("key", ())) != written - 1:
         raise Violation(f"rule 2: {twin.name} has not stayed down with its files")
     await operator.stop(twin)
     operator.ignorant.clear()
@@ -86,7 +86,7 @@ async def wipe_while_the_others_are_down(operator: Operator) -> None:
 
 async def restore_on_some(operator: Operator) -> None:
     """Restore a snapshot on one or two members, and start the rest empty."""
-    state = operator.team[0].platter.state()
+    state = operator.team[0].database_file.state()
     await operator.stop(*operator.team)
     operator.identity, operator.before_auth = None, {}
     operator.team = [operator.host(name, list(NAMES)) for name in NAMES]
@@ -103,10 +103,10 @@ async def _restore(member: SimMember, state: StateFile, source: str) -> None:
     config, seams = member.config(), member.seams()
     backend = Directories.of(config).backend
     make_directory(member.disk, backend)
-    member.disk.open(f"{backend}/platter", create=True).close()
+    member.disk.open(f"{backend}/database", create=True).close()
     member.disk.sync_dir(backend)
     tables = {name: rows for name, rows in state.tables.items() if name not in dropped}
-    member.platter.replace(StateFile(0, 0, tables))
+    member.database_file.replace(StateFile(0, 0, tables))
     opener = Opener(member.disk, seams.backend, seams.wal, seams.faults)
     (await open_data(config, opener, joining=None, source=source)).close()
 
@@ -207,7 +207,9 @@ async def wipe_a_new_voter(operator: Operator) -> None:
     name = random.choice(NAMES)
     await operator.remove(operator.cluster.members[name])
     urls = [peer_url(name)]
-    await operator.insist(lambda parts: parts.member_changes.add(urls, CLUSTER, is_learner=False))
+    await operator.call_with_retry(
+        lambda parts: parts.member_changes.add(urls, CLUSTER, is_learner=False)
+    )
     await asyncio.sleep(1.5)
     holder, lagging = random.sample(operator.team, 2)
     new = operator.host(name, list(NAMES), "existing")

@@ -20,7 +20,7 @@ from tests.simulation.sabotage import Saboteur
 from tests.simulation.sim_cluster import SimCluster, SimMember
 from tests.simulation.sim_network import Link
 from tests.simulation.swarm import Options
-from tests.simulation.workload import KvClient, Lessee
+from tests.simulation.workload import KvClient, LeaseClient
 
 _MEMBERS_MAX = 9
 
@@ -43,7 +43,7 @@ class Nemesis:
         self.options = options
         self.done: Counter[str] = keeper.done
         self._client = KvClient(cluster, history, random, "nemesis", options)
-        self._lessee = Lessee(cluster, history, random, "nl", options)
+        self._lease_client = LeaseClient(cluster, history, random, "nl", options)
         self._clients = 0
         self._saboteur = Saboteur(keeper, random)
 
@@ -115,7 +115,7 @@ class Nemesis:
         member = self.cluster.some()
         if member is None or member.state is None:
             return False
-        self.keeper.asked_to_stop[member.name] = None
+        self.keeper.stop_requested[member.name] = None
         member.call(member.shutdown.stop)
         return None
 
@@ -185,7 +185,7 @@ class Nemesis:
         if leader is None or len(others) < 2:
             return False
         paused = self.random.choice((0.0, 0.0, 0.5, 2.0, 3.0))
-        lease = await self._lessee.grant(leader, 2)
+        lease = await self._lease_client.grant(leader, 2)
         number = getattr(lease, "ID", 0)
         async with asyncio.TaskGroup() as tasks:
             cut = tasks.create_task(self._cut(self._around(leader), paused + 2.0))
@@ -199,7 +199,7 @@ class Nemesis:
                 if hasattr(written, "revision"):
                     reader = self._a_client(paused + 0.3)
                     tasks.create_task(reader._read(leader, RangeRequest(b"k00")))
-                    tasks.create_task(self._lessee.renew(leader, number))
+                    tasks.create_task(self._lease_client.renew(leader, number))
                 await asyncio.sleep(0.1)
         return None
 

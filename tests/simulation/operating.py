@@ -158,7 +158,7 @@ class Operator:
         while not holds():
             if self.cluster.loop.time() > deadline:
                 states = [(m.name, m.listening, str(m.failure)[:200]) for m in self.team]
-                raise Violation(f"liveness: it never comes true that {what}: {states}")
+                raise Violation(f"liveness: timed out waiting until {what}: {states}")
             await asyncio.sleep(poll_seconds)
 
     def is_whole(self) -> bool:
@@ -184,14 +184,14 @@ class Operator:
     async def call(self, method: Callable[[Parts], Awaitable[Any]]) -> Any:
         """Call a method on the leader, as root. Return its result or its error."""
         await self.until("there is a leader", lambda: self.leader and self.leader.listening)
-        answer: asyncio.Future[Any] = self.cluster.loop.create_future()
+        response: asyncio.Future[Any] = self.cluster.loop.create_future()
         leader = self.leader
         assert leader is not None
-        leader.spawn(lambda: method(leader.parts), answer.set_result)  # type: ignore[arg-type, return-value]
-        await asyncio.wait([answer], timeout=10)
-        return answer.result() if answer.done() else ApplyError("no response")
+        leader.spawn(lambda: method(leader.parts), response.set_result)  # type: ignore[arg-type, return-value]
+        await asyncio.wait([response], timeout=10)
+        return response.result() if response.done() else ApplyError("no response")
 
-    async def insist(self, method: Callable[[Parts], Awaitable[Any]]) -> Any:
+    async def call_with_retry(self, method: Callable[[Parts], Awaitable[Any]]) -> Any:
         for _ in range(30):
             if not isinstance(result := await self.call(method), Exception):
                 return result
@@ -200,7 +200,7 @@ class Operator:
 
     async def write(self) -> None:
         key = b"k%d" % len(self.keys)
-        await self.insist(lambda parts: parts.consensus.ask(PutRequest(key, b"v")))
+        await self.call_with_retry(lambda parts: parts.consensus.ask(PutRequest(key, b"v")))
         self.keys.append(key)
 
     async def stop(self, *members: SimMember) -> None:
@@ -228,7 +228,9 @@ class Operator:
     async def add(self, name: str) -> SimMember:
         """Add a learner, and promote it as soon as it has caught up, as kubeadm does."""
         urls = [peer_url(name)]
-        await self.insist(lambda parts: parts.member_changes.add(urls, CLUSTER, is_learner=True))
+        await self.call_with_retry(
+            lambda parts: parts.member_changes.add(urls, CLUSTER, is_learner=True)
+        )
         member = self.host(name, [*(each.name for each in self.team), name], "existing")
         await self.start(member, gap=0.0)
         await self.until("the learner serves", lambda: member.listening)
@@ -244,7 +246,7 @@ class Operator:
         self.team.remove(member)
         if member.serving and member.parts.consensus.is_leader:
             await self.stop(member)
-        await self.insist(lambda parts: parts.member_changes.remove(number, CLUSTER))
+        await self.call_with_retry(lambda parts: parts.member_changes.remove(number, CLUSTER))
         await self.stop(member)
         del self.cluster.members[member.name]
 
@@ -267,7 +269,7 @@ class Operator:
         self.before_auth = {member.name: member.copy_volume() for member in self.team}
         requests = UserAddRequest("root"), AuthRoleAddRequest("root")
         for request in (*requests, AuthUserGrantRoleRequest("root", "root"), AuthEnableRequest()):
-            await self.insist(lambda parts, request=request: parts.consensus.ask(request))
+            await self.call_with_retry(lambda parts, request=request: parts.consensus.ask(request))
         await self.write()
         await self.settle()
         self.identity = identity_of(self.team[0])

@@ -30,4 +30,4 @@ _QUOTAS = (
     ),
 )
 
-BUGS: dict[str, Bug] = {each.name: each._replace(needs="rationers") for each in _QUOTAS}
+BUGS: dict[str, Bug] = {each.name: each._replace(needs="quota_clients") for each in _QUOTAS}

@@ -81,7 +81,7 @@ class Promises:
         transport, raft = parts.driver._transport, parts.driver._node.raft
         send = transport.send
 
-        def heard(messages: Sequence[Message]) -> None:
+        def check_sent(messages: Sequence[Message]) -> None:
             self._check_held(member, raft)
             if raft.role == Role.LEADER:
                 self._leads(member.name, raft)
@@ -90,7 +90,7 @@ class Promises:
                     self._given(member.name, parts.consensus.member_id, message)
             send(messages)
 
-        transport.send = heard  # type: ignore[method-assign]
+        transport.send = check_sent  # type: ignore[method-assign]
 
     def _given(self, name: str, own: int, message: Message) -> None:
         term = message.term

@@ -52,7 +52,7 @@ class Saboteur:
     async def damage(self, member: SimMember) -> bool:
         """Inject one fault. Return False if the one that was drawn is not possible now."""
         kind, keeper = self._random.choice(KINDS), self._keeper
-        if kind in ("delete log", "wipe") and not self._is_remembered(member):
+        if kind in ("delete log", "wipe") and not self._is_known_to_peers(member):
             return False
         keeper.history.journal.note("damage", member.name, kind)
         keeper.damaged(member)
@@ -89,7 +89,7 @@ class Saboteur:
 
     def _rot(self, member: SimMember) -> bool:
         """Make the database fail its checks at every later start."""
-        path = f"/{member.name}/member/backend/platter"
+        path = f"/{member.name}/member/backend/database"
         if member.disk.exists(path):
             member.disk.replace(path, b"rotten")
         return member.disk.exists(path)
@@ -118,11 +118,11 @@ class Saboteur:
             replay.state(folder)
         except CorruptWal:
             return True
-        if replay.last_index >= member.platter.applied[0]:
+        if replay.last_index >= member.database_file.applied[0]:
             self._keeper.forgot(member)  # It looks like a torn write.
         return True
 
-    def _is_remembered(self, member: SimMember) -> bool:
+    def _is_known_to_peers(self, member: SimMember) -> bool:
         """Whether the peers in its flags will tell an empty member that it has started before."""
         others = [each for each in self._cluster.members.values() if each is not member]
         flags = " ".join(member.settings)
@@ -139,7 +139,7 @@ class Saboteur:
         keeper, members = self._keeper, list(self._cluster.members.values())
         if keeper.broken or len(self.expendable()) != len(members):
             return False
-        if not all(map(self._is_remembered, members)):
+        if not all(map(self._is_known_to_peers, members)):
             return False
         self._random.shuffle(members)
         empty, rest = members[: len(members) // 2 + 1], members[len(members) // 2 + 1 :]
@@ -176,7 +176,7 @@ def _started(member: SimMember) -> list[str]:
 
     Its database is synced, as the kernel may do at any time, so that a power cut cannot undo that.
     """
-    member.platter.sync()
-    members = Members(MemoryBackend(member.platter.rows()))
+    member.database_file.sync()
+    members = Members(MemoryBackend(member.database_file.rows()))
     members.restore()
     return [m.peerURLs[0] for m in members.list() if m.name or members.repair_of(m.ID).count]

@@ -36,7 +36,7 @@ class StateFile(msgspec.Struct):
     tables: dict[str, list[Row]]
 
 
-class Platter:
+class DatabaseFile:
     """A member's on-disk database. Power loss may drop commits in `unsynced`, newest first."""
 
     def __init__(self) -> None:
@@ -90,7 +90,7 @@ class _Info(NamedTuple):
 
 
 class SimBackend(MemoryBackend):
-    """Stands in for `mvcc.lmdb.backend.LmdbBackend`, on top of a `Platter`.
+    """Stands in for `mvcc.lmdb.backend.LmdbBackend`, on top of a `DatabaseFile`.
 
     `seconds()` returns the duration of the next commit. `effects` is a CRC-32 of all changes since
     it was last reset to 0.
@@ -98,7 +98,7 @@ class SimBackend(MemoryBackend):
 
     def __init__(
         self,
-        platter: Platter,
+        database_file: DatabaseFile,
         disk: Disk,
         *,
         seconds: Callable[[], float],
@@ -107,9 +107,9 @@ class SimBackend(MemoryBackend):
         hit: Callable[[str], None] = lambda name: None,
     ) -> None:
         # LMDB syncs on open, because a previous process may have left commits in the page cache.
-        platter.sync()
-        super().__init__(platter.rows(), platter.applied, hold=True)
-        self._platter = platter
+        database_file.sync()
+        super().__init__(database_file.rows(), database_file.applied, hold=True)
+        self._file = database_file
         self._disk = disk
         self._seconds = seconds
         self._batch_seconds = batch_seconds
@@ -155,7 +155,7 @@ class SimBackend(MemoryBackend):
             batch.opened_at = now if batch.opened_at is None else batch.opened_at
             if now - batch.opened_at >= self._batch_seconds:
                 self._begin()
-        elif self._platter.unsynced and now - self._committed_at >= IDLE_SECONDS:
+        elif self._file.unsynced and now - self._committed_at >= IDLE_SECONDS:
             self.force_commit()
 
     def _begin(self) -> None:
@@ -170,10 +170,10 @@ class SimBackend(MemoryBackend):
             return
         self._hit("backend.before_commit")
         batch = self._store_batch()
-        self._platter.commit(batch)
+        self._file.commit(batch)
         self._committed_at = self._loop.time()
         if batch.sync:
-            self._platter.sync()
+            self._file.sync()
             self.durable_index = batch.index
         size = self.size()
         self._on_commit(
@@ -185,20 +185,20 @@ class SimBackend(MemoryBackend):
             done()
 
     def kill(self) -> None:
-        """The process was killed: no later write reaches the platter."""
+        """The process was killed: no later write reaches the database file."""
         self._dead = True
 
     def close(self) -> None:
         """Write and sync all complete entries, leaving out a partially applied one."""
         if not self._dead and not self._in_entry:
-            self._platter.commit(self._close_batch())
-            self._platter.sync()
+            self._file.commit(self._close_batch())
+            self._file.sync()
         self._dead = True
 
     # Snapshots
 
     def snapshot(self, owner: str = "snapshot") -> MemoryRows:
-        return self._platter.rows()
+        return self._file.rows()
 
     def info(self) -> _Info:
         return _Info(self._rebuilding, 0)
@@ -208,7 +208,7 @@ class SimBackend(MemoryBackend):
 
     def defragment(self, done: Callable[[Exception | None], None]) -> None:
         if self._rebuilding:
-            error = BackendFailed("memory", f"{self._rebuilding} is under way")
+            error = BackendFailed("memory", f"{self._rebuilding} is in progress")
             self._loop.call_soon(done, error)
             return
         self._rebuilding = "defrag"
@@ -228,11 +228,11 @@ class SimBackend(MemoryBackend):
 
         def finished() -> None:
             self._hit("install.before_current")
-            platter, superseded = self._platter, self._open
-            platter.replace(msgspec.msgpack.decode(self._disk.read(path), type=StateFile))
-            self._replace_rows(platter.rows(), platter.applied)
+            database_file, superseded = self._file, self._open
+            database_file.replace(msgspec.msgpack.decode(self._disk.read(path), type=StateFile))
+            self._replace_rows(database_file.rows(), database_file.applied)
             self._bytes_max = max(self._bytes_max, self._rows.bytes)
-            self.durable_index = platter.applied[0]
+            self.durable_index = database_file.applied[0]
             self._hit("install.after_current")
             self._disk.remove(path)
             self._rebuilding = ""
@@ -244,10 +244,10 @@ class SimBackend(MemoryBackend):
 
 
 class SimStateCopy:
-    """Implements `raft.net.transport.SnapshotSource` over a platter."""
+    """Implements `raft.net.transport.SnapshotSource` over a database file."""
 
     def __init__(self, backend: SimBackend) -> None:
-        state = backend._platter.state()
+        state = backend._file.state()
         self._data = msgspec.msgpack.encode(state)
         self._at = 0
         self.size = len(self._data)

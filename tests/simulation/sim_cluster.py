@@ -25,8 +25,8 @@ from esker.node.server.sniffer import Sniffer
 from esker.raft.wal.wal import Wal
 from tests.faulty_disk import Directory
 from tests.simulation.journal import Journal
-from tests.simulation.sim_backend import Platter, SimBackend, SimStateCopy, faults_in
-from tests.simulation.sim_discovery import Answer, SimDiscovery
+from tests.simulation.sim_backend import DatabaseFile, SimBackend, SimStateCopy, faults_in
+from tests.simulation.sim_discovery import Responder, SimDiscovery
 from tests.simulation.sim_disk import SimDisk
 from tests.simulation.sim_loop import Killed, Life, SimLoop
 from tests.simulation.sim_network import Network, SimTransport, peer_url
@@ -73,11 +73,11 @@ class Volume(NamedTuple):
     """Everything that a member stores."""
 
     root: Directory
-    platter: Platter
+    database_file: DatabaseFile
 
     @classmethod
     def empty(cls) -> Volume:
-        return cls(Directory(), Platter())
+        return cls(Directory(), DatabaseFile())
 
 
 class _Port:
@@ -116,7 +116,7 @@ class _NoPort:
 
 
 class SimMember:
-    """One member across restarts. Only its disk and its platter survive a crash.
+    """One member across restarts. Only its disk and its database file survive a crash.
 
     `kill_at` is a failpoint name and a hit count at which the process dies. With `kill_with_power`,
     the machine loses power then, and at `disk.cut_at`. `slowness` multiplies disk latency.
@@ -129,7 +129,7 @@ class SimMember:
         self.disk = SimDisk()
         self.disk.on_change = lambda number: cluster.journal.note("disk", name, number) and None
         self.disk.on_cut = lambda: self._die(power=self.kill_with_power)
-        self.platter = Platter()
+        self.database_file = DatabaseFile()
         self.life = Life(name)
         self.life.alive = False
         self.down = True
@@ -140,7 +140,7 @@ class SimMember:
         """The components of the latest process that started Raft."""
         self.failure: BaseException | None = None
         self.number = 0
-        self.answer: Answer | None = None
+        self.responder: Responder | None = None
         """Set while the process responds to discovery without running Raft."""
         self.calls: dict[asyncio.Task[None], None] = {}
         """In-flight client requests, each waiting for its response in a task."""
@@ -174,18 +174,18 @@ class SimMember:
 
     @property
     def volume(self) -> Volume:
-        return Volume(self.disk.root, self.platter)
+        return Volume(self.disk.root, self.database_file)
 
     @volume.setter
     def volume(self, volume: Volume) -> None:
         assert self.down, f"{self.name} runs"
-        self.disk.root, self.platter = volume
+        self.disk.root, self.database_file = volume
 
     def copy_volume(self) -> Volume:
         """What a kill at this instant would leave."""
-        platter = Platter()
-        platter.replace(self.platter.state())
-        return Volume(self.disk.root.copy(), platter)
+        database_file = DatabaseFile()
+        database_file.replace(self.database_file.state())
+        return Volume(self.disk.root.copy(), database_file)
 
     def start(self) -> None:
         """Start a process from whatever is currently on the disk."""
@@ -194,7 +194,7 @@ class SimMember:
         self.life = Life(self.name)
         self.lives += 1
         memory = self.failure.memory if isinstance(self.failure, Restart) else None
-        self.member = self.state = self.failure = self.kill_at = self.answer = None
+        self.member = self.state = self.failure = self.kill_at = self.responder = None
         self.shutdown = Shutdown()
         self.calls = {}
         self.server = None
@@ -219,7 +219,7 @@ class SimMember:
         left = [str(task.get_coro()) for task in life.unfinished()[1:]]
         cluster.observer.ended(self, left)
         cluster.journal.note("end", self.name, type(self.failure).__name__)
-        cluster.network.ended(self.name, told=True)
+        cluster.network.ended(self.name, refuses_connections=True)
         cluster.later(self._buried, life, False)
 
     def pause(self, seconds: float) -> bool:
@@ -252,7 +252,7 @@ class SimMember:
         if self.state is not None:
             backend: Any = self.state.replica.backend
             backend.kill()
-        self.cluster.network.ended(self.name, told=not power)
+        self.cluster.network.ended(self.name, refuses_connections=not power)
         self.cluster.later(self._buried, life, power)
 
     def _buried(self, life: Life, power: bool) -> None:
@@ -263,7 +263,7 @@ class SimMember:
         random = self.cluster.random
         if power:
             self.disk.crash(random)
-            self.platter.power_cut(random.randrange(len(self.platter.unsynced) + 1))
+            self.database_file.power_cut(random.randrange(len(self.database_file.unsynced) + 1))
         else:
             self.disk.unlock()
         self.disk.cut_at = None
@@ -329,14 +329,14 @@ class SimMember:
             on_commit: Any = lambda stats: None,
             **_: Any,
         ) -> SimBackend:
-            if not disk.exists(f"{path}/platter"):  # The directory is new, or was moved aside.
-                disk.open(f"{path}/platter", create=True).close()
+            if not disk.exists(f"{path}/database"):  # The directory is new, or was moved aside.
+                disk.open(f"{path}/database", create=True).close()
                 disk.sync_dir(path)
-                self.platter = Platter()
-            if disk.size(f"{path}/platter"):
+                self.database_file = DatabaseFile()
+            if disk.size(f"{path}/database"):
                 raise CorruptionError(f"{path} is damaged")
             return SimBackend(
-                self.platter,
+                self.database_file,
                 disk,
                 seconds=lambda: self._slowed(cluster.commit_seconds()),
                 batch_seconds=limits.seconds,

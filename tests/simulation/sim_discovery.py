@@ -16,8 +16,8 @@ if TYPE_CHECKING:
     from tests.simulation.sim_cluster import SimMember
 
 
-class Answer(NamedTuple):
-    """What a process without an identity replies, and where it gets the asker's description."""
+class Responder(NamedTuple):
+    """What a process without an identity replies, and where it gets the caller's description."""
 
     description: Callable[[], bytes]
     told: Callable[[bytes], None]
@@ -44,9 +44,9 @@ class SimDiscovery:
             return None
         if network.random.random() < network.faults.loss:
             return None
-        if answer := other.answer:
-            reply = HelloReply(VERSION, Verdict.ACCEPTED, description=answer.description())
-            told, context = answer.told, answer.context
+        if responder := other.responder:
+            reply = HelloReply(VERSION, Verdict.ACCEPTED, description=responder.description())
+            told, context = responder.told, responder.context
         elif endpoint := network.endpoints.get(host):
             ids, description = (
                 (other.parts.cluster_id, other.number),
@@ -65,9 +65,11 @@ class SimDiscovery:
     async def answering(
         self, _urls: Iterable[str], description: Callable[[], bytes], told: Callable[[bytes], None]
     ) -> AsyncIterator[None]:
-        answer = self._member.answer = Answer(description, told, contextvars.copy_context())
+        responder = self._member.responder = Responder(
+            description, told, contextvars.copy_context()
+        )
         try:
             yield
         finally:
-            if self._member.answer is answer:
-                self._member.answer = None
+            if self._member.responder is responder:
+                self._member.responder = None

@@ -84,16 +84,16 @@ class Network:
         for endpoint in self.endpoints.values():
             endpoint.arrival.clear()
 
-    def ended(self, host: str, *, told: bool) -> None:
+    def ended(self, host: str, *, refuses_connections: bool) -> None:
         """Record that the process on `host` has exited.
 
-        With `told`, its machine is still up and refuses connections, so peers notice immediately.
+        With `refuses_connections`, its machine is still up, so peers notice immediately.
         """
         endpoint = self.endpoints.pop(host, None)
-        if endpoint is None or not told:
+        if endpoint is None or not refuses_connections:
             return
         for peer in self.endpoints.values():
-            peer.refused(host)
+            peer.connection_refused(host)
 
     def reaches(self, sender: str, receiver: str) -> bool:
         return (sender, receiver) not in self.cut and receiver in self.endpoints
@@ -132,7 +132,7 @@ class SimTransport:
         """The latest arrival time per receiver. Later messages must not arrive before it."""
         self._told_unreachable: dict[int, float] = {}
         self._tasks: dict[asyncio.Task[None], None] = {}
-        self._asked: dict[asyncio.Future[bytes], int] = {}
+        self._pending_calls: dict[asyncio.Future[bytes], int] = {}
         self._context = contextvars.copy_context()
 
     async def start(self, receiver: MessageReceiver) -> None:
@@ -154,8 +154,10 @@ class SimTransport:
         peers = self.membership.peers
         for member in [each for each in self._peers if each not in peers]:
             del self._peers[member]
-            for answer in [each for each, asked in self._asked.items() if asked == member]:
-                answer.cancel()
+            for future in [
+                each for each, callee in self._pending_calls.items() if callee == member
+            ]:
+                future.cancel()
             self._loop.call_soon(self._receiver.gone, member)
         for member in peers:
             self._peers.setdefault(member, self._loop.time())
@@ -238,9 +240,9 @@ class SimTransport:
             self._loop.call_soon(self._receive, sender, data, description, context=self._context)
         elif self._network.endpoints.get(sender.name) is sender:
             self._loop.call_soon(sender._lost, to, context=sender._context)
-            sender.refused_by(self, to, verdict)
+            sender.rejected_by(self, to, verdict)
 
-    def refused_by(self, peer: SimTransport, to: int, verdict: Verdict) -> None:
+    def rejected_by(self, peer: SimTransport, to: int, verdict: Verdict) -> None:
         """`peer` rejects this member's connection. If the reason is that it does not know this
         member, it learns the membership from the end of the handshake.
         """
@@ -248,7 +250,7 @@ class SimTransport:
         if now < self._connect_again_at.get(to, 0.0) or not network.reaches(peer.name, self.name):
             return
         self._connect_again_at[to] = now + _REDIAL_SECONDS
-        network.journal.note("refused", self.name, peer.name, verdict.name)
+        network.journal.note("rejected", self.name, peer.name, verdict.name)
         later = partial(self._loop.call_later, network.latency(self.name, peer.name))
         if verdict == Verdict.REMOVED_SENDER:
             later(self.membership.was_removed, context=self._context)
@@ -279,7 +281,7 @@ class SimTransport:
         try:
             self.membership.learn(sender._member, description)
         except ValueError:
-            self._network.journal.note("refused", sender.name, self.name, "description")
+            self._network.journal.note("rejected", sender.name, self.name, "description")
             self._accepted[sender] = sender._accepted[self] = False
         else:
             self._accepted[sender] = True
@@ -293,7 +295,7 @@ class SimTransport:
             self._told_unreachable[to] = now
             self._receiver.unreachable(to)
 
-    def refused(self, host: str) -> None:
+    def connection_refused(self, host: str) -> None:
         """The process on `host` has exited, and its machine refuses connections."""
         for member in [each for each in self._peers if self._host(each) == host]:
             seconds = self._network.latency(host, self.name)
@@ -360,31 +362,31 @@ class SimTransport:
 
     async def call(self, member: int, kind: int, body: bytes, seconds: float = 5.0) -> bytes:
         network = self._network
-        network.journal.note("question", self.name, member, kind, body)
+        network.journal.note("call", self.name, member, kind, body)
         peer = self._process(member)
-        answer: asyncio.Future[bytes] = self._loop.create_future()
-        self._asked[answer] = member
+        future: asyncio.Future[bytes] = self._loop.create_future()
+        self._pending_calls[future] = member
         self._loop.call_later(
             network.latency(self.name, self._host(member)),
-            self._ask,
+            self._deliver_call,
             member,
             kind,
             body,
-            answer,
+            future,
             context=network.context,
         )
         deadline = self._loop.time() + seconds
-        while not answer.done():
+        while not future.done():
             left = deadline - self._loop.time()
             broken = self._process(member) is not peer or not self._connected(member)
             if left <= 0 or broken:
-                answer.cancel()
+                future.cancel()
             else:
-                await asyncio.wait([answer], timeout=min(left, _BROKEN_SECONDS))
-        del self._asked[answer]
-        if answer.cancelled():
-            raise PeerUnavailable(f"no answer from {member:x}")
-        return answer.result()
+                await asyncio.wait([future], timeout=min(left, _BROKEN_SECONDS))
+        del self._pending_calls[future]
+        if future.cancelled():
+            raise PeerUnavailable(f"no response from {member:x}")
+        return future.result()
 
     def _connected(self, member: int) -> bool:
         network, peer = self._network, self._process(member)
@@ -392,14 +394,16 @@ class SimTransport:
             return False
         return network.reaches(self.name, peer.name) and network.reaches(peer.name, self.name)
 
-    def _ask(self, member: int, kind: int, body: bytes, answer: asyncio.Future[bytes]) -> None:
+    def _deliver_call(
+        self, member: int, kind: int, body: bytes, future: asyncio.Future[bytes]
+    ) -> None:
         network = self._network
         peer, sender = self._process(member), self._member
-        if peer is None or answer.done():
+        if peer is None or future.done():
             return
         if not network.reaches(self.name, peer.name):
             # TCP retransmits until the caller abandons the connection.
-            self._loop.call_later(_RESEND_SECONDS, self._ask, member, kind, body, answer)
+            self._loop.call_later(_RESEND_SECONDS, self._deliver_call, member, kind, body, future)
             return
 
         async def served() -> None:
@@ -407,22 +411,22 @@ class SimTransport:
                 result: bytes | CallFailed = await peer._receiver.serve(sender, kind, body)
             except CallFailed as error:
                 result = error
-            peer._reply(self, answer, result)
+            peer._reply(self, future, result)
 
         # A paused process receives the call when it resumes.
         self._loop.call_soon(lambda: peer._spawn(served()), context=peer._context)
 
     def _reply(
-        self, caller: SimTransport, answer: asyncio.Future[bytes], result: bytes | CallFailed
+        self, caller: SimTransport, future: asyncio.Future[bytes], result: bytes | CallFailed
     ) -> None:
         network, sender = self._network, caller.name
-        if answer.done():
+        if future.done():
             return
         if not network.reaches(self.name, sender):
-            self._loop.call_later(_RESEND_SECONDS, self._reply, caller, answer, result)
+            self._loop.call_later(_RESEND_SECONDS, self._reply, caller, future, result)
             return
         seconds = network.latency(self.name, sender)
-        self._loop.call_later(seconds, self._answered, answer, result, context=caller._context)
+        self._loop.call_later(seconds, self._resolve, future, result, context=caller._context)
 
     def _spawn(self, coroutine: Coroutine[Any, Any, None]) -> None:
         task = self._loop.create_task(coroutine)
@@ -430,11 +434,11 @@ class SimTransport:
         task.add_done_callback(lambda task: self._tasks.pop(task, None))
 
     @staticmethod
-    def _answered(answer: asyncio.Future[bytes], result: bytes | CallFailed) -> None:
-        if answer.done():
+    def _resolve(future: asyncio.Future[bytes], result: bytes | CallFailed) -> None:
+        if future.done():
             return
         if isinstance(result, CallFailed):
-            answer.set_exception(result)
-            answer.exception()  # Mark the error as retrieved, in case the caller has died.
+            future.set_exception(result)
+            future.exception()  # Mark the error as retrieved, in case the caller has died.
         else:
-            answer.set_result(result)
+            future.set_result(result)

@@ -39,7 +39,7 @@ from esker.node.runtime import scheduler
 from esker.node.server.grpc import stream as grpc_stream
 from esker.node.services import auth
 from esker.raft.driver import checkpoints
-from tests.simulation import checkers, rationing
+from tests.simulation import checkers, quota_client
 from tests.simulation.accounts import ROOT
 from tests.simulation.administering import USERS, Administrator
 from tests.simulation.history import History, Violation
@@ -52,7 +52,7 @@ from tests.simulation.sim_loop import Life, SimLoop
 from tests.simulation.swarm import OPERATOR_SEEDS, Options, draw
 from tests.simulation.watchdog import Watchdog
 from tests.simulation.watching import Listener, Watcher
-from tests.simulation.workload import KvClient, Lessee, Locker
+from tests.simulation.workload import KvClient, LeaseClient, Locker
 
 SECONDS = 8.0
 """The default duration of the faults, in simulated seconds."""
@@ -64,7 +64,7 @@ _BACKOFF_SECONDS = 2
 _LAST_EVENTS = 60
 _PROGRESS_SEEDS = 20
 """The number of seeds between progress lines when the output is not a terminal."""
-_REFUSALS = ("NoSpace", "PrefixQuotaExceeded", "KeyNotFound", "Compacted", "FutureRevision")
+_REJECTIONS = ("NoSpace", "PrefixQuotaExceeded", "KeyNotFound", "Compacted", "FutureRevision")
 """Errors that count as valid responses."""
 _TABLES = (
     *("key", "lease", "alarm", "members", "members_removed", "cluster"),
@@ -118,7 +118,7 @@ class Simulation:
         for module, name, value in (
             (checkpoints, "PAUSE_SECONDS", options.truncation_pause),
             (steps, "SLICE_BYTES", options.slice_bytes),
-            (prefix_quotas, "COUNT_KEYS", rationing.COUNT_KEYS),
+            (prefix_quotas, "COUNT_KEYS", quota_client.COUNT_KEYS),
             (scheduler, "ITERATION_SECONDS", options.turn_seconds),
             (grpc_stream, "BACKLOG_BYTES", _OUTBOX_BYTES),
             (repair, "BACKOFF_SECONDS_MAX", _BACKOFF_SECONDS),
@@ -133,10 +133,10 @@ class Simulation:
         self.nemesis = Nemesis(cluster, self.keeper, self.history, random, options)
         self.watchdog = Watchdog(cluster, self.history)
         self.clients: list[
-            KvClient | Lessee | Locker | Watcher | Administrator | rationing.Rationer
+            KvClient | LeaseClient | Locker | Watcher | Administrator | quota_client.QuotaClient
         ] = []
         self.stage = "start"
-        self._rest = checkers.Rest(0, -1, [])
+        self._compacted_state = checkers.CompactedState(0, -1, [])
 
     # -- sim_cluster.Observer
 
@@ -165,7 +165,7 @@ class Simulation:
         counts = Counter({f"entry: {kind}": n for kind, n in history.kinds.items()})
         counts.update({f"fault: {kind}": n for kind, n in self.nemesis.done.items()})
         counts["operations"] = len(history.operations)
-        counts["answered"] = sum(operation.ended is not None for operation in history.operations)
+        counts["completed"] = sum(operation.ended is not None for operation in history.operations)
         counts["entries"] = len(history.entries)
         counts["terms with a leader"] = len(history.leaders)
         return counts
@@ -268,11 +268,11 @@ class Simulation:
         kinds = (
             ("c", KvClient, options.clients),
             ("w", Watcher, options.watchers),
-            ("l", Lessee, options.lessees),
+            ("l", LeaseClient, options.lease_clients),
             ("x", Locker, options.lockers),
             ("a", Administrator, options.administrators),
             ("h", Listener, options.listeners),
-            ("q", rationing.Rationer, options.rationers),
+            ("q", quota_client.QuotaClient, options.quota_clients),
         )
         for letter, kind, count in kinds:
             for number in range(1, count + 1):
@@ -286,7 +286,7 @@ class Simulation:
         for each in self.clients:
             if isinstance(each, Listener):
                 each.user = self.random.choice(USERS)
-            elif isinstance(each, KvClient | Lessee):
+            elif isinstance(each, KvClient | LeaseClient):
                 each.user = self.random.choice((ROOT, *USERS))
 
     async def _joined(self, tasks: list[asyncio.Task[None]]) -> None:
@@ -323,19 +323,19 @@ class Simulation:
             )
             if member.name not in members or member.parts.consensus.is_learner:
                 continue
-            for ask in (prover._put, prover._get):
+            for attempt in (prover._put, prover._get):
                 for _ in range(10):
-                    result = await ask(member)
+                    result = await attempt(member)
                     if not isinstance(result, Exception) and hasattr(result, "revision"):
                         break
-                    if type(result).__name__ in _REFUSALS:
+                    if type(result).__name__ in _REJECTIONS:
                         await self.keeper.clear_alarms()
                         break
                     await asyncio.sleep(0.5)
                     if member.name not in members:
                         break
                 else:
-                    raise Violation(f"liveness: {member.name} answers {result!r} after healing")
+                    raise Violation(f"liveness: {member.name} returns {result!r} after healing")
 
     async def _leases_end(self) -> None:
         """Clients have stopped renewing their leases, so all leases must expire."""
@@ -368,14 +368,14 @@ class Simulation:
                     )
         store = first.parts.replica.store
         rows = [key for key, _ in first.parts.replica.backend.rows("key")]  # type: ignore[attr-defined]
-        self._rest = checkers.Rest(store.current_rev, store.compact_rev, rows)
+        self._compacted_state = checkers.CompactedState(store.current_rev, store.compact_rev, rows)
 
     async def _stop_all(self) -> None:
         self.stage = "stop"
         members = list(self.cluster.members.values())
         await self._until("no member has a pending request", self._idle)
         for member in members:
-            self.keeper.ask_to_stop(member)
+            self.keeper.request_stop(member)
         await self._until("all members are down", lambda: all(each.down for each in members))
 
     def _idle(self) -> bool:
@@ -392,7 +392,7 @@ class Simulation:
         while not holds():
             if self.loop.time() > deadline:
                 states = [_state(member) for member in self.cluster.members.values()]
-                raise Violation(f"liveness: it never comes true that {what}: {states}")
+                raise Violation(f"liveness: timed out waiting until {what}: {states}")
             await asyncio.sleep(0.1)
 
     def _check_history(self) -> None:
@@ -401,11 +401,11 @@ class Simulation:
         logs = [log for each in self.clients if isinstance(each, Watcher) for log in each.logs]
         checkers.check_watches(story, logs, story.model.revision)
         checkers.check_leases(story)
-        checkers.check_rows(story, self._rest)
-        checkers.check_rights(story)
+        checkers.check_rows(story, self._compacted_state)
+        checkers.check_permissions(story)
         for each in self.clients:
             if isinstance(each, Listener):
-                checkers.check_hearings(story, each.hearings)
+                checkers.check_watch_permissions(story, each.audits)
 
 
 def _state(member: SimMember) -> tuple[object, ...]:

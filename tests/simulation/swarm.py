@@ -58,7 +58,7 @@ class Options:
     members: int
     clients: int
     watchers: int
-    lessees: int
+    lease_clients: int
     lockers: int
     keys: int
     think: float
@@ -74,7 +74,7 @@ class Options:
     truncation_pause: float
     administrators: int
     listeners: int
-    rationers: int
+    quota_clients: int
     grpc: bool
     rejoins: bool = False
     duration: float = 1.0
@@ -111,11 +111,11 @@ def _for_repairs(options: Options, random: Random) -> Options:
         members=random.choice((3, 3, 3, 3, 3, 5)),
         clients=1,
         watchers=0,
-        lessees=0,
+        lease_clients=0,
         lockers=0,
         administrators=0,
         listeners=0,
-        rationers=0,
+        quota_clients=0,
         grpc=False,
         keys=3,
         think=0.3,
@@ -141,7 +141,7 @@ def _draw(seed: int, random: Random) -> Options:
         members=random.choice((1, 3, 3, 3, 3, 5, 5, 7)),
         clients=random.randint(2, 6),
         watchers=random.randint(0, 4),
-        lessees=random.randint(0, 3),
+        lease_clients=random.randint(0, 3),
         lockers=random.choice((0, 0, 2, 3)),
         keys=random.choice((3, 8, 20)),
         think=random.choice((0.01, 0.05, 0.2)),
@@ -159,7 +159,7 @@ def _draw(seed: int, random: Random) -> Options:
         truncation_pause=random.choice((0.1, 0.1, 2.0, 30.0)),
         administrators=1 if accounts else 0,
         listeners=2 if accounts else 0,
-        rationers=1 if seed % 5 == 2 else 0,
+        quota_clients=1 if seed % 5 == 2 else 0,
         grpc=seed % 4 == 1,
         settings=_settings(random),
     )

@@ -86,29 +86,29 @@ async def lose_writes(cluster: SimCluster, story: Story) -> tuple[SimMember, ...
     b, other = (each for each in cluster.members.values() if each is not leader)
     a, c = (other, leader) if story.same_term else (leader, other)
     await asyncio.sleep(2)
-    older = copy.deepcopy((b.disk.root, b.platter))
+    older = copy.deepcopy((b.disk.root, b.database_file))
     await kill(c)
     await until(lambda: cluster.leader)
     await elect(cluster, story.lost_elections)
     await put(cluster, b"lost", story.lost_puts)
     await kill(a, b)
-    b.disk.root, b.platter = older
+    b.disk.root, b.database_file = older
     b.disk.unlock()
     return a, b, c
 
 
-async def keep_reading(member: SimMember, answers: list[object]) -> None:
-    """Ask for linearizable reads as long as `member` runs. A confirmed read is answered None."""
+async def keep_reading(member: SimMember, responses: list[object]) -> None:
+    """Request linearizable reads as long as `member` runs. A confirmed read returns None."""
     while member.alive:
         if member.serving:
-            member.call(member.parts.consensus.linearizable, answers.append)
+            member.call(member.parts.consensus.linearizable, responses.append)
         await asyncio.sleep(0.01)
 
 
 async def member_returns(cluster: SimCluster, story: Story) -> None:
     a, b, c = await lose_writes(cluster, story)
-    rows = dict(a.platter.rows().tables[KEY])
-    answers: list[object] = []
+    rows = dict(a.database_file.rows().tables[KEY])
+    responses: list[object] = []
     b.start()
     c.start()
     await until(lambda: cluster.leader, 0.0001)
@@ -119,12 +119,12 @@ async def member_returns(cluster: SimCluster, story: Story) -> None:
     assert cluster.leader is not None
     term = cluster.leader.parts.consensus.term
     a.start()
-    reading = asyncio.create_task(keep_reading(a, answers))
-    await until(lambda: a.down or None in answers)
+    reading = asyncio.create_task(keep_reading(a, responses))
+    await until(lambda: a.down or None in responses)
     reading.cancel()
-    assert None not in answers, "A served a linearizable read"
+    assert None not in responses, "A served a linearizable read"
     assert "the only copy" in str(a.failure)
-    assert dict(a.platter.rows().tables[KEY]) == rows
+    assert dict(a.database_file.rows().tables[KEY]) == rows
 
     await until(lambda: cluster.leader)
     await put(cluster, b"afterwards", 1)
@@ -148,7 +148,7 @@ async def member_returns_in_time(cluster: SimCluster, story: Story) -> None:
     await put(cluster, b"later", 1)
     await kill(a, b, c)
     assert [each.failure for each in (a, b, c)] == [None] * 3
-    assert c.platter.rows().tables[KEY] == a.platter.rows().tables[KEY]
+    assert c.database_file.rows().tables[KEY] == a.database_file.rows().tables[KEY]
 
 
 @pytest.mark.gate

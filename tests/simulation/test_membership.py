@@ -102,25 +102,25 @@ async def leading(cluster: SimCluster, member: SimMember) -> None:
 
 async def led_by_a_new_member(cluster: SimCluster) -> None:
     await founded(cluster, 3)
-    away = next(each for each in cluster.members.values() if each is not cluster.leader)
-    away.crash(power=False)
-    await until(lambda: away.down)
+    absent = next(each for each in cluster.members.values() if each is not cluster.leader)
+    absent.crash(power=False)
+    await until(lambda: absent.down)
     newcomer = await added(cluster, "m4")
     await leading(cluster, newcomer)
-    away.start()
-    await until(lambda: away.serving and away.parts.consensus.leader == newcomer.number)
+    absent.start()
+    await until(lambda: absent.serving and absent.parts.consensus.leader == newcomer.number)
     await until(
-        lambda: away.parts.consensus.applied_index == newcomer.parts.consensus.applied_index
+        lambda: absent.parts.consensus.applied_index == newcomer.parts.consensus.applied_index
     )
 
 
 async def all_known_members_replaced(cluster: SimCluster) -> None:
     """All peers that the returning member knows were removed, and the new ones need its vote."""
     await founded(cluster, 3)
-    away, *old = cluster.members.values()
-    await until(lambda: schema.ORIGIN in away.platter.rows().tables[schema.CLUSTER])
-    away.crash(power=False)
-    await until(lambda: away.down and cluster.leader)
+    absent, *old = cluster.members.values()
+    await until(lambda: schema.ORIGIN in absent.database_file.rows().tables[schema.CLUSTER])
+    absent.crash(power=False)
+    await until(lambda: absent.down and cluster.leader)
     newcomers = [await added(cluster, name) for name in ("m4", "m5")]
     await leading(cluster, newcomers[0])
     for each in old:
@@ -129,13 +129,13 @@ async def all_known_members_replaced(cluster: SimCluster) -> None:
         )
         await until(lambda gone=each: gone.down)
     newcomers[1].crash(power=False)
-    away.start()
-    await until(lambda: away.serving and away.parts.consensus.leader == newcomers[0].number)
+    absent.start()
+    await until(lambda: absent.serving and absent.parts.consensus.leader == newcomers[0].number)
     others = {each.number for each in newcomers}
-    membership: Any = away.parts.transport.membership
+    membership: Any = absent.parts.transport.membership
     await until(lambda: set(membership.peers) == others)
-    named = {each.ID for each in away.members.list()}
-    assert named == {away.number, *(each.number for each in newcomers)}
+    named = {each.ID for each in absent.members.list()}
+    assert named == {absent.number, *(each.number for each in newcomers)}
 
 
 async def removed_leader_loses_power(cluster: SimCluster) -> None:
@@ -183,7 +183,7 @@ async def removal_survives_power_cut(cluster: SimCluster, *, leads: bool) -> Non
     await until(lambda: left.serving and left.parts.consensus.is_leader)
 
 
-async def leader_succeeded_at_once(cluster: SimCluster) -> None:
+async def leader_replaced_immediately(cluster: SimCluster) -> None:
     """A removed leader is replaced without an election timeout, which would outlast this test.
 
     The client still gets its response, even though the leader is slow and closes the connection
@@ -191,13 +191,15 @@ async def leader_succeeded_at_once(cluster: SimCluster) -> None:
     """
     leader = await founded(cluster, 3, "--election-timeout=50000")
     leader.slowness = 20.0
-    asked = next(each for each in cluster.members.values() if each is not leader)
-    answers: list[object] = []
-    asked.spawn(lambda: asked.parts.member_changes.remove(leader.number, CLUSTER), answers.append)
-    await until(lambda: answers and cluster.leader not in (None, leader))
-    (answer,) = answers
-    assert isinstance(answer, MembersResponse), answer
-    assert {each.ID for each in answer.members} == {
+    follower = next(each for each in cluster.members.values() if each is not leader)
+    responses: list[object] = []
+    follower.spawn(
+        lambda: follower.parts.member_changes.remove(leader.number, CLUSTER), responses.append
+    )
+    await until(lambda: responses and cluster.leader not in (None, leader))
+    (response,) = responses
+    assert isinstance(response, MembersResponse), response
+    assert {each.ID for each in response.members} == {
         each.number for each in cluster.members.values() if each is not leader
     }
 
@@ -207,7 +209,7 @@ async def forced_beside_a_learner(cluster: SimCluster) -> None:
     leader = await founded(cluster, 2)
     (survivor,) = (each for each in cluster.members.values() if each is not leader)
     await added(cluster, "m3", is_learner=True)
-    await until(lambda: len(survivor.platter.rows().tables[schema.MEMBERS]) == 3)
+    await until(lambda: len(survivor.database_file.rows().tables[schema.MEMBERS]) == 3)
     leader.crash(power=True)  # No refused connection tells the learner that it is gone.
     survivor.crash(power=False)
     await until(lambda: survivor.down)
@@ -225,7 +227,7 @@ async def forced_beside_a_learner(cluster: SimCluster) -> None:
         removal_lost_in_power_cut,
         pytest.param(partial(removal_survives_power_cut, leads=True), id="leader_removed"),
         pytest.param(partial(removal_survives_power_cut, leads=False), id="follower_removed"),
-        leader_succeeded_at_once,
+        leader_replaced_immediately,
         forced_beside_a_learner,
     ],
 )

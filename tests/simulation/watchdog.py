@@ -89,13 +89,13 @@ class Watchdog:
             if member.server is not None:
                 member.server.http.clients.connections.check_invariants()
         except AssertionError as error:
-            raise Violation(f"{member.name}: a structure is not sound: {error!r}") from error
+            raise Violation(f"{member.name}: a structure failed its check: {error!r}") from error
         check_membership(member, parts)
 
     def _check_alarms(self, member: SimMember) -> None:
         corrupt = member.parts.replica.applier.alarms.get(AlarmType.CORRUPT)
         if corrupt:
-            raise Violation(f"{member.name} knows a CORRUPT alarm: {corrupt}")
+            raise Violation(f"{member.name} has a CORRUPT alarm: {corrupt}")
 
     def _check_logs(self, living: list[SimMember]) -> None:
         """Check log matching: logs that share an index and term are identical up to that entry."""

@@ -44,7 +44,7 @@ _NEIGHBOR_ID = 1
 class WatchLog:
     """One watch's options and everything that it received.
 
-    `heard` is a list of (kind, revision, events). The kinds are resumed (with the requested
+    `received` is a list of (kind, revision, events). The kinds are resumed (with the requested
     revision), created, events, progress and compacted.
     """
 
@@ -54,7 +54,7 @@ class WatchLog:
     prev_kv: bool
     no_put: bool
     no_delete: bool
-    heard: list[tuple[str, int, tuple[Event, ...]]] = field(default_factory=list)
+    received: list[tuple[str, int, tuple[Event, ...]]] = field(default_factory=list)
     fragment: bool = False
     due: int = 0
     """The revision to resume at; 0 to receive events from now on."""
@@ -170,7 +170,7 @@ class _GrpcStream(_Stream):
         super().__init__(client, member)
         self._connection = connection
         self._ended = False
-        self._number = connection.begin("etcdserverpb.Watch/Watch", self._hear)
+        self._number = connection.begin("etcdserverpb.Watch/Watch", self._receive)
         if self.deaf:
             connection.stop_reading(self._number)
         filters = [FilterType.NOPUT] * log.no_put + [FilterType.NODELETE] * log.no_delete
@@ -195,22 +195,22 @@ class _GrpcStream(_Stream):
     def _send(self, request: WatchRequest) -> None:
         self._connection.send(self._number, writer(WatchRequest)(request))
 
-    def _hear(self, part: Message | End) -> None:
+    def _receive(self, part: Message | End) -> None:
         if isinstance(part, End):
             self._ended = True
             return
-        told = read(WatchResponse, part.data)
-        notice = Notice(told.revision, tuple(told.events), 0) if told.events else None
+        decoded = read(WatchResponse, part.data)
+        notice = Notice(decoded.revision, tuple(decoded.events), 0) if decoded.events else None
         response = self._joined(
             WatchMessage(
-                told.watch_id,
-                told.revision,
+                decoded.watch_id,
+                decoded.revision,
                 notice,
-                created=told.created,
-                canceled=told.canceled,
-                compact_revision=told.compact_revision,
-                cancel_reason=told.cancel_reason,
-                fragment=told.fragment,
+                created=decoded.created,
+                canceled=decoded.canceled,
+                compact_revision=decoded.compact_revision,
+                cancel_reason=decoded.cancel_reason,
+                fragment=decoded.fragment,
             )
         )
         if response is not None:
@@ -278,10 +278,10 @@ class Watcher(Client):
         """Watch over one connection until it breaks, the client leaves, or the watch ends."""
         member = self.pick()
         if not member.listening:
-            await self.rest(0.1)
+            await self.random_sleep(0.1)
             return
         self._stream, self._received = None, deque()
-        log.heard.append(("resumed", log.due, ()))
+        log.received.append(("resumed", log.due, ()))
         self.history.journal.note("watch", self.name, member.name, log.key, log.range_end, log.due)
         self._listening = wish = object()
         if self.channel is None:
@@ -290,7 +290,7 @@ class Watcher(Client):
             self._stream = _GrpcStream(self, member, log, self.channel.to(member))
         until = self.cluster.loop.time() + self.random.choice((0.2, 1.0, 4.0, 12.0))
         try:
-            await self._hear(log, member, until)
+            await self._receive(log, member, until)
         finally:
             self._listening = None
             stream, self._stream = self._stream, None
@@ -308,7 +308,7 @@ class Watcher(Client):
             self._received.extend(responses)
             self._ready.set()
 
-    async def _hear(self, log: WatchLog, member: SimMember, until: float) -> None:
+    async def _receive(self, log: WatchLog, member: SimMember, until: float) -> None:
         loop = self.cluster.loop
         life = member.life
         while self.running and life.alive and (self.calm or loop.time() < until):
@@ -319,13 +319,13 @@ class Watcher(Client):
             except TimeoutError:
                 if self._stream is not None and self._stream.broken:
                     return
-                self._fidget()
+                self._perturb()
                 continue
             while self._received:
                 if not self._note(log, self._received.popleft()):
                     return
 
-    def _fidget(self) -> None:
+    def _perturb(self) -> None:
         """Randomly stop reading, resume reading, or request progress."""
         stream = self._stream
         if stream is None:
@@ -343,27 +343,29 @@ class Watcher(Client):
         """
         note = self.history.journal.note
         if response.created:
-            log.heard.append(("created", response.revision, ()))
+            log.received.append(("created", response.revision, ()))
             log.due = log.due or response.revision + 1
         elif response.canceled:
             note("compacted", self.name, response.compact_revision, log.due)
-            log.heard.append(("compacted", response.compact_revision, ()))
+            log.received.append(("compacted", response.compact_revision, ()))
             log.due = response.compact_revision
             return False
         elif response.notice is not None:
             events = response.notice.events
-            note("events", self.name, response.notice.revision, [_told(each) for each in events])
-            log.heard.append(("events", response.notice.revision, events))
+            note(
+                "events", self.name, response.notice.revision, [_describe(each) for each in events]
+            )
+            log.received.append(("events", response.notice.revision, events))
             log.due = events[-1].kv.mod_revision + 1
         else:
             note("progress", self.name, response.revision)
-            log.heard.append(("progress", response.revision, ()))
+            log.received.append(("progress", response.revision, ()))
             log.due = response.revision + 1
         return True
 
 
 @dataclass(slots=True)
-class Hearing:
+class WatchAudit:
     """One watch stream's responses, each with the member's applied index when it was sent.
 
     `ended` is why the stream closed. If it was still open at the end of the run, `last` is the
@@ -419,38 +421,38 @@ class Listener(Watcher):
         self, cluster: SimCluster, history: History, random: Random, name: str, options: Options
     ) -> None:
         super().__init__(cluster, history, random, name, options)
-        self.hearings: list[Hearing] = []
+        self.audits: list[WatchAudit] = []
 
     async def run(self) -> None:
         while self.running:
             member = self.pick()
             if member.listening:
-                await self._hear_out(member)
-            await self.rest(0.1)
+                await self._audit_stream(member)
+            await self.random_sleep(0.1)
 
-    async def _hear_out(self, member: SimMember) -> None:
+    async def _audit_stream(self, member: SimMember) -> None:
         """Read one stream until it ends or the client leaves."""
         first, last = sorted((self.random.choice(self._keys), self.random.choice(self._keys)))
         span = self.random.choice(((first, b""), (first, last + b"\0")))
         token = self.history.tokens.get(self.user, "")
-        hearing = Hearing(member.parts, self.user, token, *span)
-        self.hearings.append(hearing)
+        audit = WatchAudit(member.parts, self.user, token, *span)
+        self.audits.append(audit)
         life, loop = member.life, self.cluster.loop
-        member.call(hearing.open)
+        member.call(audit.open)
         until = loop.time() + self.random.choice((0.5, 2.0, 8.0))
-        while self.running and life.alive and not hearing.ended:
+        while self.running and life.alive and not audit.ended:
             if not self.calm and loop.time() > until:
                 break
             await asyncio.sleep(0.1)
-        self.history.journal.note("heard", self.name, len(hearing.responses), hearing.ended)
+        self.history.journal.note("received", self.name, len(audit.responses), audit.ended)
         if not life.alive:
             return
-        if not self.running and not hearing.ended:
-            hearing.last = hearing.parts.consensus.applied_index
-        member.call(hearing.close)
-        if hearing.ended and "permission denied" not in hearing.ended:
+        if not self.running and not audit.ended:
+            audit.last = audit.parts.consensus.applied_index
+        member.call(audit.close)
+        if audit.ended and "permission denied" not in audit.ended:
             await self._log_in(member)
 
 
-def _told(event: Event) -> tuple[Any, ...]:
+def _describe(event: Event) -> tuple[Any, ...]:
     return int(event.type), event.kv.key, event.kv.mod_revision

@@ -62,7 +62,7 @@ Service = Callable[[Parts, Caller, Done], Any]
 """A method of a service, called after the gate has identified the user."""
 
 
-class Refused(Exception):
+class ConnectionRefused(Exception):
     """The member is not listening, so the request was never sent."""
 
 
@@ -100,7 +100,7 @@ class Client:
         """Pick a random member, like a client with a list of endpoints."""
         return self.random.choice(list(self.cluster.members.values()))
 
-    async def ask(
+    async def send(
         self,
         member: SimMember,
         name: str,
@@ -121,7 +121,7 @@ class Client:
         else:
             result = await self.call(member, _through_gate(operation, service, access))
         if result is LOST or isinstance(result, OutcomeUnknown):
-            self.history.journal.note("no answer", self.name, operation.number)
+            self.history.journal.note("no response", self.name, operation.number)
         else:
             self.history.end(operation, result)
         if isinstance(result, UserEmpty | InvalidAuthToken):
@@ -131,7 +131,7 @@ class Client:
     async def _log_in(self, member: SimMember) -> None:
         """Log in, trying every password, because it changes during the run."""
         for password in PASSWORDS:
-            token = await self.ask(
+            token = await self.send(
                 member,
                 "log in",
                 password,
@@ -148,19 +148,19 @@ class Client:
     async def call(self, member: SimMember, method: Method) -> Any:
         """Send a request without recording it in the history."""
         loop = self.cluster.loop
-        answer: asyncio.Future[Any] = loop.create_future()
+        future: asyncio.Future[Any] = loop.create_future()
         context = self.cluster.network.context
 
-        def answered(result: Any) -> None:
-            if not answer.done():
-                answer.set_result(result)
+        def resolve(result: Any) -> None:
+            if not future.done():
+                future.set_result(result)
 
         def done(result: Any) -> None:
-            loop.call_later(_WIRE_SECONDS, answered, result, context=context)
+            loop.call_later(_WIRE_SECONDS, resolve, result, context=context)
 
         def arrived() -> None:
             if not member.listening:
-                done(Refused())
+                done(ConnectionRefused())
             else:
                 member.call(serve)
 
@@ -173,7 +173,7 @@ class Client:
         loop.call_later(_WIRE_SECONDS, arrived, context=context)
         try:
             async with asyncio.timeout(self.timeout):
-                return await answer
+                return await future
         except TimeoutError:
             return LOST
 
@@ -181,14 +181,14 @@ class Client:
         """Send a request over gRPC without recording it in the history."""
         try:
             async with asyncio.timeout(self.timeout):
-                result = await channel.ask(member, request)
+                result = await channel.call(member, request)
         except TimeoutError:
             return LOST
         if isinstance(result, End):
-            return Refused() if result.refused else LOST
+            return ConnectionRefused() if result.refused else LOST
         return result
 
-    async def rest(self, seconds: float) -> None:
+    async def random_sleep(self, seconds: float) -> None:
         await asyncio.sleep(seconds * 2 * self.random.random())
 
 
@@ -199,15 +199,15 @@ def _through_gate(operation: Operation, service: Service, access: Access) -> Met
     def serve(parts: Parts, done: Done) -> None:
         gate = Gate(parts.consensus, parts.access)
 
-        def told(result: Any) -> None:
+        def record_index(result: Any) -> None:
             operation.applied = parts.consensus.applied_index
             done(result)
 
         def admitted() -> None:
             try:
-                service(parts, gate.admit(access, credentials), told)
+                service(parts, gate.admit(access, credentials), record_index)
             except RequestError as error:
-                told(error)
+                record_index(error)
 
         if gate.must_catch_up(credentials):
             gate.catch_up(credentials, lambda _: asyncio.get_running_loop().call_soon(admitted))
@@ -243,11 +243,11 @@ class KvClient(Client):
             for _ in range(random.randint(1, 10)):
                 (kind,) = random.choices(kinds, weights)
                 result = await kind(member)
-                if isinstance(result, Refused | Lost | ApplyError):
-                    await self.rest(_REST_SECONDS)
+                if isinstance(result, ConnectionRefused | Lost | ApplyError):
+                    await self.random_sleep(_REST_SECONDS)
                     break
                 self._learn(result)
-                await self.rest(self._think)
+                await self.random_sleep(self._think)
 
     def _learn(self, result: Any) -> None:
         self._revision = max(self._revision, getattr(result, "revision", 0))
@@ -258,7 +258,7 @@ class KvClient(Client):
 
     def _put(self, member: SimMember) -> Awaitable[Any]:
         request = self._a_put(self._key())
-        return self.ask(
+        return self.send(
             member, "put", request, lambda s, caller, done: _kv(s).put(request, caller, done)
         )
 
@@ -270,13 +270,13 @@ class KvClient(Client):
 
     def _read(self, member: SimMember, request: RangeRequest) -> Awaitable[Any]:
         name = "serializable" if request.serializable else "range"
-        return self.ask(
+        return self.send(
             member, name, request, lambda s, caller, done: _kv(s).range(request, caller, done)
         )
 
     def _delete(self, member: SimMember) -> Awaitable[Any]:
         request = self._a_delete()
-        return self.ask(
+        return self.send(
             member,
             "delete",
             request,
@@ -288,7 +288,7 @@ class KvClient(Client):
         name = "txn"
         if is_read_only(request):
             name = "serializable txn" if is_serializable(request) else "read txn"
-        return self.ask(
+        return self.send(
             member, name, request, lambda s, caller, done: _kv(s).txn(request, caller, done)
         )
 
@@ -301,7 +301,7 @@ class KvClient(Client):
         branches = [[RequestOp(request_range=each)] for each in ops]
         request = TxnRequest(compare, *branches)
         name = "serializable txn" if serializable else "read txn"
-        return self.ask(
+        return self.send(
             member, name, request, lambda s, caller, done: _kv(s).txn(request, caller, done)
         )
 
@@ -309,7 +309,7 @@ class KvClient(Client):
         """Compact at some revision that the client has seen."""
         back = self.random.choice((0, 0, 1, 5, 50))
         request = CompactionRequest(max(1, self._revision - back), physical)
-        return await self.ask(
+        return await self.send(
             member,
             "compact",
             request,
@@ -418,7 +418,7 @@ class KvClient(Client):
         return RequestOp(request_put=self._a_put(self._key()))
 
 
-class Lessee(Client):
+class LeaseClient(Client):
     """Grants leases, attaches keys, keeps them alive for a while, then revokes or abandons them."""
 
     ttls = (2, 2, 4)
@@ -436,14 +436,14 @@ class Lessee(Client):
             granted = await self.grant(self.pick(), self.random.choice(self.ttls))
             if isinstance(granted, LeaseGrantResponse):
                 await self._use(granted)
-            await self.rest(_REST_SECONDS)
+            await self.random_sleep(_REST_SECONDS)
 
     async def grant(self, member: SimMember, ttl: int) -> Any:
         """Grant a lease with a previously unused ID."""
         self._made += 1
         number = (int.from_bytes(self.name.encode()) << 20) + self._made
         request = LeaseGrantRequest(ttl, number)
-        return await self.ask(
+        return await self.send(
             member, "grant", request, lambda s, caller, done: _lease(s).grant(request, caller, done)
         )
 
@@ -456,19 +456,19 @@ class Lessee(Client):
             if random.random() < 0.3:
                 # This keeps the key's current lease, if the key exists.
                 put = PutRequest(key, value, ignore_lease=True)
-            await self.ask(
+            await self.send(
                 self.pick(), "put", put, lambda s, caller, done, p=put: _kv(s).put(p, caller, done)
             )
         renewals = random.choice((0, 1, 3, 6))
         for _ in range(renewals):
             if not self.running:
                 return
-            await self.rest(lease.TTL / 3)
+            await self.random_sleep(lease.TTL / 3)
             if await self.renew(self.pick(), lease.ID) == 0:
                 return
         if random.random() < 0.4:
             revoke = LeaseRevokeRequest(lease.ID)
-            await self.ask(
+            await self.send(
                 self.pick(),
                 "revoke",
                 revoke,
@@ -500,7 +500,7 @@ class Lessee(Client):
         return ttl
 
 
-class Locker(Lessee):
+class Locker(LeaseClient):
     """Acquires a lock with its own lease, holds it briefly, and releases it."""
 
     ttls = (4,)
@@ -517,14 +517,14 @@ class Locker(Lessee):
         key = getattr(held, "key", None)
         if key is None:
             return
-        await self.rest(_REST_SECONDS)
+        await self.random_sleep(_REST_SECONDS)
         unlock = UnlockRequest(key)
         await self._spawned(
             self.pick(), "unlock", unlock, lambda parts, caller: _lock(parts).unlock(unlock, caller)
         )
 
     def _spawned(self, member: SimMember, name: str, request: Any, method: Any) -> Awaitable[Any]:
-        return self.ask(
+        return self.send(
             member,
             name,
             request,

@@ -19,7 +19,7 @@ _PREFIXES = (b"k", b"k0", b"k01", b"k1", b"l/")
 """Nested prefixes of the KV clients' keys, and the prefix of the leased keys."""
 
 
-class Rationer(Client):
+class QuotaClient(Client):
     """The limits are close to what the other clients use, so that some of their writes fit."""
 
     def __init__(
@@ -32,7 +32,7 @@ class Rationer(Client):
     async def run(self) -> None:
         while self.running:
             await self._change()
-            await self.rest(0.3)
+            await self.random_sleep(0.3)
 
     async def _change(self) -> None:
         random = self.random
@@ -41,7 +41,7 @@ class Rationer(Client):
             request.action = QuotaAction.SET
             request.max_bytes = random.choice((50, 400, 1500, 10_000))
             request.max_keys = random.choice((0, 0, 2, 6))
-        await self.ask(
+        await self.send(
             self.pick(),
             "administer",
             request,
