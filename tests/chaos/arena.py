@@ -19,14 +19,14 @@ from tests.cluster.harness import ROOT, Cluster, Member, wait_until
 CONFIG = ROOT / "cluster-configs" / "chaos.toml"
 SMALL_DISK_BYTES = 224 << 20
 """The WAL preallocates 64 MiB for its first segment and another 64 MiB for its reserve."""
-ASK_SECONDS = 1.0
+STATUS_TIMEOUT_SECONDS = 1.0
 HEALTHY_SECONDS = 60.0
 
 
 class Arena:
     """The cluster and its network.
 
-    `told()` is the revision that all watchers have reached; compactions must not pass it.
+    `watched_revision()` is the revision all watchers have reached; compactions must not pass it.
     `small_disk` is the first member's own file system, if it has one. `due` holds the fatal log
     lines that an injected fault explains.
     """
@@ -41,7 +41,7 @@ class Arena:
             self.links = self._in_namespaces(Namespaces(self.processes, seed))
         else:
             self.links = Links(self.processes, seed)
-        self.told: Callable[[], int] = lambda: 0
+        self.watched_revision: Callable[[], int] = lambda: 0
         self.root = root
         self.clock_file = root / "clock"
         self.due: set[str] = set()
@@ -106,16 +106,16 @@ class Arena:
         """The member that promptly reports itself as leader."""
         for member in self.cluster.running():
             with suppress(ApiError, *NO_ANSWER):
-                status = self.ask(member, "maintenance/status", {}, ASK_SECONDS)
+                status = self.call(member, "maintenance/status", {}, STATUS_TIMEOUT_SECONDS)
                 if status.get("leader", "0") == status["header"]["member_id"]:
                     return member
         return None
 
     def leader(self) -> Member:
         """The known leader, or else a random member, because a fault needs a victim."""
-        return self.known_leader() or self.anybody()
+        return self.known_leader() or self.random_member()
 
-    def anybody(self) -> Member:
+    def random_member(self) -> Member:
         return self.chance.choice(self.cluster.members)
 
     def follower(self) -> Member:
@@ -141,20 +141,20 @@ class Arena:
                 member.start()
         self.cluster.wait_healthy(HEALTHY_SECONDS)
 
-    def ask(self, member: Member, path: str, body: dict[str, Any], seconds: float = 15.0) -> Any:
+    def call(self, member: Member, path: str, body: dict[str, Any], seconds: float = 15.0) -> Any:
         client = member.connect(seconds)
         try:
             return client.call(path, body)
         finally:
             client.close()
 
-    def insist(self, member: Member, path: str, body: dict[str, Any], what: str) -> Any:
+    def call_with_retry(self, member: Member, path: str, body: dict[str, Any], what: str) -> Any:
         """Retry a request until the cluster responds."""
-        answers: list[Any] = []
+        responses: list[Any] = []
 
-        def answered() -> bool:
-            answers.append(self.ask(member, path, body))
+        def responded() -> bool:
+            responses.append(self.call(member, path, body))
             return True
 
-        wait_until(what, answered, HEALTHY_SECONDS)
-        return answers[0]
+        wait_until(what, responded, HEALTHY_SECONDS)
+        return responses[0]

@@ -60,10 +60,14 @@ def _run(load: Load, history: History, seconds: float) -> None:
         deadline = time.monotonic() + seconds
         while time.monotonic() < deadline:
             time.sleep(min(TOLD_SECONDS, max(0.0, deadline - time.monotonic())))
-            log.info("%d operations, all told up to %d", len(history.operations), load.told())
+            log.info(
+                "%d operations, watchers reached revision %d",
+                len(history.operations),
+                load.watched_revision(),
+            )
         load.stop_writing()
         wait_until(
-            "all members answer", lambda: all(map(_healthy, load.addresses.urls.values())), 60
+            "all members respond", lambda: all(map(_healthy, load.addresses.urls.values())), 60
         )
         settle(load, history)
     finally:

@@ -32,7 +32,7 @@ Fault = Callable[[Arena], Iterator[str]]
 FAULTS: dict[str, Fault] = {}
 
 
-class NotHere(Exception):
+class FaultUnsupported(Exception):
     """This machine cannot inject the fault. The message says why."""
 
 
@@ -136,7 +136,7 @@ def isolate_one(arena: Arena) -> Iterator[str]:
 @fault
 def isolate_all(arena: Arena) -> Iterator[str]:
     arena.links.cut(arena.both_ways(arena.names, arena.names))
-    yield "no two hear each other"
+    yield "no member can reach another"
     _heal(arena)
 
 
@@ -191,7 +191,7 @@ def resets(arena: Arena) -> Iterator[str]:
     for _ in range(5):
         total += arena.links.reset()
         with suppress(ApiError, *NO_ANSWER):
-            arena.ask(arena.anybody(), "maintenance/status", {}, 0.5)
+            arena.call(arena.random_member(), "maintenance/status", {}, 0.5)
     yield f"{total} connections"
 
 
@@ -215,7 +215,7 @@ def lossy_links(arena: Arena) -> Iterator[str]:
 
 @fault
 def slow_disk(arena: Arena) -> Iterator[str]:
-    member = arena.anybody()
+    member = arena.random_member()
     _restart(member, "wal.before_sync=sleep(60);backend.before_commit=sleep(300)")
     yield f"{member.name}: 60 ms per sync, 300 ms per batch of the store"
     _restart(member)
@@ -225,7 +225,7 @@ def slow_disk(arena: Arena) -> Iterator[str]:
 def full_disk(arena: Arena) -> Iterator[str]:
     """Fill the first member's disk. It may keep running or exit, but must not return wrong data."""
     if arena.small_disk is None:
-        raise NotHere("only root may mount a small file system")
+        raise FaultUnsupported("only root may mount a small file system")
     member = arena.cluster[0]
     ballast = arena.small_disk / "ballast"
     with suppress(OSError), ballast.open("wb", buffering=0) as file:
@@ -243,7 +243,7 @@ def _faulty_disk(arena: Arena, member: Member) -> FaultyDisk:
     try:
         disk = FaultyDisk(arena.root, member)
     except NoLibrary as error:
-        raise NotHere(str(error)) from error
+        raise FaultUnsupported(str(error)) from error
     member.kill()
     member.start(environment=disk.environment)
     with suppress(Overdue):
@@ -256,7 +256,11 @@ def _failing(arena: Arena, calls: int, errors: tuple[int, ...]) -> Iterator[str]
 
     Either way the member must exit, because it cannot know what reached the disk.
     """
-    member, place, error = arena.anybody(), arena.chance.choice(PLACES), arena.chance.choice(errors)
+    member, place, error = (
+        arena.random_member(),
+        arena.chance.choice(PLACES),
+        arena.chance.choice(errors),
+    )
     passes = arena.chance.choice((0, 1, 5, 70))
     times = arena.chance.choice((1, FOR_EVER))
     disk = _faulty_disk(arena, member)
@@ -268,7 +272,7 @@ def _failing(arena: Arena, calls: int, errors: tuple[int, ...]) -> Iterator[str]
     except Overdue as overdue:
         assert not disk.met, f"{member.name} is still running after its disk failed"
         _restart(member)
-        raise NotHere(f"{member.name} did not write to {place}") from overdue
+        raise FaultUnsupported(f"{member.name} did not write to {place}") from overdue
     assert code == 1, f"{member.name} exited with {code}: {member.log()[-2000:]}"
     arena.due |= set(last_words(member.log()[before:], where, error))
     assert not disk.retried, f"{member.name} kept using a file after its fsync failed"
@@ -292,7 +296,7 @@ def failing_write(arena: Arena) -> Iterator[str]:
 @fault
 def delayed_disk(arena: Arena) -> Iterator[str]:
     """Delay every WAL and database fsync. The member must stay up."""
-    member = arena.anybody()
+    member = arena.random_member()
     disk = _faulty_disk(arena, member)
     disk.delay(SYNCS, member.data_dir, 50, 500)
     yield f"{member.name}: 50 to 500 ms per sync"
@@ -304,7 +308,7 @@ def delayed_disk(arena: Arena) -> Iterator[str]:
 @fault
 def torn_tail(arena: Arena) -> Iterator[str]:
     """Cut the power before an fsync, leaving a torn write."""
-    member = arena.anybody()
+    member = arena.random_member()
     _restart(member, f"wal.before_sync=exit@{arena.chance.randrange(2, 30)}")
     _wait_death(member)
     yield f"{member.name}, {disks.tear(member.data_dir)}"
@@ -313,7 +317,7 @@ def torn_tail(arena: Arena) -> Iterator[str]:
 
 @fault
 def garbage_tail(arena: Arena) -> Iterator[str]:
-    member = arena.anybody()
+    member = arena.random_member()
     member.kill()
     yield f"{member.name}, {disks.append_garbage(member.data_dir, arena.chance)}"
     member.start()
@@ -332,7 +336,7 @@ def _wait_death(member: Member) -> None:
         code = member.wait_exit(DIE_SECONDS)
     except Overdue as error:
         _restart(member)
-        raise NotHere(f"{member.name} did not come to its failpoint") from error
+        raise FaultUnsupported(f"{member.name} did not come to its failpoint") from error
     assert code == DEAD_AT_FAILPOINT, f"{member.name} exited with {code}: {member.log()[-2000:]}"
 
 
@@ -344,8 +348,10 @@ def die_at(name: str) -> Fault:
 
     def at_failpoint(arena: Arena) -> Iterator[str]:
         if name.startswith("wal.") and name.endswith("_cut"):
-            raise NotHere("a segment is full after 64 MiB; see tests/cluster/test_failpoints.py")
-        victim = arena.anybody()
+            raise FaultUnsupported(
+                "a segment is full after 64 MiB; see tests/cluster/test_failpoints.py"
+            )
+        victim = arena.random_member()
         times = arena.chance.randrange(1, 20) if area in ("apply", "backend", "wal") else 1
         _restart(victim, f"{name}=exit@{times}")
         _reach(arena, victim, area)
@@ -362,20 +368,20 @@ def _die_of_a_snapshot(name: str) -> Fault:
     def at_failpoint(arena: Arena) -> Iterator[str]:
         armed = f"{name}=exit"
         newcomer = arena.follower()
-        asked = arena.others(newcomer)[0]
+        peer = arena.others(newcomer)[0]
         number = newcomer.id
         newcomer.kill()
         newcomer.wipe()
-        remove(arena, asked, number)
+        remove(arena, peer, number)
         if name.startswith("install"):
             victim = newcomer
-            join(arena, asked, newcomer, failpoints=armed)
+            join(arena, peer, newcomer, failpoints=armed)
         else:
             victim = arena.others(newcomer)[1]
             _restart(victim, armed)
             with suppress(Overdue):
                 wait_until(f"{victim.name} leads", lambda: _led(arena, victim), LEAD_SECONDS)
-            join(arena, asked, newcomer)
+            join(arena, peer, newcomer)
         _wait_death(victim)
         yield victim.name
         victim.start()
@@ -387,7 +393,7 @@ def _led(arena: Arena, member: Member) -> bool:
     """Whether `member` is the leader. If not, request a leadership transfer."""
     leader = arena.known_leader()
     if leader is not None and leader is not member:
-        arena.ask(leader, "maintenance/transfer-leadership", {"targetID": member.id}, 5.0)
+        arena.call(leader, "maintenance/transfer-leadership", {"targetID": member.id}, 5.0)
     return leader is member
 
 
@@ -401,7 +407,7 @@ def _reach(arena: Arena, victim: Member, area: str) -> None:
         if area == "compaction":
             compact(arena)
         else:
-            arena.ask(victim, "maintenance/defragment", {})
+            arena.call(victim, "maintenance/defragment", {})
 
 
 # -- membership
@@ -412,58 +418,60 @@ def replace_member(arena: Arena) -> Iterator[str]:
     """Replace a member that lost its disk: remove it, re-add it under a new ID, and let it catch up
     from a snapshot.
     """
-    member = arena.anybody()
-    asked = arena.others(member)[0]
+    member = arena.random_member()
+    peer = arena.others(member)[0]
     number = member.id
     member.kill()
     member.wipe()
     yield member.name
-    remove(arena, asked, number)
-    join(arena, asked, member)
+    remove(arena, peer, number)
+    join(arena, peer, member)
 
 
 @fault
 def learner(arena: Arena) -> Iterator[str]:
     """Remove a member, add it as a learner, and promote it."""
-    member = arena.anybody()
-    asked = arena.others(member)[0]
+    member = arena.random_member()
+    peer = arena.others(member)[0]
     number = member.id
-    remove(arena, asked, number)
+    remove(arena, peer, number)
     member.kill()
     member.wipe()
     yield member.name
-    number = join(arena, asked, member, learner=True)
-    arena.insist(asked, "cluster/member/promote", {"ID": number}, f"{member.name} is promoted")
+    number = join(arena, peer, member, learner=True)
+    arena.call_with_retry(
+        peer, "cluster/member/promote", {"ID": number}, f"{member.name} is promoted"
+    )
 
 
-def ids(arena: Arena, asked: Member) -> dict[int, list[str]]:
+def ids(arena: Arena, peer: Member) -> dict[int, list[str]]:
     """The peer URLs of all members, by member id."""
-    listed = arena.insist(asked, "cluster/member/list", {}, "a member list")["members"]
+    listed = arena.call_with_retry(peer, "cluster/member/list", {}, "a member list")["members"]
     return {int(each["ID"]): each["peerURLs"] for each in listed}
 
 
-def remove(arena: Arena, asked: Member, number: int) -> None:
+def remove(arena: Arena, peer: Member, number: int) -> None:
     """Remove a member. If the response is lost, check the member list for the outcome."""
 
     def gone() -> bool:
-        if number in ids(arena, asked):
-            arena.ask(asked, "cluster/member/remove", {"ID": number})
-        return number not in ids(arena, asked)
+        if number in ids(arena, peer):
+            arena.call(peer, "cluster/member/remove", {"ID": number})
+        return number not in ids(arena, peer)
 
     wait_until(f"member {number:x} is removed", gone, HEALTHY_SECONDS)
 
 
 def join(
-    arena: Arena, asked: Member, member: Member, *, learner: bool = False, failpoints: str = ""
+    arena: Arena, peer: Member, member: Member, *, learner: bool = False, failpoints: str = ""
 ) -> int:
     """Add a member, and start it on an empty disk. Returns its new id."""
     url = arena.peer_urls[member.name]
     found: list[int] = []
 
     def added() -> bool:
-        found[:] = [number for number, urls in ids(arena, asked).items() if urls == [url]]
+        found[:] = [number for number, urls in ids(arena, peer).items() if urls == [url]]
         if not found:
-            arena.ask(asked, "cluster/member/add", {"peerURLs": [url], "isLearner": learner})
+            arena.call(peer, "cluster/member/add", {"peerURLs": [url], "isLearner": learner})
         return bool(found)
 
     wait_until(f"{member.name} is added", added, HEALTHY_SECONDS)
@@ -478,7 +486,7 @@ def join(
 @fault
 def clock_steps(arena: Arena) -> Iterator[str]:
     """Set a member's wall clock one hour ahead, and then two hours back."""
-    member = arena.anybody()
+    member = arena.random_member()
     arena.clock_file.write_text("0")
     path = f"{Path(__file__).with_name('clock')}:{ROOT}"
     environment = {"PYTHONPATH": path, "ESKER_TEST_CLOCK": str(arena.clock_file)}
@@ -516,19 +524,19 @@ def together(one: Fault, other: Fault) -> Fault:
 
 def compact(arena: Arena) -> str:
     """Compact physically, up to the revision that every watcher has received."""
-    revision = arena.told()
-    arena.ask(arena.anybody(), "kv/compaction", {"revision": revision, "physical": True})
+    revision = arena.watched_revision()
+    arena.call(arena.random_member(), "kv/compaction", {"revision": revision, "physical": True})
     return f"to {revision}"
 
 
 def defragment(arena: Arena) -> str:
-    member = arena.anybody()
-    arena.ask(member, "maintenance/defragment", {})
+    member = arena.random_member()
+    arena.call(member, "maintenance/defragment", {})
     return member.name
 
 
 def snapshot(arena: Arena) -> str:
-    member = arena.anybody()
+    member = arena.random_member()
     client = member.connect()
     try:
         return f"{sum(map(len, client.snapshot()))} bytes from {member.name}"
@@ -539,8 +547,8 @@ def snapshot(arena: Arena) -> str:
 def move_leader(arena: Arena) -> str:
     leader = arena.leader()
     target = arena.chance.choice(arena.others(leader))
-    number = int(arena.ask(target, "maintenance/status", {}, 1.0)["header"]["member_id"])
-    arena.ask(leader, "maintenance/transfer-leadership", {"targetID": number})
+    number = int(arena.call(target, "maintenance/status", {}, 1.0)["header"]["member_id"])
+    arena.call(leader, "maintenance/transfer-leadership", {"targetID": number})
     return f"{leader.name} to {target.name}"
 
 

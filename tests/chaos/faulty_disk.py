@@ -24,10 +24,10 @@ PLACES = ("wal", "backend")
 
 _SOURCE = Path(__file__).with_name("disk") / "preload.c"
 _COMMAND = struct.Struct("=7I")
-_TOLD = struct.Struct("=2I")
+_COUNTERS = struct.Struct("=2I")
 _ARMED = struct.Struct("=I")
 _BELOW_BYTES = 2048
-_PAGE_BYTES = _ARMED.size + _COMMAND.size + _TOLD.size + _BELOW_BYTES
+_PAGE_BYTES = _ARMED.size + _COMMAND.size + _COUNTERS.size + _BELOW_BYTES
 _COMPILE_SECONDS = 60.0
 
 
@@ -92,21 +92,21 @@ class FaultyDisk:
         below = os.fsencode(place.resolve())
         assert len(below) < _BELOW_BYTES, f"{place} is too long a path"
         _COMMAND.pack_into(self._page, _ARMED.size, *command)
-        _TOLD.pack_into(self._page, _ARMED.size + _COMMAND.size, 0, 0)
+        _COUNTERS.pack_into(self._page, _ARMED.size + _COMMAND.size, 0, 0)
         start = _PAGE_BYTES - _BELOW_BYTES
         self._page[start:] = below.ljust(_BELOW_BYTES, b"\0")
         _ARMED.pack_into(self._page, 0, 1)
 
     @property
     def met(self) -> int:
-        return self._told()[0]
+        return self._counters()[0]
 
     @property
     def retried(self) -> int:
-        return self._told()[1]
+        return self._counters()[1]
 
-    def _told(self) -> tuple[int, int]:
-        met, retried = _TOLD.unpack_from(self._page, _ARMED.size + _COMMAND.size)
+    def _counters(self) -> tuple[int, int]:
+        met, retried = _COUNTERS.unpack_from(self._page, _ARMED.size + _COMMAND.size)
         return met, retried
 
 

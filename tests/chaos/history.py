@@ -1,7 +1,7 @@
 """The requests, responses and watch events of a run, stored as JSON lines.
 
 Times are nanoseconds on one monotonic clock. An operation's outcome is "ok" (with a response and a
-revision), "refused" (the member guaranteed that it had no effect) or "unknown" (it has no end
+revision), "rejected" (the member guaranteed that it had no effect) or "unknown" (it has no end
 time).
 """
 
@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from tests.chaos.model import Action, Answer, Compare, Request, Row
+from tests.chaos.model import Action, Compare, Request, Response, Row
 
 GRPC_MARK = "-grpc"
 """The name suffix of gRPC clients."""
@@ -38,7 +38,7 @@ class Operation:
     serializable: bool = False
     returned: int | None = None
     outcome: str = "unknown"
-    answer: Answer | None = None
+    response: Response | None = None
     revision: int = 0
     error: str = ""
 
@@ -51,7 +51,7 @@ class Event(NamedTuple):
     revision: int
 
 
-class Heard(NamedTuple):
+class WatchMessage(NamedTuple):
     """One watch response: created, events, progress, or compacted with the compaction revision."""
 
     at: int
@@ -67,7 +67,7 @@ class WatchLog:
 
     name: str
     start: int
-    heard: list[Heard] = field(default_factory=list)
+    messages: list[WatchMessage] = field(default_factory=list)
 
     @property
     def due(self) -> int:
@@ -75,9 +75,9 @@ class WatchLog:
         response, even if that moves it backwards.
         """
         last = (
-            (heard.events[-1].revision if heard.events else heard.revision) + 1
-            for heard in reversed(self.heard)
-            if heard.kind in ("events", "progress")
+            (message.events[-1].revision if message.events else message.revision) + 1
+            for message in reversed(self.messages)
+            if message.kind in ("events", "progress")
         )
         return next(last, self.start)
 
@@ -98,7 +98,7 @@ class LeaseLog:
 
 
 @dataclass(slots=True)
-class Ending:
+class FinalState:
     """One member's rows at its final revision, after healing and with the load stopped."""
 
     member: str
@@ -115,7 +115,7 @@ class History:
     operations: list[Operation] = field(default_factory=list)
     watches: list[WatchLog] = field(default_factory=list)
     leases: list[LeaseLog] = field(default_factory=list)
-    endings: list[Ending] = field(default_factory=list)
+    final_states: list[FinalState] = field(default_factory=list)
     _lock: threading.Lock = field(default_factory=threading.Lock)
 
     def add(
@@ -136,7 +136,7 @@ class History:
                 ("operation", self.operations),
                 ("watch", self.watches),
                 ("lease", self.leases),
-                ("ending", self.endings),
+                ("final_state", self.final_states),
             ):
                 for item in items:
                     row = {name: _plain(getattr(item, name)) for name in item.__slots__}
@@ -149,15 +149,15 @@ class History:
             match row.pop("kind"):
                 case "operation":
                     row["request"] = _request(row["request"])
-                    row["answer"] = _answer(row["answer"])
+                    row["response"] = _response(row["response"])
                     history.operations.append(Operation(**row))
                 case "watch":
-                    row["heard"] = [_heard(each) for each in row["heard"]]
+                    row["messages"] = [_watch_message(each) for each in row["messages"]]
                     history.watches.append(WatchLog(**row))
                 case "lease":
                     history.leases.append(LeaseLog(**{**row, "key": _bytes(row["key"])}))
-                case "ending":
-                    history.endings.append(_ending(row))
+                case "final_state":
+                    history.final_states.append(_final_state(row))
         return history
 
 
@@ -188,21 +188,23 @@ def _request(item: list[Any]) -> Request:
     )
 
 
-def _answer(item: list[Any] | None) -> Answer | None:
+def _response(item: list[Any] | None) -> Response | None:
     if item is None:
         return None
     rows = (Row(*_fields(each)) if isinstance(each, list) else each for each in item[1])
-    return Answer(item[0], tuple(rows))
+    return Response(item[0], tuple(rows))
 
 
-def _ending(row: dict[str, Any]) -> Ending:
+def _final_state(row: dict[str, Any]) -> FinalState:
     rows = tuple((_bytes(key), Row(*_fields(each))) for key, each in row["rows"])
-    return Ending(row["member"], row["revision"], rows, tuple(row["hash"]), tuple(row["alarms"]))
+    return FinalState(
+        row["member"], row["revision"], rows, tuple(row["hash"]), tuple(row["alarms"])
+    )
 
 
-def _heard(item: list[Any]) -> Heard:
+def _watch_message(item: list[Any]) -> WatchMessage:
     *head, events = item
-    return Heard(
+    return WatchMessage(
         *head,
         tuple(
             Event(_bytes(key), row and Row(*_fields(row)), revision)

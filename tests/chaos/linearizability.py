@@ -34,12 +34,12 @@ class Verdict(Enum):
 
 
 class Call(NamedTuple):
-    """One operation. If its outcome is unknown, `answer` and `returned` are None."""
+    """One operation. If its outcome is unknown, `response` and `returned` are None."""
 
     called: int
     returned: int | None
     request: Any
-    answer: Any = None
+    response: Any = None
 
 
 class Judgement(NamedTuple):
@@ -124,9 +124,9 @@ def check(
             steps += 1
             if steps > steps_max:
                 return Judgement(Verdict.UNKNOWN, steps, longest)
-            after, answer = step(state, call.request)
+            after, response = step(state, call.request)
             here = (mask | 1 << number, after)
-            if (call.returned is None or answer == call.answer) and here not in seen:
+            if (call.returned is None or response == call.response) and here not in seen:
                 seen.add(here)
                 taken.append((number, state))
                 mask, state = here

@@ -20,18 +20,18 @@ from urllib.parse import urlsplit
 from tests.chaos.history import (
     GRPC_MARK,
     Event,
-    Heard,
     History,
     LeaseLog,
     Operation,
     WatchLog,
+    WatchMessage,
     now,
 )
 from tests.chaos.model import (
     Action,
-    Answer,
     Compare,
     Request,
+    Response,
     Row,
     cas,
     delete,
@@ -118,60 +118,60 @@ class Worker(threading.Thread):
             self._client.close()
             self._client = None
 
-    def ask(self, request: Request, *, serializable: bool = False) -> Operation:
+    def execute(self, request: Request, *, serializable: bool = False) -> Operation:
         """Send a request, and record its invocation and response."""
         client = self.client()
         operation = self.history.add(self.name, self.member, request, serializable=serializable)
         try:
-            answer, revision = perform(client, request, serializable=serializable)
+            response, revision = perform(client, request, serializable=serializable)
         except ApiError as error:
             operation.error = error.message
             if error.message in NOTHING_HAPPENED or error.status == 404:
-                operation.outcome = "refused"
+                operation.outcome = "rejected"
             self.move()
         except NO_ANSWER as error:
             operation.error = repr(error)
             self.move()
         else:
             operation.returned = now()
-            operation.answer, operation.revision, operation.outcome = answer, revision, "ok"
+            operation.response, operation.revision, operation.outcome = response, revision, "ok"
         if operation.outcome != "ok":
             self.over.wait(0.05)
         return operation
 
 
-def perform(client: Client, request: Request, *, serializable: bool) -> tuple[Answer, int]:
+def perform(client: Client, request: Request, *, serializable: bool) -> tuple[Response, int]:
     """Send a request with the simplest matching RPC, and convert the response for the model."""
     match request:
         case Request((), (Action("get", key),), ()):
             body = {"key": b64(key), "serializable": serializable}
-            answer = client.call("kv/range", body)
-            return Answer(True, (_row(answer),)), _revision(answer)
+            response = client.call("kv/range", body)
+            return Response(True, (_row(response),)), _revision(response)
         case Request((), (Action("put", key, value, lease),), ()):
             body = {"key": b64(key), "value": b64(value), "lease": lease}
-            return Answer(True, (None,)), _revision(client.call("kv/put", body))
+            return Response(True, (None,)), _revision(client.call("kv/put", body))
         case Request((), (Action("delete", key),), ()):
-            answer = client.call("kv/deleterange", {"key": b64(key)})
-            return Answer(True, (int(answer.get("deleted", 0)),)), _revision(answer)
-    answer = client.txn(
+            response = client.call("kv/deleterange", {"key": b64(key)})
+            return Response(True, (int(response.get("deleted", 0)),)), _revision(response)
+    response = client.txn(
         [_compare(each) for each in request.compare],
         [_action(each) for each in request.success],
         [_action(each) for each in request.failure],
     )
-    succeeded = answer.get("succeeded", False)
+    succeeded = response.get("succeeded", False)
     taken = request.success if succeeded else request.failure
-    responses = answer.get("responses", [])
-    assert len(responses) == len(taken), answer
+    responses = response.get("responses", [])
+    assert len(responses) == len(taken), response
     results = tuple(map(_result, taken, responses))
-    return Answer(succeeded, results), _revision(answer)
+    return Response(succeeded, results), _revision(response)
 
 
-def _revision(answer: Mapping[str, Any]) -> int:
-    return int(answer["header"]["revision"])
+def _revision(response: Mapping[str, Any]) -> int:
+    return int(response["header"]["revision"])
 
 
-def _row(answer: Mapping[str, Any]) -> Row | None:
-    rows = answer.get("kvs", [])
+def _row(response: Mapping[str, Any]) -> Row | None:
+    rows = response.get("kvs", [])
     return row_of(rows[0]) if rows else None
 
 
@@ -241,21 +241,21 @@ class Writer(Worker):
         seen = self._known.get(key)
         match self.chance.randrange(10):
             case 0 | 1 | 2:
-                operation = self.ask(get(key))
+                operation = self.execute(get(key))
             case 3:
-                operation = self.ask(get(key), serializable=True)
+                operation = self.execute(get(key), serializable=True)
             case 4 | 5 | 6:
-                operation = self.ask(put(key, self.value()))
+                operation = self.execute(put(key, self.value()))
             case 7:
-                operation = self.ask(delete(key))
+                operation = self.execute(delete(key))
             case 8:
-                operation = self.ask(cas(key, seen.value if seen else b"", self.value()))
+                operation = self.execute(cas(key, seen.value if seen else b"", self.value()))
             case _:
-                operation = self.ask(self.put_if_unmoved(key, seen))
-        if operation.answer and isinstance(row := operation.answer.results[0], Row):
+                operation = self.execute(self.put_if_unchanged(key, seen))
+        if operation.response and isinstance(row := operation.response.results[0], Row):
             self._known[key] = row
 
-    def put_if_unmoved(self, key: bytes, seen: Row | None) -> Request:
+    def put_if_unchanged(self, key: bytes, seen: Row | None) -> Request:
         compare = Compare("mod", key, seen.mod if seen else 0)
         return Request((compare,), (Action("put", key, self.value()),), (Action("get", key),))
 
@@ -275,10 +275,10 @@ class Writer(Worker):
                 )
             case _:
                 request = Request(success=(Action("get", one), Action("put", other, self.value())))
-        self.ask(request)
+        self.execute(request)
 
 
-class Lessee(Worker):
+class LeaseWorker(Worker):
     """Grants one lease after another, keeping some alive and revoking others. All must end."""
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
@@ -291,7 +291,7 @@ class Lessee(Worker):
         if log is None:
             self.over.wait(0.2)
             return
-        self.ask(put(log.key, log.key, log.number))
+        self.execute(put(log.key, log.key, log.number))
         for _ in range(self.chance.randrange(4)):
             if self.over.wait(self.chance.uniform(0.2, 1.2)):
                 return
@@ -304,12 +304,12 @@ class Lessee(Worker):
     def grant(self) -> LeaseLog | None:
         called = now()
         try:
-            answer = self.client().call("lease/grant", {"TTL": LEASE_TTL_SECONDS})
+            response = self.client().call("lease/grant", {"TTL": LEASE_TTL_SECONDS})
         except (ApiError, *NO_ANSWER):
             self.move()
             return None
         key = b"lease/%s/%d" % (self.name.encode(), self._count)
-        log = LeaseLog(int(answer["ID"]), key, int(answer["TTL"]), [called])
+        log = LeaseLog(int(response["ID"]), key, int(response["TTL"]), [called])
         self.history.leases.append(log)
         return log
 
@@ -351,7 +351,7 @@ class Watcher(Worker):
             closing(client.watch(create, self._requests())) as responses,
         ):
             for response in responses:
-                if not self._hear(name, {"result": response}) or self._ends():
+                if not self._record(name, {"result": response}) or self._ends():
                     return
 
     def _requests(self) -> Iterator[Mapping[str, Any]]:
@@ -375,7 +375,7 @@ class Watcher(Worker):
                 while file.readline().strip():
                     continue
                 while not self._ends() and (size := int(file.readline(), 16)):
-                    if not self._hear(name, json.loads(file.read(size))):
+                    if not self._record(name, json.loads(file.read(size))):
                         return
                     file.readline()
 
@@ -386,7 +386,7 @@ class Watcher(Worker):
             return True
         return self.over.is_set()
 
-    def _hear(self, name: str, message: Mapping[str, Any]) -> bool:
+    def _record(self, name: str, message: Mapping[str, Any]) -> bool:
         """Record a message. Return whether the stream continues."""
         if "error" in message:
             return False
@@ -395,15 +395,15 @@ class Watcher(Worker):
         if result.get("canceled"):
             compacted = int(result.get("compact_revision", 0))
             if compacted:
-                self.log.heard.append(Heard(at, name, "compacted", compacted))
+                self.log.messages.append(WatchMessage(at, name, "compacted", compacted))
                 self.over.set()
             return False
         if result.get("created"):
-            self.log.heard.append(Heard(at, name, "created", revision))
+            self.log.messages.append(WatchMessage(at, name, "created", revision))
         elif events := tuple(map(_event, result.get("events", ()))):
-            self.log.heard.append(Heard(at, name, "events", revision, events))
+            self.log.messages.append(WatchMessage(at, name, "events", revision, events))
         else:
-            self.log.heard.append(Heard(at, name, "progress", revision))
+            self.log.messages.append(WatchMessage(at, name, "progress", revision))
         return True
 
 
@@ -434,7 +434,8 @@ class Load:
             for n in range(writers)
         ]
         self.workers += [
-            Lessee(f"l{n}", f"{seed} l{n}", addresses, history, grpc=n % 2 == 1) for n in range(2)
+            LeaseWorker(f"l{n}", f"{seed} l{n}", addresses, history, grpc=n % 2 == 1)
+            for n in range(2)
         ]
         self.watchers = [
             Watcher(
@@ -453,7 +454,7 @@ class Load:
         for worker in (*self.watchers, *self.workers):
             worker.start()
 
-    def told(self) -> int:
+    def watched_revision(self) -> int:
         """The highest revision that all watchers have received."""
         return min(watcher.log.due for watcher in self.watchers) - 1
 

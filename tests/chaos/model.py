@@ -52,7 +52,7 @@ class Request(NamedTuple):
         return any(each.name != "get" for each in (*self.success, *self.failure))
 
 
-class Answer(NamedTuple):
+class Response(NamedTuple):
     """`results` belong to the executed branch: a row or None for a get, None for a put, a count
     for a delete.
     """
@@ -99,7 +99,7 @@ def holds(compare: Compare, row: Row | None) -> bool:
 
 def run(
     request: Request, read: Callable[[bytes], Row | None], revision: int = 0
-) -> tuple[Answer, Changes]:
+) -> tuple[Response, Changes]:
     """Execute a request at `revision`, and return its response and the changed rows.
 
     Each action sees the effects of the earlier ones.
@@ -123,31 +123,33 @@ def run(
                 results.append(int(row is not None))
             case _:
                 raise ValueError(f"no such action: {action.name}")
-    return Answer(succeeded, tuple(results)), changes
+    return Response(succeeded, tuple(results)), changes
 
 
-def step(state: State, request: Request) -> tuple[State, Answer]:
+def step(state: State, request: Request) -> tuple[State, Response]:
     """The model for searches: without revisions, and with hashable states."""
     rows = dict(state)
-    answer, changes = run(request, rows.get)
+    response, changes = run(request, rows.get)
     if not changes:
-        return state, answer
+        return state, response
     rows |= {key: row for key, row in changes.items() if row is not None}
     gone = {key for key, row in changes.items() if row is None}
-    return tuple(sorted(item for item in rows.items() if item[0] not in gone)), answer
+    return tuple(sorted(item for item in rows.items() if item[0] not in gone)), response
 
 
-def without_revisions(request: Request, answer: Answer | None) -> tuple[Request, Answer | None]:
+def without_revisions(
+    request: Request, response: Response | None
+) -> tuple[Request, Response | None]:
     """Convert an operation for `step`, which cannot evaluate revision comparisons.
 
     The response decides them, so only the executed branch is kept. With no response, the branch may
     or may not have run.
     """
     plain = None
-    if answer is not None:
+    if response is not None:
         results = (row._replace(create=0, mod=0) if isinstance(row, Row) else row
-                   for row in answer.results)  # fmt: skip
-        plain = Answer(answer.succeeded, tuple(results))
+                   for row in response.results)  # fmt: skip
+        plain = Response(response.succeeded, tuple(results))
     if all(compare.target != "mod" for compare in request.compare):
         return request, plain
     assert not any(each.name != "get" for each in request.failure), "two outcomes that write"

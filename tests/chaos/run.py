@@ -18,11 +18,11 @@ from tests.chaos.faults import (
     LINKS,
     MEANWHILE,
     Fault,
-    NotHere,
+    FaultUnsupported,
     die_at,
     together,
 )
-from tests.chaos.history import Ending, History, now
+from tests.chaos.history import FinalState, History, now
 from tests.chaos.load import LEASE_TTL_SECONDS, Load
 from tests.chaos.model import Row
 from tests.chaos.namespaces import NoNamespaces
@@ -65,7 +65,7 @@ def run(settings: Settings, root: Path) -> tuple[Report, History]:
             writers=settings.writers,
             rate=settings.rate,
         )
-        arena.told = load.told
+        arena.watched_revision = load.watched_revision
         load.start()
         try:
             _faults(arena, load, settings, report)
@@ -146,7 +146,7 @@ def _faults(arena: Arena, load: Load, settings: Settings, report: Report) -> Non
             word = chance.choice([*MEANWHILE, ""])
             try:
                 _inject(arena, entry, fault(arena), pool, hold=hold, word=word)
-            except (NotHere, NoNamespaces) as error:
+            except (FaultUnsupported, NoNamespaces) as error:
                 entry.skipped = str(error)
                 log.info("%s: not injected: %s", name, error)
             _wait_write(load, now())
@@ -170,19 +170,19 @@ def _inject(
     entry.detail = next(steps)
     entry.injected = now()
     log.info("%s: %s, for %.1f s", entry.name, entry.detail, hold)
-    asked = pool.submit(MEANWHILE[word], arena) if word else None
+    pending = pool.submit(MEANWHILE[word], arena) if word else None
     time.sleep(hold)
     for _ in steps:
         raise AssertionError(f"{entry.name} yields twice")
     entry.healed = now()
-    entry.meanwhile = f"{word}: {_outcome(asked)}" if asked else ""
+    entry.meanwhile = f"{word}: {_outcome(pending)}" if pending else ""
     log.info("%s: healed; meanwhile %s", entry.name, entry.meanwhile or "nothing")
 
 
-def _outcome(asked: Future[str]) -> str:
+def _outcome(pending: Future[str]) -> str:
     """The outcome of a request sent during a fault. A rejection or a timeout is not an anomaly."""
     try:
-        return asked.result(QUIET_SECONDS)
+        return pending.result(QUIET_SECONDS)
     except (ApiError, *NO_ANSWER) as error:
         return repr(error)
 
@@ -197,7 +197,7 @@ def _wait_write(load: Load, since: int) -> None:
             for operation in operations[-1000:]
         )
 
-    wait_until("a write is answered", written, RECOVERY_SECONDS)
+    wait_until("a write is acknowledged", written, RECOVERY_SECONDS)
 
 
 # -- the end of a run
@@ -221,17 +221,19 @@ def settle(load: Load, history: History) -> None:
         QUIET_SECONDS,
     )
     revision = first.revision()
-    wait_until("watchers were told all", lambda: load.told() >= revision, QUIET_SECONDS)
-    history.endings += [ending(name, client) for name, client in clients.items()]
+    wait_until(
+        "the watchers have caught up", lambda: load.watched_revision() >= revision, QUIET_SECONDS
+    )
+    history.final_states += [final_state(name, client) for name, client in clients.items()]
     for client in clients.values():
         client.close()
 
 
-def ending(name: str, client: Client) -> Ending:
+def final_state(name: str, client: Client) -> FinalState:
     rows = tuple(
         (kv.key, Row(kv.value, kv.version, kv.create_revision, kv.mod_revision))
         for kv in client.everything(serializable=True)
     )
     alarms = tuple(each["alarm"] for each in client.alarms())
     revision = client.range(b"\0", serializable=True).revision
-    return Ending(name, revision, rows, client.hash_kv(), alarms)
+    return FinalState(name, revision, rows, client.hash_kv(), alarms)

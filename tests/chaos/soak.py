@@ -111,7 +111,7 @@ def soak(minutes: float, seed: int, rate: float, root: Path) -> tuple[list[Sampl
     try:
         arena.start()
         load = Load(arena.addresses(), history, seed=seed, writers=6, rate=rate, epochs=EPOCHS)
-        arena.told = lambda: max(1, load.told() - KEPT_REVISIONS)
+        arena.watched_revision = lambda: max(1, load.watched_revision() - KEPT_REVISIONS)
         load.start()
         try:
             samples = _watch(arena, load, minutes * 60, random.Random(f"{seed} churn"))
@@ -143,7 +143,7 @@ def _watch(arena: Arena, load: Load, seconds: float, chance: random.Random) -> l
 def _churn(arena: Arena, load: Load, chance: random.Random) -> None:
     """Compact, start another expensive job, and reconnect a client and a watcher."""
     for name in ("compact", chance.choice(sorted(MEANWHILE))):
-        if name == "compact" and arena.told() <= 1:
+        if name == "compact" and arena.watched_revision() <= 1:
             continue
         try:
             MEANWHILE[name](arena)

@@ -54,8 +54,8 @@ def test_relays_identify_the_caller(arena: Arena) -> None:
     other = arena.others(leader)[0]
     arena.links.cut(arena.both_ways([leader.name], arena.names))
     with pytest.raises((ApiError, *NO_ANSWER)):
-        arena.ask(leader, "kv/put", {"key": "YQ=="}, 3.0)
-    wait_until("the others lead", lambda: bool(arena.ask(other, "kv/put", {"key": "Yg=="}, 3.0)))
+        arena.call(leader, "kv/put", {"key": "YQ=="}, 3.0)
+    wait_until("the others lead", lambda: bool(arena.call(other, "kv/put", {"key": "Yg=="}, 3.0)))
     arena.links.heal()
     arena.cluster.wait_same_history()
     assert arena.links.relayed_bytes > 1000

@@ -12,9 +12,9 @@ from hypothesis import strategies as st
 from tests.chaos.linearizability import Call, Judgement, Verdict, check
 from tests.chaos.model import (
     Action,
-    Answer,
     Compare,
     Request,
+    Response,
     Row,
     cas,
     delete,
@@ -25,15 +25,15 @@ from tests.chaos.model import (
     without_revisions,
 )
 
-DONE = Answer(True, (None,))
+DONE = Response(True, (None,))
 K, L = b"k", b"l"
 
 
-def saw(value: bytes | None, version: int = 1) -> Answer:
-    return Answer(True, (None if value is None else Row(value, version),))
+def saw(value: bytes | None, version: int = 1) -> Response:
+    return Response(True, (None if value is None else Row(value, version),))
 
 
-def failed(value: bytes | None, version: int = 1) -> Answer:
+def failed(value: bytes | None, version: int = 1) -> Response:
     return saw(value, version)._replace(succeeded=False)
 
 
@@ -44,12 +44,12 @@ def judged(*calls: Call) -> Judgement:
 REGISTER = {
     "nothing": ([], True),
     "a get before any put": ([Call(0, 1, get(K), saw(None))], True),
-    "a get of what nobody put": ([Call(0, 1, get(K), saw(b"1"))], False),
+    "a get of a value that was never written": ([Call(0, 1, get(K), saw(b"1"))], False),
     "one after the other": ([Call(0, 1, put(K, b"1"), DONE), Call(2, 3, get(K), saw(b"1"))], True),
     "a stale get": ([Call(0, 1, put(K, b"1"), DONE), Call(2, 3, get(K), saw(None))], False),
     "overlapping, before": ([Call(0, 9, put(K, b"1"), DONE), Call(2, 3, get(K), saw(None))], True),
     "overlapping, after": ([Call(0, 9, put(K, b"1"), DONE), Call(2, 3, get(K), saw(b"1"))], True),
-    "back in time while a put goes on": (
+    "back in time during a put": (
         [
             Call(0, 9, put(K, b"1"), DONE),
             Call(2, 3, get(K), saw(b"1")),
@@ -78,16 +78,16 @@ REGISTER = {
     "deleted twice": (
         [
             Call(0, 1, put(K, b"1"), DONE),
-            Call(2, 9, delete(K), Answer(True, (1,))),
-            Call(2, 9, delete(K), Answer(True, (1,))),
+            Call(2, 9, delete(K), Response(True, (1,))),
+            Call(2, 9, delete(K), Response(True, (1,))),
         ],
         False,
     ),
     "deleted once, in either order": (
         [
             Call(0, 1, put(K, b"1"), DONE),
-            Call(2, 9, delete(K), Answer(True, (0,))),
-            Call(2, 9, delete(K), Answer(True, (1,))),
+            Call(2, 9, delete(K), Response(True, (0,))),
+            Call(2, 9, delete(K), Response(True, (1,))),
         ],
         True,
     ),
@@ -129,10 +129,10 @@ CAS = {
     "one of two wins": (ONE_WINS, True),
     "both win": (BOTH_WIN, False),
     "the loser reads the winner's value": (
-        [*ONE_WINS[:2], ONE_WINS[2]._replace(answer=failed(b"0"))],
+        [*ONE_WINS[:2], ONE_WINS[2]._replace(response=failed(b"0"))],
         False,
     ),
-    "the lost answer explains it": (
+    "the lost response explains it": (
         [ONE_WINS[0], Call(2, None, cas(K, b"0", b"a")), ONE_WINS[2]],
         True,
     ),
@@ -143,17 +143,17 @@ BOTH = Request(success=(Action("get", K), Action("get", L)))
 GUARDED = Request((Compare("version", K, 0),), (Action("put", L, b"2"),), (Action("get", K),))
 
 
-def pair(one: bytes | None, other: bytes | None) -> Answer:
-    return Answer(True, (*saw(one).results, *saw(other).results))
+def pair(one: bytes | None, other: bytes | None) -> Response:
+    return Response(True, (*saw(one).results, *saw(other).results))
 
 
 TRANSACTIONS = {
     "both or none": (
-        [Call(0, 9, WRITE_BOTH, Answer(True, (None, None))), Call(1, 2, BOTH, pair(b"1", b"1"))],
+        [Call(0, 9, WRITE_BOTH, Response(True, (None, None))), Call(1, 2, BOTH, pair(b"1", b"1"))],
         True,
     ),
     "half of it": (
-        [Call(0, 9, WRITE_BOTH, Answer(True, (None, None))), Call(1, 2, BOTH, pair(b"1", None))],
+        [Call(0, 9, WRITE_BOTH, Response(True, (None, None))), Call(1, 2, BOTH, pair(b"1", None))],
         False,
     ),
     "write skew": (
@@ -166,7 +166,7 @@ TRANSACTIONS = {
     "one guard fails": (
         [
             Call(0, 9, GUARDED, DONE),
-            Call(0, 9, Request((Compare("version", L, 0),), (), ()), Answer(False, ())),
+            Call(0, 9, Request((Compare("version", L, 0),), (), ()), Response(False, ())),
         ],
         True,
     ),
@@ -215,9 +215,9 @@ def test_comparisons_of_revisions_follow_the_response() -> None:
     request = Request((Compare("mod", K, 7),), (Action("put", K, b"1"),), (Action("get", K),))
     row = Row(b"0", 3, 5, 6)
     assert without_revisions(request, DONE) == (Request(success=request.success), DONE)
-    assert without_revisions(request, Answer(False, (row,))) == (
+    assert without_revisions(request, Response(False, (row,))) == (
         Request(success=request.failure),
-        Answer(True, (Row(b"0", 3),)),
+        Response(True, (Row(b"0", 3),)),
     )
     assert without_revisions(request, None) == (Request(success=request.success), None)
 
@@ -225,7 +225,7 @@ def test_comparisons_of_revisions_follow_the_response() -> None:
 # -- against a brute-force checker
 
 
-def dumb(calls: Sequence[Call]) -> bool:
+def brute_force(calls: Sequence[Call]) -> bool:
     """Try every order of the completed operations, with every subset of the others."""
     known = [call for call in calls if call.returned is not None]
     maybe = [call for call in calls if call.returned is None]
@@ -243,8 +243,8 @@ def fits(order: Sequence[Call]) -> bool:
         if any(later.returned is not None and later.returned < call.called
                for later in order[place:]):  # fmt: skip
             return False
-        state, answer = step(state, call.request)
-        if call.returned is not None and answer != call.answer:
+        state, response = step(state, call.request)
+        if call.returned is not None and response != call.response:
             return False
     return True
 
@@ -262,16 +262,16 @@ def histories(draw: st.DrawFn) -> list[Call]:
     calls = []
     for _ in range(draw(st.integers(1, 5))):
         request = draw(REQUESTS)
-        state, answer = step(state, request)
+        state, response = step(state, request)
         called = draw(st.integers(0, 12))
         returned = draw(st.none() | st.integers(called, called + 8))
         if draw(st.integers(0, 4)) == 0:
-            answer = answer._replace(results=(saw(draw(st.sampled_from(VALUES))).results))
-        calls.append(Call(called, returned, request, None if returned is None else answer))
+            response = response._replace(results=(saw(draw(st.sampled_from(VALUES))).results))
+        calls.append(Call(called, returned, request, None if returned is None else response))
     return calls
 
 
 @given(histories())
 def test_the_search_agrees_with_trying_every_order(calls: list[Call]) -> None:
-    expected = Verdict.LEGAL if dumb(calls) else Verdict.ILLEGAL
+    expected = Verdict.LEGAL if brute_force(calls) else Verdict.ILLEGAL
     assert judged(*calls).verdict is expected

@@ -6,7 +6,7 @@ import json
 from pathlib import Path
 
 from tests.chaos.history import History, Operation
-from tests.chaos.model import Answer, get, put
+from tests.chaos.model import Response, get, put
 from tests.chaos.report import Injected, Report, recoveries
 from tests.chaos.run import complaints
 from tests.chaos.soak import Sample, grown
@@ -17,7 +17,7 @@ SECOND = 1_000_000_000
 
 def history() -> History:
     """Writes that return at 1, 5 and 9 seconds, a read at 3, and an unknown outcome at 6."""
-    done = Answer(True, (None,))
+    done = Response(True, (None,))
     operations = [
         Operation(n, "w", "n1", request, at * SECOND, False, at * SECOND + SECOND // 2, "ok", done)
         for n, (at, request) in enumerate(
@@ -39,11 +39,11 @@ def test_recovery_is_until_the_next_write_that_began_and_succeeded() -> None:
 
 
 def test_each_protocol_has_its_own_recovery_time() -> None:
-    faults, told = [Injected("cut", 2 * SECOND, 6 * SECOND)], history()
-    told.operations[2].client = "w1-grpc"
-    over_grpc = recoveries(faults, told, grpc=True)
+    faults, recorded = [Injected("cut", 2 * SECOND, 6 * SECOND)], history()
+    recorded.operations[2].client = "w1-grpc"
+    over_grpc = recoveries(faults, recorded, grpc=True)
     assert over_grpc == {"cut": {"times": 1, "began": [3.5], "ended": []}}
-    over_json = recoveries(faults, told, grpc=False)
+    over_json = recoveries(faults, recorded, grpc=False)
     assert over_json == {"cut": {"times": 1, "began": [7.5], "ended": [3.5]}}
 
 

@@ -7,22 +7,30 @@ from pathlib import Path
 
 import pytest
 
-from tests.chaos.history import Ending, Event, Heard, History, LeaseLog, Operation, WatchLog
+from tests.chaos.history import (
+    Event,
+    FinalState,
+    History,
+    LeaseLog,
+    Operation,
+    WatchLog,
+    WatchMessage,
+)
 from tests.chaos.linearizability import Verdict, check
-from tests.chaos.model import Action, Answer, Compare, Request, Row, cas, delete, get, put, step
+from tests.chaos.model import Action, Compare, Request, Response, Row, cas, delete, get, put, step
 from tests.chaos.verdict import as_call, judge
 
 A, B, L = b"e/1/a", b"e/1/b", b"lease/x"
 SECOND = 1_000_000_000
 STEPS = 25
 """Enough steps for the ten operations of the healthy history, but not for eight more."""
-DONE = Answer(True, (None,))
+DONE = Response(True, (None,))
 
 
-def operation(number: int, request: Request, answer: Answer, revision: int) -> Operation:
+def operation(number: int, request: Request, response: Response, revision: int) -> Operation:
     """A client's operation `number`. Operations run back to back and take a second each."""
     called = number * SECOND
-    return Operation(number, "w", "n1", request, called, False, called + SECOND - 1, "ok", answer,
+    return Operation(number, "w", "n1", request, called, False, called + SECOND - 1, "ok", response,
                      revision)  # fmt: skip
 
 
@@ -47,16 +55,16 @@ def healthy() -> History:
     """
     operations = [
         operation(0, put(A, b"1"), DONE, 2),
-        operation(1, get(A), Answer(True, (ROWS[2],)), 2),
+        operation(1, get(A), Response(True, (ROWS[2],)), 2),
         unknown(2, put(A, b"2")),
         operation(3, cas(A, b"2", b"3"), DONE, 4),
-        operation(4, MOVED, Answer(False, (ROWS[4],)), 4),
-        operation(5, delete(A), Answer(True, (1,)), 5),
-        operation(6, BOTH, Answer(True, (None, None)), 5),
+        operation(4, MOVED, Response(False, (ROWS[4],)), 4),
+        operation(5, delete(A), Response(True, (1,)), 5),
+        operation(6, BOTH, Response(True, (None, None)), 5),
         operation(7, put(B, b"4"), DONE, 6),
         operation(8, put(L, b"5"), DONE, 7),
         unknown(9, delete(B)),
-        operation(14, get(B), Answer(True, (ROWS[6],)), 8),
+        operation(14, get(B), Response(True, (ROWS[6],)), 8),
     ]
     events = [
         Event(A, ROWS[2], 2),
@@ -70,13 +78,13 @@ def healthy() -> History:
     times = [1, 3, 4, 6, 8, 9, 13]
     logs = [WatchLog(name, 2) for name in ("watch-n1", "watch-n2")]
     for log in logs:
-        log.heard.append(Heard(0, "n1", "created", 1))
+        log.messages.append(WatchMessage(0, "n1", "created", 1))
         for at, event in zip(times, events, strict=True):
-            log.heard.append(Heard(at * SECOND, "n1", "events", event.revision, (event,)))
-        log.heard.append(Heard(14 * SECOND, "n1", "progress", 8))
+            log.messages.append(WatchMessage(at * SECOND, "n1", "events", event.revision, (event,)))
+        log.messages.append(WatchMessage(14 * SECOND, "n1", "progress", 8))
     lease = LeaseLog(7, L, 3, [8 * SECOND, 9 * SECOND])
-    endings = [Ending(name, 8, ((B, ROWS[6]),), (1, 0, 8)) for name in ("n1", "n2", "n3")]
-    return History(operations, logs, [lease], endings)
+    final_states = [FinalState(name, 8, ((B, ROWS[6]),), (1, 0, 8)) for name in ("n1", "n2", "n3")]
+    return History(operations, logs, [lease], final_states)
 
 
 def test_a_healthy_history_is_legal() -> None:
@@ -91,11 +99,11 @@ def test_a_history_is_read_as_it_was_written(tmp_path: Path) -> None:
     history = healthy()
     history.save(tmp_path / "history.jsonl")
     again = History.load(tmp_path / "history.jsonl")
-    for part in ("operations", "watches", "leases", "endings"):
+    for part in ("operations", "watches", "leases", "final_states"):
         assert getattr(again, part) == getattr(history, part)
 
 
-def answer(number: int, **fields: object) -> Callable[[History], None]:
+def change_operation(number: int, **fields: object) -> Callable[[History], None]:
     def change(history: History) -> None:
         for name, value in fields.items():
             setattr(history.operations[number], name, value)
@@ -103,27 +111,29 @@ def answer(number: int, **fields: object) -> Callable[[History], None]:
     return change
 
 
-def hear(place: int, heard: Heard | None, watch: int = 0) -> Callable[[History], None]:
+def change_message(
+    place: int, message: WatchMessage | None, watch: int = 0
+) -> Callable[[History], None]:
     """Replace a message of a watch, or remove it."""
 
     def change(history: History) -> None:
-        history.watches[watch].heard[place : place + 1] = [heard] if heard else []
+        history.watches[watch].messages[place : place + 1] = [message] if message else []
 
     return change
 
 
-def everywhere(place: int, heard: Heard) -> Callable[[History], None]:
+def change_in_all_watches(place: int, message: WatchMessage) -> Callable[[History], None]:
     def change(history: History) -> None:
         for watch in range(len(history.watches)):
-            hear(place, heard, watch)(history)
+            change_message(place, message, watch)(history)
 
     return change
 
 
-def ending(**fields: object) -> Callable[[History], None]:
+def final_state(**fields: object) -> Callable[[History], None]:
     def change(history: History) -> None:
         for name, value in fields.items():
-            setattr(history.endings[1], name, value)
+            setattr(history.final_states[1], name, value)
 
     return change
 
@@ -134,70 +144,91 @@ def add(*operations: Operation) -> Callable[[History], None]:
 
 OTHER = Row(b"?", 1, 2, 2)
 BROKEN: dict[str, tuple[str, Callable[[History], None]]] = {
-    "an acknowledged write that nobody heard of": (
+    "an acknowledged write that no watcher received": (
         "lost",
         add(operation(15, put(A, b"9"), DONE, 9)),
     ),
-    "an acknowledged write whose revision is another's": (
+    "an acknowledged write with another write's revision": (
         "lost",
         add(operation(15, put(A, b"9"), DONE, 6)),
     ),
-    "a delete that two were told": (
+    "one delete acknowledged to two clients": (
         "twice",
-        add(operation(5, delete(A), Answer(True, (1,)), 5)),
+        add(operation(5, delete(A), Response(True, (1,)), 5)),
     ),
-    "a get of what was not there": ("wrong answer", answer(1, answer=Answer(True, (OTHER,)))),
-    "a get of the past": (
+    "a get of a value that was never written": (
+        "wrong response",
+        change_operation(1, response=Response(True, (OTHER,))),
+    ),
+    "a stale get": (
         "stale",
-        add(operation(15, get(A), Answer(True, (ROWS[4],)), 4)),
+        add(operation(15, get(A), Response(True, (ROWS[4],)), 4)),
     ),
     "a swap that should have failed": (
-        "wrong answer",
+        "wrong response",
         add(operation(15, cas(B, b"no", b"9"), DONE, 8)),
     ),
     "a swap that should not have failed": (
         "lost",
-        answer(3, answer=Answer(False, (ROWS[3],)), revision=3),
+        change_operation(3, response=Response(False, (ROWS[3],)), revision=3),
     ),
-    "a write that was refused and yet happened": ("no cause", answer(2, outcome="refused")),
-    "a write that nobody asked for": (
+    "a rejected write that took effect": ("no cause", change_operation(2, outcome="rejected")),
+    "a write that no client requested": (
         "no cause",
         lambda history: history.operations.pop(2) and None,
     ),
-    "a write that was seen before it was asked for": ("no cause", answer(2, called=5 * SECOND)),
-    "an acknowledged write seen before it was asked for": (
+    "a write that was seen before it was requested": (
+        "no cause",
+        change_operation(2, called=5 * SECOND),
+    ),
+    "an acknowledged write seen before it was requested": (
         "real time",
-        answer(7, called=12 * SECOND, returned=13 * SECOND),
+        change_operation(7, called=12 * SECOND, returned=13 * SECOND),
     ),
-    "a revision that a watcher was not told": ("watch", hear(3, None)),
-    "a revision told twice": (
+    "a revision that a watcher missed": ("watch", change_message(3, None)),
+    "a revision delivered twice": (
         "watch",
-        hear(3, Heard(4, "n1", "events", 3, (Event(A, ROWS[3], 3),))),
+        change_message(3, WatchMessage(4, "n1", "events", 3, (Event(A, ROWS[3], 3),))),
     ),
-    "two watchers told different things": (
+    "two watchers with different events": (
         "watch",
-        hear(2, Heard(3 * SECOND, "n1", "events", 3, (Event(A, None, 3),)), watch=1),
+        change_message(
+            2, WatchMessage(3 * SECOND, "n1", "events", 3, (Event(A, None, 3),)), watch=1
+        ),
     ),
-    "progress before all was told": ("watch", hear(5, Heard(9, "n1", "progress", 8))),
-    "progress that goes backwards": ("watch", hear(8, Heard(15, "n1", "progress", 5))),
-    "a watch that was compacted away": ("watch", hear(8, Heard(15, "n1", "compacted", 5))),
+    "progress that overtakes an event": (
+        "watch",
+        change_message(5, WatchMessage(9, "n1", "progress", 8)),
+    ),
+    "progress that goes backwards": (
+        "watch",
+        change_message(8, WatchMessage(15, "n1", "progress", 5)),
+    ),
+    "a watch canceled as compacted": (
+        "watch",
+        change_message(8, WatchMessage(15, "n1", "compacted", 5)),
+    ),
     "a version that jumps": (
         "rows",
-        everywhere(2, Heard(3, "n1", "events", 3, (Event(A, ROWS[3]._replace(version=3), 3),))),
+        change_in_all_watches(
+            2, WatchMessage(3, "n1", "events", 3, (Event(A, ROWS[3]._replace(version=3), 3),))
+        ),
     ),
     "a lease that ends too soon": (
         "lease",
-        everywhere(7, Heard(11 * SECOND, "n1", "events", 8, (Event(L, None, 8),))),
+        change_in_all_watches(
+            7, WatchMessage(11 * SECOND, "n1", "events", 8, (Event(L, None, 8),))
+        ),
     ),
-    "a key that one member does not hold": ("end", ending(rows=())),
-    "a value that one member has otherwise": ("end", ending(rows=((B, OTHER),))),
-    "a hash that differs": ("hash", ending(hash=(2, 0, 8))),
-    "an alarm": ("alarm", ending(alarms=("CORRUPT",))),
-    "only times and answers tell": (
+    "a key that one member does not hold": ("end", final_state(rows=())),
+    "a value that differs on one member": ("end", final_state(rows=((B, OTHER),))),
+    "a hash that differs": ("hash", final_state(hash=(2, 0, 8))),
+    "an alarm": ("alarm", final_state(alarms=("CORRUPT",))),
+    "a violation that only timing and responses reveal": (
         "linearizability",
-        answer(1, answer=Answer(True, (None,)), revision=1),
+        change_operation(1, response=Response(True, (None,)), revision=1),
     ),
-}  # fmt: skip
+}
 
 
 @pytest.mark.parametrize("name", BROKEN)
@@ -227,15 +258,17 @@ def test_a_second_search_leaves_out_writes_that_never_happened() -> None:
 def test_a_lease_that_was_revoked_may_end_immediately() -> None:
     history = healthy()
     history.leases[0].revoked = 9 * SECOND
-    everywhere(7, Heard(10 * SECOND, "n1", "events", 8, (Event(L, None, 8),)))(history)
+    change_in_all_watches(7, WatchMessage(10 * SECOND, "n1", "events", 8, (Event(L, None, 8),)))(
+        history
+    )
     assert judge(history).anomalies == []
 
 
 def test_a_lease_that_never_ends_is_found() -> None:
     history = healthy()
     for log in history.watches:
-        del log.heard[7:]
+        del log.messages[7:]
     history.operations.pop()
-    for each in history.endings:
+    for each in history.final_states:
         each.rows = ((B, ROWS[6]), (L, ROWS[7]))
     assert [anomaly.check for anomaly in judge(history).anomalies] == ["lease"]

@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from tests.chaos import linearizability
-from tests.chaos.history import Event, Heard, History, LeaseLog, Operation, WatchLog
+from tests.chaos.history import Event, History, LeaseLog, Operation, WatchLog, WatchMessage
 from tests.chaos.linearizability import STEPS_MAX, Call, Judgement, Verdict
 from tests.chaos.model import Changes, Row, groups, run, step, without_revisions
 
@@ -62,7 +62,7 @@ def judge(history: History, steps_max: int = STEPS_MAX) -> Findings:
     timeline.check_rows()
     timeline.check_operations()
     check_leases(history, findings)
-    check_endings(history, timeline.rows, findings)
+    check_final_states(history, timeline.rows, findings)
     search(history, timeline.effective, findings, steps_max)
     return findings
 
@@ -76,24 +76,26 @@ def check_watch(log: WatchLog, findings: Findings) -> None:
     A progress notification follows all earlier events and never goes backwards.
     """
     due = log.start
-    for heard in log.heard:
-        findings.checked[f"watch {heard.kind}"] += 1
-        where = f"{log.name} at {heard.member}, due {due}"
-        match heard.kind:
+    for message in log.messages:
+        findings.checked[f"watch {message.kind}"] += 1
+        where = f"{log.name} at {message.member}, due {due}"
+        match message.kind:
             case "events":
-                for revision in dict.fromkeys(event.revision for event in heard.events):
+                for revision in dict.fromkeys(event.revision for event in message.events):
                     if revision != due:
                         word = "again" if revision < due else "too early"
                         findings.add("watch", f"{where}: received revision {revision} {word}")
                     due = max(due, revision + 1)
-                if heard.revision < due - 1:
-                    findings.add("watch", f"{where}: header {heard.revision} is behind its events")
-            case "progress" if heard.revision >= due:
-                findings.add("watch", f"{where}: progress {heard.revision} before all events")
-            case "progress" if heard.revision < due - 1:
-                findings.add("watch", f"{where}: progress goes back to {heard.revision}")
+                if message.revision < due - 1:
+                    findings.add(
+                        "watch", f"{where}: header {message.revision} is behind its events"
+                    )
+            case "progress" if message.revision >= due:
+                findings.add("watch", f"{where}: progress {message.revision} before all events")
+            case "progress" if message.revision < due - 1:
+                findings.add("watch", f"{where}: progress goes back to {message.revision}")
             case "compacted":
-                findings.add("watch", f"{where}: ended as compacted at {heard.revision}")
+                findings.add("watch", f"{where}: ended as compacted at {message.revision}")
 
 
 # -- the timeline
@@ -123,10 +125,10 @@ class Timeline:
         return {operation.number for operation in self._claims.values()}
 
     def _merge(self, log: WatchLog) -> None:
-        told: dict[int, list[Event]] = defaultdict(list)
-        for event in itertools.chain.from_iterable(heard.events for heard in log.heard):
-            told[event.revision].append(event)
-        for revision, events in told.items():
+        by_revision: dict[int, list[Event]] = defaultdict(list)
+        for event in itertools.chain.from_iterable(message.events for message in log.messages):
+            by_revision[event.revision].append(event)
+        for revision, events in by_revision.items():
             first = self.events.setdefault(revision, tuple(events))
             if first != tuple(events):
                 text = f"{log.name} received {events} at {revision}, another watcher {first}"
@@ -155,23 +157,23 @@ class Timeline:
 
     def check_operations(self) -> None:
         """Every response matches the timeline and real-time order, and every event has a cause."""
-        answered: dict[int, list[Operation]] = defaultdict(list)
+        acknowledged: dict[int, list[Operation]] = defaultdict(list)
         for operation in self.history.operations:
             self.findings.checked[f"operations {operation.outcome}"] += 1
             if operation.outcome == "ok":
-                answered[operation.revision].append(operation)
+                acknowledged[operation.revision].append(operation)
                 self._check_real_time(operation)
         causes = _Causes(self.history)
         for revision in range(FIRST_REVISION, self.last + 1):
-            rest = [each for each in answered.pop(revision, ()) if not self._wrote(each)]
+            rest = [each for each in acknowledged.pop(revision, ()) if not self._wrote(each)]
             events = self.events.get(revision, ())
             if events and revision not in self._claims:
                 self._explain(revision, events, causes)
             self._advance(events)
             for operation in rest:
                 self._check_read(operation)
-        for operation in itertools.chain.from_iterable(answered.values()):
-            self.findings.add("lost", f"{told(operation)}: no watcher received that revision")
+        for operation in itertools.chain.from_iterable(acknowledged.values()):
+            self.findings.add("lost", f"{describe(operation)}: no watcher received that revision")
 
     def _advance(self, events: Iterable[Event]) -> None:
         for key, row, _ in events:
@@ -182,30 +184,34 @@ class Timeline:
 
     def _wrote(self, operation: Operation) -> bool:
         """Whether this operation is the write of its revision. `rows` is the state before it."""
-        answer, changes = run(operation.request, self.rows.get, operation.revision)
+        response, changes = run(operation.request, self.rows.get, operation.revision)
         events = self.events.get(operation.revision, ())
-        if not changes or answer != operation.answer or _events(changes, operation) != events:
+        if not changes or response != operation.response or _events(changes, operation) != events:
             return False
         if operation.revision in self._claims:
-            other = told(self._claims[operation.revision])
-            self.findings.add("twice", f"{told(operation)} claims the revision of {other}")
+            other = describe(self._claims[operation.revision])
+            self.findings.add("twice", f"{describe(operation)} claims the revision of {other}")
         self._claims[operation.revision] = operation
         if self._seen.before(operation.called) >= operation.revision:
-            self.findings.add("real time", f"{told(operation)}: was seen before it began")
+            self.findings.add("real time", f"{describe(operation)}: was seen before it began")
         return True
 
     def _check_read(self, operation: Operation) -> None:
-        answer, changes = run(operation.request, self.rows.get, operation.revision)
+        response, changes = run(operation.request, self.rows.get, operation.revision)
         if changes:
             found = self.events.get(operation.revision)
-            self.findings.add("lost", f"{told(operation)}: that revision is {found}")
-        elif answer != operation.answer:
-            self.findings.add("wrong answer", f"{told(operation)}: the timeline says {answer}")
+            self.findings.add("lost", f"{describe(operation)}: that revision is {found}")
+        elif response != operation.response:
+            self.findings.add(
+                "wrong response", f"{describe(operation)}: the timeline says {response}"
+            )
 
     def _check_real_time(self, operation: Operation) -> None:
         floor = self._seen.before(operation.called)
         if not operation.serializable and operation.revision < floor:
-            self.findings.add("stale", f"{told(operation)}: {floor} had been seen before it began")
+            self.findings.add(
+                "stale", f"{describe(operation)}: {floor} had been seen before it began"
+            )
 
     def _explain(self, revision: int, events: tuple[Event, ...], causes: _Causes) -> None:
         """Attribute each remaining event to an unacknowledged write or to the end of a lease."""
@@ -220,8 +226,8 @@ class Timeline:
                 self._claims[revision] = operation
                 self.findings.checked["unknown outcomes that took effect"] += 1
                 return
-        guilty = [told(each) for each in causes.refused(events)]
-        why = f"although it was refused: {guilty}" if guilty else "no operation asked for it"
+        suspects = [describe(each) for each in causes.rejected(events)]
+        why = f"although it was rejected: {suspects}" if suspects else "no operation requested it"
         self.findings.add("no cause", f"revision {revision} is {events}; {why}")
 
 
@@ -231,7 +237,11 @@ class _Seen:
     def __init__(self, history: History) -> None:
         shown = [(each.returned or 0, each.revision) for each in history.acknowledged()]
         for log in history.watches:
-            shown += [(heard.at, heard.events[-1].revision) for heard in log.heard if heard.events]
+            shown += [
+                (message.at, message.events[-1].revision)
+                for message in log.messages
+                if message.events
+            ]
         shown.sort()
         self._times = [at for at, _ in shown]
         self._highest = list(itertools.accumulate((revision for _, revision in shown), max))
@@ -261,9 +271,9 @@ class _Causes:
     def use(self, operation: Operation) -> None:
         self._used.add(operation.number)
 
-    def refused(self, events: tuple[Event, ...]) -> Iterator[Operation]:
+    def rejected(self, events: tuple[Event, ...]) -> Iterator[Operation]:
         written = {(key, row.value if row else b"") for key, row, _ in events}
-        for operation in self._by_key["refused", events[0].key]:
+        for operation in self._by_key["rejected", events[0].key]:
             request = operation.request
             actions = (*request.success, *request.failure)
             if written <= {(each.key, each.value) for each in actions if each.name != "get"}:
@@ -278,13 +288,13 @@ def _events(changes: Changes, operation: Operation) -> tuple[Event, ...]:
     return _as_events(changes, operation.revision)
 
 
-def told(operation: Operation) -> str:
+def describe(operation: Operation) -> str:
     """Describe an operation. Its number identifies it in the history."""
     returned = "" if operation.returned is None else f" to {operation.returned / 1e9:.3f}"
     return (
         f"operation {operation.number} of {operation.client} at {operation.member}"
         f" ({operation.called / 1e9:.3f}{returned}), {operation.request}, {operation.outcome}"
-        f" {operation.answer} at revision {operation.revision}"
+        f" {operation.response} at revision {operation.revision}"
     )
 
 
@@ -293,46 +303,46 @@ def told(operation: Operation) -> str:
 
 def check_leases(history: History, findings: Findings) -> None:
     """A leased key never disappears before its lease could expire, unless the lease was revoked."""
-    gone: dict[bytes, Heard] = {}
+    gone: dict[bytes, WatchMessage] = {}
     for log in history.watches:
-        for heard in log.heard:
-            for event in heard.events:
+        for message in log.messages:
+            for event in message.events:
                 if event.row is None and event.key.startswith(LEASED):
-                    known = gone.setdefault(event.key, heard)
-                    gone[event.key] = min(known, heard, key=lambda each: each.at)
+                    known = gone.setdefault(event.key, message)
+                    gone[event.key] = min(known, message, key=lambda each: each.at)
     for lease in history.leases:
         findings.checked["leases"] += 1
         if lease.key in gone:
             _check_end(lease, gone[lease.key], findings)
 
 
-def _check_end(lease: LeaseLog, end: Heard, findings: Findings) -> None:
+def _check_end(lease: LeaseLog, end: WatchMessage, findings: Findings) -> None:
     if lease.revoked is not None and lease.revoked < end.at:
         return
     last = max((at for at in lease.renewed if at < end.at), default=None)
     if last is not None and end.at - last < lease.ttl_seconds * 1_000_000_000:
         lived = (end.at - last) / 1e9
         text = f"lease {lease.number} of {lease.ttl_seconds} s ended {lived:.3f} s after a renewal"
-        findings.add("lease", f"{text} asked for at {last / 1e9:.3f}")
+        findings.add("lease", f"{text} requested at {last / 1e9:.3f}")
 
 
-def check_endings(history: History, rows: dict[bytes, Row], findings: Findings) -> None:
+def check_final_states(history: History, rows: dict[bytes, Row], findings: Findings) -> None:
     """All members hold the timeline's final rows, with the same hash and no alarms."""
-    if len({ending.hash for ending in history.endings}) > 1:
-        hashes = {ending.member: ending.hash for ending in history.endings}
+    if len({final_state.hash for final_state in history.final_states}) > 1:
+        hashes = {final_state.member: final_state.hash for final_state in history.final_states}
         findings.add("hash", f"members differ: {hashes}")
-    for ending in history.endings:
-        findings.checked["rows at the end"] += len(ending.rows)
-        if ending.alarms:
-            findings.add("alarm", f"{ending.member}: {', '.join(ending.alarms)}")
-        held = dict(ending.rows)
+    for final_state in history.final_states:
+        findings.checked["rows at the end"] += len(final_state.rows)
+        if final_state.alarms:
+            findings.add("alarm", f"{final_state.member}: {', '.join(final_state.alarms)}")
+        held = dict(final_state.rows)
         wrong = [key for key in rows.keys() | held.keys() if rows.get(key) != held.get(key)]
         for key in sorted(wrong)[:5]:
-            text = f"{ending.member} holds {key!r} as {held.get(key)}, not {rows.get(key)}"
+            text = f"{final_state.member} holds {key!r} as {held.get(key)}, not {rows.get(key)}"
             findings.add("end", text)
-    findings.checked["members at the end"] = len(history.endings)
+    findings.checked["members at the end"] = len(history.final_states)
     left = sorted(key for key in rows if key.startswith(LEASED))
-    if left and history.endings:
+    if left and history.final_states:
         findings.add("lease", f"the leases of {left} are not renewed, and the keys still exist")
 
 
@@ -363,7 +373,9 @@ def search(
                 if place not in fitted and each.outcome == "ok"
             )
             text = f"no order of the {len(operations)} operations on {key!r} fits"
-            findings.add("linearizability", f"{text}; the first that does not fit: {told(missing)}")
+            findings.add(
+                "linearizability", f"{text}; the first that does not fit: {describe(missing)}"
+            )
 
 
 def _order(operations: Iterable[Operation], steps_max: int) -> Judgement:
@@ -390,7 +402,7 @@ def _searched(operation: Operation) -> bool:
 
     Rejected operations are excluded, so the search fails if a client observed one taking effect.
     """
-    if operation.serializable or operation.outcome == "refused":
+    if operation.serializable or operation.outcome == "rejected":
         return False
     if operation.outcome == "unknown" and not operation.request.writes:
         return False
@@ -398,5 +410,5 @@ def _searched(operation: Operation) -> bool:
 
 
 def as_call(operation: Operation) -> Call:
-    request, answer = without_revisions(operation.request, operation.answer)
-    return Call(operation.called, operation.returned, request, answer)
+    request, response = without_revisions(operation.request, operation.response)
+    return Call(operation.called, operation.returned, request, response)

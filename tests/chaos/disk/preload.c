@@ -137,7 +137,7 @@ static int fate(const struct file *file, unsigned call)
     return error;
 }
 
-static void remember(int fd, const struct file *file, size_t size, off_t offset)
+static void save_old_data(int fd, const struct file *file, size_t size, off_t offset)
 {
     struct undo *undo = calloc(1, sizeof *undo + size);
     if (!undo)
@@ -146,7 +146,7 @@ static void remember(int fd, const struct file *file, size_t size, off_t offset)
     undo->number = file->number;
     undo->offset = offset;
     undo->size = size;
-    /* There was no data behind the end of the file; it reads as zeros afterwards. */
+    /* There was no data past the end of the file; it reads as zeros afterwards. */
     if (pread(fd, undo->bytes, size, offset) < 0)
         undo->size = 0;
     pthread_mutex_lock(&lock);
@@ -197,7 +197,7 @@ static ssize_t put(int fd, const struct iovec *parts, int count, off_t offset)
             size += parts[i].iov_len;
         error = fate(&file, WRITES);
         if (control->loses && place >= 0)
-            remember(fd, &file, size, place);
+            save_old_data(fd, &file, size, place);
         if (error && place >= 0)
             syscall(SYS_pwrite64, fd, parts->iov_base, parts->iov_len / 2, place);
     }
