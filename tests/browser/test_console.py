@@ -128,7 +128,7 @@ def test_values_are_never_markup(new_cluster: NewCluster, page: Page) -> None:
     assert page.run("return [typeof window.pwned, document.images.length]") == ["undefined", 0]
 
 
-def test_a_full_database_is_mended(new_cluster: NewCluster, page: Page) -> None:
+def test_a_full_database_is_recovered(new_cluster: NewCluster, page: Page) -> None:
     cluster = new_cluster(3, quota_backend_bytes=12 << 20, auto_compaction_retention="0").start()
     client = cluster[0].client
     with pytest.raises(ApiError, match="space exceeded"):
@@ -194,7 +194,7 @@ def test_the_space_follows_other_clients(new_cluster: NewCluster, page: Page) ->
     page.wait("the bar grows", lambda: filled(page) > before + 2)
     page.shows("not analyzed yet", ".space-bar")
     polls = page.requests("member/list")
-    page.wait("the page asks again", lambda: page.requests("member/list") > polls)
+    page.wait("the page polls again", lambda: page.requests("member/list") > polls)
     assert page.requests("maintenance/space") == analyses
 
     client.call("kv/compaction", {"revision": revision, "physical": True})
@@ -224,7 +224,7 @@ def test_an_alarm_is_disarmed_and_the_history_stays(new_cluster: NewCluster, pag
     assert client.range(b"color", revision=old).kvs[0].value == b"red"
 
 
-def test_a_user_with_few_rights(new_cluster: NewCluster, page: Page) -> None:
+def test_a_user_with_few_permissions(new_cluster: NewCluster, page: Page) -> None:
     member = new_cluster(1).start()[0]
     client = member.client
     client.put(b"app/title", b"Shop")
@@ -352,5 +352,5 @@ def test_the_address_of_a_member_leads_to_the_console(new_cluster: NewCluster, p
     member.kill()
     page.shows("This member is not responding.")
     member.start()
-    wait_until("the member answers", member.client.healthy)
+    wait_until("the member responds", member.client.healthy)
     page.shows("healthy")

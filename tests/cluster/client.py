@@ -39,7 +39,7 @@ class KeyValue(NamedTuple):
     lease: int
 
 
-class RangeAnswer(NamedTuple):
+class RangeResult(NamedTuple):
     kvs: list[KeyValue]
     count: int
     more: bool
@@ -94,8 +94,8 @@ class Client:
 
     def call(self, path: str, body: Mapping[str, Any]) -> dict[str, Any]:
         """Make a v3 call, such as `kv/range`."""
-        status, answer = self.send("POST", f"/v3/{path}", json.dumps(body).encode())
-        return _checked(status, answer)
+        status, response = self.send("POST", f"/v3/{path}", json.dumps(body).encode())
+        return _checked(status, response)
 
     # Keys
 
@@ -109,7 +109,7 @@ class Client:
         serializable: bool = False,
         keys_only: bool = False,
         count_only: bool = False,
-    ) -> RangeAnswer:
+    ) -> RangeResult:
         body = {
             "key": b64(key),
             "range_end": b64(range_end),
@@ -119,27 +119,27 @@ class Client:
             "keys_only": keys_only,
             "count_only": count_only,
         }
-        answer = self.call("kv/range", body)
-        return RangeAnswer(
-            [key_value(row) for row in answer.get("kvs", [])],
-            int(answer.get("count", 0)),
-            answer.get("more", False),
-            int(answer["header"]["revision"]),
+        response = self.call("kv/range", body)
+        return RangeResult(
+            [key_value(row) for row in response.get("kvs", [])],
+            int(response.get("count", 0)),
+            response.get("more", False),
+            int(response["header"]["revision"]),
         )
 
-    def prefix(self, prefix: bytes, **options: Any) -> RangeAnswer:
+    def prefix(self, prefix: bytes, **options: Any) -> RangeResult:
         return self.range(prefix, prefix_end(prefix), **options)
 
     def everything(self, page: int = 1000, **options: Any) -> Iterator[KeyValue]:
         """Yield all keys, paginating at the revision of the first page."""
         start = OPEN_END
         while True:
-            answer = self.range(start, OPEN_END, limit=page, **options)
-            options.setdefault("revision", answer.revision)
-            yield from answer.kvs
-            if not answer.more:
+            response = self.range(start, OPEN_END, limit=page, **options)
+            options.setdefault("revision", response.revision)
+            yield from response.kvs
+            if not response.more:
                 return
-            start = answer.kvs[-1].key + b"\0"
+            start = response.kvs[-1].key + b"\0"
 
     def get(self, key: bytes, **options: Any) -> KeyValue | None:
         rows = self.range(key, **options).kvs
@@ -147,8 +147,8 @@ class Client:
 
     def put(self, key: bytes, value: bytes, lease: int = 0) -> int:
         """Returns the revision of the write."""
-        answer = self.call("kv/put", {"key": b64(key), "value": b64(value), "lease": lease})
-        return int(answer["header"]["revision"])
+        response = self.call("kv/put", {"key": b64(key), "value": b64(value), "lease": lease})
+        return int(response["header"]["revision"])
 
     def delete(self, key: bytes, range_end: bytes = b"") -> int:
         """Returns the number of deleted keys."""
@@ -170,8 +170,8 @@ class Client:
     def keep_alive(self, lease: int) -> int:
         """Renew a lease. Return its TTL, or 0 if it no longer exists."""
         body = json.dumps({"ID": lease}).encode()
-        status, answer = self.send("POST", "/v3/lease/keepalive", body)
-        first = answer.partition(b"\n")[0]
+        status, response = self.send("POST", "/v3/lease/keepalive", body)
+        first = response.partition(b"\n")[0]
         message = _checked(status, first or b"{}")
         if "error" in message:
             error = message["error"]
@@ -188,11 +188,11 @@ class Client:
 
     def hash_kv(self, revision: int = 0) -> tuple[int, int, int]:
         """Returns (hash, compacted revision, revision of the hash) of this member."""
-        answer = self.call("maintenance/hashkv", {"revision": revision})
+        response = self.call("maintenance/hashkv", {"revision": revision})
         return (
-            answer.get("hash", 0),
-            int(answer.get("compact_revision", 0)),
-            int(answer["header"]["revision"]),
+            response.get("hash", 0),
+            int(response.get("compact_revision", 0)),
+            int(response["header"]["revision"]),
         )
 
     def alarms(self) -> list[dict[str, Any]]:
@@ -239,11 +239,11 @@ class Client:
         return {name: float(number) for name, _, number in rows if name}
 
 
-def _checked(status: int, answer: bytes) -> dict[str, Any]:
+def _checked(status: int, response: bytes) -> dict[str, Any]:
     try:
-        body = json.loads(answer)
+        body = json.loads(response)
     except ValueError as error:
-        raise ApiError(status, 2, answer[:200].decode(errors="replace")) from error
+        raise ApiError(status, 2, response[:200].decode(errors="replace")) from error
     if status != http.client.OK:
         raise ApiError(status, body.get("code", 2), body.get("message", ""))
     return body

@@ -22,7 +22,7 @@ UNDECIDED = frozenset({429, 500, 502, 503, 504})
 """What an API server returns if its store is unreachable. The request may have taken effect."""
 
 
-class Answer(NamedTuple):
+class Response(NamedTuple):
     status: int
     body: dict[str, Any]
 
@@ -151,26 +151,26 @@ class ApiServer:
     def log(self, lines: int = 40) -> str:
         return "\n".join(self._log.read_text(errors="replace").splitlines()[-lines:])
 
-    async def call(self, method: str, path: str, body: object = None, **query: str) -> Answer:
+    async def call(self, method: str, path: str, body: object = None, **query: str) -> Response:
         """Send one request, without retries."""
         kind = "application/merge-patch+json" if method == "PATCH" else "application/json"
         async with self._session.request(
             method, path, json=body, params=query, headers={"Content-Type": kind}
         ) as response:
-            return Answer(response.status, await response.json())
+            return Response(response.status, await response.json())
 
-    async def decide(self, method: str, path: str, body: object = None, **query: str) -> Answer:
+    async def decide(self, method: str, path: str, body: object = None, **query: str) -> Response:
         """Retry a request until its outcome is known.
 
         A retried create can return 409, and a retried delete 404, if an earlier attempt succeeded.
         """
         repeated = False
         while True:
-            answer = await self.call(method, path, body, **query)
-            if repeated and (method, answer.status) in {("POST", 409), ("DELETE", 404)}:
-                return Answer(200, answer.body)
-            if not answer.undecided:
-                return answer
+            response = await self.call(method, path, body, **query)
+            if repeated and (method, response.status) in {("POST", 409), ("DELETE", 404)}:
+                return Response(200, response.body)
+            if not response.undecided:
+                return response
             repeated = True
             await asyncio.sleep(0.05)
 

@@ -133,8 +133,8 @@ class Impostor:
         self.connection = connect(url, context)
         greeting = hello(cluster=cluster, sender=sender, receiver=receiver, kind=kind)
         self.connection.sendall(greeting)
-        self.answer = self._read_answer()
-        self.connection.sendall(Confirmation(self.answer.challenge, description).pack())
+        self.reply = self._read_reply()
+        self.connection.sendall(Confirmation(self.reply.challenge, description).pack())
 
     def __enter__(self) -> Self:
         return self
@@ -160,11 +160,11 @@ class Impostor:
         kind, length = unpack_head(self._read(HEAD_BYTES), 1 << 20)
         assert (kind, self._read(length)) == (FrameType.PONG, b"12345678")
 
-    def _read_answer(self) -> HelloReply:
+    def _read_reply(self) -> HelloReply:
         data = b""
-        while (answer := read_hello_reply(data)) is None:
+        while (reply := read_hello_reply(data)) is None:
             data += self._read(1)
-        return answer
+        return reply
 
     def _read(self, size: int) -> bytes:
         data = b""

@@ -70,7 +70,7 @@ def become(cluster: Cluster, token: str) -> None:
             member.client.token = token
 
 
-def refused(call: Callable[..., object], *what: Any, **more: Any) -> tuple[int, int] | None:
+def error_of(call: Callable[..., object], *what: Any, **more: Any) -> tuple[int, int] | None:
     """The (HTTP status, code) of a rejected call, or None if it succeeded."""
     try:
         call(*what, **more)
@@ -79,11 +79,13 @@ def refused(call: Callable[..., object], *what: Any, **more: Any) -> tuple[int, 
     return None
 
 
-def wait_told(told: tuple[int, int] | None, call: Callable[..., object], *what: Any) -> None:
+def wait_for_error(
+    expected: tuple[int, int] | None, call: Callable[..., object], *what: Any
+) -> None:
     """Wait until a call has the expected result, since members apply an entry at different
     times.
     """
-    wait_until(f"{told} for {what}", lambda: refused(call, *what) == told)
+    wait_until(f"{expected} for {what}", lambda: error_of(call, *what) == expected)
 
 
 def as_user(member: Member, token: str) -> Client:
@@ -97,10 +99,10 @@ def decisions(member: Member, tokens: dict[str, str]) -> dict[tuple[str, str, by
     table = {}
     for (user, token), key in product(tokens.items(), (b"a", b"ab", b"b", b"c", b"z")):
         client = as_user(member, token)
-        table[user, "read", key] = refused(client.get, key) is None
-        table[user, "read here", key] = refused(client.get, key, serializable=True) is None
-        table[user, "write", key] = refused(client.put, key, b"v") is None
-        table[user, "delete all", key] = refused(client.delete, key, b"\0") is None
+        table[user, "read", key] = error_of(client.get, key) is None
+        table[user, "read here", key] = error_of(client.get, key, serializable=True) is None
+        table[user, "write", key] = error_of(client.put, key, b"v") is None
+        table[user, "delete all", key] = error_of(client.delete, key, b"\0") is None
         client.close()
     return table
 
@@ -109,7 +111,7 @@ def wait_known(cluster: Cluster, token: str) -> None:
     """Wait until every running member knows the token."""
     for member in cluster.running():
         client = as_user(member, token)
-        wait_told(None, client.call, "cluster/member/list", {})
+        wait_for_error(None, client.call, "cluster/member/list", {})
         client.close()
 
 
@@ -128,14 +130,14 @@ def test_a_token_is_valid_on_all_members_until_its_user_changes(new_cluster) -> 
         cluster.wait_same_history()
         for member in cluster:
             client = as_user(member, token)
-            wait_told(None if kept else BAD_TOKEN, client.call, "cluster/member/list", {})
+            wait_for_error(None if kept else BAD_TOKEN, client.call, "cluster/member/list", {})
             client.close()
     auth(root, "disable")
     for member in cluster:
-        wait_told(None, member.client.get, b"z")
+        wait_for_error(None, member.client.get, b"z")
     auth(root, "enable")
     for member in cluster:
-        wait_told(BAD_TOKEN, member.client.get, b"z")
+        wait_for_error(BAD_TOKEN, member.client.get, b"z")
 
 
 def test_permissions_agree_after_a_crash_and_after_a_snapshot(new_cluster) -> None:
@@ -145,8 +147,8 @@ def test_permissions_agree_after_a_crash_and_after_a_snapshot(new_cluster) -> No
     tokens = {name: log_in(cluster[0].client, name) for name in ("alice", "bob")}
     wait_known(cluster, tokens["bob"])
     assert decisions(cluster[0], tokens) == decisions(cluster[1], tokens)
-    away = cluster.followers()[0]
-    away.kill()
+    lagging = cluster.followers()[0]
+    lagging.kill()
     leader = cluster.wait_leader()
     auth(leader.client, "role/revoke", role="alice", key=b64(b"a"), range_end=b64(b"b"))
     grant(leader.client, "alice", "WRITE", b"c")
@@ -155,13 +157,13 @@ def test_permissions_agree_after_a_crash_and_after_a_snapshot(new_cluster) -> No
     auth(leader.client, "role/delete", role="bob")
     for number in range(200):
         leader.client.put(b"n%d" % number, b"x")
-    away.start()
-    away.wait_healthy()
-    wait_until("a snapshot", lambda: "installed a snapshot" in away.log())
+    lagging.start()
+    lagging.wait_healthy()
+    wait_until("a snapshot", lambda: "installed a snapshot" in lagging.log())
     # The member installed a snapshot, so it does not know tokens issued before that.
     become(cluster, log_in(leader.client, "root"))
     tokens = {name: log_in(leader.client, name) for name in ("alice", "bob")}
-    for token in (*tokens.values(), away.token):
+    for token in (*tokens.values(), lagging.token):
         wait_known(cluster, token)
     tables = [decisions(member, tokens) for member in cluster]
     assert tables[0] == tables[1] == tables[2]
@@ -174,7 +176,7 @@ def test_permissions_agree_after_a_crash_and_after_a_snapshot(new_cluster) -> No
     cluster.wait_healthy()
     client = cluster[0].connect()
     client.token = ""
-    assert refused(client.get, b"a") == EMPTY
+    assert error_of(client.get, b"a") == EMPTY
     tokens = {name: log_in(client, name) for name in ("alice", "bob")}
     become(cluster, log_in(client, "root"))
     for token in (*tokens.values(), cluster[0].token):
@@ -209,16 +211,16 @@ def test_roles_change_while_permissions_are_checked(new_cluster) -> None:
     stop = threading.Event()
     seen: dict[str, list[tuple[bytes, tuple[int, int] | None]]] = {}
 
-    def ask(member: Member) -> None:
+    def send_requests(member: Member) -> None:
         client = as_user(member, token)
-        answers = seen.setdefault(member.name, [])
+        results = seen.setdefault(member.name, [])
         while not stop.is_set():
-            answers.append((b"a", refused(client.get, b"a")))
-            answers.append((b"a", refused(client.put, b"a", b"v")))
-            answers.append((b"c", refused(client.put, b"c", b"v")))
+            results.append((b"a", error_of(client.get, b"a")))
+            results.append((b"a", error_of(client.put, b"a", b"v")))
+            results.append((b"c", error_of(client.put, b"c", b"v")))
         client.close()
 
-    threads = [threading.Thread(target=ask, args=(member,)) for member in cluster]
+    threads = [threading.Thread(target=send_requests, args=(member,)) for member in cluster]
     for thread in threads:
         thread.start()
     root = cluster.wait_leader().client
@@ -228,13 +230,13 @@ def test_roles_change_while_permissions_are_checked(new_cluster) -> None:
     stop.set()
     for thread in threads:
         thread.join()
-    answers = [answer for each in seen.values() for answer in each]
-    assert {told for key, told in answers if key == b"a"} == {None}
-    assert {told for key, told in answers if key == b"c"} == {None, DENIED}
+    results = [result for each in seen.values() for result in each]
+    assert {error for key, error in results if key == b"a"} == {None}
+    assert {error for key, error in results if key == b"c"} == {None, DENIED}
     cluster.wait_same_history()
     for member in cluster:
         client = as_user(member, token)
-        assert refused(client.put, b"c", b"v") == DENIED
+        assert error_of(client.put, b"c", b"v") == DENIED
         client.close()
 
 
@@ -252,19 +254,19 @@ def test_no_secret_is_stored_or_logged(new_cluster) -> None:
     client = member.client
     wrong, new, odd = "Wr0ng-Geheimnis", "Nw3-Geheimnis", "Od1-Geheimnis" * 9
     tokens = [client.token, log_in(client, "alice"), log_in(client, "bob")]
-    assert refused(log_in, client, "alice", wrong) == (400, 3)
-    assert refused(log_in, client, "nobody", wrong) == (400, 3)
-    assert refused(auth, client, "user/add", name="x", password=odd) == (400, 3)
-    assert refused(auth, client, "user/changepw", name="x", password=new) == (400, 9)
+    assert error_of(log_in, client, "alice", wrong) == (400, 3)
+    assert error_of(log_in, client, "nobody", wrong) == (400, 3)
+    assert error_of(auth, client, "user/add", name="x", password=odd) == (400, 3)
+    assert error_of(auth, client, "user/changepw", name="x", password=new) == (400, 9)
     auth(client, "user/changepw", name="bob", password=new)
     tokens.append(log_in(client, "bob", new))
     stranger = as_user(member, "forged-Geheimnis.17")
-    assert refused(stranger.get, b"a") == BAD_TOKEN
+    assert error_of(stranger.get, b"a") == BAD_TOKEN
     stranger.close()
     for body in (b'{"name":"alice","password":"Geheimnis"', b'{"password":["Geheimnis"]}'):
-        status, answer = client.send("POST", "/v3/auth/authenticate", body)
+        status, result = client.send("POST", "/v3/auth/authenticate", body)
         assert status == 400
-        assert b"Geheimnis" not in answer
+        assert b"Geheimnis" not in result
     metrics = client.send("GET", "/metrics")[1]
     assert b"etcd_debugging_auth_revision" in metrics
     time.sleep(0.3)  # Give the backend time to commit its batch to the file.
@@ -303,8 +305,8 @@ def test_signed_tokens(new_cluster, tmp_path: Path) -> None:
     switch_on(cluster)
     become(cluster, log_in(cluster[0].client, "root"))
     for member in cluster:
-        wait_told(None, member.client.put, b"z", b"")
-    error = refused(log_in, cluster[2].client, "root")
+        wait_for_error(None, member.client.put, b"z", b"")
+    error = error_of(log_in, cluster[2].client, "root")
     assert error == (500, 2), "it has no key to sign with"
     for member in cluster:
         member.kill()
@@ -320,10 +322,10 @@ def test_signed_tokens(new_cluster, tmp_path: Path) -> None:
         "x" * 7000,
     ):
         client = as_user(cluster[1], forged)
-        assert refused(client.get, b"z") == BAD_TOKEN
+        assert error_of(client.get, b"z") == BAD_TOKEN
         client.close()
     auth(cluster[0].client, "role/add", name="another")
     for member in cluster:
-        wait_told(OLD, member.client.get, b"z")
+        wait_for_error(OLD, member.client.get, b"z")
     become(cluster, log_in(cluster[1].client, "root"))
-    wait_told(None, cluster[2].client.get, b"z")
+    wait_for_error(None, cluster[2].client.get, b"z")

@@ -166,9 +166,9 @@ def bad_txns() -> Iterator[bytes]:
         )
 
 
-def error_of(status: int, answer: bytes) -> int:
+def error_of(status: int, response: bytes) -> int:
     """The code of an error response, which must be in etcd's format."""
-    body = json.loads(answer)
+    body = json.loads(response)
     assert body["error"] == body["message"] and body["message"], body
     assert isinstance(body["code"], int)
     assert 400 <= status < 500, (status, body)
@@ -212,9 +212,9 @@ def test_malformed(path: str, cluster: Cluster) -> None:
     other = next(member for member in cluster if member is not leader)
     for number, body in enumerate(bad_bodies(path)):
         member = (leader, other)[number % 2]
-        status, answer = member.client.send("POST", f"/v3/{path}", body)
+        status, response = member.client.send("POST", f"/v3/{path}", body)
         assert status != 200, (path, body[:200])
-        assert error_of(status, answer) == 3, (path, body[:200], answer)
+        assert error_of(status, response) == 3, (path, body[:200], response)
 
 
 def test_well_formed_requests_are_rejected(cluster: Cluster) -> None:
@@ -263,8 +263,10 @@ def test_well_formed_requests_are_rejected(cluster: Cluster) -> None:
     ]
     for path, request, code in cases:
         for member in (leader, follower):
-            status, answer = member.client.send("POST", f"/v3/{path}", json.dumps(request).encode())
-            assert error_of(status, answer) == code, (path, request, answer)
+            status, response = member.client.send(
+                "POST", f"/v3/{path}", json.dumps(request).encode()
+            )
+            assert error_of(status, response) == code, (path, request, response)
 
 
 def test_errors_of_locks_and_elections(patient_cluster: Cluster) -> None:
@@ -287,9 +289,15 @@ def test_errors_of_locks_and_elections(patient_cluster: Cluster) -> None:
         ("election/proclaim", gone, "election: not leader"),
     ):
         for member in (leader, follower):
-            status, answer = member.client.send("POST", f"/v3/{path}", json.dumps(request).encode())
-            told = json.loads(answer)
-            assert (status, told["code"], told["message"]) == (500, 2, text), (path, request, told)
+            status, response = member.client.send(
+                "POST", f"/v3/{path}", json.dumps(request).encode()
+            )
+            decoded = json.loads(response)
+            assert (status, decoded["code"], decoded["message"]) == (500, 2, text), (
+                path,
+                request,
+                decoded,
+            )
 
 
 @pytest.mark.parametrize("size", [1_600_000, 3_000_000, 9_000_000, 40_000_000])
@@ -305,9 +313,9 @@ def test_huge_bodies(size: int, cluster: Cluster) -> None:
         ):
             client = member.connect(30)
             try:
-                status, answer = client.send("POST", f"/v3/{path}", json.dumps(body).encode())
-                code = error_of(status, answer)
-                assert (status, code) == ((400, 3) if size < 2_000_000 else (429, 8)), answer
+                status, response = client.send("POST", f"/v3/{path}", json.dumps(body).encode())
+                code = error_of(status, response)
+                assert (status, code) == ((400, 3) if size < 2_000_000 else (429, 8)), response
             except (BrokenPipeError, ConnectionResetError):
                 assert size >= 9_000_000, "only what cannot fit may be cut off unread"
             finally:
@@ -317,11 +325,11 @@ def test_huge_bodies(size: int, cluster: Cluster) -> None:
 def test_unknown_paths_and_methods(cluster: Cluster) -> None:
     client = cluster[0].client
     for path in ("/v3/", "/v3/kv", "/v3/kv/range/", "/v3/kv/rang", "/v3/../v3/kv/put", "/v3//put"):
-        status, answer = client.send("POST", path, b"{}")
-        assert (status, error_of(status, answer)) == (404, 5), path
+        status, response = client.send("POST", path, b"{}")
+        assert (status, error_of(status, response)) == (404, 5), path
     for method in ("GET", "PUT", "DELETE", "PATCH"):
-        status, answer = client.send(method, "/v3/kv/put", b"")
-        assert (status, json.loads(answer)["code"]) == (501, 12)
+        status, response = client.send(method, "/v3/kv/put", b"")
+        assert (status, json.loads(response)["code"]) == (501, 12)
 
 
 def raw(member: Member, data: bytes) -> bytes:
@@ -330,10 +338,10 @@ def raw(member: Member, data: bytes) -> bytes:
     with socket.create_connection((parts.hostname, parts.port), 15) as connection:
         connection.sendall(data)
         connection.shutdown(socket.SHUT_WR)
-        answer = b""
+        response = b""
         while piece := connection.recv(65536):
-            answer += piece
-    return answer.partition(b"\r\n")[0]
+            response += piece
+    return response.partition(b"\r\n")[0]
 
 
 def test_bytes_that_are_not_http(cluster: Cluster) -> None:

@@ -90,11 +90,11 @@ def test_json_and_fields(new_cluster: NewCluster) -> None:
     cluster = new_cluster(1).start()
     at = cluster[0].client_url
     ok("put", "foo", "b\nr", at=at)
-    answer = json.loads(ok("get", "foo", "-w", "json", at=at))
-    assert answer["kvs"] == [
+    response = json.loads(ok("get", "foo", "-w", "json", at=at))
+    assert response["kvs"] == [
         {"key": "Zm9v", "create_revision": 2, "mod_revision": 2, "version": 1, "value": "Ygpy"}
     ]
-    assert answer["count"] == 1
+    assert response["count"] == 1
     fields = ok("-w", "fields", "get", "foo", at=at).splitlines()
     assert fields[4:] == [
         '"Key" : "foo"',
@@ -255,10 +255,12 @@ def test_snapshot_becomes_a_new_cluster(cluster: Cluster, tmp_path: Path) -> Non
         new.start()
         client = new[1].client
         after = [client.prefix(b"key/", revision=revision) for revision in (12, 0)]
-        assert [answer.kvs for answer in after] == [answer.kvs for answer in before]
+        assert [response.kvs for response in after] == [response.kvs for response in before]
         assert client.put(b"more", b"x") == before[1].revision + 1
         new.wait_same_history()
-        wait_until("all members have told their names", lambda: names(client) == {"n1", "n2", "n3"})
+        wait_until(
+            "all members have published their names", lambda: names(client) == {"n1", "n2", "n3"}
+        )
         new[0].kill()
         new[0].start()
         new.wait_healthy()

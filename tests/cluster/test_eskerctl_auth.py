@@ -30,9 +30,9 @@ def test_user_permissions(cluster: Cluster) -> None:
     alice = ("--user", "alice:secret")
     assert ok("put", "a/1", "x", *alice, at=at) == "OK\n"
     assert ok("get", "a/1", "--user=alice", "--password=secret", at=at) == "a/1\nx\n"
-    refused = run("put", "b", "x", *alice, at=at)
-    assert refused == Done(1, "", "Error: etcdserver: permission denied\n")
-    assert run("doctor", "--seconds=0.1", *alice, at=at) == refused, "it needs the role root"
+    rejected = run("put", "b", "x", *alice, at=at)
+    assert rejected == Done(1, "", "Error: etcdserver: permission denied\n")
+    assert run("doctor", "--seconds=0.1", *alice, at=at) == rejected, "it needs the role root"
     wrong = run("get", "a/1", "--user=alice:guess", at=at)
     failed = "Error: etcdserver: authentication failed, invalid user ID or password\n"
     assert wrong == Done(2, "", failed)

@@ -31,9 +31,9 @@ def test_a_lease_from_grant_to_revoke(alone: Cluster) -> None:
     ok("put", "k1", "v", "--lease", lease, at=at)
     ok("put", "k2", "v", "--lease", lease, at=at)
     assert ok("lease", "list", at=at) == f"found 1 leases\n{lease}\n"
-    told = ok("lease", "timetolive", lease, "--keys", at=at)
-    assert told.startswith(f"lease {lease} granted with TTL(100s), remaining(")
-    assert told.endswith("s), attached keys([k1 k2])\n")
+    output = ok("lease", "timetolive", lease, "--keys", at=at)
+    assert output.startswith(f"lease {lease} granted with TTL(100s), remaining(")
+    assert output.endswith("s), attached keys([k1 k2])\n")
     renewed = ok("lease", "keep-alive", "--once", lease, at=at)
     assert renewed == f"lease {lease} keepalived with TTL(100)\n"
     assert ok("lease", "revoke", lease, at=at) == f"lease {lease} revoked\n"

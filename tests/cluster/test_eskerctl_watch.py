@@ -38,9 +38,9 @@ def test_past_and_live_events_in_every_format(alone: Cluster) -> None:
             *("PUT", "w2", "other"),
             *("DELETE", "w1", "b", "w1", ""),
         ]
-        answers = [json.loads(line) for line in as_json.wait_lines(3)]
-        assert [answer["Header"]["revision"] for answer in answers] == [2, 3, 5]
-        assert answers[2]["Events"] == [{"type": 1, "kv": {"key": "dzE=", "mod_revision": 5}}]
+        responses = [json.loads(line) for line in as_json.wait_lines(3)]
+        assert [response["Header"]["revision"] for response in responses] == [2, 3, 5]
+        assert responses[2]["Events"] == [{"type": 1, "kv": {"key": "dzE=", "mod_revision": 5}}]
         deleted = fields.wait_lines(33)[-7:]
         assert deleted[:3] == ['"Type" : DELETE', '"Key" : "w1"', '"CreateRevision" : 0']
         assert simple.interrupt().code == 130
@@ -97,8 +97,8 @@ def test_a_compacted_start_is_an_error(alone: Cluster) -> None:
         "watch was canceled (etcdserver: mvcc: required revision has been compacted)\n"
         "Error: watch is canceled by the server\n"
     )
-    answer = json.loads(done.out)
-    assert (answer["CompactRevision"], answer["Canceled"]) == (5, True)
+    response = json.loads(done.out)
+    assert (response["CompactRevision"], response["Canceled"]) == (5, True)
 
 
 def test_a_watch_continues_at_another_member(cluster: Cluster) -> None:

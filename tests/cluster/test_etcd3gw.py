@@ -39,19 +39,19 @@ class Clients:
     def __init__(self, cluster: Cluster) -> None:
         self.all = [connect(member) for member in cluster.members]
 
-    def call(self, ask: Callable[[etcd3gw.Etcd3Client], Result]) -> Result:
-        answers: list[Result] = []
+    def call(self, request: Callable[[etcd3gw.Etcd3Client], Result]) -> Result:
+        responses: list[Result] = []
 
-        def asked() -> bool:
+        def responded() -> bool:
             self.all.append(self.all.pop(0))
             try:
-                answers.append(ask(self.all[0]))
+                responses.append(request(self.all[0]))
             except (requests.exceptions.RequestException, Etcd3Exception) as error:
                 raise OSError(str(error)) from error
             return True
 
-        wait_until("an answer", asked, 60)
-        return answers[0]
+        wait_until("a response", responded, 60)
+        return responses[0]
 
     def close(self) -> None:
         for client in self.all:

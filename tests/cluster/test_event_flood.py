@@ -16,7 +16,7 @@ import pytest
 
 from tests.cluster.conftest import NewCluster
 from tests.cluster.eskerctl import all_of, ok
-from tests.cluster.kubernetes import Answer, ApiServer
+from tests.cluster.kubernetes import ApiServer, Response
 from tests.cluster.space_stories.story import Etcd, running_etcd
 from tests.cluster.test_kubernetes import PROGRAM
 
@@ -103,9 +103,9 @@ class Flood:
     async def delete_events(self) -> str:
         """Delete in pages: all at once can exceed the API server's timeout on a busy machine."""
         while True:
-            answer = await self._server.call("DELETE", EVENTS, limit="300")
-            if outcome(answer) != "ok" or not answer.body["items"]:
-                return outcome(answer)
+            response = await self._server.call("DELETE", EVENTS, limit="300")
+            if outcome(response) != "ok" or not response.body["items"]:
+                return outcome(response)
 
     async def update_others(self) -> list[str]:
         number = next(self._numbers)
@@ -116,8 +116,8 @@ class Flood:
         ]
 
 
-def outcome(answer: Answer) -> str:
-    return "ok" if answer.status < 300 else f"{answer.status} {answer.body['message']}"
+def outcome(response: Response) -> str:
+    return "ok" if response.status < 300 else f"{response.status} {response.body['message']}"
 
 
 FULL = "500 etcdserver: mvcc: database space exceeded"

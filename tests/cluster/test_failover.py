@@ -32,7 +32,7 @@ class Writer(threading.Thread):
         self.number = number
         self.stopped = threading.Event()
         self.acknowledged: list[bytes] = []
-        self.refused: list[str] = []
+        self.rejected: list[str] = []
 
     def run(self) -> None:
         count = 0
@@ -43,8 +43,8 @@ class Writer(threading.Thread):
                 try:
                     client.put(key, b"x")
                 except (*NO_ANSWER, ApiError) as error:
-                    told = error.message if isinstance(error, ApiError) else repr(error)
-                    self.refused.append(told)
+                    text = error.message if isinstance(error, ApiError) else repr(error)
+                    self.rejected.append(text)
                     self.stopped.wait(0.02)
                 else:
                     self.acknowledged.append(key)
@@ -66,7 +66,7 @@ def wait_written(writers: list[Writer], more: int) -> None:
     """Wait until each writer has this many more acknowledgements."""
     wanted = [len(writer.acknowledged) + more for writer in writers]
     wait_until(
-        "all writers go on",
+        "all writers make progress",
         lambda: all(len(w.acknowledged) >= n for w, n in zip(writers, wanted, strict=True)),
     )
 
@@ -104,9 +104,9 @@ def test_requests_sent_to_a_dead_leader_fail_over_promptly(patient_cluster: Clus
         writer.stopped.set()
     for writer in writers:
         writer.join()
-    told = {text for writer in writers for text in writer.refused}
+    errors = {text for writer in writers for text in writer.rejected}
     lost = "etcdserver: request timed out, possibly due to previous leader failure"
-    assert told <= {lost}
+    assert errors <= {lost}
     written = [key for writer in writers for key in writer.acknowledged]
     for member in followers:
         found = {row.key for row in member.client.everything()}

@@ -139,8 +139,8 @@ def test_killed_while_a_snapshot_is_installed(new_cluster, failpoint: str) -> No
 @pytest.mark.parametrize("failpoint", places("snapshot"))
 def test_killed_while_a_snapshot_is_taken(new_cluster, failpoint: str) -> None:
     cluster = new_cluster(3, snapshot_count=50, snapshot_catchup_entries=10).start()
-    away = cluster.followers()[0]
-    away.kill()
+    lagging = cluster.followers()[0]
+    lagging.kill()
     for member in cluster.running():
         member.kill()
         member.start(failpoints=f"{failpoint}=exit")
@@ -148,14 +148,14 @@ def test_killed_while_a_snapshot_is_taken(new_cluster, failpoint: str) -> None:
     cluster.wait_leader()
     for number in range(200):
         cluster_client.client.put(b"key/%d" % (number % 7), b"%d" % number)
-    away.start()
+    lagging.start()
     wait_until("the leader died taking it", lambda: len(cluster.running()) < len(cluster))
     for member in cluster:
         if not member.running:
             assert member.wait_exit() == EXIT_CODE
             member.start()
     for member in cluster:
-        if member is not away:
+        if member is not lagging:
             # The next leader must not die at the same failpoint.
             member.kill()
             member.start()

@@ -2,7 +2,7 @@
 meanwhile, and the resources are free again when the attackers leave.
 
 The limits are fixed numbers: GROWTH_BYTES is the memory that one attack may leave behind in the
-process, since an allocator keeps some of it, and PATIENCE_SECONDS is the longest time for a put
+process, since an allocator keeps some of it, and LATENCY_SECONDS_MAX is the longest time for a put
 meanwhile.
 """
 
@@ -34,9 +34,9 @@ pytestmark = pytest.mark.timeout(300)
 
 NewCluster = Callable[..., Cluster]
 
-PATIENCE_SECONDS = 20.0
+LATENCY_SECONDS_MAX = 20.0
 GROWTH_BYTES = 200 << 20
-ANSWERS_BYTES = 1 << 30
+RESPONSES_BYTES = 1 << 30
 """The most memory that a member with a database of 100 MB may ever have used, its database file
 included.
 """
@@ -92,7 +92,7 @@ class Bystander(threading.Thread):
         super().__init__(daemon=True)
         self.rounds = 0
         self.failures: list[str] = []
-        self._client = member.connect(PATIENCE_SECONDS)
+        self._client = member.connect(LATENCY_SECONDS_MAX)
         self._enough = threading.Event()
 
     def run(self) -> None:
@@ -108,7 +108,7 @@ class Bystander(threading.Thread):
 
     def stop(self) -> None:
         self._enough.set()
-        self.join(2 * PATIENCE_SECONDS)
+        self.join(2 * LATENCY_SECONDS_MAX)
         assert not self.is_alive()
         self._client.close()
 
@@ -148,7 +148,7 @@ def dial(member: Member, stack: ExitStack, *, buffer: int = 0) -> socket.socket:
     stack.callback(connection.close)
     if buffer:
         connection.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, buffer)
-    connection.settimeout(PATIENCE_SECONDS)
+    connection.settimeout(LATENCY_SECONDS_MAX)
     connection.connect((url.hostname, url.port))
     return connection
 
@@ -172,7 +172,7 @@ def pour(connection: socket.socket, data: bytes, limit: int) -> int:
 
 
 def status_of(connection: socket.socket) -> int:
-    """The status of the next answer; 0 if the connection ends instead."""
+    """The status of the next response; 0 if the connection ends instead."""
     try:
         head = b""
         while b"\r\n\r\n" not in head:
@@ -190,7 +190,7 @@ def read_until(connection: socket.socket, mark: bytes, count: int) -> None:
     seen, tail = 0, b""
     while seen < count:
         data = connection.recv(1 << 20)
-        assert data, f"the connection ended after {seen} answers"
+        assert data, f"the connection ended after {seen} responses"
         data = tail + data
         seen += data.count(mark)
         tail = data[1 - len(mark) :]
@@ -257,7 +257,7 @@ def test_endless_headers(cluster: Cluster) -> None:
 
 
 def test_pipelined_requests_without_a_reader(cluster: Cluster) -> None:
-    """The member stops reading requests while the client does not read the answers."""
+    """The member stops reading requests while the client does not read the responses."""
     member = cluster[0]
     member.client.put(b"some", bytes(1000))
     with attacked(member) as stack:
@@ -270,7 +270,7 @@ def test_pipelined_requests_without_a_reader(cluster: Cluster) -> None:
                 assert pour(connection, request * 500, 64 << 20) < 64 << 20
 
 
-def test_answers_without_a_reader(cluster: Cluster) -> None:
+def test_responses_without_a_reader(cluster: Cluster) -> None:
     member = cluster[0]
     for number in range(10):
         member.client.put(b"big/%d" % number, bytes(100_000))
@@ -280,12 +280,12 @@ def test_answers_without_a_reader(cluster: Cluster) -> None:
             dial(member, stack, buffer=4096).sendall(post("kv/range", everything))
 
 
-def test_long_answers_without_a_reader(new_cluster: NewCluster) -> None:
-    """Long answers wait for a shared amount of memory, however the client asked for them, while
-    other clients read. A client that starts to read gets its whole answer.
+def test_long_responses_without_a_reader(new_cluster: NewCluster) -> None:
+    """Long responses wait for a shared amount of memory, however the client requested them, while
+    other clients read. A client that starts to read gets its whole response.
 
-    The allocator may keep the memory of long answers for the next ones. So the second attack shows
-    whether memory is lost.
+    The allocator may keep the memory of long responses for the next ones. So the second attack
+    shows whether memory is lost.
     """
     member = new_cluster(1).start()[0]
     for number in range(1000):
@@ -295,18 +295,18 @@ def test_long_answers_without_a_reader(new_cluster: NewCluster) -> None:
     reader = member.connect(60)
     _, before = reader.send("POST", "/v3/kv/range", body)
 
-    def ask_without_reading(stack: ExitStack) -> None:
+    def request_without_reading(stack: ExitStack) -> None:
         for _ in range(40):
-            asking = dial(member, stack, buffer=4096)
-            asking.sendall(post("kv/range", body))
+            reader = dial(member, stack, buffer=4096)
+            reader.sendall(post("kv/range", body))
         time.sleep(10)
 
     with ExitStack() as first:
-        ask_without_reading(first)
+        request_without_reading(first)
     with attacked(member) as stack:
-        ask_without_reading(stack)
+        request_without_reading(stack)
         print(f"{peak(member) >> 20} MiB at most")
-    assert peak(member) < ANSWERS_BYTES
+    assert peak(member) < RESPONSES_BYTES
     status, after = reader.send("POST", "/v3/kv/range", body)
     assert status == 200 and len(after) > 133_000_000
     assert after.partition(b'"kvs"')[2] == before.partition(b'"kvs"')[2]
@@ -317,10 +317,10 @@ def test_watchers_that_do_not_read(cluster: Cluster) -> None:
     member = cluster[0]
     with attacked(member) as stack:
         for _ in range(100):
-            asked = json.dumps(create(b"loud")).encode()
-            dial(member, stack, buffer=4096).sendall(post("watch", asked))
+            request = json.dumps(create(b"loud")).encode()
+            dial(member, stack, buffer=4096).sendall(post("watch", request))
         wait_until("all watch", lambda: gauge(member, "etcd_debugging_mvcc_watcher_total") >= 100)
-        loud = member.connect(PATIENCE_SECONDS)
+        loud = member.connect(LATENCY_SECONDS_MAX)
         for _ in range(300):
             loud.put(b"loud", bytes(20_000))
         loud.close()
@@ -404,7 +404,7 @@ def test_thousands_of_compares_of_all_keys(cluster: Cluster) -> None:
 def test_thousands_of_leases(cluster: Cluster) -> None:
     """All leases end, a limited number at a time, while other clients are served."""
     member = cluster.wait_leader()
-    at_once, rounds = 50, 10
+    concurrency, rounds = 50, 10
     request = post("lease/grant", {"TTL": 1})
     with attacked(member) as stack:
         # The requests of one connection run one after the other, while one sync of the disk covers
@@ -412,9 +412,9 @@ def test_thousands_of_leases(cluster: Cluster) -> None:
         connections = [dial(member, stack) for _ in range(50)]
         for _ in range(rounds):
             for connection in connections:
-                connection.sendall(request * at_once)
+                connection.sendall(request * concurrency)
             for connection in connections:
-                read_until(connection, b'"TTL":', at_once)
+                read_until(connection, b'"TTL":', concurrency)
         wait_until(
             "all leases have ended",
             lambda: member.client.call("lease/leases", {}).get("leases", []) == [],
@@ -431,15 +431,15 @@ def test_hashes_and_copies_of_the_database(cluster: Cluster) -> None:
         member.client.put(b"bulk/%d" % number, bytes(100_000))
     with attacked(member) as stack:
         for path in ("maintenance/hash", "maintenance/hashkv"):
-            asking = [dial(member, stack) for _ in range(150)]
-            for connection in asking:
+            readers = [dial(member, stack) for _ in range(150)]
+            for connection in readers:
                 connection.sendall(post(path, {}))
-            assert {status_of(connection) for connection in asking} == {200}
-        asking = [dial(member, stack, buffer=4096) for _ in range(50)]
-        for connection in asking:
+            assert {status_of(connection) for connection in readers} == {200}
+        readers = [dial(member, stack, buffer=4096) for _ in range(50)]
+        for connection in readers:
             connection.sendall(post("maintenance/snapshot", {}))
-        answers = [status_of(connection) for connection in asking]
-        assert answers.count(200) == 4 and answers.count(500) == 46
+        responses = [status_of(connection) for connection in readers]
+        assert responses.count(200) == 4 and responses.count(500) == 46
     wait_until("copies are removed", lambda: len(list(member.client.snapshot())) > 1)
 
 
@@ -463,7 +463,7 @@ def queue(member: Member) -> list[Any]:
 
 def knock(url: str, data: bytes, stack: ExitStack) -> socket.socket:
     parts = urlsplit(url)
-    connection = socket.create_connection((parts.hostname, parts.port), PATIENCE_SECONDS)
+    connection = socket.create_connection((parts.hostname, parts.port), LATENCY_SECONDS_MAX)
     stack.callback(connection.close)
     connection.sendall(data)
     return connection
@@ -494,7 +494,7 @@ def test_connections_that_stay_silent_at_the_peer_port(new_cluster: NewCluster) 
     finally:
         enough.set()
         for thread in crowds:
-            thread.join(PATIENCE_SECONDS)
+            thread.join(LATENCY_SECONDS_MAX)
     cluster.wait_same_history()
 
 

@@ -16,7 +16,7 @@ from hpack import Encoder
 from tests.cluster.conftest import NewCluster
 from tests.cluster.harness import Cluster, Member, wait_until
 from tests.cluster.test_hostile_clients import (
-    ANSWERS_BYTES,
+    RESPONSES_BYTES,
     attacked,
     dial,
     peak,
@@ -105,7 +105,7 @@ def test_floods(new_cluster: NewCluster) -> None:
 
 
 def test_calls_without_a_reader(new_cluster: NewCluster) -> None:
-    """The member stops reading calls while the client does not read the answers."""
+    """The member stops reading calls while the client does not read the responses."""
     member = new_cluster(1).start()[0]
     member.client.put(b"some", bytes(10_000))
     # The member ignores field 15. It only makes the calls so long that they fill the sockets.
@@ -219,7 +219,7 @@ def test_watches_behind_closed_windows(new_cluster: NewCluster) -> None:
             read_until(connection, bytes([HEADERS, END_HEADERS]) + (99).to_bytes(4), 1)
         for _ in range(500):
             member.client.put(b"watched", bytes(100_000))
-    assert peak(member) < ANSWERS_BYTES
+    assert peak(member) < RESPONSES_BYTES
 
 
 def test_messages_that_are_too_deep_or_have_too_many_fields(new_cluster: NewCluster) -> None:

@@ -135,12 +135,12 @@ async def test_ten_thousand_services_while_leaders_die(
 
     async def create(name: str) -> None:
         body = {"metadata": {"name": name}, "spec": {"ports": [{"port": 80}]}}
-        status, answer = await next(turns).decide("POST", SERVICES, body)
-        assert status in {200, 201}, answer
+        status, response = await next(turns).decide("POST", SERVICES, body)
+        assert status in {200, 201}, response
 
     async def delete(name: str) -> None:
-        status, answer = await next(turns).decide("DELETE", f"{SERVICES}/{name}")
-        assert status == 200, answer
+        status, response = await next(turns).decide("DELETE", f"{SERVICES}/{name}")
+        assert status == 200, response
 
     await for_each(names[:1000], create)
     await asyncio.gather(for_each(names[1000:], create), asyncio.to_thread(replace_leader, cluster))
@@ -174,10 +174,10 @@ async def test_conflicts_while_the_leader_dies(cluster: Cluster, servers: list[A
             if name in counter["data"]:
                 return
             counter["data"] |= {"count": str(int(counter["data"]["count"]) + 1), name: ""}
-            status, answer = await server.decide("PUT", path, counter)
+            status, response = await server.decide("PUT", path, counter)
             if status == 200:
                 return
-            assert (status, answer["reason"]) == (409, "Conflict"), answer
+            assert (status, response["reason"]) == (409, "Conflict"), response
             conflicts += 1
 
     names: list[str] = []

@@ -1,4 +1,4 @@
-"""A deleted namespace comes back by `eskerctl undo`, with the commands in docs/undo.md."""
+"""`eskerctl undo` restores a deleted namespace, with the commands in docs/undo.md."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ async def follow_the_page(cluster: Cluster, revision: int) -> None:
         await asyncio.to_thread(ok, *shlex.split(line)[1:], at=all_of(cluster), stdin="y\n")
 
 
-async def test_a_deleted_namespace_comes_back(cluster: Cluster, tmp_path: Path) -> None:
+async def test_a_deleted_namespace_is_restored(cluster: Cluster, tmp_path: Path) -> None:
     async with (
         ApiServer(PROGRAM, tmp_path / "api", [member.client_url for member in cluster]) as server,
         server.controller_manager("--controllers=namespace,garbagecollector"),

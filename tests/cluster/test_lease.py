@@ -30,8 +30,8 @@ def grant(client: Client, ttl: int, number: int = 0) -> int:
 def keep_alive(client: Client, *numbers: int) -> list[int]:
     """The TTLs that one stream of renewals returns; 0 for a lease that does not exist."""
     body = "".join(json.dumps({"ID": str(number)}) for number in numbers)
-    status, answer = client.send("POST", "/v3/lease/keepalive", body.encode())
-    results = [json.loads(line) for line in answer.splitlines()]
+    status, response = client.send("POST", "/v3/lease/keepalive", body.encode())
+    results = [json.loads(line) for line in response.splitlines()]
     for result in results:
         if "error" in result:
             raise ApiError(status, result["error"]["code"], result["error"]["message"])
@@ -119,18 +119,18 @@ def test_every_member_grants_and_renews_leases_and_reports_their_time(cluster: C
 
 def test_a_lease_expires_with_its_keys_in_one_revision_everywhere(cluster: Cluster) -> None:
     client = cluster.followers()[0].client
-    asked = time.monotonic()
+    sent = time.monotonic()
     number = grant(client, 2)
     for key in (b"b", b"a", b"c"):
         revision = client.put(key, b"", number)
     wait_until("the lease has ended", lambda: time_left(client, number) == -1, 10)
-    assert time.monotonic() - asked >= 2
+    assert time.monotonic() - sent >= 2
     for member in cluster:
         assert member.client.range(b"a", b"d").count == 0
     assert client.revision() == revision + 1
-    with pytest.raises(ApiError) as refused:
+    with pytest.raises(ApiError) as caught:
         client.call("lease/revoke", {"ID": number})
-    assert refused.value.status == NO_LEASE
+    assert caught.value.status == NO_LEASE
     assert keep_alive(client, number) == [0]
     cluster.wait_same_history()
 
@@ -261,10 +261,10 @@ def test_without_a_quorum_nothing_is_renewed_or_revoked(new_cluster: Any) -> Non
     wait_until("it knows all of them", lambda: keys(left.client, serializable=True) == 3)
     for member in others:
         member.kill()
-    with pytest.raises(ApiError) as refused:
+    with pytest.raises(ApiError) as caught:
         time.sleep(2)
         keep_alive(left.client, numbers[0])
-    assert refused.value.status == 503
+    assert caught.value.status == 503
     time.sleep(TTL)
     assert keys(left.client, serializable=True) == 3
     for member in others:

@@ -91,7 +91,7 @@ def test_members_are_restarted_and_data_is_kept(
 
     os.kill(pids(local.text())["n2"], signal.SIGKILL)
     wait_until("n2 restarted", lambda: "n2 restarted" in local.text())
-    wait_until("n2 answers", second.healthy)
+    wait_until("n2 responds", second.healthy)
     assert "n2 exited (killed by SIGKILL); restarting in 0.5 s" in local.text()
     shutil.rmtree(tmp_path / "data" / "n3" / "member" / "wal")
     wait_until("n3 is repaired", lambda: "n3 is repaired" in local.text())

@@ -23,7 +23,7 @@ def grant(member: Member, ttl: int = 60) -> int:
     return int(member.client.call("lease/grant", {"TTL": ttl})["ID"])
 
 
-class Asked:
+class BlockedRequest:
     """A blocked request on its own connection, which the test can break."""
 
     def __init__(self, member: Member, path: str, **body: Any) -> None:
@@ -32,14 +32,14 @@ class Asked:
         self._connection = http.client.HTTPConnection(parts.hostname, parts.port, timeout=60)
         self._connection.request("POST", f"/v3/{path}", json.dumps(body).encode())
         self.status = 0
-        self.answer: dict[str, Any] = {}
+        self.response: dict[str, Any] = {}
         self._thread = threading.Thread(target=self._wait, daemon=True)
         self._thread.start()
 
     def _wait(self) -> None:
         try:
             with self._connection.getresponse() as response:
-                self.answer = json.loads(response.read())
+                self.response = json.loads(response.read())
             self.status = response.status
         except NO_ANSWER:
             pass
@@ -55,11 +55,11 @@ class Asked:
     def wait(self) -> dict[str, Any]:
         self._thread.join(30)
         assert not self._thread.is_alive(), "no response"
-        return self.answer
+        return self.response
 
 
-def lock(member: Member, lease: int, name: bytes = MUTEX) -> Asked:
-    return Asked(member, "lock/lock", name=b64(name), lease=lease)
+def lock(member: Member, lease: int, name: bytes = MUTEX) -> BlockedRequest:
+    return BlockedRequest(member, "lock/lock", name=b64(name), lease=lease)
 
 
 def queue(member: Member, name: bytes = MUTEX) -> list[bytes]:
@@ -89,10 +89,10 @@ def test_a_queue_over_three_members(cluster: Cluster) -> None:
         waiting.append(lock(members[number % 3], lease))
         wait_for_queue(members[0], leases[: number + 1])
     for number, lease in enumerate(leases):
-        answer = waiting[number].wait()
-        assert base64.b64decode(answer["key"]) == key_of(lease)
+        response = waiting[number].wait()
+        assert base64.b64decode(response["key"]) == key_of(lease)
         assert [each.status for each in waiting[number + 1 :]] == [0] * (5 - number)
-        members[(number + 1) % 3].client.call("lock/unlock", {"key": answer["key"]})
+        members[(number + 1) % 3].client.call("lock/unlock", {"key": response["key"]})
     assert queue(members[0]) == []
 
 
@@ -123,7 +123,7 @@ def test_a_member_revokes_the_lease_that_it_granted_for_a_lock(cluster: Cluster)
     one, two, _ = cluster.members
     holder = grant(one)
     lock(one, holder).wait()
-    leaving = Asked(two, "lock/lock", name=b64(MUTEX))
+    leaving = BlockedRequest(two, "lock/lock", name=b64(MUTEX))
     wait_until("it waits", lambda: len(queue(one)) == 2)
     assert len(one.client.call("lease/leases", {})["leases"]) == 2
     leaving.leave()
@@ -216,7 +216,7 @@ def test_observers_see_every_value_and_leader(cluster: Cluster) -> None:
         "election/campaign", {"name": b64(b"e"), "value": b64(b"0"), "lease": first}
     )
     assert next(seen) == (key_of(first, b"e"), b"0")
-    next_one = Asked(
+    next_one = BlockedRequest(
         two, "election/campaign", name=b64(b"e"), value=b64(b"mine"), lease=str(second)
     )
     wait_for_queue(one, [first, second], b"e")
@@ -255,15 +255,18 @@ def test_a_stopping_member_tells_its_waiting_clients_and_removes_them_from_the_q
     lock(stays, first).wait()
     gone = [
         lock(stopping, second),
-        *(Asked(stopping, path, name=b64(MUTEX)) for path in ("lock/lock", "election/campaign")),
+        *(
+            BlockedRequest(stopping, path, name=b64(MUTEX))
+            for path in ("lock/lock", "election/campaign")
+        ),
     ]
     wait_until("all wait", lambda: len(queue(stays)) == 4)
     next_one = lock(stays, third)
     wait_until("the next one waits", lambda: len(queue(stays)) == 5)
-    watching = Asked(stopping, "election/observe", name=b64(b"nobody"))
+    watching = BlockedRequest(stopping, "election/observe", name=b64(b"nobody"))
     assert stopping.stop() == 0
-    for asked in (*gone, watching):
-        assert "etcdserver: server stopped" in str(asked.wait())
+    for blocked in (*gone, watching):
+        assert "etcdserver: server stopped" in str(blocked.wait())
     cluster.wait_leader()
     wait_for_queue(stays, [first, third])
     stays.client.call("lock/unlock", {"key": b64(key_of(first))})

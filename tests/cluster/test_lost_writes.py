@@ -41,7 +41,7 @@ def test_the_member_with_the_lost_writes_stops_and_keeps_them(
     for member in (b, c):
         member.kill()
     a.start()
-    assert a.wait_exit() == 1, "it remembers, even without its peers"
+    assert a.wait_exit() == 1, "the verdict persists, even without its peers"
 
     # Follow the advice.
     advised = a.log_tail(1).split("`eskerctl snapshot restore ")[1].split("`")[0]

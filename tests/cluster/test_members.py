@@ -28,26 +28,26 @@ def newcomer(cluster: Cluster, name: str, root: Path) -> Member:
     return member
 
 
-def add(asked: Member, added: Member, *, learner: bool = False) -> int:
+def add(via: Member, added: Member, *, learner: bool = False) -> int:
     body = {"peerURLs": [added.peer_url], "isLearner": learner}
-    return int(asked.client.call("cluster/member/add", body)["member"]["ID"])
+    return int(via.client.call("cluster/member/add", body)["member"]["ID"])
 
 
-def eventually(asked: Member, path: str, number: int) -> dict[str, object]:
+def eventually(via: Member, path: str, number: int) -> dict[str, object]:
     """Retry a call until the cluster is healthy enough to serve it."""
-    answers: list[dict[str, object]] = []
+    responses: list[dict[str, object]] = []
 
-    def answered() -> bool:
-        answers.append(asked.client.call(path, {"ID": number}))
+    def responded() -> bool:
+        responses.append(via.client.call(path, {"ID": number}))
         return True
 
-    wait_until(f"{path} of {number:x}", answered)
-    return answers[0]
+    wait_until(f"{path} of {number:x}", responded)
+    return responses[0]
 
 
-def refusal(asked: Member, path: str, body: dict[str, object]) -> tuple[int, int, str]:
+def error_of(via: Member, path: str, body: dict[str, object]) -> tuple[int, int, str]:
     with pytest.raises(ApiError) as caught:
-        asked.client.call(path, body)
+        via.client.call(path, body)
     return caught.value.status, caught.value.code, caught.value.message
 
 
@@ -81,13 +81,13 @@ def test_a_learner_is_promoted_through_a_follower(tmp_path: Path) -> None:
         number = add(follower, learner, learner=True)
         promote = "cluster/member/promote"
         too_early = "etcdserver: can only promote a learner member which is in sync with leader"
-        assert refusal(other, promote, {"ID": number}) == (400, 9, too_early)
-        assert refusal(other, promote, {"ID": 7})[:2] == (404, 5)
-        assert refusal(other, promote, {"ID": other.id})[2].endswith("promote a learner member")
+        assert error_of(other, promote, {"ID": number}) == (400, 9, too_early)
+        assert error_of(other, promote, {"ID": 7})[:2] == (404, 5)
+        assert error_of(other, promote, {"ID": other.id})[2].endswith("promote a learner member")
         learner.start()
         try:
             wait_until("the learner serves", lambda: bool(learner.client.status()["isLearner"]))
-            learner_answers_little(learner)
+            check_learner_rejects_most_rpcs(learner)
             eventually(other, promote, number)
             members = {int(each["ID"]): each for each in other.client.members()}
             assert not members[number].get("isLearner")
@@ -104,9 +104,9 @@ def test_a_learner_is_promoted_through_a_follower(tmp_path: Path) -> None:
             learner.end()
 
 
-def learner_answers_little(learner: Member) -> None:
+def check_learner_rejects_most_rpcs(learner: Member) -> None:
     """A learner serves status, serializable ranges and snapshots, and rejects everything else."""
-    refused = (400, 9, "etcdserver: rpc not supported for learner")
+    rejected = (400, 9, "etcdserver: rpc not supported for learner")
     wait_until("it has caught up", lambda: learner.client.get(b"before", serializable=True))
     assert b"".join(learner.client.snapshot())
     learner.client.close()
@@ -127,7 +127,7 @@ def learner_answers_little(learner: Member) -> None:
         ("maintenance/defragment", {}),
     ]
     for path, body in requests:
-        assert refusal(learner, path, body) == refused, path
+        assert error_of(learner, path, body) == rejected, path
 
 
 def test_a_hundred_changes_back_to_back(tmp_path: Path) -> None:
@@ -139,11 +139,11 @@ def test_a_hundred_changes_back_to_back(tmp_path: Path) -> None:
         cluster.start()
         stranger = Member("n9", tmp_path / "n9")
         for turn in range(50):
-            asked = cluster[turn % 3]
-            number = add(asked, stranger, learner=True)
-            listed = [int(each["ID"]) for each in asked.client.members()]
+            via = cluster[turn % 3]
+            number = add(via, stranger, learner=True)
+            listed = [int(each["ID"]) for each in via.client.members()]
             assert number in listed
-            asked.client.call("cluster/member/remove", {"ID": number})
+            via.client.call("cluster/member/remove", {"ID": number})
 
         def agreed() -> bool:
             tables = [member.client.members() for member in cluster]
@@ -155,9 +155,9 @@ def test_a_hundred_changes_back_to_back(tmp_path: Path) -> None:
 def test_a_removed_member_exits_and_can_rejoin_with_a_new_id(tmp_path: Path) -> None:
     with Cluster(tmp_path) as cluster:
         cluster.start()
-        gone, asked = cluster.followers()
+        gone, via = cluster.followers()
         removed = gone.id
-        eventually(asked, "cluster/member/remove", removed)
+        eventually(via, "cluster/member/remove", removed)
         gone.wait_exit()
         assert "removed from the cluster" in gone.log()
         gone.start()
@@ -169,8 +169,8 @@ def test_a_removed_member_exits_and_can_rejoin_with_a_new_id(tmp_path: Path) -> 
         added: list[int] = []
 
         def accepted() -> bool:
-            answer = asked.client.call("cluster/member/add", body)
-            added.append(int(answer["member"]["ID"]))
+            response = via.client.call("cluster/member/add", body)
+            added.append(int(response["member"]["ID"]))
             return True
 
         wait_until("a voter may be added", accepted)
@@ -189,10 +189,10 @@ def test_a_removal_that_would_lose_the_quorum_is_rejected(tmp_path: Path) -> Non
         down.kill()
         stranger = Member("n9", tmp_path / "n9")
         urls: dict[str, object] = {"peerURLs": [stranger.peer_url]}
-        assert refusal(follower, "cluster/member/add", urls)[:2] == (503, 14)
+        assert error_of(follower, "cluster/member/add", urls)[:2] == (503, 14)
         leader = cluster.wait_leader()
-        for asked, member in ((follower, leader), (leader, follower)):
-            assert refusal(asked, "cluster/member/remove", {"ID": member.id})[:2] == (503, 14)
+        for via, member in ((follower, leader), (leader, follower)):
+            assert error_of(via, "cluster/member/remove", {"ID": member.id})[:2] == (503, 14)
         # Removing the member that is down does not break quorum.
         eventually(follower, "cluster/member/remove", number)
         follower.client.put(b"still", b"here")
@@ -204,16 +204,16 @@ def test_new_peer_urls_keep_the_learner_flag(tmp_path: Path) -> None:
         stranger = Member("n9", tmp_path / "n9")
         number = add(cluster[0], stranger, learner=True)
         urls = ["http://127.0.0.1:1"]
-        answer = cluster[0].client.call("cluster/member/update", {"ID": number, "peerURLs": urls})
-        (learner,) = (each for each in answer["members"] if int(each["ID"]) == number)
+        response = cluster[0].client.call("cluster/member/update", {"ID": number, "peerURLs": urls})
+        (learner,) = (each for each in response["members"] if int(each["ID"]) == number)
         assert learner["isLearner"]
         assert learner["peerURLs"] == urls
 
 
-def is_removed(asked: Member, number: int) -> bool:
+def is_removed(via: Member, number: int) -> bool:
     """Remove a member. A leader that removes itself may exit before it responds."""
     try:
-        asked.client.call("cluster/member/remove", {"ID": number})
+        via.client.call("cluster/member/remove", {"ID": number})
     except ApiError as error:
         return error.status == 404
     return True
@@ -223,14 +223,14 @@ def test_a_returning_member_is_needed_by_members_that_it_does_not_know(tmp_path:
     """Every peer it knew was replaced, and the new ones cannot elect a leader without it."""
     with Cluster(tmp_path, flags={"strict-reconfig-check": "false"}) as cluster:
         cluster.start()
-        away, *old = cluster.members
+        absent, *old = cluster.members
         # The entry that publishes the first name also sets the cluster's origin. A member with no
         # origin trusts no unknown peer. A clean shutdown persists the origin.
         wait_until(
             "a name is published",
-            lambda: any(member.get("name") for member in away.client.members()),
+            lambda: any(member.get("name") for member in absent.client.members()),
         )
-        away.stop()
+        absent.stop()
         for name in ("n4", "n5"):
             member = newcomer(cluster, name, tmp_path)
             member.flags["strict-reconfig-check"] = "false"
@@ -243,15 +243,15 @@ def test_a_returning_member_is_needed_by_members_that_it_does_not_know(tmp_path:
             wait_until(f"{gone.name} is removed", lambda n=gone.id: is_removed(left, n))
             gone.wait_exit()
         last.kill()
-        away.start()
-        wait_until("they write together", lambda: bool(away.client.put(b"still", b"here")))
+        absent.start()
+        wait_until("they write together", lambda: bool(absent.client.put(b"still", b"here")))
         assert left.client.get(b"still") is not None
 
 
-def move(member: Member, asked: Member) -> None:
+def move(member: Member, via: Member) -> None:
     """Give a member another peer URL, and restart it there."""
     moved = f"http://127.0.0.1:{free_port()}"
-    asked.client.call("cluster/member/update", {"ID": member.id, "peerURLs": [moved]})
+    via.client.call("cluster/member/update", {"ID": member.id, "peerURLs": [moved]})
     member.stop()
     member.peer_url = moved
     member.start()
@@ -271,8 +271,8 @@ def test_a_returning_member_finds_members_that_have_moved(tmp_path: Path) -> Non
     """Its log has their old URLs. It receives their messages, and its replies must reach them."""
     with Cluster(tmp_path) as cluster:
         cluster.start()
-        away, *others = cluster.members
-        away.kill()
+        absent, *others = cluster.members
+        absent.kill()
         cluster.wait_leader()
         moved = {member.name: f"http://127.0.0.1:{free_port()}" for member in others}
         for member in others:
@@ -286,9 +286,9 @@ def test_a_returning_member_finds_members_that_have_moved(tmp_path: Path) -> Non
             member.start()
         others[0].wait_healthy()
         others[0].client.put(b"moved", b"2")
-        away.start()
-        away.wait_healthy()
-        assert away.client.get(b"moved") is not None
+        absent.start()
+        absent.wait_healthy()
+        assert absent.client.get(b"moved") is not None
 
 
 def test_a_cluster_is_created_beside_a_member_of_an_older_one(tmp_path: Path) -> None:
@@ -330,7 +330,7 @@ def test_a_cluster_is_created_beside_a_member_of_an_older_one(tmp_path: Path) ->
         one.client.put(b"new", b"1")  # A cluster without any writes would give way.
         old.resume()
         wait_until(
-            "it is refused",
+            "it is rejected",
             lambda: "belongs to another cluster" in old.log() or "restarting" in old.log(),
         )
         leader, left = (one, two) if one.leads else (two, one)

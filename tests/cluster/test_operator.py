@@ -71,14 +71,14 @@ def test_a_member_from_before_authentication_admits_nobody(new_cluster: NewClust
     cluster.members.append(late)
     write(cluster[0], "")
     late.start(failpoints="install.before_current=sleep(3000)")
-    answers = set()
+    statuses = set()
 
     def is_rejected() -> bool:
-        answers.add(late.client.send("POST", "/v3/maintenance/status", b"{}")[0])
-        return 400 in answers
+        statuses.add(late.client.send("POST", "/v3/maintenance/status", b"{}")[0])
+        return 400 in statuses
 
-    wait_until("it asks for a login", is_rejected)
-    assert answers <= {400, 503}
+    wait_until("it requires a login", is_rejected)
+    assert statuses <= {400, 503}
 
 
 # Rule 2: one cluster
@@ -362,7 +362,7 @@ def test_a_new_voter_waits_for_both_others(filled: Cluster, then: str) -> None:
     wait_until("it has a copy", lambda: has_writes(new))
 
 
-def test_a_lone_founder_asks_about_a_cluster_that_expects_a_member(
+def test_a_lone_founder_checks_for_a_cluster_that_expects_a_member(
     filled: Cluster, new_cluster: NewCluster
 ) -> None:
     lone = new_cluster(1)[0]
@@ -641,14 +641,14 @@ def test_growing_to_five_needs_no_pauses(grown: Cluster) -> None:
 
 
 def test_a_removed_member_exits_as_etcd_does(filled: Cluster) -> None:
-    gone, asked = filled.followers()
-    eventually(asked, "cluster/member/remove", gone.id)
+    gone, via = filled.followers()
+    eventually(via, "cluster/member/remove", gone.id)
     assert gone.wait_exit() == 0
     gone.start()
     assert gone.wait_exit() == 1
     advice = says(gone, "To add it again")
     follow(advice, "mv")
-    use_settings(gone, follow(advice, "eskerctl member add", asked))
+    use_settings(gone, follow(advice, "eskerctl member add", via))
     gone.start()
     wait_until("it has a copy", lambda: has_writes(gone))
 

@@ -69,20 +69,20 @@ def test_unknown_callers_are_rejected(cluster: Cluster) -> None:
         with connect(first.peer_url) as connection:
             connection.sendall(data)
             assert silent(connection) == b"", data[:20]
-    refused = {
+    rejected = {
         Verdict.WRONG_CLUSTER: hello(**{**ids, "cluster": 7}),
         Verdict.WRONG_MEMBER: hello(**{**ids, "receiver": third.id}),
         Verdict.UNKNOWN_SENDER: hello(**{**ids, "sender": 7}),
         Verdict.WRONG_VERSION: greeting[:4] + b"\x00\x09" + greeting[6:],
         Verdict.WRONG_KIND: greeting[:6] + b"\x77" + greeting[7:],
     }
-    for verdict, data in refused.items():
+    for verdict, data in rejected.items():
         with connect(first.peer_url) as connection:
             # Nothing is read after a rejected hello.
             connection.sendall(data + pack_frame(FrameType.MESSAGE, b"\xff" * 64))
-            answer = silent(connection)
-            assert answer[6] == verdict, (verdict.name, answer)
-            assert struct.unpack(">Q", answer[8:16]) == (ids["cluster"],)
+            reply = silent(connection)
+            assert reply[6] == verdict, (verdict.name, reply)
+            assert struct.unpack(">Q", reply[8:16]) == (ids["cluster"],)
     check_unharmed(cluster, list(cluster))
 
 
@@ -130,7 +130,7 @@ def test_a_member_of_an_older_cluster(cluster: Cluster) -> None:
     before = second.log().count("connection lost")
     for _ in range(5):
         with Impostor(first.peer_url, description=older, **ids) as impostor:
-            assert impostor.answer.verdict == Verdict.ACCEPTED
+            assert impostor.reply.verdict == Verdict.ACCEPTED
             assert silent(impostor.connection) == b""
     assert "belongs to another cluster" in first.log()
     check_unharmed(cluster, list(cluster))
@@ -152,7 +152,7 @@ def stage(new_cluster: NewCluster) -> Iterator[tuple[Cluster, Play]]:
 
     def play(member: Member, kind: int = StreamKind.MESSAGES) -> Impostor:
         impostor = Impostor(member.peer_url, receiver=receivers[member.name], kind=kind, **ids)
-        assert impostor.answer.verdict == Verdict.ACCEPTED
+        assert impostor.reply.verdict == Verdict.ACCEPTED
         open_ones.append(impostor)
         return impostor
 
@@ -213,8 +213,8 @@ def test_undecodable_proposals_never_enter_the_log(
     assert int(leader.client.status()["raftIndex"]) == index, "something entered the log"
     assert cluster.wait_leader() is leader
     check_unharmed(cluster, survivors)
-    refused = "\n".join(member.log() for member in survivors)
-    assert "rejected a message from member" in refused
+    logs = "\n".join(member.log() for member in survivors)
+    assert "rejected a message from member" in logs
     restart_all(cluster)
 
 

@@ -62,8 +62,8 @@ def test_usage_survives_crashes_a_snapshot_and_a_restore(
     new_cluster: NewCluster, tmp_path: Path
 ) -> None:
     cluster = new_cluster(3, snapshot_count=20, snapshot_catchup_entries=5).start()
-    leader, away = cluster.wait_leader(), cluster.followers()[0]
-    away.kill()
+    leader, lagging = cluster.wait_leader(), cluster.followers()[0]
+    lagging.kill()
     fill(leader.client)
     assert "rejecting writes under the prefix '/events/'" in leader.log()
     assert leader.client.metrics()['esker_prefix_quota_rejected_total{prefix="/events/"}'] == 1
@@ -71,8 +71,8 @@ def test_usage_survives_crashes_a_snapshot_and_a_restore(
         member.kill()
     cluster.start()
     wait_exact(cluster)
-    assert "installed a snapshot" in away.log()
-    (tmp_path / "backup.db").write_bytes(b"".join(away.client.snapshot()))
+    assert "installed a snapshot" in lagging.log()
+    (tmp_path / "backup.db").write_bytes(b"".join(lagging.client.snapshot()))
     wait_exact(restored(new_cluster, tmp_path / "backup.db"))
 
 

@@ -13,7 +13,7 @@ from tests.cluster.client import b64
 from tests.cluster.harness import Member
 
 ROUNDS = 60
-AT_ONCE = 40
+CONCURRENCY = 40
 
 pytestmark = pytest.mark.timeout(120)
 
@@ -33,7 +33,8 @@ def test_connections_reset_before_their_response(new_cluster) -> None:
     cluster = new_cluster(3).start()
     for round_ in range(ROUNDS):
         open_ = [
-            rude_put(cluster[number % 3], b"%d/%d" % (round_, number)) for number in range(AT_ONCE)
+            rude_put(cluster[number % 3], b"%d/%d" % (round_, number))
+            for number in range(CONCURRENCY)
         ]
         for connection in open_:
             connection.close()

@@ -125,11 +125,11 @@ def check_history(cluster: Cluster, model: Model, revisions: list[int]) -> None:
     cluster.wait_same_history()
 
 
-def check_refused(cluster: Cluster, revision: int) -> None:
+def check_compacted(cluster: Cluster, revision: int) -> None:
     for member in cluster:
-        with pytest.raises(ApiError, match="required revision has been compacted") as refused:
+        with pytest.raises(ApiError, match="required revision has been compacted") as caught:
             member.client.range(services.key(1), revision=revision)
-        assert (refused.value.status, refused.value.code) == (400, 11)
+        assert (caught.value.status, caught.value.code) == (400, 11)
 
 
 def test_ten_thousand_services_survive_every_crash(new_cluster) -> None:
@@ -143,17 +143,17 @@ def test_ten_thousand_services_survive_every_crash(new_cluster) -> None:
     compacted = model.head // 2
     cluster[0].client.compact(compacted, physical=True)
     kept = [compacted, *(revision for revision in revisions if revision > compacted)]
-    check_refused(cluster, compacted - 1)
+    check_compacted(cluster, compacted - 1)
     check_history(cluster, model, kept)
 
     for member in cluster:
         member.kill()
         member.start()
         cluster.wait_healthy()
-        check_refused(cluster, compacted - 1)
+        check_compacted(cluster, compacted - 1)
         check_history(cluster, model, kept[:1])
     for member in cluster:
         member.kill()
     cluster.start()
-    check_refused(cluster, compacted - 1)
+    check_compacted(cluster, compacted - 1)
     check_history(cluster, model, kept)

@@ -137,19 +137,19 @@ def test_the_quota_is_changed_for_all_members_while_they_run(new_cluster) -> Non
         snapshot_catchup_entries=10,
         **ALL_HISTORY,
     ).start()
-    away = cluster.followers()[0]
-    away.kill()
+    lagging = cluster.followers()[0]
+    lagging.kill()
     client = cluster.wait_leader().client
     fill(client)
     wait_until("the alarm is raised", lambda: bool(client.alarms()))
-    answer = client.call("maintenance/quota", {"action": "SET", "quota": str(larger)})
-    assert (answer["quota"], answer["replicated"]) == (str(larger), True)
+    response = client.call("maintenance/quota", {"action": "SET", "quota": str(larger)})
+    assert (response["quota"], response["replicated"]) == (str(larger), True)
     wait_until("the alarm is cleared", lambda: not client.alarms())
     for number in range(60):
         client.put(b"churn/%d" % (number % 10), VALUE)
-    away.start()
+    lagging.start()
     cluster.wait_healthy()
-    assert "installed a snapshot" in away.log()
+    assert "installed a snapshot" in lagging.log()
     for member in cluster:
         member.kill()
         member.start()
@@ -166,9 +166,9 @@ def test_a_rejected_write_says_what_fills_the_database(new_cluster) -> None:
 
     def facts() -> dict[str, str]:
         _, body = cluster[0].client.send("POST", "/v3/kv/put", b'{"key":"YQ=="}')
-        answer = json.loads(body)
-        assert answer["message"] == EXCEEDED
-        return answer["details"][0]["metadata"]
+        response = json.loads(body)
+        assert response["message"] == EXCEEDED
+        return response["details"][0]["metadata"]
 
     wait_until("the database is analysed", lambda: "largest_prefix" in facts())
     found = facts()

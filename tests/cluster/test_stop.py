@@ -25,22 +25,22 @@ class Writer(threading.Thread):
     def __init__(self, cluster: Cluster, number: int) -> None:
         super().__init__(daemon=True)
         self.acknowledged: dict[bytes, bytes] = {}
-        self.under_way: bytes | None = None
+        self.in_flight: bytes | None = None
         self._number = number
         self._clients: list[Client] = [member.connect() for member in cluster]
         self._ending = threading.Event()
 
     def run(self) -> None:
-        asked = count = self._number
+        endpoint = count = self._number
         while not self._ending.is_set():
             count += 1
             key = b"writer %d/%d" % (self._number, count)
-            self.under_way = key
+            self.in_flight = key
             while not self._ending.is_set():
                 try:
-                    self._clients[asked % len(self._clients)].put(key, b"value of " + key)
+                    self._clients[endpoint % len(self._clients)].put(key, b"value of " + key)
                 except (*NO_ANSWER, ApiError):
-                    asked += 1
+                    endpoint += 1
                     self._ending.wait(0.02)
                 else:
                     self.acknowledged[key] = b"value of " + key
@@ -61,18 +61,18 @@ def load(cluster: Cluster) -> Iterator[list[Writer]]:
     for writer in writers:
         writer.start()
     try:
-        goes_on(writers)
+        wait_for_writes(writers)
         yield writers
     finally:
         for writer in writers:
             writer.end()
 
 
-def goes_on(writers: list[Writer], seconds: float = 30.0) -> None:
+def wait_for_writes(writers: list[Writer], seconds: float = 30.0) -> None:
     """Wait until each writer has one more acknowledgement."""
     before = [len(writer.acknowledged) for writer in writers]
     wait_until(
-        "every writer goes on",
+        "every writer makes progress",
         lambda: all(len(w.acknowledged) > b for w, b in zip(writers, before, strict=True)),
         seconds,
     )
@@ -82,11 +82,11 @@ def check(cluster: Cluster, writers: list[Writer]) -> None:
     """Check that every member has all acknowledged writes, and no value that was never written."""
     cluster.wait_same_history()
     expected = {key: value for w in writers for key, value in w.acknowledged.items()}
-    unknown = {writer.under_way for writer in writers}
+    unknown = {writer.in_flight for writer in writers}
     for member in cluster.running():
         found = {kv.key: kv.value for kv in member.client.everything()}
         assert {key: found.get(key) for key in expected} == expected
-        found.pop(b"asked", None)
+        found.pop(b"probe", None)
         assert set(found) - set(expected) <= unknown
 
 
@@ -101,7 +101,7 @@ def test_a_leader_transfers_leadership_on_shutdown(new_cluster) -> None:
         assert int(successor.client.status()["raftTerm"]) == term + 1
         # A request that was forwarded to the old leader may be lost, leaving its writer to time
         # out. New requests are served immediately.
-        assert successor.client.put(b"asked", b"now") > 0
+        assert successor.client.put(b"probe", b"now") > 0
         leader.start()
         leader.wait_healthy()
     check(cluster, writers)
@@ -113,7 +113,7 @@ def test_stopping_a_follower_does_not_disturb_the_leader(cluster) -> None:
         term = leader.client.status()["raftTerm"]
         follower = cluster.followers()[0]
         assert follower.stop() == 0
-        goes_on(writers)
+        wait_for_writes(writers)
         assert cluster.wait_leader() is leader
         follower.start()
         follower.wait_healthy()
@@ -140,7 +140,7 @@ def test_all_members_killed_under_load(cluster) -> None:
             for member in cluster:
                 member.wait_exit()
             cluster.start()
-            goes_on(writers)
+            wait_for_writes(writers)
     check(cluster, writers)
 
 

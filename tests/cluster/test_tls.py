@@ -51,12 +51,12 @@ def context_of(authority: Authority, name: str = "", **kind: Any) -> ssl.SSLCont
     return context
 
 
-def assert_refused(url: str, context: ssl.SSLContext | None) -> None:
+def assert_rejected(url: str, context: ssl.SSLContext | None) -> None:
     """Check that a client is rejected before it times out. With no `context`, use plain HTTP."""
     client = SecureClient(url, context, QUICK_SECONDS) if context else Client(url, QUICK_SECONDS)
-    with pytest.raises((OSError, http.client.HTTPException, ApiError)) as refused:
+    with pytest.raises((OSError, http.client.HTTPException, ApiError)) as caught:
         client.put(b"never", b"x")
-    assert not isinstance(refused.value, TimeoutError)
+    assert not isinstance(caught.value, TimeoutError)
     client.close()
 
 
@@ -115,7 +115,7 @@ def check_clients(cluster: Cluster, authority: Authority, strangers: Authority) 
     unknown = context_of(authority)
     unknown.load_cert_chain(*map(str, strangers.issue("stranger")))
     for context in (None, context_of(authority), unknown, context_of(strangers)):
-        assert_refused(url, context)
+        assert_rejected(url, context)
     assert cluster[0].client.get(b"never") is None
 
 
@@ -137,7 +137,7 @@ def check_peers(cluster: Cluster, authority: Authority, strangers: Authority) ->
         except (ssl.SSLError, ConnectionError):
             pass  # The handshake itself failed, which is also correct.
     with Impostor(first.peer_url, context=context_of(authority, "known"), **ids) as known:
-        assert known.answer.verdict == Verdict.ACCEPTED
+        assert known.reply.verdict == Verdict.ACCEPTED
         known.propose_data(b"\xff" * 30)
         known.send(MessageType.VOTE, term=1 << 63, context=1)
     wait_until("all is well", first.client.healthy)
@@ -169,11 +169,11 @@ def test_https_to_a_port_without_tls(tmp_path: Path) -> None:
         cluster.start()
         url = cluster[0].client_url.replace("http:", "https:")
         for _ in range(3):
-            assert_refused(url, context_of(authority))
+            assert_rejected(url, context_of(authority))
         wait_until("says so", lambda: "TLS handshake on a plaintext port" in cluster[0].log())
         assert cluster[0].log().count("on a plaintext port") == 1
-        status, answer = cluster[0].client.send("POST", "/v3/kv/range", b'{"key":"bmV2ZXI="}')
-        assert status == 200 and "kvs" not in json.loads(answer)
+        status, response = cluster[0].client.send("POST", "/v3/kv/range", b'{"key":"bmV2ZXI="}')
+        assert status == 200 and "kvs" not in json.loads(response)
 
 
 def test_auto_tls(tmp_path: Path) -> None:

@@ -27,7 +27,7 @@ from tests.cluster.test_tls import (
     QUICK_SECONDS,
     SecureClient,
     SecureMember,
-    assert_refused,
+    assert_rejected,
     context_of,
 )
 
@@ -107,7 +107,7 @@ def test_certificates_are_renewed_without_a_restart(tmp_path: Path, authority: A
             shutil.copy(later.certificate, trusted)
         # The old certificate is rejected for both clients and peers, in both directions.
         for member in cluster:
-            assert_refused(member.client_url, context_of(authority, "client"))
+            assert_rejected(member.client_url, context_of(authority, "client"))
             member.context = context_of(later, "client")
             client = member.connect()
             client.put(b"key/" + member.name.encode(), b"value")
@@ -154,7 +154,7 @@ def test_clients_that_are_rejected(
     unknown = context_of(authority)
     unknown.load_cert_chain(*map(str, Authority(tmp_path / "theirs").issue("stranger")))
     for context in (unknown, context_of(authority), context_of(authority, "old", expired=True)):
-        assert_refused(url, context)
+        assert_rejected(url, context)
     with pytest.raises(ssl.SSLError, match="alert certificate required"):
         SecureClient(url, context_of(authority)).get(b"key")
     client = single.connect()
@@ -171,7 +171,7 @@ def test_revoked_certificates(tmp_path: Path, authority: Authority) -> None:
         cluster.start()
         revoked = context_of(authority)
         revoked.load_cert_chain(str(bad), str(bad_key))
-        assert_refused(cluster[0].client_url, revoked)
+        assert_rejected(cluster[0].client_url, revoked)
         authority.revoke()
         client = SecureClient(cluster[0].client_url, revoked)
         client.put(b"key", b"value")
@@ -184,7 +184,7 @@ def test_allowed_names_of_clients_and_peers(tmp_path: Path, authority: Authority
         for member in cluster:
             member.context = context_of(authority, "client", host="*.example")
         cluster.start()
-        assert_refused(cluster[0].client_url, context_of(authority, "client", host="two.example"))
+        assert_rejected(cluster[0].client_url, context_of(authority, "client", host="two.example"))
         first, second = cluster[0], cluster[1]
         number = int(first.client.status()["header"]["cluster_id"])
         ids = {"cluster": number, "sender": second.id, "receiver": first.id}
@@ -194,7 +194,7 @@ def test_allowed_names_of_clients_and_peers(tmp_path: Path, authority: Authority
             assert silent(connection) == b""
         wait_until("says why", lambda: "its certificate is 'other', not 'member'" in first.log())
         with Impostor(first.peer_url, context=context_of(authority, "member"), **ids) as known:
-            assert known.answer.verdict == Verdict.ACCEPTED
+            assert known.reply.verdict == Verdict.ACCEPTED
 
 
 ELSEWHERE = {"Origin": "http://elsewhere"}
@@ -229,7 +229,7 @@ def test_the_common_name_is_the_user(authority: Authority, single: SecureMember)
                 with connection.getresponse() as response:
                     assert response.status == (allowed if known else 403)
                 connection.close()
-    assert_refused(single.client_url, context_of(authority, "nobody"))
+    assert_rejected(single.client_url, context_of(authority, "nobody"))
 
 
 def over_grpc(member: SecureMember, authority: Authority, name: str) -> closing[GrpcClient]:
@@ -299,13 +299,13 @@ def test_eskerctl_and_the_monitoring_endpoints(tmp_path: Path, authority: Author
         assert eskerctl(member, authority, "put", "key", "value") == (0, "OK\n")
         assert eskerctl(member, authority, "get", "key") == (0, "key\nvalue\n")
         stranger = Authority(tmp_path / "theirs")
-        code, told = eskerctl(member, stranger, "get", "key")
-        assert code != 0 and "Traceback" not in told
+        code, output = eskerctl(member, stranger, "get", "key")
+        assert code != 0 and "Traceback" not in output
         page = SecureClient(metrics, member.context)
         assert page.healthy()
         assert page.metrics()["etcd_server_has_leader"] == 1.0
         page.close()
-        assert_refused(metrics, context_of(authority))
+        assert_rejected(metrics, context_of(authority))
 
 
 # -- plain HTTP
@@ -321,9 +321,9 @@ def test_plain_http_to_a_port_with_tls(tmp_path: Path, authority: Authority) -> 
                 head = b"POST /v3/kv/put HTTP/1.1\r\nContent-Length: %d\r\n\r\n" % len(body)
                 with connect(url) as connection:
                     connection.sendall(head + body)
-                    answer = silent(connection)
-                assert answer.startswith(b"HTTP/1.0 400 Bad Request\r\n")
-                assert answer.endswith(b"Client sent an HTTP request to an HTTPS server.\n")
+                    response = silent(connection)
+                assert response.startswith(b"HTTP/1.0 400 Bad Request\r\n")
+                assert response.endswith(b"Client sent an HTTP request to an HTTPS server.\n")
         assert member.log().count("sent plaintext to a TLS port") == 2, "one for each port"
         assert member.client.healthy()
 
@@ -343,7 +343,7 @@ def test_versions_and_suites(tmp_path: Path, authority: Authority) -> None:
             assert connection.cipher()[0] == "ECDHE-ECDSA-AES256-GCM-SHA384"
         newer = context_of(authority, "client")
         newer.minimum_version = ssl.TLSVersion.TLSv1_3
-        assert_refused(cluster[0].client_url, newer)
+        assert_rejected(cluster[0].client_url, newer)
 
 
 # -- slow clients

@@ -64,9 +64,9 @@ def test_a_transaction_is_one_response(cluster: Cluster) -> None:
             del put["request_put"]["range_end"]
         cluster.wait_leader().client.txn(success=puts)
         stream.wait_events(10)
-        (answer,) = [result for result in stream.results if "events" in result]
-        assert answer["header"]["revision"] == "2"
-        assert {event["kv"]["mod_revision"] for event in answer["events"]} == {"2"}
+        (response,) = [result for result in stream.results if "events" in result]
+        assert response["header"]["revision"] == "2"
+        assert {event["kv"]["mod_revision"] for event in response["events"]} == {"2"}
 
 
 def test_a_watch_continues_after_leader_failure(cluster: Cluster) -> None:
@@ -181,17 +181,17 @@ def test_a_stopping_member_ends_streams_without_the_last_chunk(cluster: Cluster)
 def test_a_watch_continues_over_a_snapshot(new_cluster) -> None:
     """A member is paused until it needs a snapshot. Its watchers miss no events."""
     cluster = new_cluster(3, snapshot_count=40, snapshot_catchup_entries=5).start()
-    away = cluster.followers()[0]
-    others = [member for member in cluster if member is not away]
-    with Watching(away.client_url, [create_prefix(b"key/"), create(b"key/03")]) as stream:
+    lagging = cluster.followers()[0]
+    others = [member for member in cluster if member is not lagging]
+    with Watching(lagging.client_url, [create_prefix(b"key/"), create(b"key/03")]) as stream:
         stream.wait_created(2)
         written = put_some(cluster, 40)
-        away.pause()
+        lagging.pause()
         for number in range(PAST_THE_LOG):
             key = b"key/%02d" % (number % 20)
             written.append((key, others[0].client.put(key, b"x" * 20_000)))
-        away.resume()
-        wait_until("a snapshot came", lambda: "installed a snapshot" in away.log())
+        lagging.resume()
+        wait_until("a snapshot came", lambda: "installed a snapshot" in lagging.log())
         cluster.wait_healthy()
         written += put_some(cluster, 40)
         wait_until("all events came", lambda: len(stream.revisions()) >= len(written))
@@ -207,20 +207,20 @@ def test_a_watch_over_a_snapshot_and_a_compaction(new_cluster) -> None:
     Events are never silently dropped or duplicated.
     """
     cluster = new_cluster(3, snapshot_count=40, snapshot_catchup_entries=5).start()
-    away = cluster.followers()[0]
-    others = [member for member in cluster if member is not away]
+    lagging = cluster.followers()[0]
+    others = [member for member in cluster if member is not lagging]
     start = PAST_THE_LOG + 60
     future = create_prefix(b"key/", watch_id=7, start_revision=start)
-    with Watching(away.client_url, [create_prefix(b"key/"), future]) as stream:
+    with Watching(lagging.client_url, [create_prefix(b"key/"), future]) as stream:
         stream.wait_created(2)
         put_some(cluster, 40)
-        away.pause()
+        lagging.pause()
         revision = 0
         for number in range(PAST_THE_LOG):
             revision = others[0].client.put(b"key/%02d" % (number % 20), b"x" * 20_000)
         others[0].client.compact(revision - 100, physical=True)
-        away.resume()
-        wait_until("a snapshot came", lambda: "installed a snapshot" in away.log())
+        lagging.resume()
+        wait_until("a snapshot came", lambda: "installed a snapshot" in lagging.log())
         cluster.wait_healthy()
         wait_until("the cancel came", lambda: len(stream.canceled()) == 1)
         assert stream.canceled()[0]["compact_revision"] == str(revision - 100)

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Builds the image and runs the compose file: puts a key through one container, stops it, reads from
-# another, and starts it again. Then injects faults, while clients in a container check the answers.
+# another, and starts it again. Then injects faults, while clients in a container check the responses.
 # Prints "skipped: ..." and succeeds on a machine without Docker.
 set -eu
 cd "$(dirname "$0")/../.."
@@ -120,7 +120,7 @@ expect "esker" compose exec -T n1 id -un
 echo "n1 is back; all were restarted; nothing is lost"
 
 # -- faults on a new cluster: members are paused, killed and disconnected. Clients inside the network
-# record the answers and check them.
+# record the responses and check them.
 
 container() { compose ps -q "$1"; }
 

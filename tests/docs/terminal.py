@@ -27,8 +27,8 @@ class Terminal:
     def __init__(self, directory: Path, environment: Mapping[str, str], files: Path) -> None:
         self._output = files.with_suffix(".output")
         self._script = files.with_suffix(".sh")
-        self._answers = files.with_suffix(".answers")
-        self._answers.write_text("y\n" * 9)
+        self._input = files.with_suffix(".input")
+        self._input.write_text("y\n" * 9)
         self._begin = 0
         self.busy = False
         with self._output.open("wb") as output:
@@ -54,7 +54,7 @@ class Terminal:
         assert not self.busy
         self._begin = self._output.stat().st_size
         self._script.write_text(command + "\n")
-        self._type(f"source '{self._script}' <'{self._answers}'; echo '{ENDED}'")
+        self._type(f"source '{self._script}' <'{self._input}'; echo '{ENDED}'")
         self.busy = True
 
     def run(self, command: str) -> str:

@@ -109,7 +109,7 @@ def test_others_elect_a_leader_when_theirs_is_paused(monkeypatch: pytest.MonkeyP
     with Cluster(3) as cluster:
         old = cluster.leader()
         with old.paused(), monkeypatch.context() as patch:
-            patch.setattr(old, "call", lambda path: pytest.fail("a paused member never answers"))
+            patch.setattr(old, "call", lambda path: pytest.fail("a paused member never responds"))
             assert cluster.leader() is not old
         cluster.clear()
         assert [keys(member) for member in cluster] == [0, 0, 0]

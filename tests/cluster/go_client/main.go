@@ -1,4 +1,4 @@
-// This program uses a cluster through etcd's official client, and prints the answers.
+// This program uses a cluster through etcd's official client, and prints the responses.
 // test_go_client.py builds it and checks its output.
 //
 //	go_client tour URL                     use each part of the client once

@@ -30,17 +30,17 @@ func keys(client *clientv3.Client) {
 	fmt.Println("newest:", must(client.Get(ctx, "a")).Kvs)
 	fmt.Println("older:", must(client.Get(ctx, "a", clientv3.WithRev(first))).Kvs)
 	fmt.Println("deleted:", must(client.Delete(ctx, "a", clientv3.WithPrevKV())).PrevKvs)
-	fmt.Println("empty key:", refusal(client.Put(ctx, "", "1")))
+	fmt.Println("empty key:", describeError(client.Put(ctx, "", "1")))
 }
 
 func transactions(client *clientv3.Client) {
 	missing := clientv3.Compare(clientv3.CreateRevision("t"), "=", 0)
 	put, get := clientv3.OpPut("t", "1"), clientv3.OpGet("t")
 	for attempt := 0; attempt < 2; attempt++ {
-		answer := must(client.Txn(ctx).If(missing).Then(get, put).Else(get).Commit())
-		fmt.Println("created:", answer.Succeeded, answer.Responses[0].GetResponseRange().Kvs)
+		response := must(client.Txn(ctx).If(missing).Then(get, put).Else(get).Commit())
+		fmt.Println("created:", response.Succeeded, response.Responses[0].GetResponseRange().Kvs)
 	}
-	fmt.Println("two puts of one key:", refusal(client.Txn(ctx).Then(put, put).Commit()))
+	fmt.Println("two puts of one key:", describeError(client.Txn(ctx).Then(put, put).Commit()))
 }
 
 // pages reads all pages at one revision, so a delete between them must not be visible.
@@ -73,9 +73,9 @@ func watch(client *clientv3.Client) {
 func compaction(client *clientv3.Client) {
 	revision := must(client.Put(ctx, "c", "1")).Header.Revision
 	must(client.Compact(ctx, revision, clientv3.WithCompactPhysical()))
-	fmt.Println("second compaction:", refusal(client.Compact(ctx, revision)))
-	fmt.Println("compacted read:", refusal(client.Get(ctx, "c", clientv3.WithRev(revision-1))))
-	fmt.Println("future read:", refusal(client.Get(ctx, "c", clientv3.WithRev(revision+1))))
+	fmt.Println("second compaction:", describeError(client.Compact(ctx, revision)))
+	fmt.Println("compacted read:", describeError(client.Get(ctx, "c", clientv3.WithRev(revision-1))))
+	fmt.Println("future read:", describeError(client.Get(ctx, "c", clientv3.WithRev(revision+1))))
 	response := <-client.Watch(ctx, "c", clientv3.WithRev(revision-1))
 	fmt.Println("compacted watch:", response.Err(), response.CompactRevision)
 }
@@ -88,7 +88,7 @@ func leases(client *clientv3.Client) {
 	fmt.Printf("granted for: %d, keys: %s\n", state.GrantedTTL, state.Keys)
 	must(client.Revoke(ctx, lease))
 	fmt.Println("keys of a revoked lease:", must(client.Get(ctx, "leased")).Kvs)
-	fmt.Println("renewal of a revoked lease:", refusal(client.KeepAliveOnce(ctx, lease)))
+	fmt.Println("renewal of a revoked lease:", describeError(client.KeepAliveOnce(ctx, lease)))
 }
 
 // mutex counts with a separate get and put. Without a working lock, some updates would be lost.
@@ -120,7 +120,7 @@ func election(client *clientv3.Client) {
 	fmt.Println("leader:", value(first.Leader(ctx)))
 }
 
-// stm counts with software transactional memory, which repeats a transaction after a conflict.
+// stm counts with software transactional memory, which retries a transaction after a conflict.
 func stm(client *clientv3.Client) {
 	must(client.Put(ctx, "counter", "0"))
 	inParallel(func() {
@@ -145,11 +145,11 @@ func auth(client *clientv3.Client) {
 	read := clientv3.PermissionType(clientv3.PermRead)
 	must(client.RoleGrantPermission(ctx, "reader", "t", "", read))
 	must(client.AuthEnable(ctx))
-	fmt.Println("no user:", refusal(client.Get(ctx, "t")))
-	fmt.Println("wrong password:", refusal(login("reader", "wrong")))
+	fmt.Println("no user:", describeError(client.Get(ctx, "t")))
+	fmt.Println("wrong password:", describeError(login("reader", "wrong")))
 	reader := must(login("reader", "secret"))
 	fmt.Println("permitted read:", value(reader.Get(ctx, "t")))
-	fmt.Println("forbidden write:", refusal(reader.Put(ctx, "t", "2")))
+	fmt.Println("forbidden write:", describeError(reader.Put(ctx, "t", "2")))
 	must(must(login("root", "secret")).AuthDisable(ctx))
 	fmt.Println("without authentication:", value(client.Get(ctx, "t")))
 }
@@ -167,8 +167,8 @@ func inParallel(work func()) {
 	group.Wait()
 }
 
-// refusal describes an error. The type shows whether the client recognized it as an error of etcd.
-func refusal(_ any, err error) string {
+// describeError includes the type, which shows whether the client recognized an etcd error.
+func describeError(_ any, err error) string {
 	return fmt.Sprintf("%v (%T)", err, err)
 }
 

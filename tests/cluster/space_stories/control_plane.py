@@ -47,9 +47,9 @@ class ControlPlane:
         self._store = store
 
     async def _call(self, method: str, url: str, body: object = None, **query: str) -> Object:
-        answer = await self.api.decide(method, url, body, **query)
-        assert answer.status < 300, answer
-        return answer.body
+        response = await self.api.decide(method, url, body, **query)
+        assert response.status < 300, response
+        return response.body
 
     async def create(self, writer: str, url: str, body: Object) -> Object:
         return await self._call("POST", url, body, fieldManager=writer)
