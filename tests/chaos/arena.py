@@ -13,7 +13,7 @@ from typing import Any
 from tests.chaos.links import Links, Pair
 from tests.chaos.load import Addresses
 from tests.chaos.namespaces import Namespaces, NoNamespaces
-from tests.cluster.client import NO_ANSWER, ApiError
+from tests.cluster.client import NO_RESPONSE, ApiError
 from tests.cluster.harness import ROOT, Cluster, Member, wait_until
 
 CONFIG = ROOT / "cluster-configs" / "chaos.toml"
@@ -105,7 +105,7 @@ class Arena:
     def known_leader(self) -> Member | None:
         """The member that promptly reports itself as leader."""
         for member in self.cluster.running():
-            with suppress(ApiError, *NO_ANSWER):
+            with suppress(ApiError, *NO_RESPONSE):
                 status = self.call(member, "maintenance/status", {}, STATUS_TIMEOUT_SECONDS)
                 if status.get("leader", "0") == status["header"]["member_id"]:
                     return member

@@ -11,7 +11,7 @@ from pathlib import Path
 from tests.chaos import disks
 from tests.chaos.arena import HEALTHY_SECONDS, Arena
 from tests.chaos.faulty_disk import (
-    FOR_EVER,
+    FOREVER,
     PLACES,
     SYNCS,
     WRITES,
@@ -19,7 +19,7 @@ from tests.chaos.faulty_disk import (
     NoLibrary,
     last_words,
 )
-from tests.cluster.client import NO_ANSWER, ApiError
+from tests.cluster.client import NO_RESPONSE, ApiError
 from tests.cluster.harness import ROOT, Member, Overdue, wait_until
 
 DEAD_AT_FAILPOINT = 77
@@ -190,7 +190,7 @@ def resets(arena: Arena) -> Iterator[str]:
     total = 0
     for _ in range(5):
         total += arena.links.reset()
-        with suppress(ApiError, *NO_ANSWER):
+        with suppress(ApiError, *NO_RESPONSE):
             arena.call(arena.random_member(), "maintenance/status", {}, 0.5)
     yield f"{total} connections"
 
@@ -262,7 +262,7 @@ def _failing(arena: Arena, calls: int, errors: tuple[int, ...]) -> Iterator[str]
         arena.chance.choice(errors),
     )
     passes = arena.chance.choice((0, 1, 5, 70))
-    times = arena.chance.choice((1, FOR_EVER))
+    times = arena.chance.choice((1, FOREVER))
     disk = _faulty_disk(arena, member)
     before = len(member.log())
     where = member.data_dir / "member" / place
@@ -276,7 +276,7 @@ def _failing(arena: Arena, calls: int, errors: tuple[int, ...]) -> Iterator[str]
     assert code == 1, f"{member.name} exited with {code}: {member.log()[-2000:]}"
     arena.due |= set(last_words(member.log()[before:], where, error))
     assert not disk.retried, f"{member.name} kept using a file after its fsync failed"
-    disk.mend()
+    disk.repair()
     yield f"{member.name}, {place}: {errno.errorcode[error]} after {passes} that went well"
     member.start()
 
@@ -300,7 +300,7 @@ def delayed_disk(arena: Arena) -> Iterator[str]:
     disk = _faulty_disk(arena, member)
     disk.delay(SYNCS, member.data_dir, 50, 500)
     yield f"{member.name}: 50 to 500 ms per sync"
-    disk.mend()
+    disk.repair()
     assert member.running, f"{member.name} exited unexpectedly: {member.log()[-2000:]}"
     assert disk.met, f"{member.name} synced nothing"
 
@@ -403,7 +403,7 @@ def _reach(arena: Arena, victim: Member, area: str) -> None:
         return
     with suppress(AssertionError):
         victim.wait_healthy(20)
-    with suppress(ApiError, *NO_ANSWER):
+    with suppress(ApiError, *NO_RESPONSE):
         if area == "compaction":
             compact(arena)
         else:

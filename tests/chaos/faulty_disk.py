@@ -19,7 +19,7 @@ from pathlib import Path
 from tests.cluster.harness import Member
 
 WRITES, SYNCS = 1, 2
-FOR_EVER = 2**32 - 1
+FOREVER = 2**32 - 1
 PLACES = ("wal", "backend")
 
 _SOURCE = Path(__file__).with_name("disk") / "preload.c"
@@ -81,14 +81,14 @@ class FaultyDisk:
 
     def delay(self, calls: int, place: Path, from_ms: int, to_ms: int) -> None:
         """Delay all of the given calls on files below `place`."""
-        self._arm(place, calls, 0, 0, FOR_EVER, from_ms, to_ms, False)
+        self._arm(place, calls, 0, 0, FOREVER, from_ms, to_ms, False)
 
-    def mend(self) -> None:
+    def repair(self) -> None:
         _ARMED.pack_into(self._page, 0, 0)
 
     def _arm(self, place: Path, *command: int) -> None:
         """Write a command into the page: calls, error, passes, times, from_ms, to_ms, loses."""
-        self.mend()
+        self.repair()
         below = os.fsencode(place.resolve())
         assert len(below) < _BELOW_BYTES, f"{place} is too long a path"
         _COMMAND.pack_into(self._page, _ARMED.size, *command)

@@ -38,7 +38,7 @@ from tests.chaos.model import (
     get,
     put,
 )
-from tests.cluster.client import NO_ANSWER, ApiError, Client, b64, key_value
+from tests.cluster.client import NO_RESPONSE, ApiError, Client, b64, key_value
 from tests.cluster.grpc_client import GrpcClient
 
 TIMEOUT_SECONDS = 2.5
@@ -129,7 +129,7 @@ class Worker(threading.Thread):
             if error.message in NOTHING_HAPPENED or error.status == 404:
                 operation.outcome = "rejected"
             self.move()
-        except NO_ANSWER as error:
+        except NO_RESPONSE as error:
             operation.error = repr(error)
             self.move()
         else:
@@ -298,14 +298,14 @@ class LeaseWorker(Worker):
             self.renew(log)
         if self.chance.random() < 0.3:
             log.revoked = now()
-            with suppress(ApiError, *NO_ANSWER):
+            with suppress(ApiError, *NO_RESPONSE):
                 self.client().call("lease/revoke", {"ID": log.number})
 
     def grant(self) -> LeaseLog | None:
         called = now()
         try:
             response = self.client().call("lease/grant", {"TTL": LEASE_TTL_SECONDS})
-        except (ApiError, *NO_ANSWER):
+        except (ApiError, *NO_RESPONSE):
             self.move()
             return None
         key = b"lease/%s/%d" % (self.name.encode(), self._count)
@@ -319,7 +319,7 @@ class LeaseWorker(Worker):
             if self.client().keep_alive(log.number) > 0:
                 log.renewed.append(called)
                 return
-        except (ApiError, *NO_ANSWER):
+        except (ApiError, *NO_RESPONSE):
             pass
         self.move()
 

@@ -28,7 +28,7 @@ from tests.chaos.model import Row
 from tests.chaos.namespaces import NoNamespaces
 from tests.chaos.report import Injected, Report
 from tests.chaos.verdict import LEASED, judge
-from tests.cluster.client import NO_ANSWER, ApiError, Client
+from tests.cluster.client import NO_RESPONSE, ApiError, Client
 from tests.cluster.harness import wait_until
 
 log = logging.getLogger("chaos")
@@ -75,7 +75,7 @@ def run(settings: Settings, root: Path) -> tuple[Report, History]:
             settle(load, history)
         finally:
             load.stop()
-    except (AssertionError, ApiError, *NO_ANSWER) as error:
+    except (AssertionError, ApiError, *NO_RESPONSE) as error:
         log.exception("the run ends early")
         report.failure = f"{error!r}\n{arena.cluster.report()}"
     finally:
@@ -183,7 +183,7 @@ def _outcome(pending: Future[str]) -> str:
     """The outcome of a request sent during a fault. A rejection or a timeout is not an anomaly."""
     try:
         return pending.result(QUIET_SECONDS)
-    except (ApiError, *NO_ANSWER) as error:
+    except (ApiError, *NO_RESPONSE) as error:
         return repr(error)
 
 

@@ -27,7 +27,7 @@ from tests.chaos.history import History, Operation
 from tests.chaos.load import Load
 from tests.chaos.run import settle
 from tests.chaos.verdict import Findings, judge
-from tests.cluster.client import NO_ANSWER, ApiError
+from tests.cluster.client import NO_RESPONSE, ApiError
 from tests.cluster.harness import Member
 
 SAMPLE_SECONDS = 5.0
@@ -147,7 +147,7 @@ def _churn(arena: Arena, load: Load, chance: random.Random) -> None:
             continue
         try:
             MEANWHILE[name](arena)
-        except (ApiError, *NO_ANSWER) as error:
+        except (ApiError, *NO_RESPONSE) as error:
             print(f"{name}: {error!r}")
     chance.choice(load.workers).reconnect.set()
     chance.choice(load.watchers).reconnect.set()

@@ -13,7 +13,7 @@ from tests.chaos.arena import Arena
 from tests.chaos.report import recoveries
 from tests.chaos.run import Settings, run
 from tests.chaos.verdict import judge
-from tests.cluster.client import NO_ANSWER, ApiError
+from tests.cluster.client import NO_RESPONSE, ApiError
 from tests.cluster.harness import wait_until
 
 pytestmark = [pytest.mark.gate, pytest.mark.timeout(300)]
@@ -53,7 +53,7 @@ def test_relays_identify_the_caller(arena: Arena) -> None:
     leader = arena.cluster.wait_leader()
     other = arena.others(leader)[0]
     arena.links.cut(arena.both_ways([leader.name], arena.names))
-    with pytest.raises((ApiError, *NO_ANSWER)):
+    with pytest.raises((ApiError, *NO_RESPONSE)):
         arena.call(leader, "kv/put", {"key": "YQ=="}, 3.0)
     wait_until("the others lead", lambda: bool(arena.call(other, "kv/put", {"key": "Yg=="}, 3.0)))
     arena.links.heal()

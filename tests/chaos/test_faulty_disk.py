@@ -14,7 +14,7 @@ from typing import NamedTuple
 import pytest
 
 from tests.chaos.faulty_disk import (
-    FOR_EVER,
+    FOREVER,
     PLACES,
     SYNCS,
     WRITES,
@@ -91,9 +91,9 @@ def lead(cluster: Cluster, wanted: Member) -> None:
         Failing(SYNCS, errno.EIO, 0, 1, leads=False),
         # After the syncs that prepare the log's first segment.
         Failing(SYNCS, errno.EIO, 80, 1, leads=True),
-        Failing(SYNCS, errno.EIO, 3, FOR_EVER, leads=False),
+        Failing(SYNCS, errno.EIO, 3, FOREVER, leads=False),
         Failing(WRITES, errno.EIO, 30, 1, leads=True),
-        Failing(WRITES, errno.ENOSPC, 0, FOR_EVER, leads=False),
+        Failing(WRITES, errno.ENOSPC, 0, FOREVER, leads=False),
     ],
     ids=["sync", "later-sync", "syncs", "write", "full"],
 )
@@ -118,7 +118,7 @@ def test_failing_disk(cluster: Cluster, tmp_path: Path, place: str, failing: Fai
     other = cluster[1]
     wait_until("the others go on", lambda: bool(other.client.put(b"meanwhile", b"x")))
     acknowledged[b"meanwhile"] = b"x"
-    disk.mend()
+    disk.repair()
     member.start()
     member.wait_healthy()
     member.client.put(b"after", b"y")
@@ -159,7 +159,7 @@ def test_start_on_a_failing_disk(cluster: Cluster, tmp_path: Path, calls: int, f
         if any("raft stops" in line for line in member.log()[before:].splitlines()):
             break  # the member has started
     assert starts > (5 if first else 2)
-    disk.mend()
+    disk.repair()
     cluster.start()
     member.client.put(b"key", b"value")
     check_kept(cluster, {b"key": b"value"})
@@ -174,10 +174,10 @@ def test_failing_sync_while_it_stops(cluster: Cluster, tmp_path: Path) -> None:
     member.client.put(b"key", b"value")
     before = len(member.log())
     place = below(member, "backend")
-    disk.fail(SYNCS, place, times=FOR_EVER)
+    disk.fail(SYNCS, place, times=FOREVER)
     assert member.stop() == 1
     last_words(member.log()[before:], place, errno.EIO)
-    disk.mend()
+    disk.repair()
     cluster.start()
     check_kept(cluster, {b"key": b"value"})
 
@@ -197,7 +197,7 @@ def test_delayed_disk(cluster: Cluster, tmp_path: Path, leads: bool) -> None:
         cluster[2].client.put(key, b"value")
         acknowledged[key] = b"value"
     assert cluster.wait_leader() is leader
-    disk.mend()
+    disk.repair()
     assert member.running
     assert "level=fatal" not in member.log()
     check_kept(cluster, acknowledged)

@@ -20,7 +20,7 @@ from esker.ctl.backup.errors import BackupError
 from esker.mvcc.revision import is_tombstone
 from esker.node.codec.protobuf import reader
 from esker.node.storage.etcd_files.rows import EtcdKeyValue
-from tests.cluster.client import NO_ANSWER, ApiError, Client, KeyValue, b64
+from tests.cluster.client import NO_RESPONSE, ApiError, Client, KeyValue, b64
 from tests.cluster.eskerctl import environment, ok
 from tests.cluster.harness import ROOT, Cluster, free_port, wait_until
 
@@ -156,7 +156,7 @@ class ModelWriter:
             while not self._stopping.is_set():
                 try:
                     self._client.txn([guard], operations)
-                except (*NO_ANSWER, ApiError):
+                except (*NO_RESPONSE, ApiError):
                     self._client = next(self._members)
                     time.sleep(0.05)
                 else:

@@ -14,7 +14,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 from urllib.parse import urlsplit
 
-NO_ANSWER = (OSError, http.client.HTTPException)
+NO_RESPONSE = (OSError, http.client.HTTPException)
 """What a call raises if the member is down, dies mid-call, or times out."""
 
 OPEN_END = b"\0"
@@ -88,7 +88,7 @@ class Client:
             self._connection.request(method, path, body, headers)
             response = self._connection.getresponse()
             return response.status, response.read()
-        except NO_ANSWER:
+        except NO_RESPONSE:
             self._connection.close()
             raise
 
@@ -229,7 +229,7 @@ class Client:
         """Whether /health reports the member as healthy; False if it does not respond."""
         try:
             return self.send("GET", "/health")[0] == http.client.OK
-        except NO_ANSWER:
+        except NO_RESPONSE:
             return False
 
     def metrics(self) -> dict[str, float]:

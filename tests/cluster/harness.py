@@ -17,7 +17,7 @@ from typing import Self
 from esker import testing
 from esker.launcher import STOP_SECONDS
 from esker.testing import free_port
-from tests.cluster.client import NO_ANSWER, ApiError, Client
+from tests.cluster.client import NO_RESPONSE, ApiError, Client
 
 __all__ = [
     "PATIENT",
@@ -51,7 +51,7 @@ def wait_until(what: str, condition: Callable[[], bool], seconds: float = START_
         try:
             if condition():
                 return
-        except (*NO_ANSWER, ApiError) as error:
+        except (*NO_RESPONSE, ApiError) as error:
             last = error
         time.sleep(POLL_SECONDS)
     raise Overdue(f"not within {seconds:g} s: {what}" + (f" (last: {last!r})" if last else ""))

@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from tests.chaos import disks
-from tests.cluster.client import NO_ANSWER, ApiError
+from tests.cluster.client import NO_RESPONSE, ApiError
 from tests.cluster.harness import Cluster, Member, Overdue, wait_until
 
 BLOCK_BYTES = 4096
@@ -160,7 +160,7 @@ def restart(cluster: Cluster, victim: Member, fault: str, seconds: float) -> Out
 
     def is_over() -> bool:
         nonlocal wrong
-        with suppress(*NO_ANSWER, ApiError):
+        with suppress(*NO_RESPONSE, ApiError):
             wrong += read(victim, serializable=True) not in stale
         for member in cluster.running():
             wrong += read(member) != WRITES

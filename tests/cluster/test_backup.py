@@ -19,7 +19,7 @@ import pytest
 from esker.ctl.backup.catalog import Catalog, Point
 from esker.ctl.backup.rebuild import write_snapshot
 from tests.cluster.backups import BackupProcess, ModelWriter, keys_in, restore_into, served
-from tests.cluster.client import NO_ANSWER, ApiError
+from tests.cluster.client import NO_RESPONSE, ApiError
 from tests.cluster.conftest import NewCluster
 from tests.cluster.eskerctl import all_of, ok, run
 from tests.cluster.etcd_programs import RELEASES, Release
@@ -74,7 +74,7 @@ def test_restores_equal_a_model_after_faults(
             while time.monotonic() < end:
                 time.sleep(chance.uniform(1, 2))
                 leader = cluster.wait_leader()
-                with suppress(ApiError, *NO_ANSWER):
+                with suppress(ApiError, *NO_RESPONSE):
                     leader.client.compact(max(1, writer.revision - chance.choice((0, 50, 500))))
                 killed.kill()
                 killed.start()

@@ -12,7 +12,7 @@ from contextlib import closing
 
 import pytest
 
-from tests.cluster.client import NO_ANSWER, ApiError, Client
+from tests.cluster.client import NO_RESPONSE, ApiError, Client
 from tests.cluster.conftest import NewCluster
 from tests.cluster.grpc_client import GrpcClient
 from tests.cluster.harness import PATIENT, Cluster, Member, wait_until
@@ -42,7 +42,7 @@ class Writer(threading.Thread):
                 count += 1
                 try:
                     client.put(key, b"x")
-                except (*NO_ANSWER, ApiError) as error:
+                except (*NO_RESPONSE, ApiError) as error:
                     text = error.message if isinstance(error, ApiError) else repr(error)
                     self.rejected.append(text)
                     self.stopped.wait(0.02)
@@ -144,7 +144,7 @@ def test_a_write_that_times_out_without_a_leader_is_never_applied(new_cluster: N
     running, frozen = leaderless_pair(new_cluster)
     with pytest.raises(ApiError, match="etcdserver: request timed out"):
         running.client.put(b"timed out", b"")
-    with closing(GrpcClient(running.client_url, 0.3)) as impatient, pytest.raises(NO_ANSWER):
+    with closing(GrpcClient(running.client_url, 0.3)) as impatient, pytest.raises(NO_RESPONSE):
         impatient.put(b"canceled", b"")
     wait_pending(running, 0)
     frozen.resume()

@@ -11,7 +11,7 @@ import contextlib
 import pytest
 
 from esker.node.runtime.failpoint import EXIT_CODE, FAILPOINTS
-from tests.cluster.client import NO_ANSWER, ApiError, b64
+from tests.cluster.client import NO_RESPONSE, ApiError, b64
 from tests.cluster.harness import Cluster, Member, wait_until
 
 KEYS = 40
@@ -79,7 +79,7 @@ def test_killed_during_defragmentation(new_cluster, failpoint: str) -> None:
     cluster[0].client.compact(revision, physical=True)
     victim = cluster[2]
     start_armed(cluster, victim, failpoint)
-    with contextlib.suppress(*NO_ANSWER):
+    with contextlib.suppress(*NO_RESPONSE):
         victim.client.defragment()
     check_rejoined(cluster, victim, revision)
     victim.client.defragment()

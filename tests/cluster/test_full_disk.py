@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.client import NO_ANSWER, ApiError
+from tests.cluster.client import NO_RESPONSE, ApiError
 from tests.cluster.harness import Cluster, Member, wait_until
 
 NewCluster = Callable[..., Cluster]
@@ -64,7 +64,7 @@ def write_until_it_ends(member: Member, acknowledged: dict[bytes, bytes]) -> Non
         key = b"key/%04d" % number
         try:
             member.client.put(key, VALUE)
-        except (*NO_ANSWER, ApiError):
+        except (*NO_RESPONSE, ApiError):
             continue
         acknowledged[key] = VALUE
     raise AssertionError("it wrote more than its disk has room for")

@@ -25,7 +25,7 @@ from urllib.parse import urlsplit
 import pytest
 
 from tests.cluster.certificates import Authority
-from tests.cluster.client import NO_ANSWER, ApiError, b64
+from tests.cluster.client import NO_RESPONSE, ApiError, b64
 from tests.cluster.harness import Cluster, Member, wait_until
 from tests.cluster.peer import Impostor, hello, pack_frame
 from tests.cluster.watching import create
@@ -102,7 +102,7 @@ class Bystander(threading.Thread):
                 self._client.put(b"bystander", value)
                 found = self._client.get(b"bystander")
                 assert found is not None and found.value == value, found
-            except (*NO_ANSWER, ApiError, AssertionError) as error:
+            except (*NO_RESPONSE, ApiError, AssertionError) as error:
                 self.failures.append(repr(error))
             self.rounds += 1
 

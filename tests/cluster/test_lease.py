@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from tests.cluster.client import NO_ANSWER, ApiError, Client, prefix_end
+from tests.cluster.client import NO_RESPONSE, ApiError, Client, prefix_end
 from tests.cluster.grpc_client import GrpcClient
 from tests.cluster.harness import Cluster, Member, wait_until
 
@@ -61,7 +61,7 @@ class Renewer(threading.Thread):
     def run(self) -> None:
         while not self._over.wait(0.3):
             for client in self._clients:
-                with suppress(*NO_ANSWER, ApiError):
+                with suppress(*NO_RESPONSE, ApiError):
                     left = keep_alive(client, *self._numbers)
                     gone = (n for n, ttl in zip(self._numbers, left, strict=True) if not ttl)
                     self.lost.update(gone)

@@ -13,7 +13,7 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from tests.cluster.client import NO_ANSWER, ApiError, b64, prefix_end
+from tests.cluster.client import NO_RESPONSE, ApiError, b64, prefix_end
 from tests.cluster.harness import Cluster, Member, wait_until
 
 MUTEX = b"mutex"
@@ -41,7 +41,7 @@ class BlockedRequest:
             with self._connection.getresponse() as response:
                 self.response = json.loads(response.read())
             self.status = response.status
-        except NO_ANSWER:
+        except NO_RESPONSE:
             pass
         finally:
             self._connection.close()

@@ -17,7 +17,7 @@ import pytest
 
 from esker.launcher import initial_cluster
 from tests.cluster import eskerctl
-from tests.cluster.client import NO_ANSWER, ApiError
+from tests.cluster.client import NO_RESPONSE, ApiError
 from tests.cluster.conftest import NewCluster
 from tests.cluster.harness import Cluster, Member, wait_until
 from tests.cluster.operating import (
@@ -471,7 +471,7 @@ def test_a_bad_read_under_two_running_members_passes(filled: Cluster) -> None:
     third.pause()
     for member in two:
         FAULTS[VALUE](member)
-        with suppress(ApiError, *NO_ANSWER):
+        with suppress(ApiError, *NO_RESPONSE):
             read(member, serializable=True)
     for member in two:
         says(member, "restarting")

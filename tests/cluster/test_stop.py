@@ -9,7 +9,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from tests.cluster.client import NO_ANSWER, ApiError, Client
+from tests.cluster.client import NO_RESPONSE, ApiError, Client
 from tests.cluster.harness import Cluster, wait_until
 
 pytestmark = pytest.mark.timeout(180)
@@ -39,7 +39,7 @@ class Writer(threading.Thread):
             while not self._ending.is_set():
                 try:
                     self._clients[endpoint % len(self._clients)].put(key, b"value of " + key)
-                except (*NO_ANSWER, ApiError):
+                except (*NO_RESPONSE, ApiError):
                     endpoint += 1
                     self._ending.wait(0.02)
                 else:

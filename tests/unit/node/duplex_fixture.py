@@ -40,19 +40,19 @@ class Echo:
 
 
 class EchoMethod(Duplex):
-    """`sessions` are all that were opened. `refuses` is raised instead of opening one, `raises` by
-    a message "raise".
+    """`sessions` are all that were opened. `open_error` is raised instead of opening one, `raises`
+    by a message "raise".
     """
 
     def __init__(self) -> None:
         super().__init__("Echo/Echo", Access.USER, dict, dict, self._open)
         self.sessions: list[Echo] = []
-        self.refuses: Exception | None = None
+        self.open_error: Exception | None = None
         self.raises: Exception | None = None
 
     def _open(self, sink: Sink, credentials: Credentials) -> Echo:
-        if self.refuses is not None:
-            raise self.refuses
+        if self.open_error is not None:
+            raise self.open_error
         self.sessions.append(Echo(sink, credentials))
         return self.sessions[-1]
 

@@ -167,7 +167,7 @@ async def test_an_error_before_the_first_response_sets_the_status(
 ) -> None:
     route, body = streams.port.routes[PATH], b'{"n":1}'
     if fault == "rejected":
-        streams.echo.refuses = NoLeader()
+        streams.echo.open_error = NoLeader()
     elif fault == "too large":
         route.decode, body = partial(PutRequest, b"a"), b'{"n":"%b"}' % (b"x" * (2 << 20))
     else:
