@@ -115,6 +115,7 @@ def wait_known(cluster: Cluster, token: str) -> None:
         client.close()
 
 
+@pytest.mark.gate
 def test_a_token_is_valid_on_all_members_until_its_user_changes(new_cluster) -> None:
     cluster = new_cluster(3, **CHEAP).start()
     switch_on(cluster)

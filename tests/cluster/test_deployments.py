@@ -84,6 +84,7 @@ def manager(tmp_path: Path) -> Iterator[socket.socket]:
         yield messages
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("deployment", DEPLOYMENTS, ids=lambda path: path.name)
 def test_etcd_deployment(
     deployment: Path, tmp_path: Path, replaced: Mapping[str, str], manager: socket.socket

@@ -6,6 +6,8 @@ import json
 from collections.abc import Callable
 from pathlib import Path
 
+import pytest
+
 from tests.cluster.client import Client, b64
 from tests.cluster.eskerctl import Done, all_of, ok, run
 from tests.cluster.harness import Cluster, free_port, wait_until
@@ -195,6 +197,7 @@ def test_leader_can_be_replaced(cluster: Cluster) -> None:
 EXCEEDED = "Error: etcdserver: mvcc: database space exceeded"
 
 
+@pytest.mark.gate
 def test_recovery_from_a_full_database(new_cluster: NewCluster) -> None:
     cluster = new_cluster(3, quota_backend_bytes=4 << 20, auto_compaction_retention=0).start()
     at = all_of(cluster)
@@ -237,6 +240,7 @@ def names(client: Client) -> set[str]:
     return {member.get("name", "") for member in client.members()}
 
 
+@pytest.mark.gate
 def test_snapshot_becomes_a_new_cluster(cluster: Cluster, tmp_path: Path) -> None:
     for number in range(20):
         cluster[0].client.put(b"key/%d" % (number % 7), b"value %d" % number)

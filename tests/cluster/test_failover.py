@@ -71,6 +71,7 @@ def wait_written(writers: list[Writer], more: int) -> None:
     )
 
 
+@pytest.mark.gate
 def test_another_member_leads_before_an_election_timeout(patient_cluster: Cluster) -> None:
     cluster = patient_cluster
     cluster[0].flags |= PATIENT  # takes effect on restart

@@ -117,6 +117,7 @@ def test_every_member_grants_and_renews_leases_and_reports_their_time(cluster: C
     assert leases(leader)[0] == -9, "the one that nobody renewed"
 
 
+@pytest.mark.gate
 def test_a_lease_expires_with_its_keys_in_one_revision_everywhere(cluster: Cluster) -> None:
     client = cluster.followers()[0].client
     sent = time.monotonic()
@@ -164,6 +165,7 @@ def test_a_single_paused_member_extends_its_leases_by_the_pause(new_cluster: Any
     assert keep_alive(client, *numbers) == [TTL] * 5
 
 
+@pytest.mark.gate
 def test_leases_survive_leader_failure(cluster: Cluster) -> None:
     numbers = attach(cluster, 20)
     for _ in range(2):

@@ -81,6 +81,7 @@ def pids(text: str) -> dict[str, int]:
     return {name: int(pid) for name, pid in rows}
 
 
+@pytest.mark.gate
 def test_members_are_restarted_and_data_is_kept(
     file: Path, tmp_path: Path, runs: list[Local], clients: list[Client]
 ) -> None:
@@ -113,6 +114,7 @@ def test_members_are_restarted_and_data_is_kept(
     assert first.get(b"k") is None
 
 
+@pytest.mark.gate
 def test_demonstration(file: Path) -> None:
     done = subprocess.run(
         [*COMMAND, "--config", str(file), "--demo"],

@@ -78,6 +78,7 @@ def wait_for_queue(member: Member, leases: list[int], name: bytes = MUTEX) -> No
     wait_until(f"the queue is {expected}", lambda: queue(member, name) == expected)
 
 
+@pytest.mark.gate
 def test_a_queue_over_three_members(cluster: Cluster) -> None:
     """Waiters acquire the lock in FIFO order on any member, and each response has the waiter's own
     key.

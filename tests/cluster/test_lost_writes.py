@@ -8,9 +8,12 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from tests.cluster.harness import Cluster
 
 
+@pytest.mark.gate
 def test_the_member_with_the_lost_writes_stops_and_keeps_them(
     cluster: Cluster, tmp_path: Path
 ) -> None:

@@ -72,6 +72,7 @@ def test_members_with_different_request_limits(tmp_path: Path) -> None:
             assert found is not None and found.value == value + b"2"
 
 
+@pytest.mark.gate
 def test_a_learner_is_promoted_through_a_follower(tmp_path: Path) -> None:
     with Cluster(tmp_path) as cluster:
         cluster.start()

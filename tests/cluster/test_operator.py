@@ -62,6 +62,7 @@ def grown(new_cluster: NewCluster) -> Cluster:
 # Rule 1; test_self_repair.py has the wiped member.
 
 
+@pytest.mark.gate
 def test_a_member_from_before_authentication_admits_nobody(new_cluster: NewCluster) -> None:
     cluster = new_cluster(snapshot_count=5, snapshot_catchup_entries=0, **CHEAP).start()
     late = cluster.followers()[-1]
@@ -84,6 +85,7 @@ def test_a_member_from_before_authentication_admits_nobody(new_cluster: NewClust
 # Rule 2: one cluster
 
 
+@pytest.mark.gate
 def test_a_wiped_member_that_lists_only_itself_is_repaired(grown: Cluster) -> None:
     first = grown[0]
     first.kill()
@@ -181,6 +183,7 @@ def test_a_cluster_that_was_founded_in_ignorance_stops(grown: Cluster, keeps: st
         wait_until("it serves its write", lambda: bool(first.client.get(b"stray")))
 
 
+@pytest.mark.gate
 def test_empty_members_join_the_one_that_was_restored(filled: Cluster) -> None:
     snapshot = save(filled[0])
     for member in filled:
@@ -381,6 +384,7 @@ def copy_directory(source: Member, target: Member) -> None:
         shutil.copytree(source.data_dir, target.data_dir)
 
 
+@pytest.mark.gate
 def test_a_member_with_a_peers_directory_is_repaired(filled: Cluster) -> None:
     _, source, copy = filled
     number = source.id
@@ -616,6 +620,7 @@ def test_a_repair_takes_the_space_of_the_damaged_files(new_cluster: NewCluster) 
         member.kill()
 
 
+@pytest.mark.gate
 def test_a_repair_is_visible_and_keeps_the_name(filled: Cluster) -> None:
     leader, member = filled.wait_leader(), filled.followers()[0]
 

@@ -58,6 +58,7 @@ def restored(new_cluster: NewCluster, snapshot: Path) -> Cluster:
     return cluster.start()
 
 
+@pytest.mark.gate
 def test_usage_survives_crashes_a_snapshot_and_a_restore(
     new_cluster: NewCluster, tmp_path: Path
 ) -> None:

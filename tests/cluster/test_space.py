@@ -160,6 +160,7 @@ def test_the_quota_is_changed_for_all_members_while_they_run(new_cluster) -> Non
     cluster.wait_same_history()
 
 
+@pytest.mark.gate
 def test_a_rejected_write_says_what_fills_the_database(new_cluster) -> None:
     cluster = new_cluster(1, quota_backend_bytes=QUOTA_BYTES, **ALL_HISTORY).start()
     fill(cluster[0].client)
@@ -178,6 +179,7 @@ def test_a_rejected_write_says_what_fills_the_database(new_cluster) -> None:
     assert cluster[0].log().count("NOSPACE alarm blocks writes") == 1
 
 
+@pytest.mark.gate
 @pytest.mark.timeout(240)
 def test_deleted_keys_make_a_full_cluster_writable_again(new_cluster) -> None:
     """Live data fills the quota, so the operator deletes keys. The cluster then compacts

@@ -131,6 +131,7 @@ def test_all_members_shut_down_together(cluster) -> None:
     check(cluster, writers)
 
 
+@pytest.mark.gate
 def test_all_members_killed_under_load(cluster) -> None:
     with load(cluster) as writers:
         for _ in range(3):

@@ -89,6 +89,7 @@ def secure_cluster(root: Path, authority: Authority, *, clients: bool) -> Cluste
     return cluster
 
 
+@pytest.mark.gate
 def test_three_members_over_tls(tmp_path: Path) -> None:
     authority, strangers = Authority(tmp_path / "ours"), Authority(tmp_path / "theirs")
     with secure_cluster(tmp_path / "cluster", authority, clients=True) as cluster:

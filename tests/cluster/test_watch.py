@@ -69,6 +69,7 @@ def test_a_transaction_is_one_response(cluster: Cluster) -> None:
         assert {event["kv"]["mod_revision"] for event in response["events"]} == {"2"}
 
 
+@pytest.mark.gate
 def test_a_watch_continues_after_leader_failure(cluster: Cluster) -> None:
     leader = cluster.wait_leader()
     survivors = cluster.followers()
@@ -178,6 +179,7 @@ def test_a_stopping_member_ends_streams_without_the_last_chunk(cluster: Cluster)
         stream.kill()
 
 
+@pytest.mark.gate
 def test_a_watch_continues_over_a_snapshot(new_cluster) -> None:
     """A member is paused until it needs a snapshot. Its watchers miss no events."""
     cluster = new_cluster(3, snapshot_count=40, snapshot_catchup_entries=5).start()

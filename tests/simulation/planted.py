@@ -30,9 +30,9 @@ from typing import Any, NamedTuple
 from tests.simulation import (
     planted_bugs,
     planted_grpc,
+    planted_permissions,
     planted_quotas,
     planted_repairs,
-    planted_rights,
 )
 from tests.simulation.planted_bugs import Bug, Change
 from tests.simulation.simulator import NoEnd, replay_hint, run_bounded
@@ -40,7 +40,7 @@ from tests.simulation.swarm import OPERATOR_SEEDS, REPAIR_SEEDS, draw
 
 BUGS: dict[str, Bug] = {
     **planted_bugs.BUGS,
-    **planted_rights.BUGS,
+    **planted_permissions.BUGS,
     **planted_grpc.BUGS,
     **planted_quotas.BUGS,
     **planted_repairs.BUGS,

@@ -200,7 +200,7 @@ RAFT = (
 READS = (
     bug(
         "read-without-quorum",
-        "a leader answers linearizable reads without confirming that it still leads",
+        "a leader serves linearizable reads without confirming that it still leads",
         (
             "raft.core.read_index:read_index",
             "elif raft.tracker.is_only_voter(raft.id):",
@@ -219,7 +219,7 @@ READS = (
     ),
     bug(
         "read-token-ignored",
-        "an answer to an earlier round of reads confirms the present round",
+        "a response to an earlier round of reads confirms the current round",
         (
             "node.replication.read_index:LinearizableReads.ready",
             "if current is None or token not in current.tokens:",
@@ -398,7 +398,7 @@ HISTORY = (
     ),
     bug(
         "reads-below-compaction",
-        "a read below the compacted revision is not refused",
+        "a read below the compacted revision is not rejected",
         (
             "mvcc.txn:ReadTxn.check_revision",
             "if revision < self._store.compact_rev:",
@@ -511,7 +511,7 @@ LEASES = (
     ),
     bug(
         "renewal-not-counted",
-        "a renewal is answered, but the lease still ends at its old time",
+        "a renewal succeeds, but the lease still ends at its old time",
         (
             "node.apply.lease_expiry:LeaseExpiry.renew",
             "clock.expiry = clock.due = now + clock.ttl * SECOND",

@@ -16,7 +16,7 @@ _GRPC = (
     ),
     bug(
         "grpc-end-overtakes",
-        "the end of an answer is sent before the data that wait for the client's permission",
+        "the trailers are sent before data that is waiting for flow control",
         (
             "node.server.grpc.http2.sender:Sender.send",
             "if stream.backlog is not None:",

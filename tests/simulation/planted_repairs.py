@@ -48,7 +48,7 @@ _REPAIRS = (
     ),
     bug(
         "replaced-by-voter",
-        "the new ID is a voter at once, so one entry changes two voters",
+        "the new ID is a voter immediately, so one entry changes two voters",
         ("node.membership.reconfigure:MemberChanges.replace", "isLearner=True", "isLearner=False"),
     ),
     bug(

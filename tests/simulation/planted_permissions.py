@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from tests.simulation.planted_bugs import Bug, bug
 
-_RIGHTS = (
+_PERMISSIONS = (
     bug(
-        "rights-at-proposal",
+        "permissions-at-proposal",
         "permissions are checked when a write is proposed, not at its place in the log",
         (
             "node.replication.consensus:Consensus.propose",
@@ -21,7 +21,7 @@ _RIGHTS = (
         ),
     ),
     bug(
-        "rights-remembered",
+        "permissions-cached",
         "a user's cached permissions stay in use after a change of its roles",
         (
             "node.apply.auth_store:AuthStore._put_state",
@@ -30,7 +30,7 @@ _RIGHTS = (
         ),
     ),
     bug(
-        "rights-before-reading",
+        "permissions-before-read",
         "the permissions of a linearizable read are checked before it waits, and not again",
         (
             "node.kv.reader:Reader.read",
@@ -90,4 +90,4 @@ _RIGHTS = (
     ),
 )
 
-BUGS: dict[str, Bug] = {bug.name: bug._replace(needs="administrators") for bug in _RIGHTS}
+BUGS: dict[str, Bug] = {bug.name: bug._replace(needs="administrators") for bug in _PERMISSIONS}
