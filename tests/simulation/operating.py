@@ -276,4 +276,9 @@ class Operator:
 
     async def settle(self) -> None:
         await self.until("the cluster is whole", self.is_whole)
-        await asyncio.sleep(1.5)  # The databases now have everything.
+        await asyncio.sleep(1.5)
+        index = max(member.parts.consensus.applied_index for member in self.team)
+        await self.until(
+            "the databases have everything",  # A write to a slow disk may still be under way.
+            lambda: all(member.database_file.applied[0] >= index for member in self.team),
+        )
