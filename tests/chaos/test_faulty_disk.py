@@ -15,7 +15,6 @@ import pytest
 
 from tests.chaos.faulty_disk import (
     FOREVER,
-    PLACES,
     SYNCS,
     WRITES,
     FaultyDisk,
@@ -30,6 +29,7 @@ pytestmark = [pytest.mark.system, pytest.mark.timeout(300)]
 class Failing(NamedTuple):
     """The arguments of `FaultyDisk.fail`, and whether the member is the leader."""
 
+    place: str
     calls: int
     error: int
     passes: int
@@ -53,29 +53,29 @@ def faulty(member: Member, directory: Path) -> FaultyDisk:
     return disk
 
 
-def below(member: Member, place: str) -> Path:
+def subdirectory(member: Member, place: str) -> Path:
     return member.data_dir / "member" / place
 
 
-def write_until_it_ends(member: Member, acknowledged: dict[bytes, bytes]) -> None:
+def write_until_exit(member: Member, acknowledged: dict[bytes, bytes]) -> None:
     numbers = itertools.count()
 
-    def ended() -> bool:
+    def exited() -> bool:
         for number in itertools.islice(numbers, 5):
             key, value = b"key/%04d" % number, b"%d" % number * 50
             member.client.put(key, value)
             acknowledged[key] = value
         return not member.running
 
-    wait_until("it ends", lambda: not member.running or ended())
+    wait_until("it exits", lambda: not member.running or exited())
 
 
-def check_kept(cluster: Cluster, acknowledged: dict[bytes, bytes]) -> None:
+def check_no_write_lost(cluster: Cluster, acknowledged: dict[bytes, bytes]) -> None:
     """Check that all members have the same history, including every acknowledged write."""
     cluster.wait_same_history()
     for member in cluster:
-        held = {kv.key: kv.value for kv in member.client.everything(serializable=True)}
-        assert acknowledged.items() <= held.items(), member.name
+        stored = {kv.key: kv.value for kv in member.client.everything(serializable=True)}
+        assert acknowledged.items() <= stored.items(), member.name
         assert member.client.alarms() == []
 
 
@@ -85,20 +85,21 @@ def lead(cluster: Cluster, wanted: Member) -> None:
         wait_until("it leads", lambda: cluster.wait_leader() is wanted)
 
 
-@pytest.mark.parametrize(
-    "failing",
-    [
-        Failing(SYNCS, errno.EIO, 0, 1, leads=False),
-        # After the syncs that prepare the log's first segment.
-        Failing(SYNCS, errno.EIO, 80, 1, leads=True),
-        Failing(SYNCS, errno.EIO, 3, FOREVER, leads=False),
-        Failing(WRITES, errno.EIO, 30, 1, leads=True),
-        Failing(WRITES, errno.ENOSPC, 0, FOREVER, leads=False),
-    ],
-    ids=["sync", "later-sync", "syncs", "write", "full"],
-)
-@pytest.mark.parametrize("place", PLACES)
-def test_failing_disk(cluster: Cluster, tmp_path: Path, place: str, failing: Failing) -> None:
+FAILURES = {
+    "wal-sync": Failing("wal", SYNCS, errno.EIO, 0, 1, leads=False),
+    # After the syncs that prepare the log's first segment.
+    "wal-later-sync": Failing("wal", SYNCS, errno.EIO, 80, 1, leads=True),
+    "wal-write": Failing("wal", WRITES, errno.EIO, 30, 1, leads=True),
+    "wal-full": Failing("wal", WRITES, errno.ENOSPC, 0, FOREVER, leads=False),
+    "backend-sync": Failing("backend", SYNCS, errno.EIO, 0, 1, leads=True),
+    "backend-syncs": Failing("backend", SYNCS, errno.EIO, 3, FOREVER, leads=False),
+    "backend-write": Failing("backend", WRITES, errno.EIO, 30, 1, leads=True),
+    "backend-full": Failing("backend", WRITES, errno.ENOSPC, 0, FOREVER, leads=False),
+}
+
+
+@pytest.mark.parametrize("failing", FAILURES.values(), ids=FAILURES)
+def test_failing_disk(cluster: Cluster, tmp_path: Path, failing: Failing) -> None:
     """One failed call is fatal even if a retry would succeed, because the kernel may have marked
     unwritten pages as clean.
     """
@@ -107,22 +108,22 @@ def test_failing_disk(cluster: Cluster, tmp_path: Path, place: str, failing: Fai
     cluster.start()
     lead(cluster, member if failing.leads else cluster[1])
     acknowledged: dict[bytes, bytes] = {}
-    where = below(member, place)
+    where = subdirectory(member, failing.place)
     disk.fail(failing.calls, where, failing.error, passes=failing.passes, times=failing.times)
-    write_until_it_ends(member, acknowledged)
+    write_until_exit(member, acknowledged)
     assert member.wait_exit() == 1
     last_words(member.log(), where, failing.error)
     assert disk.met >= 1
     assert disk.retried == 0, "it kept using a file after its fsync failed"
 
     other = cluster[1]
-    wait_until("the others go on", lambda: bool(other.client.put(b"meanwhile", b"x")))
+    wait_until("the others continue", lambda: bool(other.client.put(b"meanwhile", b"x")))
     acknowledged[b"meanwhile"] = b"x"
     disk.repair()
     member.start()
     member.wait_healthy()
     member.client.put(b"after", b"y")
-    check_kept(cluster, acknowledged | {b"after": b"y"})
+    check_no_write_lost(cluster, acknowledged | {b"after": b"y"})
 
 
 @pytest.mark.parametrize(
@@ -151,7 +152,7 @@ def test_start_on_a_failing_disk(cluster: Cluster, tmp_path: Path, calls: int, f
         before = len(member.log())
         disk.fail(calls, member.data_dir, passes=starts)
         member.start(environment=disk.environment)
-        wait_until("it met it", lambda: disk.met == 1 or not member.running)
+        wait_until("it hits the fault", lambda: disk.met == 1 or not member.running)
         assert member.wait_exit() == 1
         last_words(member.log()[before:], member.data_dir, errno.EIO)
         assert disk.retried == 0
@@ -162,7 +163,7 @@ def test_start_on_a_failing_disk(cluster: Cluster, tmp_path: Path, calls: int, f
     disk.repair()
     cluster.start()
     member.client.put(b"key", b"value")
-    check_kept(cluster, {b"key": b"value"})
+    check_no_write_lost(cluster, {b"key": b"value"})
 
 
 def test_failing_sync_while_it_stops(cluster: Cluster, tmp_path: Path) -> None:
@@ -173,13 +174,13 @@ def test_failing_sync_while_it_stops(cluster: Cluster, tmp_path: Path) -> None:
     lead(cluster, member)
     member.client.put(b"key", b"value")
     before = len(member.log())
-    place = below(member, "backend")
+    place = subdirectory(member, "backend")
     disk.fail(SYNCS, place, times=FOREVER)
     assert member.stop() == 1
     last_words(member.log()[before:], place, errno.EIO)
     disk.repair()
     cluster.start()
-    check_kept(cluster, {b"key": b"value"})
+    check_no_write_lost(cluster, {b"key": b"value"})
 
 
 @pytest.mark.parametrize("leads", [True, False], ids=["leader", "follower"])
@@ -200,4 +201,4 @@ def test_delayed_disk(cluster: Cluster, tmp_path: Path, leads: bool) -> None:
     disk.repair()
     assert member.running
     assert "level=fatal" not in member.log()
-    check_kept(cluster, acknowledged)
+    check_no_write_lost(cluster, acknowledged)

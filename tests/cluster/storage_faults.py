@@ -120,6 +120,17 @@ def write(member: Member, fault: str) -> None:
     wait_until("all writes are stored", lambda: stored(len(WRITES)))
 
 
+def fatal_error(member: Member) -> str:
+    """Start `member`, expect it to exit with code 1, and return the error that it logs."""
+    before = len(member.log())
+    member.start()
+    code, log = member.wait_exit(60), member.log()[before:]
+    assert code == 1 and "Traceback" not in log, (code, log)
+    lines = [line for line in log.splitlines() if "level=fatal" in line or line[:6] == "esker:"]
+    assert lines, log
+    return "\n".join(lines)
+
+
 def read(member: Member, *, serializable: bool = False) -> dict[bytes, bytes]:
     found = member.client.prefix(b"account/", serializable=serializable)
     return {row.key: row.value for row in found.kvs}
@@ -152,7 +163,7 @@ class Outcome(NamedTuple):
 
 def restart(cluster: Cluster, victim: Member, fault: str, seconds: float) -> Outcome:
     """Start `victim`, and keep reading from all members until they vote again or it exits."""
-    # A serializable read may be stale, but only as stale as the directory that was put back.
+    # A serializable read may be stale, but only as stale as the directory that was rolled back.
     writes = list(WRITES.items())
     oldest = OLDER_WRITES if fault == OLDER else len(writes)
     stale = [dict(writes[:count]) for count in range(oldest, len(writes) + 1)]

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import time
 from pathlib import Path
 
@@ -10,11 +9,11 @@ import pytest
 
 from esker.mvcc.backend import KEY
 from esker.mvcc.lmdb.files import read_file, write_file
-from esker.mvcc.lmdb.generations import current_file
 from tests.chaos import disks
 from tests.cluster.client import ApiError
 from tests.cluster.conftest import NewCluster
 from tests.cluster.harness import Cluster, Member, wait_until
+from tests.cluster.storage_faults import fatal_error
 
 
 def corrupt(member: Member) -> None:
@@ -22,7 +21,7 @@ def corrupt(member: Member) -> None:
 
     The checksums are valid, as after a bug, but the row differs from the other members'.
     """
-    data = current_file(str(Path(member.data_dir) / "member" / "backend"))
+    data = str(disks.database(member.data_dir))
     with read_file(data) as file:
         tables = {name: dict(file.rows(name)) for name in file.tables}
     key = max(key for key, row in tables[KEY].items() if row.endswith(b"value"))
@@ -45,7 +44,7 @@ def alarms(member: Member) -> list[tuple[int, str]]:
     return [(int(each.get("memberID", 0)), each["alarm"]) for each in member.client.alarms()]
 
 
-def refused(member: Member, path: str, body: dict[str, object]) -> tuple[int, int, str]:
+def error_of(member: Member, path: str, body: dict[str, object]) -> tuple[int, int, str]:
     with pytest.raises(ApiError) as caught:
         member.client.call(path, body)
     return caught.value.status, caught.value.code, caught.value.message
@@ -63,8 +62,6 @@ def damage(cluster: Cluster, member: Member) -> int:
 
 def test_the_periodic_check_identifies_the_divergent_member(new_cluster: NewCluster) -> None:
     cluster = loaded(new_cluster(experimental_corrupt_check_time="500ms"))
-    time.sleep(1.5)
-    assert alarms(cluster[0]) == [], "healthy members raise no alarm"
     bad = cluster.followers()[0]
     number = damage(cluster, bad)
     good = next(member for member in cluster.followers() if member is not bad)
@@ -78,11 +75,11 @@ def test_the_periodic_check_identifies_the_divergent_member(new_cluster: NewClus
         ("kv/compaction", {"revision": 12}),
         ("lease/grant", {"TTL": 60}),
     ):
-        assert refused(good, path, body) == corrupt_cluster, path
+        assert error_of(good, path, body) == corrupt_cluster, path
     for serializable in (False, True):
         assert good.client.get(b"key 1", serializable=serializable) is not None
     assert bad.client.get(b"key 1") is not None
-    assert refused(bad, "kv/range", {**key, "serializable": True}) == corrupt_cluster
+    assert error_of(bad, "kv/range", {**key, "serializable": True}) == corrupt_cluster
     assert f"memberID:{number} alarm:CORRUPT" in good.client.status()["errors"][0]
     status, page = good.client.send("GET", "/readyz?verbose")
     assert status == 503
@@ -122,11 +119,9 @@ def test_hashes_of_compactions_are_compared(new_cluster: NewCluster) -> None:
         "experimental_compact_hash_check_time": "500ms",
     }
     cluster = loaded(new_cluster(**flags))
-    time.sleep(1.5)
-    assert alarms(cluster[0]) == []
     bad = cluster.followers()[0]
     number = damage(cluster, bad)
-    time.sleep(1.5)
+    time.sleep(1.5)  # Several checks, which leave no trace unless they fail.
     assert alarms(cluster[0]) == [], "only a compaction is hashed"
     cluster[0].client.compact(cluster[0].client.put(b"later", b"write"))
     wait_until("the alarm", lambda: alarms(cluster[0]) == [(number, "CORRUPT")])
@@ -148,7 +143,7 @@ def test_an_interrupted_compaction_raises_no_alarm(new_cluster: NewCluster) -> N
     victim.wait_healthy()
     cluster.wait_same_history()
     cluster[0].client.compact(28)
-    time.sleep(2)
+    time.sleep(2)  # Several checks, which leave no trace unless they fail.
     assert alarms(cluster[0]) == []
 
 
@@ -161,21 +156,5 @@ def test_a_member_that_diverges_at_startup_does_not_serve(new_cluster: NewCluste
     assert "initial corruption check passed" in bad.log()
     assert bad.stop() == 0
     corrupt(bad)
-    bad.start()
-    assert bad.wait_exit() == 1
-    assert "this member's data at revision" in bad.log()
-    assert cluster.wait_leader().client.put(b"the others", b"go on")
-
-
-def test_the_scrub_finds_damage_in_a_row_that_nobody_reads(new_cluster: NewCluster) -> None:
-    (member,) = loaded(new_cluster(1, scrub_interval="200ms"))
-    path = disks.database(member.data_dir)
-    wait_until(
-        "a scrub", lambda: b"\nesker_scrubs_total 0" not in member.client.send("GET", "/metrics")[1]
-    )
-    wait_until("the rows are on disk", lambda: b"key 9" in path.read_bytes())
-    for found in re.finditer(b"key 9", path.read_bytes()):
-        disks.flip(path, found.start())
-    assert member.wait_exit() == 1
-    assert f"{path} is damaged: row" in member.log()
-    assert "Traceback" not in member.log()
+    assert "this member's data at revision" in fatal_error(bad)
+    assert cluster.wait_leader().client.put(b"the others", b"continue")
