@@ -19,7 +19,7 @@ from esker.node.server.grpc.request import grpc_path
 from esker.node.server.routes import PATHS
 from tests.cluster.harness import wait_until
 from tests.unit.ctl.stub_server import TOKENS, StubServer
-from tests.unit.node.server.test_routes import FakeServer, methods_of
+from tests.unit.node.lone_member import LoneMember
 
 
 @pytest.fixture
@@ -99,8 +99,8 @@ def test_malformed_messages_are_errors(
         client_of(server).call(path, body)
 
 
-def test_the_client_knows_every_rpc_of_a_member() -> None:
-    methods = methods_of(FakeServer())
+async def test_the_client_knows_every_rpc_of_a_member() -> None:
+    methods = LoneMember().methods
     assert {rpc.name for rpc in RPCS.values()} == set(PATHS)
     for path, rpc in RPCS.items():
         method = methods[rpc.name]

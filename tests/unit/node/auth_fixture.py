@@ -18,6 +18,11 @@ from tests.unit.node.apply_fixture import Machine
 READ, WRITE, READWRITE = PermissionType
 HASH = b"$2b$10$" + b"a" * 53
 """A text in the form of a bcrypt hash."""
+ENABLE_AUTH = (
+    UserAddRequest("root", HASH),
+    AuthUserGrantRoleRequest("root", "root"),
+    AuthEnableRequest(),
+)
 
 
 def as_user(machine: Machine, name: str) -> Identity:
@@ -33,12 +38,7 @@ def done(machine: Machine, *requests: Request) -> None:
 
 
 def switch_on(machine: Machine) -> None:
-    done(
-        machine,
-        UserAddRequest("root", HASH),
-        AuthUserGrantRoleRequest("root", "root"),
-        AuthEnableRequest(),
-    )
+    done(machine, *ENABLE_AUTH)
 
 
 def add_user(machine: Machine, name: str, *permissions: Permission) -> None:

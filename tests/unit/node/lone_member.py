@@ -9,13 +9,17 @@ from __future__ import annotations
 import asyncio
 import json
 from collections import deque
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from importlib import import_module
+from pathlib import Path
 from types import SimpleNamespace
-from typing import Any
+from typing import Any, BinaryIO
 
 from esker.mvcc.backend import BackendSize
 from esker.node.api.errors import MemberNotFound, NotLeader
 from esker.node.api.log_messages import AuthTokenRequest
+from esker.node.api.messages import Member
 from esker.node.apply.requests import CLUSTER, Identity, Request
 from esker.node.auth.tokens import digest_of, new_token_secret
 from esker.node.config.settings import NodeConfig
@@ -75,6 +79,11 @@ class LoneDriver:
             self.failed.append(error)
             raise
 
+    def resume(self) -> None:
+        """Apply the entries that have waited while `applies` was False, and all later ones."""
+        self.applies = True
+        self.apply()
+
     def read_index(self, token: int) -> None:
         """Confirm a read in the next loop iteration. With `confirms` False, `confirm` does it."""
         self._reads.append(token)
@@ -96,6 +105,7 @@ class LoneMember:
     def __init__(self, **settings: Any) -> None:
         machine, histograms = Machine(), Histograms()
         backend: Any = machine.backend
+        backend.info = lambda: SimpleNamespace(readers=0, rebuilding="")
         proposals = Proposals(MEMBER, first_id=1)
         replica = Replica(
             backend=backend,
@@ -113,6 +123,7 @@ class LoneMember:
         )
         self.driver: Any = LoneDriver(replica)
         transport: Any = SimpleNamespace(counters={})
+        self.peer_rpc = PeerRpc(transport)
         elsewhere: Any = _Elsewhere()
         loop = asyncio.get_running_loop()
         scheduler = Scheduler(loop.call_soon, loop.time)
@@ -124,7 +135,7 @@ class LoneMember:
             watches=Watches(replica, scheduler=scheduler),
             driver=self.driver,
             transport=transport,
-            peer_rpc=PeerRpc(transport),
+            peer_rpc=self.peer_rpc,
             histograms=histograms,
             log_bytes=lambda: 0,
             first_token=1,
@@ -132,7 +143,25 @@ class LoneMember:
         replica.role_changed(SoftState(leader=MEMBER, role=Role.LEADER), TERM)
         self.auth = self.parts.access
         self.client_port = ClientPort(self.parts)
+        self.methods = {method.name: method for method in self.client_port.counters.methods}
         self.address = ("", 0)
+
+    def set_members(self, *members: Member) -> None:
+        """Give the cluster a member list. Without this, it is empty."""
+        self.parts.replica.applier.members.bootstrap(members, "token")
+
+    def set_snapshot(self, directory: Path, data: bytes) -> BinaryIO:
+        """Make `data` the next snapshot. Returns the file, which the member must close."""
+        (directory / "snapshot").write_bytes(data)
+        file = (directory / "snapshot").open("rb")
+
+        @asynccontextmanager
+        async def open_snapshot() -> AsyncIterator[BinaryIO]:
+            with file:
+                yield file
+
+        self.parts.database.open_snapshot = open_snapshot
+        return file
 
     async def start(self) -> None:
         (self.address,) = await self.client_port.start(["http://127.0.0.1:0"])
@@ -187,6 +216,9 @@ class _Elsewhere:
     """Replaces the work on files and members, which a lone member does not have. Each call
     fails, except the query for the database size.
     """
+
+    def __init__(self) -> None:
+        self.promoted_total, self.promotions_rejected = 0, {}
 
     def size(self) -> BackendSize:
         return BackendSize(4096, 4096)

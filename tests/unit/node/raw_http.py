@@ -6,8 +6,8 @@ import json
 from base64 import b64encode
 from typing import Any
 
-HEADER = {"cluster_id": "17", "member_id": str(2**63 + 5), "raft_term": "3"}
-"""The fields that FakeServer puts into every header besides the revision."""
+HEADER = {"cluster_id": "17", "member_id": "5", "raft_term": "2"}
+"""The fields that a LoneMember puts into every header besides the revision."""
 
 
 def b64(data: bytes) -> str:

@@ -1,4 +1,4 @@
-"""A member with a real store and real watches. Its other parts are fakes."""
+"""A real store and real watches, on an event loop that the test drives by hand."""
 
 from __future__ import annotations
 
@@ -17,7 +17,6 @@ from esker.node.runtime.scheduler import Scheduler
 from esker.node.services.methods import Credentials
 from esker.node.services.watch import WatchSession
 from tests.memory_backend import MemoryBackend
-from tests.unit.node.fake_server import FakeServer
 from tests.unit.node.server.connection_fixture import FakeLoop
 
 
@@ -88,14 +87,13 @@ class WatchBench:
     def __init__(self, limits: Limits | None = None) -> None:
         self.loop = FakeLoop()
         self.time = self.step_seconds = 0.0
-        self.server: Any = FakeServer()
         self.store = Store(MemoryBackend())
         for _ in self.store.restore():
             pass
-        self.server.store = self.store
-        self.auth = self.server.auth = FakeAuth()
-        self.watches = self.server.watches = Watches(
-            self.server, scheduler=Scheduler(self.loop.call_soon, self._now), limits=limits
+        replica: Any = SimpleNamespace(store=self.store, store_observers=[], installing=False)
+        self.auth = FakeAuth()
+        self.watches = Watches(
+            replica, scheduler=Scheduler(self.loop.call_soon, self._now), limits=limits
         )
         self.sweep()
 

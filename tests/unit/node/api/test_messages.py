@@ -11,8 +11,7 @@ from esker.mvcc.kv import Event, KeyValue, WatchMessage
 from esker.node.api import console_messages, messages, quota_messages
 from esker.node.api.fields import Field, FieldKind, camel_case, fields_of, wire_size
 from esker.node.api.messages import PutRequest, RequestOp, TxnRequest
-from tests.unit.node.fake_server import FakeServer
-from tests.unit.node.server.test_routes import methods_of
+from tests.unit.node.lone_member import LoneMember
 
 # Each line is a message and its fields: "name number type". `[]` marks a list, and `?` a member of
 # the message's one oneof. Every gRPC client sends and expects these numbers. Two fields of etcd are
@@ -213,10 +212,10 @@ def test_names_numbers_and_types_match_etcd() -> None:
     )
 
 
-def test_each_method_has_the_same_messages_as_in_etcd() -> None:
+async def test_each_method_has_the_same_messages_as_in_etcd() -> None:
     shared = {name: shape for shape, names in rows(SAME).items() for name in names}
     definitions = rows(DEFINITIONS)
-    for method in methods_of(FakeServer()).values():
+    for method in LoneMember().methods.values():
         service, name = method.name.split("/")
         if service == "Auth" and not name.startswith("Auth"):
             name = "Auth" + name

@@ -2,19 +2,20 @@
 
 from __future__ import annotations
 
-from typing import Any
+from types import SimpleNamespace
 
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from esker.node.api.errors import LearnerNotReady
 from esker.node.api.log_messages import LeaseExpireRequest
-from esker.node.api.messages import LeaseRevokeRequest, PutRequest
-from esker.node.member.client_port import all_methods, new_observer
+from esker.node.api.messages import LeaseRevokeRequest, Member, PutRequest
+from esker.node.apply.members import ChangeKind, MemberChange
 from esker.node.member.metrics import render
-from esker.node.server.counters import VERSION_LENGTH_MAX, VERSIONS_MAX, ApiCounters
-from esker.node.services.request_tasks import RequestTasks
-from tests.unit.node.fake_server import FakeConfig, FakeServer
+from esker.node.runtime.callbacks import wait_for_result
+from esker.node.server.counters import VERSION_LENGTH_MAX, VERSIONS_MAX
+from esker.raft.net.transport import PeerCounters
+from tests.unit.node.lone_member import MEMBER, LoneMember
 
 DASHBOARDS = {
     "etcd_server_has_leader",
@@ -52,11 +53,17 @@ Sample = tuple[str, tuple[tuple[str, str], ...]]
 """The name of a sample, and its labels in alphabetical order."""
 
 
-def samples(
-    server: Any = None, api: ApiCounters | None = None
-) -> dict[tuple[str, tuple[tuple[str, str], ...]], float]:
-    server = server or FakeServer()
-    text = render(server, api or api_of(server)).decode()
+@pytest.fixture
+async def member() -> LoneMember:
+    return LoneMember()
+
+
+def page_of(member: LoneMember) -> str:
+    return render(member.parts, member.client_port.counters).decode()
+
+
+def samples(member: LoneMember) -> dict[Sample, float]:
+    text = page_of(member)
     return {
         (name_in(text, sample.name), tuple(sorted(sample.labels.items()))): sample.value
         for family in text_string_to_metric_families(text)
@@ -69,33 +76,31 @@ def name_in(text: str, name: str) -> str:
     return name if f"\n{name}" in text else name.removesuffix("_total")
 
 
-def api_of(server: Any) -> ApiCounters:
-    return ApiCounters(all_methods(server, RequestTasks(server.scheduler), new_observer(server)))
-
-
-def test_dashboards_find_their_metrics() -> None:
-    names = {name for name, _ in samples()}
+def test_dashboards_find_their_metrics(member: LoneMember) -> None:
+    names = {name for name, _ in samples(member)}
     assert names >= DASHBOARDS
 
 
-def test_counters_without_total_in_their_names() -> None:
-    server: Any = FakeServer()
-    text = render(server, api_of(server)).decode()
+def test_counters_without_total_in_their_names(member: LoneMember) -> None:
+    text = page_of(member)
     for name in ("health_success", "health_failures", "learner_promote_successes"):
         assert f"# TYPE etcd_server_{name} counter\n" in text
 
 
-def test_numbers_are_their_owners() -> None:
-    server: Any = FakeServer()
-    counters = api_of(server)
-    put = next(method for method in counters.methods if method.name == "KV/Put")
+def test_numbers_are_their_owners(member: LoneMember) -> None:
+    counters = member.client_port.counters
+    put = member.methods["KV/Put"]
     put.started, put.handled[0], put.handled[8] = 9, 7, 2
     counters.received_bytes, counters.unhealthy = 1234, 3
-    counts = server.store.counts
+    replica, lessor = member.parts.replica, member.parts.replica.applier.lessor
+    member.driver.commit_index, member.driver.late_ticks, replica.applied_index = 12, 4, 11
+    member.parts = member.parts._replace(log_bytes=lambda: 777)
+    replica.backend.info = lambda: SimpleNamespace(readers=0, rebuilding="defrag")
+    counts = replica.store.counts
     counts.puts, counts.deletes, counts.ranges, counts.txns, counts.put_bytes = 5, 6, 7, 8, 99
-    server.lessor.granted_total, server.lessor.revoked_total = 3, 2
-    server.compactor.rows_deleted = 11
-    shown = samples(server, counters)
+    lessor.granted_total, lessor.revoked_total = 3, 2
+    replica.compactor.rows_deleted = 11
+    shown = samples(member)
     assert shown["etcd_server_proposals_committed_total", ()] == 12
     assert shown["etcd_server_proposals_applied_total", ()] == 11
     assert shown["etcd_server_heartbeat_send_failures_total", ()] == 4
@@ -111,7 +116,8 @@ def test_numbers_are_their_owners() -> None:
     assert shown["etcd_debugging_lease_granted_total", ()] == 3
     assert shown["etcd_debugging_lease_revoked_total", ()] == 2
     assert 0 < shown["os_fd_used", ()] < shown["os_fd_limit", ()]
-    assert shown["etcd_server_id", (("server_id", "8000000000000005"),)] == 1
+    member.parts.consensus.member_id = 2**63 + 5
+    assert samples(member)["etcd_server_id", (("server_id", "8000000000000005"),)] == 1
     assert shown["etcd_network_client_grpc_received_bytes_total", ()] == 1234
     assert shown["etcd_server_health_failures", ()] == 3
     labels = [
@@ -124,10 +130,9 @@ def test_numbers_are_their_owners() -> None:
     assert shown["grpc_server_handled_total", full] == 2
 
 
-def test_numbers_and_names_are_spelled_as_in_etcd() -> None:
-    server: Any = FakeServer()
-    server.histograms.lease_ttl.observe(1)
-    page = render(server, api_of(server)).decode()
+def test_numbers_and_names_are_spelled_as_in_etcd(member: LoneMember) -> None:
+    member.parts.histograms.lease_ttl.observe(1)
+    page = page_of(member)
     assert {
         "etcd_server_has_leader 1",
         "etcd_server_health_success 0",
@@ -140,10 +145,9 @@ def test_numbers_and_names_are_spelled_as_in_etcd() -> None:
     assert "_created" not in page
 
 
-def test_a_histogram_has_a_sample_for_each_bucket() -> None:
-    server: Any = FakeServer()
-    server.histograms.wal_fsync.observe(0.003)
-    shown = samples(server)
+def test_a_histogram_has_a_sample_for_each_bucket(member: LoneMember) -> None:
+    member.parts.histograms.wal_fsync.observe(0.003)
+    shown = samples(member)
     name = "etcd_disk_wal_fsync_duration_seconds"
     assert shown[name + "_count", ()] == 1
     assert shown[name + "_sum", ()] == pytest.approx(0.003)
@@ -151,18 +155,21 @@ def test_a_histogram_has_a_sample_for_each_bucket() -> None:
     assert shown[name + "_bucket", (("le", "0.004"),)] == 1
 
 
-def test_peers() -> None:
-    server: Any = FakeServer()
-    assert not [name for name, _ in samples(server) if "round_trip" in name]
-    server.histograms.observe_round_trip(0xA, 0.0003)
-    server.histograms.observe_round_trip(0xB, 9.0)
-    shown = samples(server)
+def test_peers(member: LoneMember) -> None:
+    transport = member.parts.transport
+    transport.counters[0xA] = PeerCounters(sent_bytes=100, received_bytes=50)
+    transport.counters[0xB] = PeerCounters(1, 60, dropped_messages=3, connections_lost=2)
+    transport.active_since = {0xA: 5.0}.get
+    assert not [name for name, _ in samples(member) if "round_trip" in name]
+    member.parts.histograms.observe_round_trip(0xA, 0.0003)
+    member.parts.histograms.observe_round_trip(0xB, 9.0)
+    shown = samples(member)
     peer = "etcd_network_peer_"
     assert shown[peer + "sent_bytes_total", (("To", "a"),)] == 100
     assert shown[peer + "received_bytes_total", (("From", "b"),)] == 60
     assert shown[peer + "sent_failures_total", (("To", "b"),)] == 3
     assert (peer + "sent_failures_total", (("To", "a"),)) not in shown
-    local = ("Local", "8000000000000005")
+    local = ("Local", "5")
     assert shown["etcd_network_active_peers", (local, ("Remote", "a"))] == 1
     assert shown["etcd_network_active_peers", (local, ("Remote", "b"))] == 0
     assert shown["etcd_network_disconnected_peers_total", (local, ("Remote", "b"))] == 2
@@ -171,9 +178,9 @@ def test_peers() -> None:
     assert shown[trip + "_sum", (("To", "b"),)] == 9.0
 
 
-def test_buckets_are_those_that_the_dashboards_expect() -> None:
+def test_buckets_are_those_that_the_dashboards_expect(member: LoneMember) -> None:
     def bounds(name: str) -> list[float]:
-        return [float(labels[0][1]) for each, labels in samples() if each == name + "_bucket"]
+        return [float(labels[0][1]) for each, labels in samples(member) if each == name + "_bucket"]
 
     disk = [0.001 * 2**power for power in range(14)] + [float("inf")]
     assert bounds("etcd_disk_wal_fsync_duration_seconds") == disk
@@ -182,13 +189,12 @@ def test_buckets_are_those_that_the_dashboards_expect() -> None:
     assert (pauses[0], pauses[-2]) == (1, 4096)
 
 
-def test_promotions_and_snapshots() -> None:
-    server: Any = FakeServer()
-    server.member_changes.promoted_total = 2
-    server.member_changes.promotions_rejected = {LearnerNotReady: 3}
-    server.histograms.observe_snapshot(0.5, 2.0)
-    server.histograms.marker_fsync.observe(0.25)
-    shown = samples(server)
+def test_promotions_and_snapshots(member: LoneMember) -> None:
+    member.parts.member_changes.promoted_total = 2
+    member.parts.member_changes.promotions_rejected = {LearnerNotReady: 3}
+    member.parts.histograms.observe_snapshot(0.5, 2.0)
+    member.parts.histograms.marker_fsync.observe(0.25)
+    shown = samples(member)
     reason = "etcdserver: can only promote a learner member which is in sync with leader"
     assert shown["etcd_server_learner_promote_successes", ()] == 2
     assert shown["etcd_server_learner_promote_failures", (("Reason", reason),)] == 3
@@ -197,10 +203,9 @@ def test_promotions_and_snapshots() -> None:
     assert shown["etcd_snap_fsync_duration_seconds_sum", ()] == 0.25
 
 
-def test_calls_are_counted_by_the_version_of_the_client() -> None:
-    server: Any = FakeServer()
-    api = api_of(server)
-    methods = {method.name: method for method in api.methods}
+def test_calls_are_counted_by_the_version_of_the_client(member: LoneMember) -> None:
+    api = member.client_port.counters
+    methods = member.methods
     methods["KV/Put"].started, methods["Watch/Watch"].started = 5, 2
     for _ in range(3):
         api.count_version(methods["KV/Put"], "3.6")
@@ -208,7 +213,7 @@ def test_calls_are_counted_by_the_version_of_the_client() -> None:
     for number in range(2 * VERSIONS_MAX):
         api.count_version(methods["Watch/Watch"], f"invented {number}")
     assert len(api.versions) == VERSIONS_MAX
-    shown = samples(server, api)
+    shown = samples(member)
     name = "etcd_server_client_requests_total"
 
     def calls(kind: str, version: str) -> float:
@@ -218,34 +223,30 @@ def test_calls_are_counted_by_the_version_of_the_client() -> None:
     assert calls("stream", "3.4") == 1
 
 
-def test_a_client_cannot_add_long_or_duplicate_labels() -> None:
-    server: Any = FakeServer()
-    api = api_of(server)
+def test_a_client_cannot_add_long_or_duplicate_labels(member: LoneMember) -> None:
+    api = member.client_port.counters
     for version in ("v" * 10_000, "unknown"):
         api.count_version(api.methods[0], version)
-    page = render(server, api).decode()
+    page = page_of(member)
     assert f'client_api_version="{"v" * VERSION_LENGTH_MAX}"' in page
     assert page.count('client_api_version="unknown",type="unary"') == 1
 
 
-def test_durations_of_calls_are_measured_on_request() -> None:
-    server: Any = FakeServer(FakeConfig(metrics="extensive"))
-    api = api_of(server)
-    put = next(method for method in api.methods if method.name == "KV/Put")
-    answers: list[Any] = []
-    put.handler(PutRequest(b"a", b"b"), None, answers.append)
-    assert len(answers) == 1
+async def test_durations_of_calls_are_measured_on_request(member: LoneMember) -> None:
+    timed = LoneMember(metrics="extensive")
+    await wait_for_result(
+        lambda done: timed.methods["KV/Put"].handler(PutRequest(b"a"), None, done)
+    )
     labels = (("grpc_method", "Put"), ("grpc_service", "etcdserverpb.KV"), ("grpc_type", "unary"))
-    assert samples(server, api)["grpc_server_handling_seconds_count", labels] == 1
-    assert "grpc_server_handling_seconds_count" not in {name for name, _ in samples()}
+    assert samples(timed)["grpc_server_handling_seconds_count", labels] == 1
+    assert "grpc_server_handling_seconds_count" not in {name for name, _ in samples(member)}
 
 
-def test_durations_that_share_etcds_label_are_one_series() -> None:
-    server = FakeServer()
-    server.apply_seconds.observe((LeaseRevokeRequest, False), 0.0001)
-    server.apply_seconds.observe((LeaseExpireRequest, False), 0.25)
-    server.apply_seconds.observe((LeaseExpireRequest, False), 60)
-    shown, name = samples(server), "etcd_server_apply_duration_seconds"
+def test_durations_that_share_etcds_label_are_one_series(member: LoneMember) -> None:
+    member.parts.replica.apply_seconds.observe((LeaseRevokeRequest, False), 0.0001)
+    member.parts.replica.apply_seconds.observe((LeaseExpireRequest, False), 0.25)
+    member.parts.replica.apply_seconds.observe((LeaseExpireRequest, False), 60)
+    shown, name = samples(member), "etcd_server_apply_duration_seconds"
     labels = ("op", "LeaseRevoke"), ("success", "true"), ("version", "v3")
     bounds = ("0.0001", "0.2048", "0.4096", "52.4288", "+Inf")
     assert [shown[name + "_bucket", (("le", le), *labels)] for le in bounds] == [1, 1, 2, 2, 3]
@@ -253,7 +254,11 @@ def test_durations_that_share_etcds_label_are_one_series() -> None:
     assert shown[name + "_sum", labels] == pytest.approx(60.2501)
 
 
-def test_a_removed_member_stays_a_known_peer_with_the_value_0() -> None:
+def test_a_removed_member_stays_a_known_peer_with_the_value_0(member: LoneMember) -> None:
+    member.set_members(Member(MEMBER, peerURLs=["a"]), Member(7, peerURLs=["b"]), Member(0xC))
+    member.parts.replica.applier.members.apply(MemberChange(1, ChangeKind.REMOVE, Member(0xC)))
     name = "etcd_network_known_peers"
-    known = {labels[1][1]: value for (each, labels), value in samples().items() if each == name}
-    assert known == {"7": 1, "8000000000000005": 1, "c": 0}
+    known = {
+        labels[1][1]: value for (each, labels), value in samples(member).items() if each == name
+    }
+    assert known == {"7": 1, "5": 1, "c": 0}

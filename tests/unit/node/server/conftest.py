@@ -2,7 +2,18 @@
 
 from __future__ import annotations
 
+from collections.abc import AsyncIterator
+
 import pytest
+
+from tests.unit.node.server.http_client import Client, started
+
+
+@pytest.fixture
+async def client() -> AsyncIterator[Client]:
+    client = await started()
+    yield client
+    await client.stop()
 
 
 @pytest.fixture(autouse=True)

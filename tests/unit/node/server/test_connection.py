@@ -13,28 +13,26 @@ from typing import Any
 
 import pytest
 
-from esker.mvcc.kv import KeyValue
-from esker.node.api.errors import NoLeader
 from esker.node.api.status import CANCELED, OK
 from esker.node.server.connections import READ_TIMEOUT_SECONDS, WRITE_TIMEOUT_SECONDS
-from tests.unit.node.fake_server import FakeServer
 from tests.unit.node.lone_member import LoneMember
 from tests.unit.node.raw_http import HEADER, b64, get, post, put
 from tests.unit.node.server.grpc_wire import PUT, PUT_PATH, Wire, call
-from tests.unit.node.server.test_server import Answer, Client, read_response, started
-from tests.unit.node.server.test_streams import UPGRADE, soon, until
+from tests.unit.node.server.http_client import Answer, Client, read_response, soon, started, until
+from tests.unit.node.server.test_streams import UPGRADE
 
 CHUNKED = b"POST /v3/kv/put HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n"
 LARGE_RANGE = post("/v3/kv/range", {"key": b64(b"k"), "range_end": b64(b"l")})
 
 
 class Link:
-    """Both ends of one connection to a member with a fake store."""
+    """Both ends of one connection to a member."""
 
     def __init__(
         self, client: Client, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
     ) -> None:
-        self.port, self.server = client.port, client.server
+        self.client, self.port, self.member = client, client.port, client.member
+        self.driver, self.parts = client.member.driver, client.member.parts
         self.reader, self.writer = reader, writer
         self.connections = client.port.http.clients.connections
         self._start = self.connections.now
@@ -60,10 +58,11 @@ class Link:
         self.connections.check_invariants()
         return not self.connection.transport.is_closing()
 
-    def add_keys(self, count: int, value: bytes) -> None:
-        for number in range(count):
-            key = b"k%05d" % number
-            self.server.store.keys[key] = KeyValue(key, value, 2, 2, 1)
+    async def stall(self, raw: bytes) -> None:
+        """Send writes, and wait until the first is proposed. `driver.resume` applies it."""
+        self.driver.applies = False
+        self.writer.write(raw)
+        await until(lambda: self.driver.commit_index)
 
     def handled(self, path: str) -> dict[int, int]:
         return self.port.routes[path].method.handled
@@ -72,12 +71,12 @@ class Link:
 @pytest.fixture
 async def link(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Link]:
     monkeypatch.setattr("esker.node.server.server.SWEEP_SECONDS", 3600.0)
-    client = await started(FakeServer())
+    client = await started()
     link = Link(client, *await asyncio.open_connection(*client.address))
     await link.ask(b"GET /version HTTP/1.1\r\nHost: x\r\n\r\n")
     yield link
     link.writer.close()
-    await client.port.stop(0.1)
+    await client.stop()
 
 
 # -- start-up
@@ -129,7 +128,7 @@ async def test_the_headers_of_a_response(link: Link) -> None:
 
 async def test_an_empty_body_needs_no_length(link: Link) -> None:
     (response,) = await link.ask(b"POST /v3/cluster/member/list HTTP/1.1\r\nHost: x\r\n\r\n")
-    assert len(response.json()["members"]) == 2
+    assert (response.status, response.json()) == (200, {"header": HEADER})
 
 
 @pytest.mark.parametrize(
@@ -151,7 +150,7 @@ async def test_the_connection_survives_an_error(
 
 
 async def test_errors_are_counted_by_code(link: Link) -> None:
-    link.server.failure = NoLeader()
+    link.parts.consensus.stop()
     await link.ask(put(b"a") + get(b"") + get(b"a"), 3)
     assert link.handled("/v3/kv/put") == {0: 0, 14: 1}
     assert link.handled("/v3/kv/range") == {0: 0, 3: 1, 14: 1}
@@ -159,31 +158,26 @@ async def test_errors_are_counted_by_code(link: Link) -> None:
 
 
 async def test_a_disconnect_cancels_the_call_and_the_pipeline(link: Link) -> None:
-    link.server.hold = True
-    link.writer.write(put(b"a") + put(b"b"))
-    await link.server.asked_times(1)
+    await link.stall(put(b"a") + put(b"b"))
     link.writer.close()
     await until(lambda: link.handled("/v3/kv/put") == {OK: 0, CANCELED: 1})
-    link.server.release()  # This runs inside apply, so it must not raise.
-    assert [request.key for request in link.server.asked] == [b"a"]
+    link.driver.resume()  # This runs inside apply, so it must not raise.
+    assert link.driver.commit_index == 1
     assert not link.connections.open
 
 
 async def test_a_bug_in_a_handler_is_logged_and_returns_500(
     link: Link, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(link.server, "propose", lambda *_: 1 // 0)
+    monkeypatch.setattr(link.parts.consensus, "propose", lambda *_: 1 // 0)
     first, second = await link.ask(put(b"a") + get(b"a"), 2)
     assert (first.status, first.json()["code"], second.status) == (500, 13, 200)
     assert caplog.records[0].levelname == "ERROR"
 
 
 async def test_a_response_that_cannot_be_encoded_returns_500(link: Link) -> None:
-    link.server.hold = True
-    link.writer.write(put(b"a"))
-    await link.server.asked_times(1)
-    link.server.held.pop()[2](object())
-    assert (await link.ask(b""))[0].status == 500
+    link.parts.consensus.propose = lambda _request, done, _caller: done(object())
+    assert (await link.ask(put(b"a")))[0].status == 500
 
 
 async def test_the_limit_applies_to_the_message_and_not_to_its_json(link: Link) -> None:
@@ -220,7 +214,7 @@ async def test_a_probe_that_half_closes_gets_its_response(link: Link) -> None:
 
 
 async def test_a_half_close_still_cancels_a_call(link: Link) -> None:
-    link.server.hold = True
+    link.driver.applies = False
     link.writer.write(put(b"a"))
     link.writer.write_eof()
     await until(lambda: link.handled("/v3/kv/put") == {OK: 0, CANCELED: 1})
@@ -257,12 +251,12 @@ async def test_a_bad_request_is_rejected_without_logging(
     assert [each for each in caplog.records if each.levelno > logging.INFO] == []
 
 
-async def test_tls_on_a_plaintext_port_is_logged_once(caplog: pytest.LogCaptureFixture) -> None:
-    client = await started(FakeServer())
+async def test_tls_on_a_plaintext_port_is_logged_once(
+    client: Client, caplog: pytest.LogCaptureFixture
+) -> None:
     for _ in range(3):
         assert await client.until_closed(b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03") == b""
     assert caplog.text.count("TLS handshake on a plaintext port") == 1
-    await client.port.stop(0.1)
 
 
 # -- timeouts
@@ -299,13 +293,11 @@ async def test_a_body_that_turns_into_garbage_times_out(link: Link) -> None:
     await until(lambda: link.connection.announced_bytes)
     await link.send_partial(b"zz\r\n" + put(b"a"))
     assert not link.survives(11)
-    assert link.server.asked == []
+    assert link.client.calls == 0
 
 
 async def test_a_call_in_progress_has_no_deadline(link: Link) -> None:
-    link.server.hold = True
-    link.writer.write(put(b"a"))
-    await link.server.asked_times(1)
+    await link.stall(put(b"a"))
     assert link.survives(1e6)
 
 
@@ -320,24 +312,22 @@ async def test_an_idle_connection_is_closed_after_an_hour(link: Link, raw: bytes
 
 
 async def test_a_pipeline_stalls_while_its_client_does_not_read(link: Link) -> None:
-    link.add_keys(1, b"x" * 500_000)
+    await link.client.add_keys(1, b"x" * 500_000)
     link.writer.write(get(b"k00000") * 60)
     await until(lambda: link.connection.full)
-    assert len(link.server.asked) < 60
+    assert link.client.calls < 60
     assert {response.status for response in await link.ask(b"", 60)} == {200}
 
 
 async def test_a_long_pipeline_is_not_read_ahead(link: Link) -> None:
-    link.server.hold = True
-    link.writer.write(put(b"a") * 100)
-    await until(lambda: link.server.asked and not link.connection.transport.is_reading())
-    link.server.hold = False
-    link.server.release()
+    await link.stall(put(b"a") * 100)
+    await until(lambda: not link.connection.transport.is_reading())
+    link.driver.resume()
     assert (await link.ask(b"", 100))[-1].json()["header"]["revision"] == "101"
 
 
 async def test_a_large_range_over_http_1_0_has_no_chunks(link: Link) -> None:
-    link.add_keys(3500, b"v")
+    await link.client.add_keys(3500, b"v")
     link.writer.write(LARGE_RANGE.replace(b"HTTP/1.1", b"HTTP/1.0\r\nConnection: keep-alive"))
     head, _, body = (await soon(link.reader.read())).partition(b"\r\n\r\n")
     assert b"chunked" not in head and b"Content-Length" not in head
@@ -345,23 +335,23 @@ async def test_a_large_range_over_http_1_0_has_no_chunks(link: Link) -> None:
 
 
 async def test_a_large_response_is_counted_until_it_is_sent(link: Link) -> None:
-    link.add_keys(20, b"x" * 1_000_000)
+    await link.client.add_keys(20, b"x" * 1_000_000)
     link.writer.write(LARGE_RANGE)
     await until(lambda: link.connection.full)
-    assert link.server.budget.data > 0
+    assert link.parts.budget.data > 0
     assert len((await link.ask(b""))[0].json()["kvs"]) == 20
-    assert link.server.budget.data == 0
+    assert link.parts.budget.data == 0
 
 
 @pytest.mark.usefixtures("no_collector")
 async def test_a_client_that_stops_reading_times_out(link: Link) -> None:
-    link.add_keys(20, b"x" * 1_000_000)
+    await link.client.add_keys(20, b"x" * 1_000_000)
     link.writer.write(LARGE_RANGE)
     await until(lambda: link.connection.full)
     assert link.survives(WRITE_TIMEOUT_SECONDS - 1)
     assert not link.survives(WRITE_TIMEOUT_SECONDS + 1)
     await until(lambda: link.handled("/v3/kv/range") == {OK: 0, CANCELED: 1})
-    assert link.server.budget.data == 0
+    assert link.parts.budget.data == 0
 
 
 # -- shutdown
@@ -375,14 +365,12 @@ async def test_stop_closes_a_connection_without_a_call(link: Link, partial: byte
 
 
 async def test_stop_finishes_the_call_in_progress_and_closes(link: Link) -> None:
-    link.server.hold = True
-    link.writer.write(put(b"a") + put(b"b"))
-    await link.server.asked_times(1)
+    await link.stall(put(b"a") + put(b"b"))
     stopping = asyncio.create_task(link.port.stop(3600))
     await until(lambda: link.connections.stopping)
-    link.server.release()
+    link.driver.resume()
     (response,) = await link.ask(b"")
     assert (response.status, response.headers["Connection"]) == (200, "close")
     assert await soon(link.reader.read()) == b""
     await soon(stopping)
-    assert len(link.server.asked) == 1
+    assert link.client.calls == 1

@@ -10,18 +10,15 @@ import pytest
 from yarl import URL
 
 from esker.node.server.http.console import CONTENT_TYPES, FOLDER, POLICY
-from tests.unit.node.fake_server import FakeServer
-from tests.unit.node.server.test_server import started
+from tests.unit.node.server.http_client import Client
 
 BROWSER = {"Accept": "text/html,application/xhtml+xml,*/*;q=0.8"}
 
 
 @pytest.fixture
-async def http() -> AsyncIterator[aiohttp.ClientSession]:
-    client = await started(FakeServer())
+async def http(client: Client) -> AsyncIterator[aiohttp.ClientSession]:
     async with aiohttp.ClientSession("http://{}:{}".format(*client.address)) as session:
         yield session
-    await client.port.stop(0.1)
 
 
 async def fetch(

@@ -7,17 +7,14 @@ import hashlib
 from base64 import b64decode
 from collections.abc import AsyncIterator
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 from esker.node.api import messages as m
 from esker.node.api.log_messages import UserAddRequest
-from esker.node.member.client_port import ClientPort
 from esker.node.server.grpc.http2.frames import PREFACE, Kind, frame
 from tests.unit.node.auth_fixture import HASH
-from tests.unit.node.fake_server import FakeServer
 from tests.unit.node.lone_member import LoneMember
 from tests.unit.node.server.grpc_wire import (
     END_STREAM,
@@ -29,6 +26,7 @@ from tests.unit.node.server.grpc_wire import (
     settings,
     window,
 )
+from tests.unit.node.server.http_client import until
 
 KEEP_ALIVE_PATH = "etcdserverpb.Lease/LeaseKeepAlive"
 SNAPSHOT_PATH = "etcdserverpb.Maintenance/Snapshot"
@@ -277,22 +275,9 @@ async def test_renewals_of_leases(member: LoneMember) -> None:
     ]
 
 
-@pytest.fixture
-async def server(tmp_path: Path) -> FakeServer:
-    """A server whose database has 100,352 bytes."""
-    server = FakeServer()
-    server.database.path = tmp_path / "copy"
-    server.database.path.write_bytes(bytes(range(256)) * 392)
-    return server
-
-
-def connected(server: FakeServer, greeting: bytes = PREFACE + settings()) -> Wire:
-    port = ClientPort(server)  # type: ignore[arg-type]
-    return Wire(SimpleNamespace(client_port=port), greeting)  # type: ignore[arg-type]
-
-
-async def test_a_snapshot(server: FakeServer) -> None:
-    wire = connected(server)
+async def test_a_snapshot(member: LoneMember, tmp_path: Path) -> None:
+    file = member.set_snapshot(tmp_path, bytes(range(256)) * 392)
+    wire = Wire(member)
     wire.send(begin(1, SNAPSHOT_PATH), data(1, m.EmptyMessage(), END_STREAM), window(0, 1 << 20))
     messages = []
     while len(messages) < 5:
@@ -302,22 +287,21 @@ async def test_a_snapshot(server: FakeServer) -> None:
     assert sizes == [67_584, 34_816, 2048, 0, 0]
     *blobs, digest = [b64decode(message["blob"]) for message in messages]
     assert hashlib.sha256(b"".join(blobs)).digest() == digest
-    assert server.database.closed == 1
+    assert file.closed
 
 
-async def test_an_unread_snapshot_times_out(server: FakeServer) -> None:
-    wire = connected(server, PREFACE + settings(INITIAL_WINDOW_SIZE=9))
-    server.database.path.write_bytes(bytes(1 << 20))
+async def test_an_unread_snapshot_times_out(member: LoneMember, tmp_path: Path) -> None:
+    wire = Wire(member, PREFACE + settings(INITIAL_WINDOW_SIZE=9))
+    file = member.set_snapshot(tmp_path, bytes(1 << 20))
     wire.send(begin(1, SNAPSHOT_PATH), data(1, m.EmptyMessage(), END_STREAM))
-    while not server.budget.data:  # noqa: ASYNC110 (the stream has no event)
-        await asyncio.sleep(0)
+    await until(lambda: member.parts.budget.data)
     await wire.read()
     wire.sweep(0)
     wire.sweep(59)
-    assert not server.database.closed
+    assert not file.closed
     wire.sweep(61)
     assert [each[1:3] for each in await wire.read()] == [(1, "CANCEL")]
-    assert server.database.closed == 1
+    assert file.closed
 
 
 @pytest.mark.parametrize(

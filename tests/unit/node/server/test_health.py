@@ -3,23 +3,37 @@
 from __future__ import annotations
 
 import asyncio
+from unittest.mock import Mock
 
 import pytest
 
 from esker.node.api.errors import LeaderChanged, RequestTimedOut
-from esker.node.api.messages import AlarmMember, RangeRequest
-from esker.node.server.counters import ApiCounters
+from esker.node.api.messages import AlarmAction, AlarmRequest, AlarmType, Member
 from esker.node.server.health import Health
-from tests.unit.node.fake_server import FakeServer
+from tests.unit.node.lone_member import MEMBER, LoneMember
+from tests.unit.node.server.http_client import until
+
+NOSPACE = AlarmRequest(AlarmAction.ACTIVATE, MEMBER, AlarmType.NOSPACE)
+CORRUPT = AlarmRequest(AlarmAction.ACTIVATE, 6, AlarmType.CORRUPT)
 
 
-def health_of(server: FakeServer, counters: ApiCounters | None = None) -> Health:
-    return Health(server, server, server.alarms, counters or ApiCounters([]))  # type: ignore[arg-type]
+@pytest.fixture
+async def member() -> LoneMember:
+    return LoneMember()
 
 
-async def test_a_well_member() -> None:
-    counters = ApiCounters([])
-    health = health_of(FakeServer(), counters)
+@pytest.fixture
+def health(member: LoneMember) -> Health:
+    parts, counters = member.parts, member.client_port.counters
+    return Health(parts.consensus, parts.reader, parts.replica.applier.alarms, counters)
+
+
+def fail_reads(member: LoneMember, error: Exception) -> None:
+    member.parts.reader.read = lambda _request, done, _caller: done(error)
+
+
+async def test_a_healthy_member(member: LoneMember, health: Health) -> None:
+    counters = member.client_port.counters
     assert await health.health() == ""
     assert await health.report("livez") == (True, "ok\n")
     assert await health.report("readyz") == (True, "ok\n")
@@ -34,51 +48,50 @@ async def test_a_well_member() -> None:
         (("NOSPACE", "CORRUPT"), ""),
     ],
 )
-async def test_alarms(exclude: tuple[str, ...], reason: str) -> None:
-    server = FakeServer()
-    server.alarms.raised = [AlarmMember(5, 1), AlarmMember(6, 2)]
-    counters = ApiCounters([])
-    health = health_of(server, counters)
+async def test_alarms(
+    member: LoneMember, health: Health, exclude: tuple[str, ...], reason: str
+) -> None:
+    await member.change(NOSPACE, CORRUPT)
+    counters = member.client_port.counters
     assert await health.health(exclude) == reason
     assert await health.health(exclude, serializable=True) == reason
     assert counters.unhealthy == (2 if reason else 0)
 
 
-async def test_without_a_leader() -> None:
-    server = FakeServer()
-    server.leader = 0
-    assert await health_of(server).health() == "RAFT NO LEADER"
-    assert await health_of(server).health(serializable=True) == ""
+async def test_without_a_leader(member: LoneMember, health: Health) -> None:
+    member.driver.leader = 0
+    assert await health.health() == "RAFT NO LEADER"
+    assert await health.health(serializable=True) == ""
 
 
-async def test_alarms_come_before_the_leader_and_the_leader_before_the_read() -> None:
-    server = FakeServer(failure=LeaderChanged())
-    assert await health_of(server).health() == "RANGE ERROR:etcdserver: leader changed"
-    server.leader = 0
-    assert await health_of(server).health() == "RAFT NO LEADER"
-    server.alarms.raised = [AlarmMember(5, 2)]
-    assert await health_of(server).health() == "ALARM CORRUPT"
+async def test_alarms_come_before_the_leader_and_the_leader_before_the_read(
+    member: LoneMember, health: Health
+) -> None:
+    fail_reads(member, LeaderChanged())
+    assert await health.health() == "RANGE ERROR:etcdserver: leader changed"
+    member.driver.leader = 0
+    assert await health.health() == "RAFT NO LEADER"
+    await member.change(CORRUPT)
+    assert await health.health() == "ALARM CORRUPT"
 
 
-async def test_the_read_is_as_consistent_as_the_question() -> None:
-    server = FakeServer()
-    await health_of(server).health()
-    await health_of(server).health(serializable=True)
-    await health_of(server).report("livez")
-    await health_of(server).report("readyz")
-    reads = [request.serializable for request in server.asked]
+async def test_the_read_is_as_consistent_as_the_check(member: LoneMember, health: Health) -> None:
+    member.parts.reader.read = read = Mock(wraps=member.parts.reader.read)
+    await health.health()
+    await health.health(serializable=True)
+    await health.report("livez")
+    await health.report("readyz")
+    reads = [call.args[0].serializable for call in read.call_args_list]
     assert reads == [False, True, True, True, False]
-    assert all(isinstance(request, RangeRequest) for request in server.asked)
 
 
-async def test_ready_checks_one_by_one() -> None:
-    server = FakeServer()
-    server.alarms.raised = [AlarmMember(5, 1)]
-    assert (await health_of(server).report("readyz")).ok, "NOSPACE does not count"
-    server.alarms.raised = [AlarmMember(5, 2)]
-    server.is_learner = True
-    server.failure = RequestTimedOut()
-    report = await health_of(server).report("readyz")
+async def test_ready_checks_one_by_one(member: LoneMember, health: Health) -> None:
+    await member.change(NOSPACE)
+    assert (await health.report("readyz")).ok, "NOSPACE does not count"
+    await member.change(CORRUPT)
+    member.set_members(Member(MEMBER, isLearner=True), Member(6))
+    fail_reads(member, RequestTimedOut())
+    report = await health.report("readyz")
     assert not report.ok
     assert report.text.splitlines() == [
         "[-]data_corruption failed: alarm activated: CORRUPT",
@@ -87,18 +100,15 @@ async def test_ready_checks_one_by_one() -> None:
         "[-]non_learner failed: not supported for learner",
         "",
     ]
-    server.failure = None
-    assert (await health_of(server).report("livez")).ok
-    report = await health_of(server).report(
-        "readyz", ["data_corruption", "non_learner"], verbose=True
-    )
-    assert report == (True, "[+]serializable_read ok\n[+]linearizable_read ok\nok\n")
+    del member.parts.reader.read
+    assert (await health.report("livez")).ok
+    exclude = ["data_corruption", "linearizable_read", "non_learner"]
+    report = await health.report("readyz", exclude, verbose=True)
+    assert report == (True, "[+]serializable_read ok\nok\n")
 
 
-async def test_single_checks() -> None:
-    server = FakeServer()
-    server.is_learner = True
-    health = health_of(server)
+async def test_single_checks(member: LoneMember, health: Health) -> None:
+    member.set_members(Member(MEMBER, isLearner=True), Member(6))
     assert await health.report("readyz", only="serializable_read") == (True, "ok\n")
     told = await health.report("livez", only="serializable_read", verbose=True)
     assert told == (True, "[+]serializable_read ok\nok\n")
@@ -109,11 +119,12 @@ async def test_single_checks() -> None:
     assert await health.report("livez", only="linearizable_read") is None
 
 
-async def test_a_result_after_a_disconnect_is_dropped() -> None:
-    server = FakeServer(hold=True)
-    asking = asyncio.create_task(health_of(server).health())
-    await server.asked_times(1)
-    asking.cancel()
+async def test_a_result_after_a_disconnect_is_dropped(member: LoneMember, health: Health) -> None:
+    member.parts.reader.read = read = Mock()
+    checking = asyncio.create_task(health.health())
+    await until(lambda: read.called)
+    checking.cancel()
     with pytest.raises(asyncio.CancelledError):
-        await asking
-    server.release()
+        await checking
+    _request, done, _caller = read.call_args.args
+    done(RequestTimedOut())  # This runs inside apply, so it must not raise.

@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 import json
-from collections.abc import AsyncIterator
 
 import pytest
 
 from esker.node.server.routes import PATHS as PATHS_OF
-from tests.unit.node.fake_server import FakeConfig, FakeServer
 from tests.unit.node.raw_http import post
-from tests.unit.node.server.test_server import Answer, Client, started
+from tests.unit.node.server.http_client import Answer, Client, started
 
 
 def paths(version: str = "/v3/") -> list[str]:
@@ -19,13 +17,6 @@ def paths(version: str = "/v3/") -> list[str]:
 
 
 PATHS = paths()
-
-
-@pytest.fixture
-async def client() -> AsyncIterator[Client]:
-    client = await started(FakeServer())
-    yield client
-    await client.port.stop(0.1)
 
 
 async def ask_all(client: Client, method: str, targets: list[str], *headers: str) -> list[Answer]:
@@ -70,18 +61,19 @@ async def test_options_succeeds_on_every_path(client: Client) -> None:
     for answer in await ask_all(client, "OPTIONS", asked, "Origin: http://browser"):
         assert (answer.status, answer.body) == (200, b"")
         assert answer.headers["Access-Control-Allow-Origin"] == "*"
-        assert "POST" in answer.headers["Access-Control-Allow-Methods"]
+        assert answer.headers["Access-Control-Allow-Methods"] == "POST, GET, OPTIONS, PUT, DELETE"
+        assert "Content-Type" not in answer.headers
         assert answer.headers["Access-Control-Allow-Headers"]
 
 
 async def test_the_host_whitelist_covers_every_path() -> None:
-    client = await started(FakeServer(FakeConfig(host_whitelist=("good.example",))))
+    client = await started(host_whitelist=("good.example",))
     asked = [*PATHS, "/", "/nothing", "/health", "/version", "/metrics", "/v3"]
     for method in ("POST", "GET", "OPTIONS"):
         for answer in await ask_all(client, method, asked, "Content-Length: 0"):
             assert answer.status == 421
-    assert client.server.asked == []
-    await client.port.stop(0.1)
+    assert client.calls == 0
+    await client.stop()
 
 
 @pytest.mark.parametrize(
@@ -106,4 +98,4 @@ async def test_oversized_headers_are_rejected(client: Client) -> None:
         assert answer.split(b" ", 2)[1] == b"400"
     line = f"POST /v3/kv/range?{'a' * 9000} HTTP/1.1\r\nHost: x\r\n\r\n"
     assert (await client.until_closed(line.encode())).split(b" ", 2)[1] == b"400"
-    assert client.server.asked == []
+    assert client.calls == 0

@@ -6,9 +6,9 @@ import aiohttp
 import pytest
 
 from esker.node.config.settings import NodeConfig
-from esker.node.member.client_port import ClientPort
 from esker.node.server.http.origins import OriginPolicy
-from tests.unit.node.fake_server import FakeConfig, FakeServer
+from tests.unit.node.lone_member import LoneMember
+from tests.unit.node.server.http_client import started
 
 GOOD, EVIL = "https://good.example", "https://evil.example"
 REBOUND = {"Origin": "http://evil.example:2379", "Host": "evil.example:2379"}
@@ -40,26 +40,26 @@ REBOUND = {"Origin": "http://evil.example:2379", "Host": "evil.example:2379"}
 async def test_posts_and_websockets(
     cors: tuple[str, ...], headers: dict[str, str], allowed: bool, allow_origin: str | None
 ) -> None:
-    server = FakeServer(FakeConfig(cors=cors))
-    port = ClientPort(server)  # type: ignore[arg-type]
-    (address,) = await port.start(["http://127.0.0.1:0"])
-    async with aiohttp.ClientSession("http://{}:{}".format(*address), headers=headers) as http:
+    client = await started(cors=cors)
+    async with aiohttp.ClientSession(
+        "http://{}:{}".format(*client.address), headers=headers
+    ) as http:
         # A text/plain body needs no preflight, so any page can send it with mode "no-cors".
         async with http.post("/v3/kv/put", data='{"key":"YQ=="}') as response:
             assert response.status == (200 if allowed else 403)
             assert response.headers.get("Access-Control-Allow-Origin") == allow_origin
-        assert len(server.asked) == allowed
+        assert client.member.driver.commit_index == allowed
         try:
             await (await http.ws_connect("/v3/lease/keepalive")).close()
             status = 101
         except aiohttp.WSServerHandshakeError as error:
             status = error.status
         assert status == (101 if allowed else 403)
-    await port.stop(0.1)
+    await client.stop()
 
 
 async def test_a_member_on_the_network_accepts_any_name_for_itself() -> None:
-    port = ClientPort(FakeServer(FakeConfig(cors=())))  # type: ignore[arg-type]
+    port = LoneMember(cors=()).client_port
     (address, _) = await port.start(["http://127.0.0.1:0", "http://0.0.0.0:0"])
     async with aiohttp.ClientSession("http://{}:{}".format(*address)) as http:
         for origin, status in (("http://db.example", 200), (EVIL, 403)):

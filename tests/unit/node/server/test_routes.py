@@ -1,99 +1,66 @@
-"""The paths of the API, the codec of its messages, and what the services behind it ask of the
-server.
-"""
+"""The paths of the API, and the services behind them."""
 
 from __future__ import annotations
 
-import asyncio
-from typing import Any
-
 import pytest
 
-from esker.node.api.errors import NoLeader, TooManyOps, UnsupportedForLearner
-from esker.node.api.messages import (
-    CompactionRequest,
-    EmptyMessage,
-    MemberListRequest,
-    RangeRequest,
-    RequestOp,
-    TxnRequest,
-)
-from esker.node.codec.json_codec import JsonCodec
-from esker.node.member.client_port import all_methods, new_observer
-from esker.node.server.routes import PATHS, Route, routes_of
-from esker.node.services.methods import ANONYMOUS, Duplex, Method
-from esker.node.services.request_tasks import RequestTasks
-from tests.unit.node.fake_server import FakeConfig, FakeServer
+from esker.node.api.errors import NoLeader, UnsupportedForLearner
+from esker.node.api.messages import CompactionRequest, EmptyMessage, Member, PutRequest
+from esker.node.runtime.callbacks import wait_for_result
+from esker.node.server.routes import PATHS
+from esker.node.services.methods import ANONYMOUS, Duplex
+from tests.unit.node.lone_member import MEMBER, LoneMember
+from tests.unit.node.raw_http import HEADER
+from tests.unit.node.server.http_client import Client, started
 
 
-def methods_of(server: Any) -> dict[str, Method]:
-    methods = all_methods(server, RequestTasks(server.scheduler), new_observer(server))
-    return {method.name: method for method in methods}
-
-
-def served() -> dict[str, Route]:
-    return routes_of(methods_of(FakeServer()).values(), JsonCodec(17, 5, lambda: 3))
-
-
-def ask(method: Method, request: Any) -> Any:
-    """The response of a call, or its error."""
-
-    async def call() -> Any:
-        answer = asyncio.get_running_loop().create_future()
-        method.handler(request, None, answer.set_result)
-        return await answer
-
-    return asyncio.run(call())
-
-
-def test_every_method_has_a_path() -> None:
-    assert list(methods_of(FakeServer())) != []
-    assert set(methods_of(FakeServer())) == set(PATHS)
-
-
-def test_both_prefixes_lead_to_the_same_method() -> None:
-    routes = served()
+async def test_every_method_has_a_path_under_both_prefixes() -> None:
+    member = LoneMember()
+    routes = member.client_port.routes
+    assert set(member.methods) == set(PATHS)
     assert len(routes) == 2 * sum(map(len, PATHS.values()))
     assert routes["/v3/kv/lease/leases"] is routes["/v3beta/lease/leases"]
 
 
-@pytest.mark.parametrize("path", sorted(served()))
-def test_every_method_takes_an_empty_body(path: str) -> None:
-    route = served()[path]
-    assert type(route.decode(b"")) is type(route.decode(b"{}")) is route.method.request
+async def test_every_method_takes_an_empty_body() -> None:
+    for path, route in LoneMember().client_port.routes.items():
+        assert type(route.decode(b"")) is type(route.decode(b"{}")) is route.method.request, path
 
 
-def test_the_header_of_a_member_list_has_no_revision() -> None:
-    route = served()["/v3/cluster/member/list"]
-    answer = ask(route.method, MemberListRequest())
-    assert b'"revision"' not in route.encode(answer)
-    assert [member.name for member in answer.members] == ["", "one"]
+async def test_only_a_linearizable_member_list_needs_the_leader(client: Client) -> None:
+    member, path = client.member, "/cluster/member/list"
+    member.set_members(Member(MEMBER, "one"))
+    listed = 200, {"header": HEADER, "members": [{"ID": "5", "name": "one"}]}
+    assert await member.ask(path, {"linearizable": True}) == listed
+    member.parts.consensus.linearizable = lambda done: done(NoLeader())
+    assert (await member.ask(path, {"linearizable": True}))[0] == 503
+    assert await member.ask(path) == listed
 
 
-def test_a_linearizable_member_list_waits_for_the_leader() -> None:
-    members = methods_of(FakeServer(unreadable=NoLeader()))["Cluster/MemberList"]
-    assert isinstance(ask(members, MemberListRequest(linearizable=True)), NoLeader)
-    assert len(ask(members, MemberListRequest()).members) == 2
+async def test_the_flag_limits_the_operations_of_a_txn() -> None:
+    client = await started(max_txn_ops=0)
+    _, response = await client.member.ask(
+        "/kv/txn", {"success": [{"request_range": {"key": "YQ=="}}]}
+    )
+    assert response["message"] == "etcdserver: too many operations in txn request"
+    await client.stop()
 
 
-def test_the_flag_limits_the_operations_of_a_txn() -> None:
-    txn = methods_of(FakeServer(FakeConfig(max_txn_ops=0)))["KV/Txn"]
-    refusal = ask(txn, TxnRequest([], [RequestOp(request_range=RangeRequest(b"a"))]))
-    assert isinstance(refusal, TooManyOps)
+@pytest.mark.parametrize("physical", [False, True])
+async def test_only_a_physical_compaction_waits_for_the_deletes(
+    client: Client, physical: bool
+) -> None:
+    member = client.member
+    await member.change(*[PutRequest(b"a")] * 1500)  # More than the compactor deletes in one step.
+    compact, request = member.methods["KV/Compact"].handler, CompactionRequest(1500, physical)
+    await wait_for_result(lambda done: compact(request, None, done))
+    assert member.parts.replica.compactor.idle == physical
 
 
-def test_a_compaction_keeps_the_field_physical() -> None:
-    server = FakeServer()
-    request = CompactionRequest(1, True)
-    ask(methods_of(server)["KV/Compact"], request)
-    assert server.asked == [request]
-
-
-def test_a_learner_serves_only_its_status_ranges_and_snapshots() -> None:
-    server = FakeServer()
-    server.is_learner = True
-    methods = methods_of(server)
-    for name, method in methods.items():
+async def test_a_learner_serves_only_its_status_ranges_and_snapshots() -> None:
+    member = LoneMember()
+    member.set_members(Member(MEMBER, isLearner=True), Member(6))
+    for name, method in member.methods.items():
         if name in (
             *("KV/Range", "Maintenance/Status", "Maintenance/Snapshot", "Maintenance/Space"),
             *("Maintenance/MemberStatus", "Maintenance/Times", "Maintenance/Top"),
@@ -102,4 +69,5 @@ def test_a_learner_serves_only_its_status_ranges_and_snapshots() -> None:
         arguments = (None, ANONYMOUS) if isinstance(method, Duplex) else (None, None, print)
         with pytest.raises(UnsupportedForLearner):
             method.handler(*arguments)
-    assert ask(methods["Maintenance/Status"], EmptyMessage()).isLearner
+    status = member.methods["Maintenance/Status"].handler
+    assert (await wait_for_result(lambda done: status(EmptyMessage(), None, done))).isLearner

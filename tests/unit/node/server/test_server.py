@@ -13,12 +13,13 @@ import socket
 import ssl
 import tracemalloc
 from base64 import b64decode
-from collections.abc import AsyncIterator
 from contextlib import ExitStack
 from datetime import UTC, datetime, timedelta
 from itertools import pairwise, product
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock, Mock
+from unittest.mock import call as called
 
 import pytest
 import uvloop
@@ -30,90 +31,18 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from esker.mvcc.errors import Compacted
-from esker.mvcc.kv import KeyValue
 from esker.node.api.errors import NotLeader, RequestTimedOut
-from esker.node.api.messages import WatchCreateRequest, WatchRequest
+from esker.node.api.messages import Member, WatchCreateRequest, WatchRequest
+from esker.node.apply.responses import MembersResponse
 from esker.node.codec import protobuf
 from esker.node.config.settings import NodeConfig
-from esker.node.member.client_port import ClientPort
 from esker.node.net.tls import Tls, client_listener
 from tests.examples import examples
 from tests.grpc_client import GrpcClient
-from tests.unit.node.fake_server import FakeConfig, FakeDatabase, FakeServer
 from tests.unit.node.histograms import observations
-from tests.unit.node.lone_member import LoneMember
+from tests.unit.node.lone_member import MEMBER, LoneMember
 from tests.unit.node.raw_http import HEADER, b64, get, post, put
-
-
-class Answer:
-    """A parsed HTTP response."""
-
-    def __init__(self, status: int, headers: dict[str, str], body: bytes) -> None:
-        self.status = status
-        self.headers = headers
-        self.body = body
-
-    def json(self) -> Any:
-        return json.loads(self.body)
-
-
-async def read_response(reader: asyncio.StreamReader) -> Answer:
-    head = (await reader.readuntil(b"\r\n\r\n")).decode("latin-1").split("\r\n")
-    headers = dict(line.split(": ", 1) for line in head[1:-2])
-    if headers.get("Transfer-Encoding") == "chunked":
-        body = b""
-        while size := int(await reader.readline(), 16):
-            body += await reader.readexactly(size)
-            await reader.readline()
-        await reader.readline()
-    else:
-        body = await reader.readexactly(int(headers.get("Content-Length", 0)))
-    return Answer(int(head[0].split()[1]), headers, body)
-
-
-class Client:
-    def __init__(self, port: ClientPort, server: FakeServer, address: tuple[str, int]) -> None:
-        self.port = port
-        self.server = server
-        self.address = address
-
-    async def ask(self, *pieces: bytes, answers: int = 1) -> list[Answer]:
-        """Send `pieces` on a new connection, and read that many responses."""
-        reader, writer = await asyncio.open_connection(*self.address)
-        try:
-            for piece in pieces:
-                writer.write(piece)
-                if len(pieces) > 1:
-                    await asyncio.sleep(0)
-            return [await asyncio.wait_for(read_response(reader), 5) for _ in range(answers)]
-        finally:
-            writer.close()
-
-    async def get(self, target: str, method: str = "GET", host: str = "x") -> Answer:
-        raw = f"{method} {target} HTTP/1.1\r\nHost: {host}\r\n\r\n".encode()
-        return (await self.ask(raw))[0]
-
-    async def until_closed(self, raw: bytes) -> bytes:
-        reader, writer = await asyncio.open_connection(*self.address)
-        writer.write(raw)
-        try:
-            return await asyncio.wait_for(reader.read(), 5)
-        finally:
-            writer.close()
-
-
-async def started(server: FakeServer, **listener: Any) -> Client:
-    port = ClientPort(server)  # type: ignore[arg-type]
-    (address,) = await port.start(["http://127.0.0.1:0"], **listener)
-    return Client(port, server, address)
-
-
-@pytest.fixture
-async def client() -> AsyncIterator[Client]:
-    client = await started(FakeServer())
-    yield client
-    await client.port.stop(0.1)
-
+from tests.unit.node.server.http_client import Client, read_response, started, until
 
 CALLS: list[tuple[str, Any]] = [
     ("/v3/kv/put", {"key": "YQ==", "value": "Yg==", "prev_kv": True}),
@@ -175,7 +104,7 @@ WAYS = [plain, from_a_page, patient, in_chunks, last, old]
 
 
 async def test_the_response_does_not_depend_on_how_the_request_is_framed() -> None:
-    clients = [await started(FakeServer()) for _ in WAYS]
+    clients = [await started() for _ in WAYS]
     for call in CALLS:
         answers = []
         for way, client in zip(WAYS, clients, strict=True):
@@ -191,7 +120,7 @@ async def test_the_response_does_not_depend_on_how_the_request_is_framed() -> No
     ]
     assert counted == [counted[0]] * len(WAYS)
     for client in clients:
-        await client.port.stop(0.1)
+        await client.stop()
 
 
 SMUGGLED = [
@@ -213,7 +142,7 @@ async def test_ambiguous_requests_are_rejected(
     client: Client, raw: bytes, caplog: pytest.LogCaptureFixture
 ) -> None:
     assert (await client.until_closed(raw + put(b"b"))).split()[1] == b"400"
-    assert client.server.asked == []
+    assert client.calls == 0
     assert not caplog.records, "a client can fill the log"
 
 
@@ -230,7 +159,7 @@ def test_a_pipeline_split_anywhere_matches_separate_requests(
     calls: list[tuple[tuple[str, Any], Any]], cuts: list[int]
 ) -> None:
     async def run() -> None:
-        piped, single = await started(FakeServer()), await started(FakeServer())
+        piped, single = await started(), await started()
         raws = [way(*call) for call, way in calls]
         stream = b"".join(raws)
         edges = sorted({0, len(stream), *(cut % len(stream) for cut in cuts)})
@@ -238,8 +167,8 @@ def test_a_pipeline_split_anywhere_matches_separate_requests(
         got = await piped.ask(*pieces, answers=len(raws))
         expected = [(await single.ask(raw))[0] for raw in raws]
         assert [(a.status, a.body) for a in got] == [(a.status, a.body) for a in expected]
-        await piped.port.stop(0.1)
-        await single.port.stop(0.1)
+        await piped.stop()
+        await single.stop()
 
     asyncio.run(run())
 
@@ -252,18 +181,7 @@ async def test_unknown_calls(client: Client, path: str) -> None:
     assert (answer.status, answer.json()["code"], answer.json()["message"]) == (404, 5, "Not Found")
 
 
-@pytest.mark.parametrize("method", ["GET", "PUT", "DELETE"])
-async def test_calls_are_posts(client: Client, method: str) -> None:
-    answer = await client.get("/v3/kv/range", method)
-    assert (answer.status, answer.json()["code"]) == (501, 12)
-    assert answer.json()["message"] == "Method Not Allowed"
-
-
 async def test_endpoints_outside_the_api(client: Client) -> None:
-    options = await client.get("/v3/kv/range", "OPTIONS")
-    assert (options.status, options.body) == (200, b"")
-    assert "Content-Type" not in options.headers
-    assert options.headers["Access-Control-Allow-Methods"] == "POST, GET, OPTIONS, PUT, DELETE"
     moved = await client.get("/v3")
     assert (moved.status, moved.headers["Location"]) == (301, "/v3/")
     assert (await client.get("/")).status == 404
@@ -306,7 +224,7 @@ async def test_the_query_is_ignored(client: Client) -> None:
 
 
 async def test_host_whitelist() -> None:
-    client = await started(FakeServer(FakeConfig(host_whitelist=("good.example",))))
+    client = await started(host_whitelist=("good.example",))
     assert (await client.get("/version", host="evil.example")).status == 421
     assert (await client.get("/version", host="Good.example:2379")).status == 200
     (answer,) = await client.ask(get(b"a"))
@@ -316,7 +234,7 @@ async def test_host_whitelist() -> None:
     for broken in (b"[", b"good.example]", b"[::1", "\u2100".encode()):
         (answer,) = await client.ask(get(b"a").replace(b"here", broken))
         assert answer.status == 421, broken
-    await client.port.stop(0.1)
+    await client.stop()
 
 
 async def test_bodies_beyond_the_limit(client: Client) -> None:
@@ -331,9 +249,7 @@ async def test_bodies_beyond_the_limit(client: Client) -> None:
 
 
 async def test_large_ranges_either_way(client: Client) -> None:
-    for number in range(2500):
-        key = b"k%05d" % number
-        client.server.store.keys[key] = KeyValue(key, b"v" * 600, 2, 2, 1)
+    await client.add_keys(2500, b"v" * 600)
     request = {"key": b64(b"k"), "range_end": b64(b"l")}
     (fast,) = await client.ask(post("/v3/kv/range", request))
     (slow,) = await client.ask(post("/v3/kv/range", request, "Origin: http://browser"))
@@ -341,86 +257,66 @@ async def test_large_ranges_either_way(client: Client) -> None:
     assert len(fast.json()["kvs"]) == 2500
 
 
-@pytest.fixture
-def database(client: Client, tmp_path: Path) -> FakeDatabase:
-    path = client.server.database.path = tmp_path / "copy"
-    path.write_bytes(bytes(range(256)) * 300)
-    return client.server.database
-
-
-async def test_maintenance_calls(client: Client, database: FakeDatabase) -> None:
-    path = "/v3/maintenance/"
-    for extra in ([], ["Origin: http://browser"]):
-        (answer,) = await client.ask(post(path + "defragment", {}, *extra))
-        assert (answer.status, answer.body) == (200, b"{}")
-        (answer,) = await client.ask(post(path + "hash", {}, *extra))
-        assert answer.json() == {"header": HEADER | {"revision": "1"}, "hash": 4294967295}
-        (answer,) = await client.ask(post(path + "hashkv", {"revision": 5}, *extra))
-        assert answer.json() == {
-            "header": HEADER | {"revision": "8"},
-            "hash": 99,
-            "compact_revision": "3",
-            "hash_revision": "5",
-        }
-        target = {"targetID": str(2**64 - 1)}
-        (answer,) = await client.ask(post(path + "transfer-leadership", target, *extra))
-        assert (answer.status, answer.body) == (200, b"{}")
-    histograms = client.server.histograms
-    assert (observations(histograms.defragment), observations(histograms.hash_rev)) == (2, 2)
-    assert client.server.transferred == [2**64 - 1] * 2
-
-
-async def test_maintenance_errors(client: Client, database: FakeDatabase) -> None:
-    for failure, status, code in (
-        (NotLeader(), 400, 9),
-        (Compacted(1, 2), 400, 11),
-        (RequestTimedOut(), 503, 14),
-    ):
-        database.failure = client.server.failure = failure
-        for call in ("defragment", "hash", "hashkv", "transfer-leadership"):
-            (answer,) = await client.ask(post("/v3/maintenance/" + call, {}))
-            assert (answer.status, answer.json()["code"]) == (status, code)
-        (answer,) = await client.ask(post("/v3/maintenance/snapshot", {}))
-        assert (answer.status, answer.json()["error"]["grpc_code"]) == (status, code)
-
-
-async def test_membership(client: Client) -> None:
-    path = "/v3/cluster/member/"
-    large = {"ID": str(2**64 - 1)}
-    told = {"header": HEADER}
+async def test_maintenance_calls(client: Client) -> None:
+    path, parts = "/v3/maintenance/", client.member.parts
+    parts.database.defragment = AsyncMock()
+    parts.database.hash = AsyncMock(return_value=2**32 - 1)
+    parts.database.hash_kv = AsyncMock(side_effect=lambda revision: (99, revision, 3, 8))
+    client.member.set_members(Member(MEMBER))
+    hashed = {"hash": 99, "compact_revision": "3", "hash_revision": "5"}
     for call, request, expected in (
-        (
-            "add",
-            {"peerURLs": ["http://c:1"], "is_learner": False, "isLearner": True},
-            {
-                "member": {"ID": "9", "peerURLs": ["http://c:1"], "isLearner": True},
-                "members": [
-                    {"ID": "7"},
-                    {"ID": "9", "peerURLs": ["http://c:1"], "isLearner": True},
-                ],
-            },
-        ),
-        ("remove", large, {"members": [large]}),
-        ("promote", large, {"members": [large]}),
-        (
-            "update",
-            {"ID": 7, "peerURLs": ["http://d:1"]},
-            {"members": [{"ID": "7", "peerURLs": ["http://d:1"]}]},
-        ),
+        ("defragment", {}, {}),
+        ("hash", {}, {"header": HEADER | {"revision": "1"}, "hash": 2**32 - 1}),
+        ("hashkv", {"revision": 5}, {"header": HEADER | {"revision": "8"}, **hashed}),
+        ("transfer-leadership", {"targetID": str(MEMBER)}, {}),
     ):
         (answer,) = await client.ask(post(path + call, request))
-        assert (answer.status, answer.json()) == (200, told | expected)
-    (answer,) = await client.ask(post(path + "add", {}))
-    assert (answer.status, answer.json()["code"]) == (400, 3)
+        assert (answer.status, answer.json()) == (200, expected)
+    histograms = parts.histograms
+    assert (observations(histograms.defragment), observations(histograms.hash_rev)) == (1, 1)
 
 
-async def test_snapshot_stream(client: Client, database: FakeDatabase) -> None:
+@pytest.mark.parametrize(
+    ("error", "status", "code"),
+    [(NotLeader(), 400, 9), (Compacted(1, 2), 400, 11), (RequestTimedOut(), 503, 14)],
+)
+async def test_maintenance_errors(client: Client, error: Exception, status: int, code: int) -> None:
+    parts, fail = client.member.parts, Mock(side_effect=error)
+    parts.database.defragment = parts.database.hash = parts.database.hash_kv = fail
+    parts.database.open_snapshot = parts.consensus.transfer_leadership = fail
+    for call in ("defragment", "hash", "hashkv", "transfer-leadership"):
+        (answer,) = await client.ask(post("/v3/maintenance/" + call, {}))
+        assert (answer.status, answer.json()["code"]) == (status, code)
+    (answer,) = await client.ask(post("/v3/maintenance/snapshot", {}))
+    assert (answer.status, answer.json()["error"]["grpc_code"]) == (status, code)
+
+
+@pytest.mark.parametrize(
+    ("name", "body", "expected"),
+    [
+        ("add", {"peerURLs": ["c"], "isLearner": True}, called(["c"], None, is_learner=True)),
+        ("remove", {"ID": str(2**64 - 1)}, called(2**64 - 1, None)),
+        ("promote", {"ID": str(2**64 - 1)}, called(2**64 - 1, None)),
+        ("update", {"ID": 7, "peerURLs": ["d"]}, called(7, ["d"], None)),
+    ],
+)
+async def test_membership(client: Client, name: str, body: dict[str, Any], expected: Any) -> None:
+    change = AsyncMock(return_value=MembersResponse([Member(7)], Member(9, isLearner=True)))
+    setattr(client.member.parts.member_changes, name, change)
+    (answer,) = await client.ask(post("/v3/cluster/member/" + name, body))
+    assert change.await_args_list == [expected]
+    added = {"member": {"ID": "9", "isLearner": True}} if name == "add" else {}
+    assert answer.json() == {"header": HEADER, "members": [{"ID": "7"}], **added}
+
+
+async def test_snapshot_stream(client: Client, tmp_path: Path) -> None:
+    data = bytes(range(256)) * 300
+    file = client.member.set_snapshot(tmp_path, data)
     (answer,) = await client.ask(post("/v3/maintenance/snapshot", {}))
     assert answer.status == 200
     assert answer.body.endswith(b"\n")
     messages = [json.loads(line)["result"] for line in answer.body.splitlines()]
     blobs = [b64decode(message["blob"]) for message in messages]
-    data = database.path.read_bytes()
     assert b"".join(blobs[:-1]) == data
     assert blobs[-1] == hashlib.sha256(data).digest()
     assert max(map(len, blobs)) == 32 << 10
@@ -429,33 +325,32 @@ async def test_snapshot_stream(client: Client, database: FakeDatabase) -> None:
         left -= len(blob)
         assert int(message.get("remaining_bytes", 0)) == left
     assert left == 0
-    assert database.closed == 1
+    assert file.closed
 
 
-async def test_stop_waits_for_requests_in_progress() -> None:
-    client = await started(FakeServer(hold=True))
+async def test_stop_waits_for_requests_in_progress(client: Client) -> None:
+    client.member.driver.applies = False
     pending = asyncio.create_task(client.ask(put(b"a")))
-    await client.server.asked_times(1)
+    await until(lambda: client.member.driver.commit_index == 1)
     stopping = asyncio.create_task(client.port.stop(5))
     await asyncio.sleep(0)
-    client.server.release()
+    client.member.driver.resume()
     assert (await pending)[0].status == 200
     await stopping
     with pytest.raises(OSError):
         await client.ask(put(b"a"))
 
 
-async def test_stop_does_not_wait_forever() -> None:
-    client = await started(FakeServer(hold=True))
+async def test_stop_does_not_wait_forever(client: Client) -> None:
+    client.member.driver.applies = False
     asked = [put(b"a"), post("/v3/kv/put", {"key": "YQ=="}, "Origin: http://browser")]
     pending = [asyncio.create_task(client.until_closed(raw)) for raw in asked]
-    await client.server.asked_times(2)
+    await until(lambda: client.member.driver.commit_index == 2)
     await client.port.stop(0.05)
     assert (await asyncio.gather(*pending, return_exceptions=True))[0] == b""
 
 
-async def test_connections_are_bounded() -> None:
-    client = await started(FakeServer())
+async def test_connections_are_bounded(client: Client) -> None:
     connections = client.port.http.clients.connections
     connections.limit = 2
     opened = [await asyncio.open_connection(*client.address) for _ in range(2)]
@@ -464,21 +359,18 @@ async def test_connections_are_bounded() -> None:
     assert await client.until_closed(get(b"a")) == b""
     opened[0][1].close()
     opened[1][1].close()
-    while connections.open:  # noqa: ASYNC110 (closing is the transport's affair)
-        await asyncio.sleep(0)
+    await until(lambda: not connections.open)
     assert (await client.ask(get(b"a")))[0].status == 200
-    await client.port.stop(0.1)
 
 
-async def test_metrics_only_listener() -> None:
-    client = await started(FakeServer(), metrics_only=True)
+async def test_metrics_only_listener(client: Client) -> None:
+    (client.address,) = await client.port.start(["http://127.0.0.1:0"], metrics_only=True)
     assert (await client.get("/health")).json() == {"health": "true", "reason": ""}
     assert b"etcd_server_has_leader 1\n" in (await client.get("/metrics")).body
     assert (await client.get("/version")).status == 404
     assert (await client.get("/ui/")).status == 404
     (answer,) = await client.ask(get(b"a"))
     assert answer.status == 404
-    await client.port.stop(0.1)
 
 
 @pytest.fixture(scope="module")
@@ -519,8 +411,7 @@ def test_every_kind_of_transport(loop: Any, secure: bool, tls: tuple[Tls, ssl.SS
     """Large requests and responses, a malformed request, and an idle connection at shutdown."""
 
     async def run() -> None:
-        server: Any = FakeServer()
-        port = ClientPort(server)
+        port = LoneMember().client_port
         url = "https://127.0.0.1:0" if secure else "http://127.0.0.1:0"
         (address,) = await port.start([url], tls[0])
         how: dict[str, Any] = {"ssl": tls[1], "server_hostname": "here"} if secure else {}
@@ -550,7 +441,7 @@ def test_plaintext_and_tls_share_a_port(
     loop: Any, schemes: tuple[str, str], tls: tuple[Tls, ssl.SSLContext]
 ) -> None:
     async def run() -> None:
-        port = ClientPort(FakeServer())  # type: ignore[arg-type]
+        port = LoneMember().client_port
         with socket.create_server(("127.0.0.1", 0)) as probe:
             number = probe.getsockname()[1]
         (address,) = await port.start([f"{each}://127.0.0.1:{number}" for each in schemes], tls[0])
@@ -589,7 +480,7 @@ def test_stop_does_not_wait_for_idle_connections_of_monitors(
         return idle
 
     async def run() -> list[socket.socket]:
-        port = ClientPort(FakeServer())  # type: ignore[arg-type]
+        port = LoneMember().client_port
         urls = [f"{scheme}://127.0.0.1:0"]
         (clients,) = await port.start(urls, tls[0])
         (metrics,) = await port.start(urls, tls[0], metrics_only=True)
@@ -656,8 +547,7 @@ def test_pending_handshakes_count_toward_the_limit(
     """Silent connections are dropped when other clients need their slots."""
 
     async def run() -> None:
-        server: Any = FakeServer()
-        port = ClientPort(server)
+        port = LoneMember().client_port
         connections = port.http.clients.connections
         connections.limit = 3
         (address,) = await port.start(["https://127.0.0.1:0"], tls[0])

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator
 from functools import partial
 from types import SimpleNamespace
 from typing import Any
@@ -13,16 +13,15 @@ from typing import Any
 import aiohttp
 import pytest
 
-from esker.node.api.errors import NoLeader, UserEmpty
+from esker.node.api.errors import NoLeader
 from esker.node.api.messages import PutRequest
 from esker.node.api.status import CANCELED, OK, UNAVAILABLE
-from esker.node.member.client_port import ClientPort
 from esker.node.services.methods import Credentials
+from tests.unit.node.auth_fixture import ENABLE_AUTH
 from tests.unit.node.duplex_fixture import EchoMethod
-from tests.unit.node.fake_server import FakeServer
 from tests.unit.node.lone_member import LoneMember
 from tests.unit.node.raw_http import get, post
-from tests.unit.node.server.test_server import read_response
+from tests.unit.node.server.http_client import Client, read_response, soon, until
 
 PATH = "/v3/echo"
 WRITTEN_BYTES = 1 << 16
@@ -31,13 +30,11 @@ WRITTEN_BYTES = 1 << 16
 class Streams:
     """A server with an echo on one path. `close` ends the connections of the test."""
 
-    def __init__(self, port: ClientPort, address: tuple[str, int], server: FakeServer) -> None:
-        self.port = port
-        self.address = address
-        self.server = server
+    def __init__(self, client: Client) -> None:
+        self.member, self.port, self.address = client.member, client.port, client.address
         self.echo = EchoMethod()
-        port.routes[PATH] = self.echo.route()
-        self.client = aiohttp.ClientSession(f"http://{address[0]}:{address[1]}")
+        self.port.routes[PATH] = self.echo.route()
+        self.client = aiohttp.ClientSession("http://{}:{}".format(*self.address))
         self.writers: list[asyncio.StreamWriter] = []
 
     async def send(self, raw: bytes) -> asyncio.StreamReader:
@@ -59,25 +56,11 @@ class Streams:
         for writer in self.writers:
             writer.close()
         await self.client.close()
-        await self.port.stop(0.1)
-
-
-async def until(condition: Callable[[], object]) -> None:
-    async with asyncio.timeout(5):
-        while not condition():  # noqa: ASYNC110 (many kinds of conditions)
-            await asyncio.sleep(0.001)
-
-
-async def soon(work: Awaitable[Any]) -> Any:
-    return await asyncio.wait_for(work, 5)
 
 
 @pytest.fixture
-async def streams() -> AsyncIterator[Streams]:
-    server = FakeServer()
-    port = ClientPort(server)  # type: ignore[arg-type]
-    (address,) = await port.start(["http://127.0.0.1:0"])
-    streams = Streams(port, address, server)
+async def streams(client: Client) -> AsyncIterator[Streams]:
+    streams = Streams(client)
     yield streams
     await streams.close()
 
@@ -198,7 +181,7 @@ async def test_a_pipeline_behind_a_watch_is_bounded(streams: Streams) -> None:
     session = await streams.opened()
     streams.sweep(1)
     await until(lambda: session.happened[-1] == "close")
-    assert streams.server.asked == []
+    assert streams.member.methods["KV/Range"].started == 0
 
 
 async def test_errors_of_a_session(streams: Streams) -> None:
@@ -376,11 +359,8 @@ async def test_server_streams_take_a_websocket(streams: Streams) -> None:
 async def test_an_anonymous_snapshot_ends_if_authentication_arrives_first(streams: Streams) -> None:
     """A lagging member may install its cluster's state while it prepares the copy."""
 
-    def identify(_token: str, _name: str) -> None:
-        raise UserEmpty
-
     async def blocks(_request: Any, _caller: Any) -> AsyncIterator[Any]:
-        streams.server.auth.enabled, streams.server.auth.identify = True, identify
+        await streams.member.change(*ENABLE_AUTH)
         yield SimpleNamespace(blob=b"secret")
 
     streams.port.routes["/v3/maintenance/snapshot"].method.handler = blocks

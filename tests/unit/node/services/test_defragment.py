@@ -42,8 +42,7 @@ async def test_a_member_that_is_behind_applies_the_compaction_first() -> None:
     defragmenting = asyncio.create_task(bench.service.defragment(EmptyMessage(), None))
     for _ in range(10):
         await asyncio.sleep(0)
-    member.driver.applies = True
-    member.driver.apply()
+    member.driver.resume()
     await defragmenting
     assert bench.compacted == [3]
 

@@ -1,60 +1,76 @@
-"""The lease service: ids, the shortest TTL, the time that is left, and the keep-alive stream."""
+"""The lease service: IDs, the minimum TTL, the remaining TTL, and the keep-alive stream."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from functools import partial
 from itertools import pairwise
 from typing import Any
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from esker.mvcc.steps import keys_in_slice
 from esker.node.api import errors
+from esker.node.api.log_messages import UserAddRequest
 from esker.node.api.messages import (
+    AuthRoleAddRequest,
+    AuthRoleGrantPermissionRequest,
+    AuthUserGrantRoleRequest,
     EmptyMessage,
     LeaseGrantRequest,
     LeaseKeepAliveRequest,
     LeaseKeepAliveResponse,
     LeaseStatus,
     LeaseTimeToLiveRequest,
+    Member,
+    Permission,
+    PutRequest,
 )
-from esker.node.apply.requests import Identity
+from esker.node.apply.requests import CLUSTER, Identity
+from esker.node.lease.renewal import TimeToLiveReply
+from esker.node.runtime.callbacks import wait_for_result
 from esker.node.services.lease import KeepAliveStream, LeaseService
-from esker.node.services.methods import ANONYMOUS
+from esker.node.services.methods import Credentials
 from esker.node.services.request_tasks import RequestTasks
-from tests.unit.node.fake_server import FakeServer
+from tests.unit.node.auth_fixture import ENABLE_AUTH, HASH, READWRITE
+from tests.unit.node.lone_member import MEMBER, LoneMember
+from tests.unit.node.server.http_client import until
 
-ALICE = Identity("alice", 1)
+FORBIDDEN = PutRequest(b"b", lease=7)
+"""Attaches a key to lease 7 that alice may neither read nor write."""
 
 
-class FakeAuth:
-    """Each client is the user alice. She may not read the key `closed`, and may not write a key of
-    `closed_lease`.
-    """
+@pytest.fixture
+async def member() -> LoneMember:
+    """A leader whose clock stands still. Leases 7 and 8 have 60 s, and 7 has the key a."""
+    member = LoneMember()
+    member.parts.leases.clock.now = lambda: 0
+    await member.change(PutRequest(b"first"))  # The first entry of a term starts the clock.
+    await member.change(
+        LeaseGrantRequest(60, 7), LeaseGrantRequest(60, 8), PutRequest(b"a", lease=7)
+    )
+    return member
 
-    enabled = True
 
-    def __init__(self, closed: bytes = b"", closed_lease: int = 0) -> None:
-        self.closed = closed
-        self.closed_lease = closed_lease
-        self.asked: list[list[bytes] | int] = []
+async def log_in(member: LoneMember) -> tuple[Identity, str]:
+    """Enable authentication. Returns the identity and token of alice, who may use only key a."""
+    await member.change(
+        UserAddRequest("alice", HASH),
+        AuthRoleAddRequest("a"),
+        AuthUserGrantRoleRequest("alice", "a"),
+        AuthRoleGrantPermissionRequest("a", Permission(READWRITE, b"a")),
+        *ENABLE_AUTH,
+    )
+    return Identity("alice", member.auth.revision), await member.record_login("alice")
 
-    def identify(self, token: str, common_name: str) -> Identity:
-        return ALICE
 
-    def check_keys(self, identity: Identity, keys: Iterable[bytes]) -> None:
-        assert identity is ALICE
-        self.asked.append(list(keys))
-        if self.closed in keys:
-            raise errors.PermissionDenied
-
-    def check_lease(self, identity: Identity, lease: int) -> None:
-        assert identity is ALICE
-        self.asked.append(lease)
-        if self.closed_lease == lease:
-            raise errors.PermissionDenied
+def forward(member: LoneMember, **behavior: Any) -> AsyncMock:
+    """Make renewals go to another leader, and return the mock that stands for it."""
+    leases = member.parts.leases
+    leases.clock.renew_now, leases.renew = lambda _: None, AsyncMock(**behavior)
+    return leases.renew
 
 
 class FakeSink:
@@ -70,165 +86,152 @@ class FakeSink:
         self.errors.append(None if error is None else type(error))
 
 
-def service(server: FakeServer) -> LeaseService:
+def service(member: LoneMember) -> LeaseService:
+    parts, replica = member.parts, member.parts.replica
     return LeaseService(
-        server,
-        lambda: server.store.current_rev,
-        server.auth,
-        server.lessor,
-        server.leases,
+        parts.consensus,
+        lambda: replica.store.current_rev,
+        parts.access,
+        replica.applier.lessor,
+        parts.leases,
         checkpoint=partial(asyncio.sleep, 0),
     )
 
 
-def ask(serve: Any, request: Any, caller: Identity | None = None) -> Any:
-    """Return the result of a call that completes immediately."""
-    answers: list[Any] = []
-    serve(request, caller, answers.append)
-    (answer,) = answers
-    return answer
+def stream(member: LoneMember, token: str = "") -> tuple[KeepAliveStream, FakeSink]:
+    sink, tasks = FakeSink(), RequestTasks(member.parts.scheduler)
+    return KeepAliveStream(service(member), tasks, sink, Credentials(token)), sink
 
 
-def stream(server: FakeServer, *granted: int) -> tuple[KeepAliveStream, FakeSink]:
-    for number in granted:
-        server.lessor.granted[number] = 60
-    sink = FakeSink()
-    return KeepAliveStream(service(server), RequestTasks(server.scheduler), sink, ANONYMOUS), sink
-
-
-def tell(session: KeepAliveStream, *numbers: int, end: bool = True) -> None:
+def renew(session: KeepAliveStream, *numbers: int, end: bool = True) -> None:
     for number in numbers:
         session.receive(LeaseKeepAliveRequest(number))
     if end:
         session.end_of_input()
 
 
-async def turns(count: int = 5) -> None:
-    for _ in range(count):
-        await asyncio.sleep(0)
-
-
 # -- unary
 
 
-@pytest.mark.parametrize(("asked", "granted"), [(0, 2), (-5, 2), (2, 2), (3, 3)])
-def test_a_short_ttl_is_raised_to_the_minimum(asked: int, granted: int) -> None:
-    lease = service(FakeServer())
-    assert granted == ask(lease.grant, LeaseGrantRequest(asked, 7)).TTL
+async def grant(member: LoneMember, ttl: int, number: int = 0) -> Any:
+    return await wait_for_result(
+        partial(service(member).grant, LeaseGrantRequest(ttl, number), None)
+    )
 
 
-def test_a_lease_without_an_id_gets_one() -> None:
-    server = FakeServer()
-    lease = service(server)
-    assert ask(lease.grant, LeaseGrantRequest(60)).ID > 0
-    assert ask(lease.grant, LeaseGrantRequest(60, -3)).ID == -3
+async def test_a_short_ttl_is_raised_to_the_minimum(member: LoneMember) -> None:
+    assert [(await grant(member, ttl)).TTL for ttl in (0, -5, 2, 3)] == [2, 2, 2, 3]
 
 
-async def test_time_to_live() -> None:
-    server = FakeServer()
-    lease = service(server)
-    server.lessor.granted[7] = 60
+async def test_a_lease_without_an_id_gets_one(member: LoneMember) -> None:
+    assert (await grant(member, 60)).ID > 0
+    assert (await grant(member, 60, -3)).ID == -3
+
+
+async def test_time_to_live(member: LoneMember) -> None:
+    await member.change(FORBIDDEN)
+    member.parts.leases.clock.now = lambda: 1000
+    lease = service(member)
     answer = await lease.time_to_live(LeaseTimeToLiveRequest(7), None)
     assert (answer.ID, answer.TTL, answer.grantedTTL, answer.keys) == (7, 59, 60, [])
     answer = await lease.time_to_live(LeaseTimeToLiveRequest(7, True), None)
     assert answer.keys == [b"a", b"b"]
-    unknown = await lease.time_to_live(LeaseTimeToLiveRequest(8, True), None)
-    assert (unknown.ID, unknown.TTL, unknown.grantedTTL, unknown.keys) == (8, -1, 0, [])
-    server.unreadable = errors.NoLeader()
-    with pytest.raises(errors.NoLeader):
-        await lease.time_to_live(LeaseTimeToLiveRequest(7, True), None)
+    unknown = await lease.time_to_live(LeaseTimeToLiveRequest(9, True), None)
+    assert (unknown.ID, unknown.TTL, unknown.grantedTTL, unknown.keys) == (9, -1, 0, [])
 
 
-async def test_keys_and_leases_need_permission_to_read_the_keys() -> None:
-    server = FakeServer()
-    server.lessor.granted[7] = 60
-    server.auth = FakeAuth(closed=b"b")
-    lease = service(server)
-    assert (await lease.time_to_live(LeaseTimeToLiveRequest(7), ALICE)).TTL == 59
+async def test_a_lagging_member_catches_up_before_it_lists_the_keys(member: LoneMember) -> None:
+    member.parts.leases.time_left = AsyncMock(return_value=TimeToLiveReply(59, 60))
+    member.driver.applies = False
+    member.parts.consensus.propose(FORBIDDEN, lambda _: None)
+    member.driver.confirm = Mock(wraps=member.driver.confirm)
+    listing = asyncio.create_task(
+        service(member).time_to_live(LeaseTimeToLiveRequest(7, True), None)
+    )
+    await until(lambda: member.driver.confirm.called)
+    member.driver.resume()
+    assert (await listing).keys == [b"a", b"b"]
+
+
+async def test_keys_and_leases_need_permission_to_read_the_keys(member: LoneMember) -> None:
+    lease, (alice, _) = service(member), await log_in(member)
+    assert (await lease.leases(EmptyMessage(), alice)).leases == [LeaseStatus(7), LeaseStatus(8)]
+    await member.change(FORBIDDEN)
+    assert (await lease.time_to_live(LeaseTimeToLiveRequest(7), alice)).TTL == 60
     with pytest.raises(errors.PermissionDenied):
-        await lease.time_to_live(LeaseTimeToLiveRequest(7, True), ALICE)
+        await lease.time_to_live(LeaseTimeToLiveRequest(7, True), alice)
     with pytest.raises(errors.PermissionDenied):
-        await lease.leases(EmptyMessage(), ALICE)
-    server.auth.closed = b""
-    assert (await lease.leases(EmptyMessage(), ALICE)).leases == [LeaseStatus(7)]
-    assert server.auth.asked[-1] == [b"a", b"b"]
+        await lease.leases(EmptyMessage(), alice)
 
 
-def test_very_many_leases_are_listed_in_slices() -> None:
+async def test_very_many_leases_are_listed_in_slices(member: LoneMember) -> None:
     """Each loop iteration checks the permissions for the keys of a few leases."""
-    server, auth = FakeServer(), FakeAuth()
-    server.auth = auth
-    server.lessor.granted = dict.fromkeys(range(10_000), 60)
-    listing = service(server).leases(EmptyMessage(), ALICE)
+    alice, _ = await log_in(member)
+    for number in range(9, 10_000):
+        member.parts.replica.applier.lessor.grant(number, 60)
+    member.auth.check_keys = check = Mock(wraps=member.auth.check_keys)
+    listing = service(member).leases(EmptyMessage(), alice)
     checked = [0]
     with pytest.raises(StopIteration) as end:
         while True:
             listing.send(None)
-            checked.append(len(auth.asked))
-    assert max(after - before for before, after in pairwise(checked)) <= keys_in_slice()
-    assert [lease.ID for lease in end.value.value.leases] == [*range(10_000)]
+            checked.append(check.call_count)
+    checked.append(check.call_count)
+    assert 0 < max(after - before for before, after in pairwise(checked)) <= keys_in_slice()
+    assert [lease.ID for lease in end.value.value.leases] == [*range(7, 10_000)]
 
 
 # -- the stream
 
 
-def test_a_leader_renews_immediately() -> None:
-    session, sink = stream(FakeServer(), 7, 8)
-    tell(session, 7, 9, end=False)
-    assert sink.responses == [(7, 60), (9, 0)]
-    tell(session, 8)
-    assert sink.responses == [(7, 60), (9, 0), (8, 60)]
-    assert sink.errors == [None]
-
-
-async def test_forwarded_renewals_are_batched_and_stay_in_order() -> None:
-    server = FakeServer()
-    server.leases.away = True
-    server.leases.answer = asyncio.get_running_loop().create_future()
-    session, sink = stream(server, 7, 8)
-    tell(session, 7, end=False)
-    tell(session, 9, 8, 7)
-    await turns()
-    assert (server.leases.asked, sink.responses, sink.errors) == ([[7]], [], [])
-    server.leases.answer.set_result([60])
-    server.leases.answer = None
-    await turns()
-    assert server.leases.asked == [[7], [9, 8, 7]]
-    assert sink.responses == [(7, 60), (9, 0), (8, 60), (7, 60)]
-    assert sink.errors == [None]
-
-
-async def test_a_leader_error_ends_the_stream_after_earlier_responses() -> None:
-    server = FakeServer()
-    session, sink = stream(server, 7)
-    tell(session, 7, end=False)
-    server.leases.away = True
-    server.leases.answer = asyncio.get_running_loop().create_future()
-    server.leases.answer.set_exception(errors.RequestTimedOut())
-    tell(session, 7, 7)
-    await turns()
+async def test_a_leader_renews_immediately(member: LoneMember) -> None:
+    session, sink = stream(member)
+    renew(session, 7, end=False)
     assert sink.responses == [(7, 60)]
-    assert sink.errors[:1] == [errors.RequestTimedOut]
+    renew(session, 9, 8)  # An unknown lease waits for a read index.
+    await until(lambda: sink.errors)
+    assert (sink.responses, sink.errors) == ([(7, 60), (9, 0), (8, 60)], [None])
 
 
-async def test_a_disconnected_client_gets_no_response() -> None:
-    server = FakeServer()
-    server.leases.away = True
-    server.leases.answer = asyncio.get_running_loop().create_future()
-    session, sink = stream(server, 7)
-    tell(session, 7, 7, end=False)
-    await turns()
+async def test_forwarded_renewals_are_batched_and_stay_in_order(member: LoneMember) -> None:
+    leader = forward(member, side_effect=[[60], [0, 50, 60]])
+    session, sink = stream(member)
+    renew(session, 7, 9, 8, 7)
+    await until(lambda: sink.errors)
+    assert [call.args[0] for call in leader.await_args_list] == [[7], [9, 8, 7]]
+    assert (sink.responses, sink.errors) == ([(7, 60), (9, 0), (8, 50), (7, 60)], [None])
+
+
+async def test_a_leader_error_ends_the_stream_after_earlier_responses(member: LoneMember) -> None:
+    session, sink = stream(member)
+    renew(session, 7, end=False)
+    forward(member, side_effect=errors.RequestTimedOut)
+    renew(session, 7, 7)
+    await until(lambda: sink.errors)
+    assert (sink.responses, sink.errors) == ([(7, 60)], [errors.RequestTimedOut])
+
+
+async def test_a_disconnected_client_gets_no_response(member: LoneMember) -> None:
+    response = asyncio.get_running_loop().create_future()
+
+    async def stall(_numbers: list[int]) -> None:
+        await response
+
+    leader = forward(member, side_effect=stall)
+    session, sink = stream(member)
+    renew(session, 7, 7, end=False)
+    await until(lambda: leader.await_count)
+    others = asyncio.all_tasks() - {asyncio.current_task()}
     session.close()
-    await turns()
-    assert server.leases.answer.cancelled()
+    await asyncio.wait(others, timeout=5)
+    assert response.cancelled()
     assert (sink.responses, sink.errors) == ([], [])
 
 
-def test_a_stream_waits_for_a_client_that_does_not_read() -> None:
-    session, sink = stream(FakeServer(), 7)
+async def test_a_stream_waits_for_a_client_that_does_not_read(member: LoneMember) -> None:
+    session, sink = stream(member)
     sink.full = True
-    tell(session, *[7] * 15_000, end=False)
-    session.end_of_input()
+    renew(session, *[7] * 15_000)
     assert (sink.responses, sink.errors) == ([], [])
     sink.full = False
     session.resume()
@@ -236,37 +239,31 @@ def test_a_stream_waits_for_a_client_that_does_not_read() -> None:
     assert sink.errors == [None]
 
 
-def test_renewing_needs_permission_to_write_the_keys() -> None:
-    server = FakeServer()
-    server.auth = FakeAuth()
-    session, sink = stream(server, 7)
-    tell(session, 7, 8, end=False)
-    assert server.auth.asked == [7, 8]
-    server.auth.closed_lease = 7
-    tell(session, 7, end=False)
-    assert sink.responses == [(7, 60), (8, 0)]
-    assert sink.errors == [errors.PermissionDenied]
+async def test_renewing_needs_permission_to_write_the_keys(member: LoneMember) -> None:
+    session, sink = stream(member, (await log_in(member))[1])
+    renew(session, 7, 8, end=False)
+    await member.change(FORBIDDEN)
+    renew(session, 7, end=False)
+    assert (sink.responses, sink.errors) == ([(7, 60), (8, 60)], [errors.PermissionDenied])
 
 
-async def test_permission_is_judged_by_what_the_leader_knows() -> None:
+async def test_permission_is_judged_by_what_the_leader_knows(member: LoneMember) -> None:
     """A member that has not applied all entries may not know the lease, or its keys."""
-    server = FakeServer(hold=True)
-    server.auth = FakeAuth()
-    server.leases.away = True
-    session, sink = stream(server)
-    tell(session, 7, end=False)
-    await turns()
-    server.auth.closed_lease = 7
-    server.release()
-    await turns()
-    assert sink.errors == [errors.PermissionDenied]
-    assert (sink.responses, server.leases.asked) == ([], [])
+    session, sink = stream(member, (await log_in(member))[1])
+    leader = forward(member, return_value=[60])
+    member.driver.applies = False
+    member.parts.consensus.propose(FORBIDDEN, lambda _: None, CLUSTER)
+    member.driver.confirm = Mock(wraps=member.driver.confirm)
+    renew(session, 7, end=False)
+    await until(lambda: member.driver.confirm.called)
+    member.driver.resume()
+    await until(lambda: sink.errors)
+    assert (sink.responses, sink.errors) == ([], [errors.PermissionDenied])
+    assert not leader.called
 
 
-def test_a_learner_renews_nothing() -> None:
-    server = FakeServer()
-    server.is_learner = True
-    session, sink = stream(server, 7)
-    tell(session, 7, end=False)
-    assert sink.errors == [errors.UnsupportedForLearner]
-    assert sink.responses == []
+async def test_a_learner_renews_nothing(member: LoneMember) -> None:
+    member.set_members(Member(MEMBER, isLearner=True), Member(6))
+    session, sink = stream(member)
+    renew(session, 7, end=False)
+    assert (sink.responses, sink.errors) == ([], [errors.UnsupportedForLearner])

@@ -2,50 +2,31 @@
 
 from __future__ import annotations
 
-from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 
-from esker.node.api.errors import MemberNotFound
-from esker.node.api.messages import EmptyMessage, MemberRequest
-from esker.node.net.peer_rpc import PeerMethod
-from esker.node.services.maintenance import MaintenanceService
-from esker.node.services.member_maintenance import MemberMaintenance
-from tests.unit.node.fake_server import FakeServer
+from esker.node.api.messages import Member
+from tests.unit.node.lone_member import MEMBER, LoneMember
+
+OTHER = 6
 
 
-@pytest.fixture
-def server() -> Any:
-    return FakeServer()
-
-
-def service(server: Any) -> MemberMaintenance:
-    own = MaintenanceService(
-        server,
-        server,
-        server.database,
-        server.histograms,
-        server.space_reports,
-        quota=server.quota,
+@pytest.mark.parametrize("target", [MEMBER, OTHER])
+async def test_the_named_member_serves_the_request(target: int) -> None:
+    members = {number: LoneMember(quota_backend_bytes=number << 20) for number in (MEMBER, OTHER)}
+    for each in members.values():
+        each.parts.database.defragment = AsyncMock()
+    member = members[MEMBER]
+    member.set_members(*map(Member, members))
+    member.parts.transport.call = lambda to, kind, body, _: members[to].peer_rpc.serve(
+        MEMBER, kind, body
     )
-    return MemberMaintenance(server, own, server.other_members)
-
-
-async def test_a_request_for_this_member_is_served_locally(server: Any) -> None:
-    members = service(server)
-    status = await members.status(MemberRequest(server.member_id), None)
-    assert status.dbSizeQuota == server.quota.bytes
-    assert await members.defragment(MemberRequest(server.member_id), None) == EmptyMessage()
-    assert server.other_members.asked == []
-
-
-async def test_a_request_for_another_member_is_forwarded(server: Any) -> None:
-    members = service(server)
-    assert (await members.status(MemberRequest(5), None)).dbSizeQuota == server.quota.bytes
-    assert await members.defragment(MemberRequest(5), None) == EmptyMessage()
-    assert server.other_members.asked == [(5, PeerMethod.STATUS), (5, PeerMethod.DEFRAGMENT)]
-
-
-async def test_an_unknown_member(server: Any) -> None:
-    with pytest.raises(MemberNotFound):
-        await service(server).status(MemberRequest(6), None)
+    await member.start()
+    _, status = await member.ask("/maintenance/member/status", {"ID": target})
+    assert int(status["dbSizeQuota"]) == target << 20
+    assert await member.ask("/maintenance/member/defragment", {"ID": target}) == (200, {})
+    assert [n for n, each in members.items() if each.parts.database.defragment.called] == [target]
+    _, unknown = await member.ask("/maintenance/member/status", {"ID": 7})
+    assert unknown["message"] == "etcdserver: member not found"
+    await member.stop()

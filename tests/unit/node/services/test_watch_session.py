@@ -11,7 +11,7 @@ from esker.mvcc.watch.watcher import Limits
 from esker.node.api.messages import WatchRequest
 from esker.node.api.status import MalformedMessage
 from esker.node.codec.json_codec import decoder
-from tests.unit.node.raw_http import HEADER, b64
+from tests.unit.node.raw_http import b64
 from tests.unit.node.watch_fixture import FakeSink, WatchBench
 
 
@@ -32,7 +32,8 @@ def test_created_then_events() -> None:
     bench.turn()
     assert sink.sends == 1
     (encoded, *_) = sink.encoded()
-    assert json.loads(encoded)["header"] == HEADER | {"revision": "1"}
+    header = {"cluster_id": "17", "member_id": str(2**63 + 5), "raft_term": "3"}
+    assert json.loads(encoded)["header"] == header | {"revision": "1"}
     kv = {"key": "YQ==", "create_revision": "2", "mod_revision": "2", "version": "1"}
     assert sink.results() == [
         {"at": 1, "created": True},

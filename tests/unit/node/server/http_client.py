@@ -1,0 +1,99 @@
+"""A member on a real socket, and a client that sends it raw HTTP."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+from esker.node.api.messages import PutRequest
+from tests.unit.node.lone_member import LoneMember
+
+
+async def until(condition: Callable[[], object]) -> None:
+    async with asyncio.timeout(5):
+        while not condition():  # noqa: ASYNC110 (many kinds of conditions)
+            await asyncio.sleep(0.001)
+
+
+async def soon(work: Awaitable[Any]) -> Any:
+    return await asyncio.wait_for(work, 5)
+
+
+class Answer:
+    """A parsed HTTP response."""
+
+    def __init__(self, status: int, headers: dict[str, str], body: bytes) -> None:
+        self.status = status
+        self.headers = headers
+        self.body = body
+
+    def json(self) -> Any:
+        return json.loads(self.body)
+
+
+async def read_response(reader: asyncio.StreamReader) -> Answer:
+    head = (await reader.readuntil(b"\r\n\r\n")).decode("latin-1").split("\r\n")
+    headers = dict(line.split(": ", 1) for line in head[1:-2])
+    if headers.get("Transfer-Encoding") == "chunked":
+        body = b""
+        while size := int(await reader.readline(), 16):
+            body += await reader.readexactly(size)
+            await reader.readline()
+        await reader.readline()
+    else:
+        body = await reader.readexactly(int(headers.get("Content-Length", 0)))
+    return Answer(int(head[0].split()[1]), headers, body)
+
+
+class Client:
+    """A member, and the means to send it raw HTTP."""
+
+    def __init__(self, member: LoneMember) -> None:
+        self.member, self.port, self.address = member, member.client_port, member.address
+        self._compacting = asyncio.create_task(member.parts.replica.compactor.run())
+
+    async def stop(self) -> None:
+        self._compacting.cancel()
+        await self.member.stop()
+
+    async def ask(self, *pieces: bytes, answers: int = 1) -> list[Answer]:
+        """Send `pieces` on a new connection, and read that many responses."""
+        reader, writer = await asyncio.open_connection(*self.address)
+        try:
+            for piece in pieces:
+                writer.write(piece)
+                if len(pieces) > 1:
+                    await asyncio.sleep(0)
+            return [await asyncio.wait_for(read_response(reader), 5) for _ in range(answers)]
+        finally:
+            writer.close()
+
+    async def get(self, target: str, method: str = "GET", host: str = "x") -> Answer:
+        raw = f"{method} {target} HTTP/1.1\r\nHost: {host}\r\n\r\n".encode()
+        return (await self.ask(raw))[0]
+
+    async def until_closed(self, raw: bytes) -> bytes:
+        reader, writer = await asyncio.open_connection(*self.address)
+        writer.write(raw)
+        try:
+            return await asyncio.wait_for(reader.read(), 5)
+        finally:
+            writer.close()
+
+    async def add_keys(self, count: int, value: bytes) -> None:
+        await self.member.change(*(PutRequest(b"k%05d" % number, value) for number in range(count)))
+
+    @property
+    def calls(self) -> int:
+        """How many RPCs have reached a service."""
+        return sum(method.started for method in self.member.methods.values())
+
+
+async def started(**settings: Any) -> Client:
+    """Start a member that allows every origin, and whose leases do not age."""
+    member = LoneMember(**{"cors": ("*",)} | settings)
+    member.parts.leases.clock.now = lambda: 0
+    await member.start()
+    return Client(member)
