@@ -82,7 +82,7 @@ class FakeSink:
 
 
 class WatchBench:
-    """`put` and `delete` write to the store; `turn` lets the loop run."""
+    """`put` and `delete` write to the store; `run_loop` lets the loop run."""
 
     def __init__(self, limits: Limits | None = None) -> None:
         self.loop = FakeLoop()
@@ -120,7 +120,7 @@ class WatchBench:
         sink = sink or FakeSink()
         return WatchSession(self.auth, self.watches, sink, Credentials(token)), sink
 
-    def turn(self) -> None:
+    def run_loop(self) -> None:
         while self.watches.store.behind:
             self.watches.store.catch_up()
         self.loop.run()

@@ -71,9 +71,9 @@ class FakeLoop:
         self.soon.append((work, arguments))
 
     def run(self) -> int:
-        turns = 0
+        iterations = 0
         while self.soon:
             work, arguments = self.soon.pop(0)
             work(*arguments)
-            turns += 1
-        return turns
+            iterations += 1
+        return iterations

@@ -20,7 +20,7 @@ from tests.unit.node.server.connection_fixture import FakeTransport
 
 ACK = END_STREAM = 1
 END_HEADERS = 4
-TURNS = 30
+ITERATIONS = 30
 """Enough loop iterations for a member to respond to any request in these tests."""
 
 
@@ -154,15 +154,15 @@ class Wire:
 
     async def read(self) -> list[Frame]:
         """Let the member work, and return the frames that it has written."""
-        for _ in range(TURNS):
+        for _ in range(ITERATIONS):
             await asyncio.sleep(0)
         return self.frames()
 
     async def headers(self) -> list[dict[str, str]]:
         return [each.value for each in await self.read() if each.kind == "HEADERS"]
 
-    async def answer(self) -> tuple[int, str]:
-        """Return the code and the text with which the only call has ended."""
+    async def status(self) -> tuple[int, str]:
+        """Return the status code and message of the only call."""
         (trailers,) = [each for each in await self.headers() if "grpc-status" in each]
         return int(trailers["grpc-status"]), trailers.get("grpc-message", "")
 

@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 
 from esker.node.api.messages import PutRequest
-from tests.unit.node.lone_member import LoneMember
+from tests.unit.node.lone_member import TERM, LoneMember
 
 
 async def until(condition: Callable[[], object]) -> None:
@@ -21,7 +21,7 @@ async def soon(work: Awaitable[Any]) -> Any:
     return await asyncio.wait_for(work, 5)
 
 
-class Answer:
+class Response:
     """A parsed HTTP response."""
 
     def __init__(self, status: int, headers: dict[str, str], body: bytes) -> None:
@@ -33,7 +33,7 @@ class Answer:
         return json.loads(self.body)
 
 
-async def read_response(reader: asyncio.StreamReader) -> Answer:
+async def read_response(reader: asyncio.StreamReader) -> Response:
     head = (await reader.readuntil(b"\r\n\r\n")).decode("latin-1").split("\r\n")
     headers = dict(line.split(": ", 1) for line in head[1:-2])
     if headers.get("Transfer-Encoding") == "chunked":
@@ -44,7 +44,7 @@ async def read_response(reader: asyncio.StreamReader) -> Answer:
         await reader.readline()
     else:
         body = await reader.readexactly(int(headers.get("Content-Length", 0)))
-    return Answer(int(head[0].split()[1]), headers, body)
+    return Response(int(head[0].split()[1]), headers, body)
 
 
 class Client:
@@ -58,19 +58,19 @@ class Client:
         self._compacting.cancel()
         await self.member.stop()
 
-    async def ask(self, *pieces: bytes, answers: int = 1) -> list[Answer]:
-        """Send `pieces` on a new connection, and read that many responses."""
+    async def ask(self, *pieces: bytes, count: int = 1) -> list[Response]:
+        """Send `pieces` on a new connection, and read `count` responses."""
         reader, writer = await asyncio.open_connection(*self.address)
         try:
             for piece in pieces:
                 writer.write(piece)
                 if len(pieces) > 1:
                     await asyncio.sleep(0)
-            return [await asyncio.wait_for(read_response(reader), 5) for _ in range(answers)]
+            return [await asyncio.wait_for(read_response(reader), 5) for _ in range(count)]
         finally:
             writer.close()
 
-    async def get(self, target: str, method: str = "GET", host: str = "x") -> Answer:
+    async def get(self, target: str, method: str = "GET", host: str = "x") -> Response:
         raw = f"{method} {target} HTTP/1.1\r\nHost: {host}\r\n\r\n".encode()
         return (await self.ask(raw))[0]
 
@@ -95,5 +95,6 @@ async def started(**settings: Any) -> Client:
     """Start a member that allows every origin, and whose leases do not age."""
     member = LoneMember(**{"cors": ("*",)} | settings)
     member.parts.leases.clock.now = lambda: 0
+    member.parts.leases.clock.term_applied(TERM)  # Raft begins a term with an empty entry.
     await member.start()
     return Client(member)

@@ -10,6 +10,7 @@ import threading
 from collections.abc import AsyncIterator
 from importlib import import_module
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -18,7 +19,7 @@ from esker.node.server.connections import READ_TIMEOUT_SECONDS, WRITE_TIMEOUT_SE
 from tests.unit.node.lone_member import LoneMember
 from tests.unit.node.raw_http import HEADER, b64, get, post, put
 from tests.unit.node.server.grpc_wire import PUT, PUT_PATH, Wire, call
-from tests.unit.node.server.http_client import Answer, Client, read_response, soon, started, until
+from tests.unit.node.server.http_client import Client, Response, read_response, soon, started, until
 from tests.unit.node.server.test_streams import UPGRADE
 
 CHUNKED = b"POST /v3/kv/put HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n"
@@ -42,7 +43,7 @@ class Link:
         (connection,) = self.connections.open
         return connection
 
-    async def ask(self, raw: bytes, count: int = 1) -> list[Answer]:
+    async def ask(self, raw: bytes, count: int = 1) -> list[Response]:
         self.writer.write(raw)
         return [await soon(read_response(self.reader)) for _ in range(count)]
 
@@ -137,7 +138,7 @@ async def test_an_empty_body_needs_no_length(link: Link) -> None:
         (get(b""), 400, 3),
         (post("/v3/kv/range", b"{"), 400, 3),
         (post("/v3/lease/revoke", {"ID": 9}), 404, 5),
-        (post("/v3/kv/compaction", {"revision": 99}), 400, 11),
+        (post("/v3/kv/compaction", {"revision": 99, "physical": True}), 400, 11),
         (post("/v3/nothing", {}), 404, 5),
         (b"DELETE /v3/kv/range HTTP/1.1\r\nHost: x\r\n\r\n", 501, 12),
     ],
@@ -164,6 +165,17 @@ async def test_a_disconnect_cancels_the_call_and_the_pipeline(link: Link) -> Non
     link.driver.resume()  # This runs inside apply, so it must not raise.
     assert link.driver.commit_index == 1
     assert not link.connections.open
+
+
+@pytest.mark.usefixtures("no_time")
+async def test_input_that_waits_to_be_parsed_is_dropped_with_its_connection(link: Link) -> None:
+    connection = link.connection
+    connection.data_received(put(b"a", b"x" * 100_000))
+    connection.transport.abort()
+    connection._aiohttp = parser = Mock(wraps=connection._aiohttp)
+    connection.data_received(b"late")  # The TLS layer can still deliver buffered input.
+    await until(lambda: not link.connections.open)
+    assert not parser.data_received.called
 
 
 async def test_a_bug_in_a_handler_is_logged_and_returns_500(

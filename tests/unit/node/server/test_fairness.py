@@ -56,20 +56,20 @@ async def test_expensive_calls_are_spread_over_loop_iterations(path: str, messag
     member.driver.confirms = False
     busy, other = Wire(member), Wire(member)
     busy.send(b"".join(call(stream, path, message) for stream in range(1, 101, 2)))
-    answered, other_at = 0, None
-    for turn in range(1000):
+    completed, other_at = 0, None
+    for iteration in range(1000):
         await asyncio.sleep(0)
-        if turn >= 60:  # All calls have begun, so one round confirms nearly all reads.
+        if iteration >= 60:  # All calls have begun, so one round confirms nearly all reads.
             member.driver.confirm()
-        answered += (more := ended(busy.frames()))
+        completed += (more := ended(busy.frames()))
         assert more <= 2
         if more and other_at is None:
             other.send(call(1, path, message))
-            other_at = answered
+            other_at = completed
         if ended(other.frames()):
-            assert answered < other_at + 10
+            assert completed < other_at + 10
             other_at = -1
-    assert (answered, other_at) == (50, -1)
+    assert (completed, other_at) == (50, -1)
 
 
 @pytest.mark.usefixtures("no_time")

@@ -133,8 +133,8 @@ async def test_a_transaction_inside_a_transaction(client: GrpcClient) -> None:
     response = await client.call(
         "etcdserverpb.KV/Txn", m.TxnRequest(success=[inner]), m.TxnResponse
     )
-    (answer,) = response.responses
-    assert [each.response_put.header.revision for each in answer.response_txn.responses] == [2]
+    (nested,) = response.responses
+    assert [each.response_put.header.revision for each in nested.response_txn.responses] == [2]
 
 
 async def test_unknown_methods(client: GrpcClient) -> None:
@@ -148,8 +148,8 @@ async def test_unknown_methods(client: GrpcClient) -> None:
 
 
 async def test_errors_have_etcds_codes_and_texts(client: GrpcClient) -> None:
-    refused = await client.error("etcdserverpb.KV/Put", m.PutRequest())
-    assert refused == (grpc.StatusCode.INVALID_ARGUMENT, "etcdserver: key is not provided")
+    error = await client.error("etcdserverpb.KV/Put", m.PutRequest())
+    assert error == (grpc.StatusCode.INVALID_ARGUMENT, "etcdserver: key is not provided")
     large = m.PutRequest(b"a", bytes(2_200_000))
     code, text = await client.error("etcdserverpb.KV/Put", large)
     assert code == grpc.StatusCode.RESOURCE_EXHAUSTED
@@ -188,7 +188,7 @@ async def test_a_watch(client: GrpcClient) -> None:
 
 async def test_health(client: GrpcClient) -> None:
     path = "grpc.health.v1.Health/Check"
-    answer = await client.call(path, m.HealthCheckRequest(), m.HealthCheckResponse)
-    assert answer.status == m.ServingStatus.SERVING
-    refused = await client.error(path, m.HealthCheckRequest("etcdserverpb.KV"))
-    assert refused == (grpc.StatusCode.NOT_FOUND, "unknown service")
+    response = await client.call(path, m.HealthCheckRequest(), m.HealthCheckResponse)
+    assert response.status == m.ServingStatus.SERVING
+    error = await client.error(path, m.HealthCheckRequest("etcdserverpb.KV"))
+    assert error == (grpc.StatusCode.NOT_FOUND, "unknown service")

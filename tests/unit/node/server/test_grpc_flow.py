@@ -110,7 +110,7 @@ async def test_a_stream_that_nobody_reads_holds_up_no_other(member: LoneMember) 
         wire.protocol.resume_writing()
     assert backlog(wire, 1) < 2 * MIB
     wire.send(call(3, RANGE_PATH, m.RangeRequest(b"00", count_only=True)))
-    assert await wire.answer() == (0, "")
+    assert await wire.status() == (0, "")
     keys = []
     for _ in range(30):
         wire.send(window(0, MIB), window(1, MIB))
@@ -128,7 +128,7 @@ async def test_a_stream_that_nobody_reads_holds_up_no_other(member: LoneMember) 
 async def test_unread_streams_share_their_large_events(
     member: LoneMember, sizes: list[int]
 ) -> None:
-    """A busy member gives a stream several events at once. A copy of the large events for each of
+    """A busy member gives a stream several events together. A copy of the large events for each of
     the 50 streams would take 25 MB, and a separate piece for each tiny event 6 MB.
     """
     wire = Wire(member, CLOSED_WINDOWS)
@@ -169,7 +169,7 @@ async def test_unread_responses_time_out(member: LoneMember) -> None:
 async def test_calls_without_a_response_count_as_canceled(member: LoneMember) -> None:
     wire = Wire(member)
     wire.send(call(1, PUT_PATH, PUT), frame(Kind.RST_STREAM, 0, 1, CANCEL), call(3, PUT_PATH, PUT))
-    assert await wire.answer() == (0, "")
+    assert await wire.status() == (0, "")
     wire.send(call(5, PUT_PATH, PUT), begin(7, PUT_PATH))
     wire.protocol.connection_lost(None)
     await wire.read()
@@ -217,7 +217,7 @@ async def test_a_slow_reader_gets_its_whole_response(member: LoneMember) -> None
         wire.site.connections.sweep(begun + second)
         wire.send(window(1, 1000))
         await asyncio.sleep(0)
-    assert await wire.answer() == (0, "")
+    assert await wire.status() == (0, "")
 
 
 # -- requests
@@ -257,7 +257,7 @@ async def test_the_size_of_a_transaction_follows_max_txn_ops() -> None:
     wire.send(begin(1, "etcdserverpb.KV/Txn"))
     wire.send(*(frame(Kind.DATA, 0, 1, body[at : at + 16384]) for at in range(0, len(body), 16384)))
     wire.send(frame(Kind.DATA, END_STREAM, 1))
-    assert await wire.answer() == (0, "")
+    assert await wire.status() == (0, "")
 
 
 async def test_a_client_that_ignores_the_window_of_a_stream(member: LoneMember) -> None:
@@ -267,7 +267,7 @@ async def test_a_client_that_ignores_the_window_of_a_stream(member: LoneMember) 
         wire.send(frame(Kind.DATA, 0, 1, bytes(16384)))
     assert ("RST_STREAM", 1, "FLOW_CONTROL_ERROR", 0) in await wire.read()
     wire.send(call(3, PUT_PATH, PUT))
-    assert await wire.answer() == (0, "")
+    assert await wire.status() == (0, "")
 
 
 # -- abuse
@@ -312,7 +312,7 @@ async def test_floods_end_their_connection(member: LoneMember, name: str) -> Non
     assert last.value[1] == CALM and last.value[2].startswith(text)
     assert wire.transport.ended
     other.send(call(1, PUT_PATH, PUT))
-    assert await other.answer() == (0, "")
+    assert await other.status() == (0, "")
 
 
 @pytest.mark.usefixtures("no_time")
@@ -339,7 +339,7 @@ async def test_a_get_works_beside_10100_watch_streams(member: LoneMember) -> Non
     wire = Wire(member)
     await send_burst(wire, (begin(stream, WATCH_PATH) for stream in range(1, 20_200, 2)))
     wire.send(call(20_201, RANGE_PATH, m.RangeRequest(b"a")))
-    assert await wire.answer() == (0, "")
+    assert await wire.status() == (0, "")
 
 
 @pytest.mark.parametrize("path", [WATCH_PATH, PUT_PATH])
@@ -350,7 +350,7 @@ async def test_a_burst_of_cancellations_keeps_the_connection(member: LoneMember,
     resets = [frame(Kind.RST_STREAM, 0, stream, CANCEL) for stream in streams]
     await send_burst(wire, [*resets, *resets, *(window(stream, 100) for stream in streams)])
     wire.send(call(6001, PUT_PATH, PUT))
-    assert await wire.answer() == (0, "")
+    assert await wire.status() == (0, "")
     assert member.parts.watches.store.status().streams == 0
 
 
@@ -377,10 +377,10 @@ async def test_a_busy_connection_does_not_delay_the_others(member: LoneMember) -
     other.send(call(1, PUT_PATH, PUT))
     while not other.frames():  # noqa: ASYNC110 (there is no event to wait for)
         await asyncio.sleep(0)
-    answered = len({each.stream for each in busy.frames() if each.kind == "DATA"})
-    assert answered < 500
-    while answered < 2000:
-        answered += len({each.stream for each in await busy.read() if each.kind == "DATA"})
+    completed = len({each.stream for each in busy.frames() if each.kind == "DATA"})
+    assert completed < 500
+    while completed < 2000:
+        completed += len({each.stream for each in await busy.read() if each.kind == "DATA"})
     await busy.read()
     assert busy.transport.reading
 
@@ -395,4 +395,4 @@ async def test_max_concurrent_streams_is_enforced(member: LoneMember) -> None:
     assert wire.frames() == [Frame("RST_STREAM", 5, "REFUSED_STREAM")]
     wire.send(frame(Kind.RST_STREAM, 0, 1, CANCEL))
     wire.send(frame(Kind.HEADERS, END_HEADERS | END_STREAM, 7, block(head(PUT_PATH))))
-    assert await wire.answer() == (2, "EOF")
+    assert await wire.status() == (2, "EOF")

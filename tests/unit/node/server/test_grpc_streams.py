@@ -80,9 +80,9 @@ async def test_watchers_are_created_in_the_order_of_the_requests(member: LoneMem
         {"at": 2, "created": True, "watch_id": "7"},
         {"at": 2, "created": True, "watch_id": "1"},
     ]
-    refused, first = others[2:]
-    assert refused.pop("cancel_reason").startswith("mvcc: duplicate watch ID")
-    assert refused == {"at": 2, "created": True, "canceled": True, "watch_id": "-1"}
+    rejected, first = others[2:]
+    assert rejected.pop("cancel_reason").startswith("mvcc: duplicate watch ID")
+    assert rejected == {"at": 2, "created": True, "canceled": True, "watch_id": "-1"}
     assert first == {"at": 2, "events": [event("YQ==", "MQ==", 2)]}
 
 
@@ -168,7 +168,7 @@ async def test_a_stream_that_needs_a_leader(member: LoneMember) -> None:
     for path in (WATCH_PATH, KEEP_ALIVE_PATH):
         wire = Wire(member)
         wire.send(begin(1, path, hasleader="true"), data(1, m.LeaseKeepAliveRequest(7)))
-        assert await wire.answer() == (14, "etcdserver: no leader")
+        assert await wire.status() == (14, "etcdserver: no leader")
 
 
 async def test_a_stream_keeps_its_messages_and_its_end_during_an_election() -> None:
@@ -190,18 +190,18 @@ async def test_a_stream_keeps_its_messages_and_its_end_during_an_election() -> N
 
 async def test_an_open_stream_of_renewals_survives_an_election(member: LoneMember) -> None:
     """If such a stream ends with `no leader`, etcd's Go client gives up the leases, and so the
-    locks, of every caller that has asked for a leader.
+    locks, of every caller that requires a leader.
     """
     await member.change(m.LeaseGrantRequest(60, 7))
-    renewal, answer = data(1, m.LeaseKeepAliveRequest(7)), {"at": 1, "ID": "7", "TTL": "60"}
+    renewal, response = data(1, m.LeaseKeepAliveRequest(7)), {"at": 1, "ID": "7", "TTL": "60"}
     wire = Wire(member)
     wire.send(begin(1, KEEP_ALIVE_PATH, hasleader="true"), renewal)
-    assert await wire.responses(m.LeaseKeepAliveResponse) == [answer]
+    assert await wire.responses(m.LeaseKeepAliveResponse) == [response]
     leader, member.driver.leader = member.driver.leader, 0
     wire.send(renewal)
     assert await wire.headers() == []
     member.driver.leader = leader
-    assert await wire.responses(m.LeaseKeepAliveResponse) == [answer]
+    assert await wire.responses(m.LeaseKeepAliveResponse) == [response]
 
 
 @pytest.mark.parametrize(
@@ -215,18 +215,18 @@ async def test_an_open_stream_of_renewals_survives_an_election(member: LoneMembe
 async def test_a_stream_that_needs_a_leader_ends_after_a_long_time_without_one(
     member: LoneMember, path: str, message: Any
 ) -> None:
-    needy, patient = Wire(member), Wire(member)
-    needy.send(begin(1, path, hasleader="true"), data(1, message))
-    patient.send(begin(1, path), data(1, message))
-    await needy.read()
-    await patient.read()
+    strict, lenient = Wire(member), Wire(member)
+    strict.send(begin(1, path, hasleader="true"), data(1, message))
+    lenient.send(begin(1, path), data(1, message))
+    await strict.read()
+    await lenient.read()
     member.driver.leader = 0
     member.client_port.sweep()
-    assert await needy.read() == []
+    assert await strict.read() == []
     member.parts.consensus.leaderless = True
     member.client_port.sweep()
-    assert await needy.answer() == (14, "etcdserver: no leader")
-    assert await patient.read() == []
+    assert await strict.status() == (14, "etcdserver: no leader")
+    assert await lenient.read() == []
 
 
 async def test_many_streams_without_a_leader_end_over_several_iterations(

@@ -85,7 +85,7 @@ async def test_frames_without_a_request(member: LoneMember) -> None:
     wire.send(goaway + unknown + priority + frame(Kind.SETTINGS, ACK, 0) + window(0, 9))
     assert wire.frames() == []
     wire.send(call(1, PUT_PATH, PUT))
-    assert await wire.answer() == (0, "")
+    assert await wire.status() == (0, "")
 
 
 @pytest.mark.parametrize(
@@ -130,8 +130,8 @@ async def test_frames_without_a_request(member: LoneMember) -> None:
 async def test_errors_that_end_the_connection(member: LoneMember, sent: bytes, code: str) -> None:
     wire = Wire(member)
     wire.send(sent)
-    kind, _, (_, told, _), _ = wire.frames()[-1]
-    assert (kind, told) == ("GOAWAY", code)
+    kind, _, (_, reason, _), _ = wire.frames()[-1]
+    assert (kind, reason) == ("GOAWAY", code)
     assert wire.transport.ended
 
 
@@ -151,7 +151,7 @@ async def test_errors_that_end_one_stream(member: LoneMember, sent: bytes, code:
     wire.send(begin(1, WATCH_PATH), sent)
     assert wire.frames() == [Frame("RST_STREAM", 1, code)]
     wire.send(call(3, PUT_PATH, PUT))
-    assert await wire.answer() == (0, "")
+    assert await wire.status() == (0, "")
 
 
 # -- requests and responses
@@ -160,8 +160,8 @@ async def test_errors_that_end_one_stream(member: LoneMember, sent: bytes, code:
 async def test_a_put_byte_by_byte(member: LoneMember) -> None:
     wire = Wire(member)
     wire.send(*[bytes([byte]) for byte in call(1, PUT_PATH, PUT)])
-    answer, response, trailers = await wire.read()
-    assert answer == ("HEADERS", 1, {":status": "200", "content-type": "application/grpc"}, 4)
+    headers, response, trailers = await wire.read()
+    assert headers == ("HEADERS", 1, {":status": "200", "content-type": "application/grpc"}, 4)
     assert decoded(response.value[5:], m.PutResponse) == {"at": 2}
     assert trailers == ("HEADERS", 1, {"grpc-status": "0"}, END_HEADERS | END_STREAM)
 
@@ -177,7 +177,7 @@ async def test_a_request_in_many_frames(member: LoneMember) -> None:
         frame(Kind.DATA, 0, 1, body[3:]),
         frame(Kind.DATA, END_STREAM, 1),
     )
-    assert await wire.answer() == (0, "")
+    assert await wire.status() == (0, "")
 
 
 @pytest.mark.parametrize("kind", ["application/grpc+proto", "application/grpc;charset=utf-8"])
@@ -185,8 +185,8 @@ async def test_the_response_echoes_the_content_type(member: LoneMember, kind: st
     wire = Wire(member)
     wire.send(call(1, PUT_PATH, PUT, content_type=kind))
     wire.send(call(3, PUT_PATH, m.PutRequest(), content_type=kind))
-    answers = [each for each in await wire.headers() if ":status" in each]
-    assert [answer["content-type"] for answer in answers] == [kind, kind]
+    responses = [each for each in await wire.headers() if ":status" in each]
+    assert [response["content-type"] for response in responses] == [kind, kind]
 
 
 REJECTED_HEADERS: list[tuple[str, dict[str, str | bytes], str, int, str]] = [
@@ -206,35 +206,35 @@ REJECTED_HEADERS: list[tuple[str, dict[str, str | bytes], str, int, str]] = [
 ]
 
 
-@pytest.mark.parametrize("refused", REJECTED_HEADERS, ids=lambda refused: refused[-1])
+@pytest.mark.parametrize("case", REJECTED_HEADERS, ids=lambda case: case[-1])
 async def test_rejected_headers(
-    member: LoneMember, refused: tuple[str, dict[str, str | bytes], str, int, str]
+    member: LoneMember, case: tuple[str, dict[str, str | bytes], str, int, str]
 ) -> None:
     """The second request hits the header cache."""
-    path, headers, status, code, text = refused
+    path, headers, status, code, text = case
     wire = Wire(member)
     wire.send(frame(Kind.HEADERS, END_HEADERS | END_STREAM, 1, b"\x20" + block(head("a/B"))))
     await wire.read()
     for stream in (3, 5):
         wire.send(frame(Kind.HEADERS, END_HEADERS, stream, block(head(path, **headers))))
-        answer, reset = await wire.read()
-        assert answer.flags == END_HEADERS | END_STREAM
-        assert answer.value[":status"] == status
-        assert answer.value["content-type"] == "application/grpc"
-        assert answer.value["grpc-status"] == str(code)
-        assert text in answer.value["grpc-message"]
+        response, reset = await wire.read()
+        assert response.flags == END_HEADERS | END_STREAM
+        assert response.value[":status"] == status
+        assert response.value["content-type"] == "application/grpc"
+        assert response.value["grpc-status"] == str(code)
+        assert text in response.value["grpc-message"]
         assert reset == ("RST_STREAM", stream, "NO_ERROR", 0)
 
 
 async def test_an_invalid_timeout_does_not_poison_the_header_cache(member: LoneMember) -> None:
     wire = Wire(member)
     wire.send(frame(Kind.HEADERS, END_HEADERS | END_STREAM, 1, b"\x20" + block(head("a/B"))))
-    answers = []
+    codes = []
     for number, timeout in enumerate(["never", "5S", "x", "", "7S"]):
         await wire.read()
         wire.send(call(2 * number + 3, PUT_PATH, PUT, grpc_timeout=timeout))
-        answers.append((await wire.answer())[0])
-    assert answers == [INTERNAL, 0, INTERNAL, 0, 0]
+        codes.append((await wire.status())[0])
+    assert codes == [INTERNAL, 0, INTERNAL, 0, 0]
 
 
 COMPRESSED = b"\1" + len(gzip.compress(b"", mtime=0)).to_bytes(4) + gzip.compress(b"", mtime=0)
@@ -265,8 +265,8 @@ async def test_the_messages_of_a_call(
 ) -> None:
     wire = Wire(member)
     wire.send(begin(1, PUT_PATH, grpc_encoding=encoding), frame(Kind.DATA, END_STREAM, 1, body))
-    told = await wire.answer()
-    assert told[0] == code and told[1].startswith(text)
+    status = await wire.status()
+    assert status[0] == code and status[1].startswith(text)
 
 
 @pytest.mark.parametrize(("depth", "code"), [(49, 0), (51, 13), (20_000, 13)])
@@ -281,19 +281,19 @@ async def test_nested_transactions(member: LoneMember, depth: int, code: int) ->
     wire = Wire(member)
     wire.send(begin(1, "etcdserverpb.KV/Txn"), *(frame(Kind.DATA, 0, 1, each) for each in pieces))
     wire.send(frame(Kind.DATA, END_STREAM, 1))
-    assert (await wire.answer())[0] == code
+    assert (await wire.status())[0] == code
     wire.send(call(3, PUT_PATH, PUT))
-    assert await wire.answer() == (0, "")
+    assert await wire.status() == (0, "")
 
 
 async def test_an_oversized_message_is_rejected_at_its_prefix(member: LoneMember) -> None:
     wire = Wire(member)
     wire.send(begin(1, PUT_PATH), frame(Kind.DATA, 0, 1, b"\0\0\x21\x91\xc8"))
-    answer, reset = await wire.read()
-    assert answer.value["grpc-message"].endswith("(2200008 vs. 2097152)")
+    response, reset = await wire.read()
+    assert response.value["grpc-message"].endswith("(2200008 vs. 2097152)")
     assert reset == ("RST_STREAM", 1, "NO_ERROR", 0)
     wire.send(frame(Kind.DATA, END_STREAM, 1, b"too late"), call(3, PUT_PATH, PUT))
-    assert await wire.answer() == (0, "")
+    assert await wire.status() == (0, "")
 
 
 # -- time limits and the end of a call
@@ -308,9 +308,13 @@ async def test_time_limits(member: LoneMember) -> None:
     wire.sweep(1)
     assert await wire.read() == []
     wire.sweep(3)
-    told = {"grpc-status": "4", "grpc-message": "context deadline exceeded"}
-    answer = {":status": "200", "content-type": "application/grpc", **told}
-    assert [each[1:3] for each in await wire.read()] == [(1, answer), (5, answer), (5, "NO_ERROR")]
+    trailers = {"grpc-status": "4", "grpc-message": "context deadline exceeded"}
+    response = {":status": "200", "content-type": "application/grpc", **trailers}
+    assert [each[1:3] for each in await wire.read()] == [
+        (1, response),
+        (5, response),
+        (5, "NO_ERROR"),
+    ]
     member.driver.confirm()
     assert [each.stream for each in await wire.read()] == [3, 3, 3]
 
@@ -351,17 +355,17 @@ async def test_trailers_of_a_call_that_has_ended_are_ignored(member: LoneMember)
     """The client sent them before it saw the rejection. Its other calls must continue."""
     wire = Wire(member)
     wire.send(begin(1, "no.Such/Method"))
-    assert (await wire.answer())[0] == 12
+    assert (await wire.status())[0] == 12
     wire.send(frame(Kind.HEADERS, END_HEADERS | END_STREAM, 1, block({"a": "b"})))
     wire.send(call(3, PUT_PATH, PUT))
-    assert await wire.answer() == (0, "")
+    assert await wire.status() == (0, "")
 
 
 async def test_names_that_are_not_utf8_stay_different(member: LoneMember) -> None:
     wire = Wire(member)
     for stream, name in ((1, b"r\xff"), (3, b"r\xfe")):
         wire.send(call(stream, "etcdserverpb.Auth/RoleAdd", b"\n\x02" + name))
-        assert await wire.answer() == (0, "")
+        assert await wire.status() == (0, "")
     assert member.auth.store.roles() == ["r\\xfe", "r\\xff"]
 
 

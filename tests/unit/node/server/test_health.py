@@ -110,8 +110,8 @@ async def test_ready_checks_one_by_one(member: LoneMember, health: Health) -> No
 async def test_single_checks(member: LoneMember, health: Health) -> None:
     member.set_members(Member(MEMBER, isLearner=True), Member(6))
     assert await health.report("readyz", only="serializable_read") == (True, "ok\n")
-    told = await health.report("livez", only="serializable_read", verbose=True)
-    assert told == (True, "[+]serializable_read ok\nok\n")
+    report = await health.report("livez", only="serializable_read", verbose=True)
+    assert report == (True, "[+]serializable_read ok\nok\n")
     failed = await health.report("readyz", only="non_learner")
     assert failed is not None
     assert not failed.ok

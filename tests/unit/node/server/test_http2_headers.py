@@ -66,7 +66,7 @@ async def test_a_malformed_request_resets_only_its_stream(name: str) -> None:
         assert await wire.read() == [Frame("RST_STREAM", stream, "PROTOCOL_ERROR")]
     assert member.driver.commit_index == 0
     wire.send(call(5, PUT_PATH, PUT, content_length=str(len(prefixed(PUT)))))
-    assert await wire.answer() == (0, "")
+    assert await wire.status() == (0, "")
 
 
 @pytest.mark.parametrize("trailers", [{":path": "/"}, {"A": "b"}])
@@ -87,7 +87,7 @@ async def test_a_smaller_header_table_is_acknowledged_in_the_next_block() -> Non
     wire = Wire(LoneMember(), PREFACE + settings(HEADER_TABLE_SIZE=0))
     wire.decoder.max_allowed_table_size = 0
     wire.send(call(1, PUT_PATH, PUT))
-    assert await wire.answer() == (0, "")
+    assert await wire.status() == (0, "")
 
 
 async def test_long_values_are_neither_echoed_nor_kept_as_labels() -> None:

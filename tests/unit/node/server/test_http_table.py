@@ -8,7 +8,7 @@ import pytest
 
 from esker.node.server.routes import PATHS as PATHS_OF
 from tests.unit.node.raw_http import post
-from tests.unit.node.server.http_client import Answer, Client, started
+from tests.unit.node.server.http_client import Client, Response, started
 
 
 def paths(version: str = "/v3/") -> list[str]:
@@ -19,11 +19,13 @@ def paths(version: str = "/v3/") -> list[str]:
 PATHS = paths()
 
 
-async def ask_all(client: Client, method: str, targets: list[str], *headers: str) -> list[Answer]:
+async def send_all(
+    client: Client, method: str, targets: list[str], *headers: str
+) -> list[Response]:
     """Pipeline one request per target."""
     more = "".join(f"{header}\r\n" for header in ("Host: here", *headers))
     raw = "".join(f"{method} {target} HTTP/1.1\r\n{more}\r\n" for target in targets)
-    return await client.ask(raw.encode(), answers=len(targets))
+    return await client.ask(raw.encode(), count=len(targets))
 
 
 def test_the_alias_has_every_call() -> None:
@@ -34,14 +36,14 @@ def test_the_alias_has_every_call() -> None:
 @pytest.mark.parametrize("version", ["/v3/", "/v3beta/"])
 @pytest.mark.parametrize("method", ["GET", "PUT", "DELETE", "PATCH"])
 async def test_every_call_is_a_post(client: Client, method: str, version: str) -> None:
-    for answer in await ask_all(client, method, paths(version)):
-        assert answer.status == 501
-        assert answer.json() == {
+    for response in await send_all(client, method, paths(version)):
+        assert response.status == 501
+        assert response.json() == {
             "error": "Method Not Allowed",
             "message": "Method Not Allowed",
             "code": 12,
         }
-        assert answer.headers["Content-Type"] == "application/json"
+        assert response.headers["Content-Type"] == "application/json"
 
 
 @pytest.mark.parametrize("method", ["POST", "GET"])
@@ -49,29 +51,29 @@ async def test_no_call_has_a_trailing_slash_or_another_prefix(client: Client, me
     wrong = [path + "/" for path in PATHS]
     wrong += [path.replace("/v3/", "/v3//") for path in PATHS]
     wrong += [path.upper().replace("/V3/", "/v3/") for path in PATHS]
-    for answer in await ask_all(client, method, wrong, "Content-Length: 0"):
-        assert (answer.status, answer.json()["code"]) == (404, 5)
+    for response in await send_all(client, method, wrong, "Content-Length: 0"):
+        assert (response.status, response.json()["code"]) == (404, 5)
     alpha = [path.replace("/v3/", "/v3alpha/") for path in PATHS]
-    for answer in await ask_all(client, method, alpha, "Content-Length: 0"):
-        assert answer.status == 404
+    for response in await send_all(client, method, alpha, "Content-Length: 0"):
+        assert response.status == 404
 
 
 async def test_options_succeeds_on_every_path(client: Client) -> None:
-    asked = [*PATHS, "/", "/nothing", "/health", "/version", "/metrics", "/v3"]
-    for answer in await ask_all(client, "OPTIONS", asked, "Origin: http://browser"):
-        assert (answer.status, answer.body) == (200, b"")
-        assert answer.headers["Access-Control-Allow-Origin"] == "*"
-        assert answer.headers["Access-Control-Allow-Methods"] == "POST, GET, OPTIONS, PUT, DELETE"
-        assert "Content-Type" not in answer.headers
-        assert answer.headers["Access-Control-Allow-Headers"]
+    targets = [*PATHS, "/", "/nothing", "/health", "/version", "/metrics", "/v3"]
+    for response in await send_all(client, "OPTIONS", targets, "Origin: http://browser"):
+        assert (response.status, response.body) == (200, b"")
+        assert response.headers["Access-Control-Allow-Origin"] == "*"
+        assert response.headers["Access-Control-Allow-Methods"] == "POST, GET, OPTIONS, PUT, DELETE"
+        assert "Content-Type" not in response.headers
+        assert response.headers["Access-Control-Allow-Headers"]
 
 
 async def test_the_host_whitelist_covers_every_path() -> None:
     client = await started(host_whitelist=("good.example",))
-    asked = [*PATHS, "/", "/nothing", "/health", "/version", "/metrics", "/v3"]
+    targets = [*PATHS, "/", "/nothing", "/health", "/version", "/metrics", "/v3"]
     for method in ("POST", "GET", "OPTIONS"):
-        for answer in await ask_all(client, method, asked, "Content-Length: 0"):
-            assert answer.status == 421
+        for response in await send_all(client, method, targets, "Content-Length: 0"):
+            assert response.status == 421
     assert client.calls == 0
     await client.stop()
 
@@ -81,21 +83,21 @@ async def test_the_host_whitelist_covers_every_path() -> None:
     ["application/json", "text/plain", "application/x-www-form-urlencoded", "x", "a/b; c=\xe9", ""],
 )
 async def test_the_content_type_is_ignored(client: Client, kind: str) -> None:
-    asked = post("/v3/kv/range", {"key": "YQ=="}, f"Content-Type: {kind}")
-    (answer,) = await client.ask(asked)
-    assert (answer.status, answer.headers["Content-Type"]) == (200, "application/json")
-    assert json.loads(answer.body)["header"]
+    request = post("/v3/kv/range", {"key": "YQ=="}, f"Content-Type: {kind}")
+    (response,) = await client.ask(request)
+    assert (response.status, response.headers["Content-Type"]) == (200, "application/json")
+    assert json.loads(response.body)["header"]
 
 
 async def test_bytes_after_the_message_are_ignored(client: Client) -> None:
-    (answer,) = await client.ask(post("/v3/kv/range", b'{"key":"YQ=="} junk'))
-    assert answer.status == 200
+    (response,) = await client.ask(post("/v3/kv/range", b'{"key":"YQ=="} junk'))
+    assert response.status == 200
 
 
 async def test_oversized_headers_are_rejected(client: Client) -> None:
     for header in ("X-Long: " + "a" * 9000, "a" * 9000 + ": x"):
-        answer = await client.until_closed(post("/v3/kv/range", {"key": "YQ=="}, header))
-        assert answer.split(b" ", 2)[1] == b"400"
+        response = await client.until_closed(post("/v3/kv/range", {"key": "YQ=="}, header))
+        assert response.split(b" ", 2)[1] == b"400"
     line = f"POST /v3/kv/range?{'a' * 9000} HTTP/1.1\r\nHost: x\r\n\r\n"
     assert (await client.until_closed(line.encode())).split(b" ", 2)[1] == b"400"
     assert client.calls == 0

@@ -154,7 +154,7 @@ async def test_overhead_beyond_the_budget_closes_the_heaviest_connection(kind: s
     await heavy.read()
     assert (heavy.transport.closed, light.transport.closed) == ("abort", "")
     light.send(call(3, PUT_PATH, PUT))
-    assert await light.answer() == (0, "")
+    assert await light.status() == (0, "")
     for wire in (heavy, light):
         wire.protocol.connection_lost(None)
     await light.read()
@@ -240,14 +240,14 @@ async def test_a_failed_range_takes_no_memory(member: LoneMember) -> None:
     parts = member.parts
     budget = parts.budget
 
-    async def asked(meanwhile: Callable[[], Any]) -> tuple[int, Any]:
+    async def read_during(meanwhile: Callable[[], Any]) -> tuple[int, Any]:
         request = {**EVERYTHING, "revision": parts.replica.store.current_rev}
-        asking = asyncio.create_task(member.ask("/kv/range", request))
+        reading = asyncio.create_task(member.ask("/kv/range", request))
         await until(lambda: budget.data > MIB)
         meanwhile()
-        answer: tuple[int, Any] = await asking
+        response: tuple[int, Any] = await reading
         await until(lambda: budget.data == 0)
-        return answer
+        return response
 
     def compact() -> None:
         parts.consensus.propose(PutRequest(b"x", b""), lambda _: None)
@@ -255,10 +255,10 @@ async def test_a_failed_range_takes_no_memory(member: LoneMember) -> None:
             CompactionRequest(parts.replica.store.current_rev + 1), lambda _: None
         )
 
-    status, answer = await asked(compact)
-    assert (status, answer["code"]) == (400, 11)
-    status, answer = await asked(lambda: setattr(parts.replica, "installing", True))
-    assert answer["message"] == "etcdserver: leader changed"
+    status, response = await read_during(compact)
+    assert (status, response["code"]) == (400, 11)
+    status, response = await read_during(lambda: setattr(parts.replica, "installing", True))
+    assert response["message"] == "etcdserver: leader changed"
 
 
 @pytest.mark.parametrize("revision", [1, 9999])
@@ -270,8 +270,8 @@ async def test_a_txn_that_names_a_missing_revision_fails_after_a_long_compare(
     compare = {"key": b64(b"k00"), "target": "VALUE", "result": "NOT_EQUAL", "value": ""}
     read = {"request_range": {"key": b64(b"k00"), "revision": revision}}
     async with asyncio.timeout(10):
-        status, answer = await member.ask("/kv/txn", {"compare": [compare], "success": [read]})
-    assert (status, answer["code"]) == (400, 11)
+        status, response = await member.ask("/kv/txn", {"compare": [compare], "success": [read]})
+    assert (status, response["code"]) == (400, 11)
 
 
 async def test_a_stalled_response_makes_way_for_a_waiting_read(member: LoneMember) -> None:
@@ -281,8 +281,8 @@ async def test_a_stalled_response_makes_way_for_a_waiting_read(member: LoneMembe
         await until(lambda: budget.data > 19_000_000)
         with ask_and_read_nothing(member):
             await until(lambda: any(account.waiters for account in budget.waiting))
-            status, answer = await member.ask("/kv/range", EVERYTHING | {"keys_only": True})
-            assert (status, len(answer["kvs"]), budget.evictions_total) == (200, 40, 0)
+            status, response = await member.ask("/kv/range", EVERYTHING | {"keys_only": True})
+            assert (status, len(response["kvs"]), budget.evictions_total) == (200, 40, 0)
             while not budget.evictions_total:
                 for _ in range(STALL_SECONDS + 1):
                     budget.sweep()

@@ -24,9 +24,9 @@ async def member() -> AsyncIterator[LoneMember]:
     await member.stop()
 
 
-async def told(member: LoneMember, row: Row, **headers: str) -> tuple[int, str]:
-    status, answer = await member.ask(row.path, row.body, **headers)
-    error = answer.get("error", "")
+async def outcome(member: LoneMember, row: Row, **headers: str) -> tuple[int, str]:
+    status, response = await member.ask(row.path, row.body, **headers)
+    error = response.get("error", "")
     return status, error["message"] if isinstance(error, dict) else error
 
 
@@ -34,26 +34,26 @@ async def told(member: LoneMember, row: Row, **headers: str) -> tuple[int, str]:
 async def test_every_route_rejects_the_request(member: LoneMember, row: Row) -> None:
     member.driver.leader = 0
     for way in ({}, {"Connection": "close"}):
-        assert await told(member, row, Grpc_Metadata_hasleader="true", **way) == NO_LEADER
+        assert await outcome(member, row, Grpc_Metadata_hasleader="true", **way) == NO_LEADER
 
 
 async def test_a_client_without_the_header_is_served(member: LoneMember) -> None:
     read = Row(None, "/kv/range", {"key": "YQ==", "serializable": True})  # type: ignore[arg-type]
-    assert await told(member, read, Grpc_Metadata_hasleader="true") == (200, "")
+    assert await outcome(member, read, Grpc_Metadata_hasleader="true") == (200, "")
     member.driver.leader = 0
     for headers in ({}, {"Grpc_Metadata_hasleader": "TRUE"}, {"Grpc_Metadata_hasleader": ""}):
-        assert await told(member, read, **headers) == (200, "")
+        assert await outcome(member, read, **headers) == (200, "")
 
 
 async def test_an_election_without_a_winner_ends_with_the_error(member: LoneMember) -> None:
     read = Row(None, "/kv/range", {"key": "YQ==", "serializable": True})  # type: ignore[arg-type]
     member.parts.consensus.sweep()
     member.driver.leader, member.driver.confirms = 0, False
-    assert await told(member, read, Grpc_Metadata_hasleader="true") == NO_LEADER
-    await asyncio.sleep(0.01)
+    assert await outcome(member, read, Grpc_Metadata_hasleader="true") == NO_LEADER
+    await asyncio.sleep(0.01)  # A timer can fire slightly early.
     assert not member.parts.consensus.electing, "the request has not waited"
     member.driver.confirm()  # A leader's late confirmation must not cause a second response.
-    assert await told(member, read) == (200, "")
+    assert await outcome(member, read) == (200, "")
 
 
 async def test_after_the_election_a_request_waits_for_the_entry_of_its_token() -> None:
@@ -62,7 +62,7 @@ async def test_after_the_election_a_request_waits_for_the_entry_of_its_token() -
     results: list[object] = []
     member.parts.consensus.after_election(results.append)
     member.driver.leader = 5
-    await asyncio.sleep(0.1)
+    await asyncio.sleep(0.1)  # The election timeout passes.
     assert results == []
     member.driver.confirm()
     assert results == [None]

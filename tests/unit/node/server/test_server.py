@@ -80,7 +80,7 @@ def from_a_page(path: str, body: Any) -> bytes:
     return post(path, body, "Origin: http://browser")
 
 
-def patient(path: str, body: Any) -> bytes:
+def expecting_continue(path: str, body: Any) -> bytes:
     return post(path, body, "Expect: 100-continue")
 
 
@@ -100,20 +100,22 @@ def old(path: str, body: Any) -> bytes:
     return post(path, body).replace(b"HTTP/1.1", b"HTTP/1.0")
 
 
-WAYS = [plain, from_a_page, patient, in_chunks, last, old]
+WAYS = [plain, from_a_page, expecting_continue, in_chunks, last, old]
 
 
 async def test_the_response_does_not_depend_on_how_the_request_is_framed() -> None:
     clients = [await started() for _ in WAYS]
     for call in CALLS:
-        answers = []
+        responses = []
         for way, client in zip(WAYS, clients, strict=True):
-            *interim, answer = await client.ask(way(*call), answers=2 if way is patient else 1)
-            assert [each.status for each in interim] == [100] * (way is patient)
+            *interim, response = await client.ask(
+                way(*call), count=2 if way is expecting_continue else 1
+            )
+            assert [each.status for each in interim] == [100] * (way is expecting_continue)
             for name in ("Date", "Connection"):
-                answer.headers.pop(name, None)
-            answers.append((answer.status, answer.headers, answer.body))
-        assert answers == [answers[0]] * len(WAYS), call
+                response.headers.pop(name, None)
+            responses.append((response.status, response.headers, response.body))
+        assert responses == [responses[0]] * len(WAYS), call
     counted = [
         {method.name: (method.started, method.handled) for method in client.port.counters.methods}
         for client in clients
@@ -164,7 +166,7 @@ def test_a_pipeline_split_anywhere_matches_separate_requests(
         stream = b"".join(raws)
         edges = sorted({0, len(stream), *(cut % len(stream) for cut in cuts)})
         pieces = [stream[a:b] for a, b in pairwise(edges)]
-        got = await piped.ask(*pieces, answers=len(raws))
+        got = await piped.ask(*pieces, count=len(raws))
         expected = [(await single.ask(raw))[0] for raw in raws]
         assert [(a.status, a.body) for a in got] == [(a.status, a.body) for a in expected]
         await piped.stop()
@@ -177,8 +179,12 @@ def test_a_pipeline_split_anywhere_matches_separate_requests(
     "path", ["/v3/nothing", "/v3/kv/range/", "/v3/", "/v3/lock/", "/v3/election/lead"]
 )
 async def test_unknown_calls(client: Client, path: str) -> None:
-    (answer,) = await client.ask(post(path, {}))
-    assert (answer.status, answer.json()["code"], answer.json()["message"]) == (404, 5, "Not Found")
+    (response,) = await client.ask(post(path, {}))
+    assert (response.status, response.json()["code"], response.json()["message"]) == (
+        404,
+        5,
+        "Not Found",
+    )
 
 
 async def test_endpoints_outside_the_api(client: Client) -> None:
@@ -192,60 +198,60 @@ async def test_endpoints_outside_the_api(client: Client) -> None:
     assert version["etcdserver"].replace(".", "").isdigit()
     assert version == version | {"etcdcluster": "3.7.0", "storage": "3.7.0"}
     assert version["esker"].startswith("0."), "and our own, beside what clients look for"
-    refused = await client.get("/version", "POST")
-    assert (refused.status, refused.headers["Allow"]) == (405, "GET")
+    rejected = await client.get("/version", "POST")
+    assert (rejected.status, rejected.headers["Allow"]) == (405, "GET")
     assert (await client.get("/debug/vars")).json()["mvcc.revision"] == 1
 
 
 @pytest.mark.parametrize("path", ["/health", "/version", "/debug/vars", "/livez"])
 async def test_pages_reject_head_requests(client: Client, path: str) -> None:
     assert (await client.get(path)).status == 200
-    answer = await client.until_closed(
+    response = await client.until_closed(
         f"HEAD {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n".encode()
     )
-    assert answer.startswith(b"HTTP/1.1 405")
-    assert b"Allow: GET\r\n" in answer
+    assert response.startswith(b"HTTP/1.1 405")
+    assert b"Allow: GET\r\n" in response
 
 
 async def test_content_encoding_is_ignored(client: Client) -> None:
-    (answer,) = await client.ask(post("/v3/kv/range", {"key": "YQ=="}, "Content-Encoding: gzip"))
-    assert answer.status == 200
+    (response,) = await client.ask(post("/v3/kv/range", {"key": "YQ=="}, "Content-Encoding: gzip"))
+    assert response.status == 200
 
 
 @pytest.mark.parametrize("body", [b"{", b"[]", b"1"])
 async def test_a_server_stream_rejects_a_malformed_request(client: Client, body: bytes) -> None:
-    (answer,) = await client.ask(post("/v3/maintenance/snapshot", body))
-    assert (answer.status, answer.json()["code"]) == (400, 3)
+    (response,) = await client.ask(post("/v3/maintenance/snapshot", body))
+    assert (response.status, response.json()["code"]) == (400, 3)
 
 
 async def test_the_query_is_ignored(client: Client) -> None:
-    (answer,) = await client.ask(post("/v3/kv/range?pretty=true", {"key": "YQ=="}))
-    assert answer.status == 200
+    (response,) = await client.ask(post("/v3/kv/range?pretty=true", {"key": "YQ=="}))
+    assert response.status == 200
 
 
 async def test_host_whitelist() -> None:
     client = await started(host_whitelist=("good.example",))
     assert (await client.get("/version", host="evil.example")).status == 421
     assert (await client.get("/version", host="Good.example:2379")).status == 200
-    (answer,) = await client.ask(get(b"a"))
-    assert answer.status == 421
-    (answer,) = await client.ask(get(b"a").replace(b"here", b"good.example"))
-    assert answer.status == 200
+    (response,) = await client.ask(get(b"a"))
+    assert response.status == 421
+    (response,) = await client.ask(get(b"a").replace(b"here", b"good.example"))
+    assert response.status == 200
     for broken in (b"[", b"good.example]", b"[::1", "\u2100".encode()):
-        (answer,) = await client.ask(get(b"a").replace(b"here", broken))
-        assert answer.status == 421, broken
+        (response,) = await client.ask(get(b"a").replace(b"here", broken))
+        assert response.status == 421, broken
     await client.stop()
 
 
 async def test_bodies_beyond_the_limit(client: Client) -> None:
     announced = put(b"a").replace(b"Content-Length: ", b"Content-Length: 9999999")
-    (answer,) = await client.ask(announced)
-    assert (answer.status, answer.json()["code"]) == (429, 8)
-    assert answer.json()["message"].startswith("grpc: received message larger than max (9999999")
+    (response,) = await client.ask(announced)
+    assert (response.status, response.json()["code"]) == (429, 8)
+    assert response.json()["message"].startswith("grpc: received message larger than max (9999999")
     chunk = b"186a0\r\n" + b" " * 100_000 + b"\r\n"
     head = b"POST /v3/kv/put HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n"
-    (answer,) = await client.ask(head, *[chunk] * 45)
-    assert answer.status == 429
+    (response,) = await client.ask(head, *[chunk] * 45)
+    assert response.status == 429
 
 
 async def test_large_ranges_either_way(client: Client) -> None:
@@ -270,8 +276,8 @@ async def test_maintenance_calls(client: Client) -> None:
         ("hashkv", {"revision": 5}, {"header": HEADER | {"revision": "8"}, **hashed}),
         ("transfer-leadership", {"targetID": str(MEMBER)}, {}),
     ):
-        (answer,) = await client.ask(post(path + call, request))
-        assert (answer.status, answer.json()) == (200, expected)
+        (response,) = await client.ask(post(path + call, request))
+        assert (response.status, response.json()) == (200, expected)
     histograms = parts.histograms
     assert (observations(histograms.defragment), observations(histograms.hash_rev)) == (1, 1)
 
@@ -285,16 +291,20 @@ async def test_maintenance_errors(client: Client, error: Exception, status: int,
     parts.database.defragment = parts.database.hash = parts.database.hash_kv = fail
     parts.database.open_snapshot = parts.consensus.transfer_leadership = fail
     for call in ("defragment", "hash", "hashkv", "transfer-leadership"):
-        (answer,) = await client.ask(post("/v3/maintenance/" + call, {}))
-        assert (answer.status, answer.json()["code"]) == (status, code)
-    (answer,) = await client.ask(post("/v3/maintenance/snapshot", {}))
-    assert (answer.status, answer.json()["error"]["grpc_code"]) == (status, code)
+        (response,) = await client.ask(post("/v3/maintenance/" + call, {}))
+        assert (response.status, response.json()["code"]) == (status, code)
+    (response,) = await client.ask(post("/v3/maintenance/snapshot", {}))
+    assert (response.status, response.json()["error"]["grpc_code"]) == (status, code)
 
 
 @pytest.mark.parametrize(
     ("name", "body", "expected"),
     [
-        ("add", {"peerURLs": ["c"], "isLearner": True}, called(["c"], None, is_learner=True)),
+        (
+            "add",
+            {"peerURLs": ["c"], "is_learner": False, "isLearner": True},
+            called(["c"], None, is_learner=True),
+        ),
         ("remove", {"ID": str(2**64 - 1)}, called(2**64 - 1, None)),
         ("promote", {"ID": str(2**64 - 1)}, called(2**64 - 1, None)),
         ("update", {"ID": 7, "peerURLs": ["d"]}, called(7, ["d"], None)),
@@ -303,19 +313,19 @@ async def test_maintenance_errors(client: Client, error: Exception, status: int,
 async def test_membership(client: Client, name: str, body: dict[str, Any], expected: Any) -> None:
     change = AsyncMock(return_value=MembersResponse([Member(7)], Member(9, isLearner=True)))
     setattr(client.member.parts.member_changes, name, change)
-    (answer,) = await client.ask(post("/v3/cluster/member/" + name, body))
+    (response,) = await client.ask(post("/v3/cluster/member/" + name, body))
     assert change.await_args_list == [expected]
     added = {"member": {"ID": "9", "isLearner": True}} if name == "add" else {}
-    assert answer.json() == {"header": HEADER, "members": [{"ID": "7"}], **added}
+    assert response.json() == {"header": HEADER, "members": [{"ID": "7"}], **added}
 
 
 async def test_snapshot_stream(client: Client, tmp_path: Path) -> None:
     data = bytes(range(256)) * 300
     file = client.member.set_snapshot(tmp_path, data)
-    (answer,) = await client.ask(post("/v3/maintenance/snapshot", {}))
-    assert answer.status == 200
-    assert answer.body.endswith(b"\n")
-    messages = [json.loads(line)["result"] for line in answer.body.splitlines()]
+    (response,) = await client.ask(post("/v3/maintenance/snapshot", {}))
+    assert response.status == 200
+    assert response.body.endswith(b"\n")
+    messages = [json.loads(line)["result"] for line in response.body.splitlines()]
     blobs = [b64decode(message["blob"]) for message in messages]
     assert b"".join(blobs[:-1]) == data
     assert blobs[-1] == hashlib.sha256(data).digest()
@@ -343,8 +353,8 @@ async def test_stop_waits_for_requests_in_progress(client: Client) -> None:
 
 async def test_stop_does_not_wait_forever(client: Client) -> None:
     client.member.driver.applies = False
-    asked = [put(b"a"), post("/v3/kv/put", {"key": "YQ=="}, "Origin: http://browser")]
-    pending = [asyncio.create_task(client.until_closed(raw)) for raw in asked]
+    requests = [put(b"a"), post("/v3/kv/put", {"key": "YQ=="}, "Origin: http://browser")]
+    pending = [asyncio.create_task(client.until_closed(raw)) for raw in requests]
     await until(lambda: client.member.driver.commit_index == 2)
     await client.port.stop(0.05)
     assert (await asyncio.gather(*pending, return_exceptions=True))[0] == b""
@@ -369,8 +379,8 @@ async def test_metrics_only_listener(client: Client) -> None:
     assert b"etcd_server_has_leader 1\n" in (await client.get("/metrics")).body
     assert (await client.get("/version")).status == 404
     assert (await client.get("/ui/")).status == 404
-    (answer,) = await client.ask(get(b"a"))
-    assert answer.status == 404
+    (response,) = await client.ask(get(b"a"))
+    assert response.status == 404
 
 
 @pytest.fixture(scope="module")
@@ -418,18 +428,18 @@ def test_every_kind_of_transport(loop: Any, secure: bool, tls: tuple[Tls, ssl.SS
         reader, writer = await asyncio.open_connection(*address, **how)
         writer.write(put(b"a", b"x" * 300_000) + get(b"a"))
         for _ in range(2):
-            answer = await asyncio.wait_for(read_response(reader), 5)
-            assert answer.status == 200
-        assert len(answer.json()["kvs"][0]["value"]) == 400_000
+            response = await asyncio.wait_for(read_response(reader), 5)
+            assert response.status == 200
+        assert len(response.json()["kvs"][0]["value"]) == 400_000
         writer.write(b"GET /version HTTP/1.1\r\nHost: x\r\n\r\n")
         assert (await asyncio.wait_for(read_response(reader), 5)).status == 200
-        refused, refused_writer = await asyncio.open_connection(*address, **how)
-        refused_writer.write(b"GET / HTTP/x\r\n\r\n")
-        assert b"400 Bad Request" in await asyncio.wait_for(refused.read(), 5)
+        rejected, rejected_writer = await asyncio.open_connection(*address, **how)
+        rejected_writer.write(b"GET / HTTP/x\r\n\r\n")
+        assert b"400 Bad Request" in await asyncio.wait_for(rejected.read(), 5)
         await asyncio.wait_for(port.stop(3600.0), 5)
         assert await asyncio.wait_for(reader.read(), 5) == b""
         writer.close()
-        refused_writer.close()
+        rejected_writer.close()
 
     with asyncio.Runner(loop_factory=loop) as runner:
         runner.run(run())
@@ -474,9 +484,9 @@ def test_stop_does_not_wait_for_idle_connections_of_monitors(
     def after_page(address: tuple[str, int], path: str) -> socket.socket:
         idle = stack.enter_context(connect(address, tls[1] if scheme == "https" else None))
         idle.sendall(f"GET {path} HTTP/1.1\r\nHost: x\r\n\r\n".encode())
-        with http.client.HTTPResponse(idle) as answer:
-            answer.begin()
-            assert answer.status == 200 and answer.read() and not answer.will_close
+        with http.client.HTTPResponse(idle) as response:
+            response.begin()
+            assert response.status == 200 and response.read() and not response.will_close
         return idle
 
     async def run() -> list[socket.socket]:
@@ -501,7 +511,7 @@ def test_an_idle_grpc_connection_with_a_watch_needs_little_memory(
     scheme: str, kib_max: int, tls: tuple[Tls, ssl.SSLContext]
 ) -> None:
     """`tracemalloc` sees the memory of Python, but not that of OpenSSL. With TLS it also counts
-    uvloop's read buffer of 256 KiB, whose pages take memory only after data have arrived in them.
+    uvloop's read buffer of 256 KiB, whose pages take memory only after data has arrived in them.
     """
     count = 100
 
@@ -552,18 +562,18 @@ def test_pending_handshakes_count_toward_the_limit(
         connections.limit = 3
         (address,) = await port.start(["https://127.0.0.1:0"], tls[0])
         how: dict[str, Any] = {"ssl": tls[1], "server_hostname": "here"}
-        # They wait in the backlog until the loop has its turn.
+        # They wait in the backlog until the next loop iteration.
         silent = [socket.create_connection(address) for _ in range(30)]
-        spoken = []
+        active = []
         for _ in range(3):
             reader, writer = await asyncio.open_connection(*address, **how)
             writer.write(get(b"a"))
             assert (await read_response(reader)).status == 200
             assert len(connections.open) + connections.listeners[0].pending <= 3
-            spoken.append(writer)
+            active.append(writer)
         with pytest.raises(OSError):
             await asyncio.open_connection(*address, **how)
-        for writer in spoken:
+        for writer in active:
             writer.close()
         for connection in silent:
             connection.close()

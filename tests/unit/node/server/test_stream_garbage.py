@@ -47,8 +47,8 @@ async def test_an_ended_stream_leaves_no_garbage(path: str, message: Any, more: 
     member = LoneMember()
     await member.start()
     await member.ask("/kv/put", {"key": "YQ=="})
-    status, answer = await member.ask(path, message, **more)
-    assert status == 200 and "result" in answer
+    status, response = await member.ask(path, message, **more)
+    assert status == 200 and "result" in response
     await member.stop()
     assert parts() == before
 

@@ -111,8 +111,8 @@ async def test_http_1_0_has_no_chunks(streams: Streams) -> None:
     session = await streams.opened()
     await until(lambda: "end" in session.happened)
     session.sink.finish()
-    answer = await soon(reader.read())
-    head, _, body = answer.partition(b"\r\n\r\n")
+    response = await soon(reader.read())
+    head, _, body = response.partition(b"\r\n\r\n")
     assert b"chunked" not in head
     assert body == b'{"result":{"n": 1}}\n{"result":{"n": 2}}\n'
 
@@ -298,7 +298,7 @@ async def test_malformed_frames(streams: Streams) -> None:
 
 
 @pytest.mark.parametrize(
-    ("headers", "protocols", "token", "answered"),
+    ("headers", "protocols", "token", "selected"),
     [
         ({"Authorization": "Bearer one"}, (), "one", None),
         ({}, ("Bearer", "two"), "two", "Bearer"),
@@ -312,12 +312,12 @@ async def test_the_token_of_a_websocket(
     headers: dict[str, str],
     protocols: tuple[str, ...],
     token: str,
-    answered: str | None,
+    selected: str | None,
 ) -> None:
     async with streams.client.ws_connect(PATH, headers=headers, protocols=protocols) as socket:
         session = await streams.opened()
         assert session.credentials.token == token
-        assert socket.protocol == answered
+        assert socket.protocol == selected
 
 
 async def test_a_frame_beyond_the_limit(streams: Streams) -> None:
@@ -347,8 +347,8 @@ async def test_server_streams_take_a_websocket(streams: Streams) -> None:
     snapshot.frame = lambda message: b'{"result":%d}\n' % message.number
     async with streams.client.ws_connect("/v3/maintenance/snapshot") as socket:
         await socket.send_str("{}")
-        heard = [await soon(socket.receive_json()) for _ in range(3)]
-        assert heard == [{"result": 0}, {"result": 1}, {"result": 2}]
+        received = [await soon(socket.receive_json()) for _ in range(3)]
+        assert received == [{"result": 0}, {"result": 1}, {"result": 2}]
         assert (await soon(socket.receive())).type == aiohttp.WSMsgType.CLOSE
     async with streams.client.ws_connect("/v3/maintenance/snapshot") as socket:
         await socket.send_str("[]")
@@ -457,8 +457,8 @@ async def test_a_flood_of_frames_yields_to_the_event_loop(
 
 async def test_a_websocket_is_not_read_while_its_client_does_not_read(streams: Streams) -> None:
     """Otherwise the responses would pile up in memory."""
-    question = json.dumps({"text": "x" * 60_000}).encode()
-    frame = b"\x81\xfe" + len(question).to_bytes(2, "big") + bytes(4) + question
+    request = json.dumps({"text": "x" * 60_000}).encode()
+    frame = b"\x81\xfe" + len(request).to_bytes(2, "big") + bytes(4) + request
     reader = await streams.send(UPGRADE)
     session = await streams.opened()
     writer = streams.writers[0]
@@ -471,7 +471,7 @@ async def test_a_websocket_is_not_read_while_its_client_does_not_read(streams: S
     for _ in range(200):
         writer.write(frame)
         await asyncio.sleep(0)
-    await asyncio.sleep(0.05)
+    await asyncio.sleep(0.05)  # A member that kept reading would do so now.
     assert len(session.happened) <= received + 1
     writer.transport.resume_reading()
     async with asyncio.timeout(10):

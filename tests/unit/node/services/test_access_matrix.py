@@ -41,7 +41,7 @@ class Need(Enum):
 
 
 N = Need
-RIGHTS = {
+PERMISSIONS = {
     "plain": {N.NOTHING, N.TOKEN},
     "reader": {N.NOTHING, N.TOKEN, N.READ},
     "writer": {N.NOTHING, N.TOKEN, N.WRITE},
@@ -229,20 +229,20 @@ async def member() -> AsyncIterator[LoneMember]:
     await member.stop()
 
 
-def told(answer: tuple[int, Any]) -> str:
-    """Why a request was not let in, as far as that is a question of who asks; else nothing."""
-    status, body = answer
+def auth_error(response: tuple[int, Any]) -> str:
+    """The authentication or permission error in a response, or an empty string."""
+    status, body = response
     error = body.get("error", body)
     text = error["message"] if isinstance(error, dict) and "message" in error else str(error)
     text = body.get("message", text) + body.get("result", {}).get("cancel_reason", "")
     for reason in (EMPTY, BAD, DENIED):
         if reason in text:
             return reason
-    assert "result" in body or "header" in body or status >= 400, answer
+    assert "result" in body or "header" in body or status >= 400, response
     return ""
 
 
-def asked_by(row: Row, user: str) -> dict[str, Any]:
+def body_for(row: Row, user: str) -> dict[str, Any]:
     return {k: user if v == "<oneself>" else v for k, v in row.body.items()}
 
 
@@ -256,14 +256,14 @@ async def test_permitted_requests_pass(member: LoneMember, row: Row) -> None:
     outcomes = {}
     expected = {}
     for name, token in (("no token", ""), ("bad token", "root.8"), ("forged", "Bearer a.b.c")):
-        outcomes[name] = told(await member.ask(row.path, row.body, token))
+        outcomes[name] = auth_error(await member.ask(row.path, row.body, token))
         expected[name] = BAD if token else EMPTY
     if row.need is Need.NOTHING:
         expected = dict.fromkeys(expected, "")
-    for user, rights in RIGHTS.items():
+    for user, permissions in PERMISSIONS.items():
         token = await member.record_login(user)
-        outcomes[user] = told(await member.ask(row.path, asked_by(row, user), token))
-        expected[user] = "" if row.need in rights else DENIED
+        outcomes[user] = auth_error(await member.ask(row.path, body_for(row, user), token))
+        expected[user] = "" if row.need in permissions else DENIED
     assert outcomes == expected
 
 
@@ -280,13 +280,13 @@ async def test_rejected_requests_change_nothing(member: LoneMember, row: Row) ->
         )
 
     before = state()
-    for user, rights in RIGHTS.items():
-        if row.need in rights:
+    for user, permissions in PERMISSIONS.items():
+        if row.need in permissions:
             continue
-        assert told(
-            await member.ask(row.path, asked_by(row, user), await member.record_login(user))
+        assert auth_error(
+            await member.ask(row.path, body_for(row, user), await member.record_login(user))
         )
-        assert told(await member.ask(row.path, row.body)) or row.need is Need.NOTHING
+        assert auth_error(await member.ask(row.path, row.body)) or row.need is Need.NOTHING
         assert state() == before
     assert state() == before
 
@@ -311,4 +311,4 @@ async def test_keys_are_checked_before_the_user(member: LoneMember, token: str) 
 async def test_no_credentials_are_needed_with_auth_disabled(member: LoneMember, row: Row) -> None:
     for token in ("", "root.8"):
         await member.change(AuthDisableRequest())
-        assert told(await member.ask(row.path, row.body, token)) == ""
+        assert auth_error(await member.ask(row.path, row.body, token)) == ""

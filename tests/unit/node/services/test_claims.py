@@ -1,5 +1,5 @@
 """Locks and elections on a member without peers. A client may leave, and a member may stop, at any
-moment: no key stays behind for which the next clients would wait.
+moment: no key is left that would block later clients.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ from esker.node.services.lock import LockService
 from tests.unit.node.auth_fixture import HASH
 from tests.unit.node.lone_member import LoneMember
 
-TURNS = 12
+ITERATIONS = 12
 """More loop iterations than a claim takes."""
 
 
@@ -58,7 +58,7 @@ def value_of(response: LeaderResponse) -> bytes:
     return response.kv.value
 
 
-async def turns(count: int) -> None:
+async def run_loop(count: int) -> None:
     for _ in range(count):
         await asyncio.sleep(0)
 
@@ -98,34 +98,34 @@ async def holder_and_waiter() -> tuple[LoneMember, LockResponse, asyncio.Task[Lo
     await member.change(LeaseGrantRequest(60, 7), LeaseGrantRequest(60, 8))
     first = await clients.lock(7)
     waiting = asyncio.create_task(clients.lock(8))
-    await turns(TURNS)
+    await run_loop(ITERATIONS)
     return member, first, waiting
 
 
 @pytest.mark.parametrize("lease", [7, 0])
-@pytest.mark.parametrize("after", range(TURNS))
+@pytest.mark.parametrize("after", range(ITERATIONS))
 async def test_a_client_that_leaves_at_any_moment_holds_no_lock(after: int, lease: int) -> None:
     member = LoneMember()
     await member.change(LeaseGrantRequest(60, 7))
     locking = asyncio.create_task(Clients(member).lock(lease))
-    await turns(after)
+    await run_loop(after)
     locking.cancel()
-    await turns(TURNS)
+    await run_loop(ITERATIONS)
     assert member.driver.failed == []
     held = member.parts.replica.store.range(b"m/", b"m0").kvs
     assert len(held) == (not locking.cancelled())
 
 
-@pytest.mark.parametrize("after", range(TURNS + 6))
+@pytest.mark.parametrize("after", range(ITERATIONS + 6))
 async def test_a_client_that_leaves_at_any_moment_has_no_place_in_the_queue(after: int) -> None:
     member = LoneMember()
     clients = Clients(member)
     await member.change(LeaseGrantRequest(60, 7), LeaseGrantRequest(60, 8))
     first = await clients.lock(7)
     waiting = asyncio.create_task(clients.lock(8))
-    await turns(after)
+    await run_loop(after)
     waiting.cancel()
-    await turns(TURNS)
+    await run_loop(ITERATIONS)
     assert waiting.cancelled()
     assert member.driver.failed == []
     assert [kv.key for kv in member.parts.replica.store.range(b"m/", b"m0").kvs] == [first.key]
@@ -165,13 +165,13 @@ async def test_a_claim_without_a_key_is_rejected_before_the_log() -> None:
     await member.change(PutRequest(b"k", b"v"))
     before = member.driver.commit_index
     clients, leader = Clients(member), LeaderKey(b"m", rev=1)
-    for asked in (
+    for pending in (
         clients.proclaim(leader, b"v"),
         clients.elections.resign(ResignRequest(leader), None),
         clients.unlock(b""),
     ):
         with pytest.raises(KeyNotProvided):
-            await asked
+            await pending
     assert member.driver.commit_index == before
 
 
@@ -179,7 +179,7 @@ async def test_a_claim_without_a_key_is_rejected_before_the_log() -> None:
 
 
 @pytest.mark.parametrize("lease", [8, 0])
-@pytest.mark.parametrize("after", range(TURNS + 6))
+@pytest.mark.parametrize("after", range(ITERATIONS + 6))
 async def test_shutdown_fails_waiting_clients_and_deletes_their_keys(
     after: int, lease: int
 ) -> None:
@@ -188,22 +188,22 @@ async def test_shutdown_fails_waiting_clients_and_deletes_their_keys(
     await member.change(LeaseGrantRequest(60, 7), LeaseGrantRequest(60, 8))
     first = await clients.lock(7)
     waiting = asyncio.create_task(clients.lock(lease))
-    await turns(after)
+    await run_loop(after)
     member.parts.watches.stop()
     with pytest.raises(StoppedWaiting):
         await asyncio.wait_for(waiting, 1)
-    await turns(TURNS)
+    await run_loop(ITERATIONS)
     assert member.driver.failed == []
     assert [kv.key for kv in member.parts.replica.store.range(b"m/", b"m0").kvs] == [first.key]
     assert [each.ID for each in member.parts.replica.applier.lessor.all()] == [7, 8]
 
 
-@pytest.mark.parametrize("told_first", [True, False])
-async def test_a_client_that_leaves_while_the_member_stops(told_first: bool) -> None:
+@pytest.mark.parametrize("stop_first", [True, False])
+async def test_a_client_that_leaves_while_the_member_stops(stop_first: bool) -> None:
     member, _, waiting = await holder_and_waiter()
-    for end in (member.parts.watches.stop, waiting.cancel)[:: 1 if told_first else -1]:
+    for end in (member.parts.watches.stop, waiting.cancel)[:: 1 if stop_first else -1]:
         end()
-    await turns(TURNS)
+    await run_loop(ITERATIONS)
     assert waiting.cancelled()
     assert len(member.parts.replica.store.range(b"m/", b"m0").kvs) == 1
 
@@ -213,12 +213,12 @@ async def test_a_member_that_stops_ends_the_streams_of_observers(led: bool) -> N
     member = LoneMember()
     clients = Clients(member)
     await member.change(LeaseGrantRequest(60, 7))
-    heard = clients.observe()
+    leaders = clients.observe()
     if led:
         await clients.campaign(b"one")
-        await anext(heard)
-    following = asyncio.create_task(anext(heard))
-    await turns(TURNS)
+        await anext(leaders)
+    following = asyncio.create_task(anext(leaders))
+    await run_loop(ITERATIONS)
     member.parts.watches.stop()
     with pytest.raises(StoppedWaiting):
         await asyncio.wait_for(following, 1)
@@ -230,20 +230,20 @@ async def test_a_stopping_member_responds_to_waiting_clients(path: str) -> None:
     await member.start()
     if path != "/election/observe":
         await Clients(member).lock(0)
-    asked = asyncio.create_task(member.ask(path, {"name": "bQ=="}))
+    pending = asyncio.create_task(member.ask(path, {"name": "bQ=="}))
     while not member.parts.watches.store.status().streams:  # noqa: ASYNC110 (nothing tells it)
         await asyncio.sleep(0)
     member.parts.watches.stop()
     await member.client_port.stop(grace=3600)
-    status, told = await asked
+    status, response = await pending
     assert status == 500
-    assert "etcdserver: server stopped" in str(told)
+    assert "etcdserver: server stopped" in str(response)
 
 
 # -- users and roles that change while a client waits
 
 
-RIGHTS = Permission(PermissionType.READWRITE, b"m/", b"m0")
+PERMISSION = Permission(PermissionType.READWRITE, b"m/", b"m0")
 GONE = (
     AuthUserDeleteRequest("alice"),
     UserAddRequest("alice", HASH),
@@ -258,7 +258,7 @@ async def guarded() -> LoneMember:
     await member.change(
         *(UserAddRequest(name, HASH) for name in ("root", "alice")),
         AuthRoleAddRequest("m"),
-        AuthRoleGrantPermissionRequest("m", RIGHTS),
+        AuthRoleGrantPermissionRequest("m", PERMISSION),
         AuthUserGrantRoleRequest("root", "root"),
         AuthUserGrantRoleRequest("alice", "m"),
         *(LeaseGrantRequest(60, number) for number in (7, 8)),
@@ -272,7 +272,7 @@ async def test_a_client_keeps_waiting_when_other_roles_change() -> None:
     clients, alice = Clients(member), Identity("alice", member.auth.revision)
     first = await clients.lock(7, alice)
     waiting = asyncio.create_task(clients.lock(8, alice))
-    await turns(TURNS)
+    await run_loop(ITERATIONS)
     await member.change(AuthRoleAddRequest("other"))
     await clients.unlock(first.key, CLUSTER)
     assert (await asyncio.wait_for(waiting, 1)).key == b"m/8"
@@ -289,12 +289,12 @@ async def test_a_user_without_permission_gets_no_lock_and_leaves_no_key(
     clients, alice = Clients(member), Identity("alice", member.auth.revision)
     first = await clients.lock(7, alice)
     waiting = asyncio.create_task(clients.lock(lease, alice))
-    await turns(TURNS)
+    await run_loop(ITERATIONS)
     await member.change(*change)
     await clients.unlock(first.key, CLUSTER)
     with pytest.raises((AuthOldRevision, PermissionDenied)):
         await asyncio.wait_for(waiting, 1)
-    await turns(TURNS)
+    await run_loop(ITERATIONS)
     assert member.parts.replica.store.range(b"m/", b"m0").kvs == []
     await member.stop()
 
@@ -308,11 +308,11 @@ async def test_an_observer_without_permission_gets_no_more_values(
     member = await guarded()
     clients, alice = Clients(member), Identity("alice", member.auth.revision)
     leader = await clients.campaign(b"one", alice)
-    heard = clients.observe(alice)
-    assert value_of(await anext(heard)) == b"one"
+    leaders = clients.observe(alice)
+    assert value_of(await anext(leaders)) == b"one"
     await member.change(*change)
-    following = asyncio.create_task(anext(heard))
-    await turns(TURNS)
+    following = asyncio.create_task(anext(leaders))
+    await run_loop(ITERATIONS)
     await clients.proclaim(leader, b"two", CLUSTER)
     with pytest.raises((AuthOldRevision, PermissionDenied)):
         await asyncio.wait_for(following, 1)
@@ -323,11 +323,11 @@ async def test_an_observer_from_before_authentication_gets_no_more_values() -> N
     await member.change(AuthDisableRequest())
     clients = Clients(member)
     leader = await clients.campaign(b"one")
-    heard = clients.observe()
-    assert value_of(await anext(heard)) == b"one"
+    leaders = clients.observe()
+    assert value_of(await anext(leaders)) == b"one"
     await member.change(AuthEnableRequest())
-    following = asyncio.create_task(anext(heard))
-    await turns(TURNS)
+    following = asyncio.create_task(anext(leaders))
+    await run_loop(ITERATIONS)
     await clients.proclaim(leader, b"two", CLUSTER)
     with pytest.raises(UserEmpty):
         await asyncio.wait_for(following, 1)

@@ -1,4 +1,4 @@
-"""A defragmentation that a client asks for directly after a compaction."""
+"""A defragmentation that a client requests immediately after a compaction."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ class Defragmenting:
         self.compacted.append(self.member.parts.replica.store.compact_rev)
 
 
-async def test_a_member_that_is_behind_applies_the_compaction_first() -> None:
+async def test_a_lagging_member_applies_the_compaction_first() -> None:
     bench = Defragmenting()
     member = bench.member
     await member.change(PutRequest(b"a", b"1"), PutRequest(b"a", b"2"))

@@ -132,10 +132,10 @@ async def test_time_to_live(member: LoneMember) -> None:
     await member.change(FORBIDDEN)
     member.parts.leases.clock.now = lambda: 1000
     lease = service(member)
-    answer = await lease.time_to_live(LeaseTimeToLiveRequest(7), None)
-    assert (answer.ID, answer.TTL, answer.grantedTTL, answer.keys) == (7, 59, 60, [])
-    answer = await lease.time_to_live(LeaseTimeToLiveRequest(7, True), None)
-    assert answer.keys == [b"a", b"b"]
+    response = await lease.time_to_live(LeaseTimeToLiveRequest(7), None)
+    assert (response.ID, response.TTL, response.grantedTTL, response.keys) == (7, 59, 60, [])
+    response = await lease.time_to_live(LeaseTimeToLiveRequest(7, True), None)
+    assert response.keys == [b"a", b"b"]
     unknown = await lease.time_to_live(LeaseTimeToLiveRequest(9, True), None)
     assert (unknown.ID, unknown.TTL, unknown.grantedTTL, unknown.keys) == (9, -1, 0, [])
 

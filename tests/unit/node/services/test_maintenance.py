@@ -14,12 +14,12 @@ async def test_the_number_of_raised_alarms_is_limited() -> None:
     for number in range(1, ALARMS_MAX + 1):
         await member.change(AlarmRequest(AlarmAction.ACTIVATE, number, AlarmType.NOSPACE))
     alarm = {"memberID": "5000", "alarm": "NOSPACE"}
-    status, answer = await member.ask("/maintenance/alarm", {"action": "ACTIVATE", **alarm})
-    assert (status, answer["message"]) == (400, "etcdserver: 1000 alarms are already raised")
-    status, answer = await member.ask("/maintenance/alarm", {"action": "GET"})
-    assert (status, len(answer["alarms"])) == (200, ALARMS_MAX)
+    status, response = await member.ask("/maintenance/alarm", {"action": "ACTIVATE", **alarm})
+    assert (status, response["message"]) == (400, "etcdserver: 1000 alarms are already raised")
+    status, response = await member.ask("/maintenance/alarm", {"action": "GET"})
+    assert (status, len(response["alarms"])) == (200, ALARMS_MAX)
     first = {"memberID": "1", "alarm": "NOSPACE"}
     assert (await member.ask("/maintenance/alarm", {"action": "DEACTIVATE", **first}))[0] == 200
-    status, answer = await member.ask("/maintenance/alarm", {"action": "ACTIVATE", **alarm})
-    assert (status, answer["alarms"]) == (200, [alarm])
+    status, response = await member.ask("/maintenance/alarm", {"action": "ACTIVATE", **alarm})
+    assert (status, response["alarms"]) == (200, [alarm])
     await member.stop()

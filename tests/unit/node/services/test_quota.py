@@ -25,9 +25,9 @@ async def member() -> AsyncIterator[LoneMember]:
 
 
 async def quota(member: LoneMember, **body: str) -> tuple[int, bool]:
-    status, answer = await member.ask("/maintenance/quota", body)
-    assert status == 200, answer
-    return int(answer["quota"]), answer.get("replicated", False)
+    status, response = await member.ask("/maintenance/quota", body)
+    assert status == 200, response
+    return int(response["quota"]), response.get("replicated", False)
 
 
 async def until(condition: Callable[[], bool]) -> None:
@@ -49,8 +49,8 @@ async def test_a_larger_quota_makes_a_full_member_writable(
     member: LoneMember, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(member.parts.replica.backend, "size", lambda: BackendSize(4096, 4096))
-    status, answer = await member.ask("/kv/put", PUT)
-    assert (status, answer["message"]) == (429, "etcdserver: mvcc: database space exceeded")
+    status, response = await member.ask("/kv/put", PUT)
+    assert (status, response["message"]) == (429, "etcdserver: mvcc: database space exceeded")
     alarms = member.parts.replica.applier.alarms
     await until(lambda: alarms.nospace)
     await quota(member, action="SET", quota=str(MIB))
@@ -62,9 +62,9 @@ async def test_a_larger_quota_makes_a_full_member_writable(
 
 async def test_a_rejected_quota_changes_nothing(member: LoneMember) -> None:
     body = {"action": "SET", "quota": "64"}
-    status, answer = await member.ask("/maintenance/quota", body)
+    status, response = await member.ask("/maintenance/quota", body)
     text = "etcdserver: a quota of 64 bytes is not between 1 MiB and 32 GiB"
-    assert (status, answer["message"]) == (400, text)
+    assert (status, response["message"]) == (400, text)
     assert await quota(member) == (4096, False)
 
 

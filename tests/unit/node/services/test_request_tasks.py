@@ -7,6 +7,7 @@ from inspect import CORO_CLOSED, getcoroutinestate
 
 from esker.node.runtime.scheduler import Scheduler
 from esker.node.services.request_tasks import RequestTasks
+from tests.unit.node.server.http_client import until
 
 
 def new_tasks() -> RequestTasks:
@@ -14,26 +15,26 @@ def new_tasks() -> RequestTasks:
     return RequestTasks(Scheduler(loop.call_soon, loop.time))
 
 
-async def answered(value: int) -> int:
+async def succeed(value: int) -> int:
     return value
 
 
-async def refused() -> None:
+async def fail() -> None:
     raise ValueError
 
 
-async def test_the_result_or_the_error_is_told() -> None:
+async def test_the_result_or_the_error_is_reported() -> None:
     tasks, results = new_tasks(), list[object]()
-    tasks.run(answered(1), results.append)
-    tasks.run(refused(), results.append)
-    await asyncio.sleep(0.001)
+    tasks.run(succeed(1), results.append)
+    tasks.run(fail(), results.append)
+    await until(lambda: len(results) == 2)
     assert results[0] == 1
     assert isinstance(results[1], ValueError)
 
 
 async def test_a_task_canceled_before_it_starts_does_not_respond() -> None:
     tasks, results = new_tasks(), list[object]()
-    work = answered(1)
+    work = succeed(1)
     tasks.run(work, results.append)()
     await tasks.stop()
     await asyncio.sleep(0)

@@ -35,14 +35,14 @@ class Bench(WatchBench):
         txn = self.store.write()
         txn.delete_range(b"a", b"b")
         txn.end()
-        self.turn()
+        self.run_loop()
 
     def read(self, times: int = 1) -> None:
         """The client reads a message, and the session sends the next one."""
         for _ in range(times):
             self.sink.full = False
             self.client.resume()
-            self.turn()
+            self.run_loop()
 
 
 def test_a_watcher_that_allows_no_fragments_gets_one_message() -> None:

@@ -29,7 +29,7 @@ def test_created_then_events() -> None:
     session.receive(create(b"a"))
     bench.put(b"a")
     assert sink.messages == []
-    bench.turn()
+    bench.run_loop()
     assert sink.sends == 1
     (encoded, *_) = sink.encoded()
     header = {"cluster_id": "17", "member_id": str(2**63 + 5), "raft_term": "3"}
@@ -40,7 +40,7 @@ def test_created_then_events() -> None:
         {"at": 2, "events": [{"kv": {**kv, "value": "dg=="}}]},
     ]
     bench.delete(b"a")
-    bench.turn()
+    bench.run_loop()
     gone = {"kv": {"key": "YQ==", "mod_revision": "3"}, "type": "DELETE"}
     assert sink.results() == [{"at": 3, "events": [gone]}]
 
@@ -54,7 +54,7 @@ def test_ids_are_left_out_when_zero_and_kept_when_negative() -> None:
     session.receive(request(cancel_request={"watch_id": 99}))
     session.receive(request(progress_request={}))
     session.receive(request(unknown_request={}))
-    bench.turn()
+    bench.run_loop()
     duplicate = "mvcc: duplicate watch ID provided on the WatchStream"
     assert sink.results() == [
         {"at": 1, "created": True},
@@ -78,7 +78,7 @@ def test_a_compacted_start() -> None:
     bench.store.compact(4)
     session, sink = bench.session()
     session.receive(create(start_revision=3))
-    bench.turn()
+    bench.run_loop()
     assert sink.results() == [
         {"at": 5, "created": True},
         {"at": 0, "canceled": True, "compact_revision": "4"},
@@ -92,13 +92,13 @@ def test_filters_and_previous_values() -> None:
     session.receive(create(filters=[1, 77], watch_id=9))
     bench.put(b"a")
     bench.delete(b"a")
-    bench.turn()
-    heard = [
+    bench.run_loop()
+    received = [
         (item.get("watch_id"), [event.get("type", "PUT") for event in item["events"]])
         for item in sink.results()
         if "events" in item
     ]
-    assert heard == [("9", ["PUT"]), (None, ["DELETE"])]
+    assert received == [("9", ["PUT"]), (None, ["DELETE"])]
 
 
 @pytest.mark.parametrize(
@@ -122,10 +122,10 @@ def test_streams_with_the_same_watchers_get_the_same_events() -> None:
         session.receive(create())
         session.receive(create())
     bench.put(b"a")
-    bench.turn()
-    heard = [sink.results()[2:] for _, sink in sessions]
-    assert heard == [heard[0]] * 5
-    assert [item.get("watch_id") for item in heard[0]] == [None, "1"]
+    bench.run_loop()
+    received = [sink.results()[2:] for _, sink in sessions]
+    assert received == [received[0]] * 5
+    assert [item.get("watch_id") for item in received[0]] == [None, "1"]
 
 
 def test_the_id_of_no_watcher_is_an_id_like_others() -> None:
@@ -135,11 +135,11 @@ def test_the_id_of_no_watcher_is_an_id_like_others() -> None:
     for (session, _), watch_id in zip(sessions, (-1, 0, -1), strict=True):
         session.receive(create(watch_id=watch_id))
     bench.put(b"a")
-    bench.turn()
-    heard = [sink.results()[1] for _, sink in sessions]
-    assert [item.pop("watch_id", None) for item in heard] == ["-1", None, "-1"]
-    assert heard == [heard[0]] * 3
-    assert heard[0]["events"][0]["kv"]["key"] == "YQ=="
+    bench.run_loop()
+    received = [sink.results()[1] for _, sink in sessions]
+    assert [item.pop("watch_id", None) for item in received] == ["-1", None, "-1"]
+    assert received == [received[0]] * 3
+    assert received[0]["events"][0]["kv"]["key"] == "YQ=="
 
 
 def test_large_responses_are_fragmented_on_request() -> None:
@@ -150,7 +150,7 @@ def test_large_responses_are_fragmented_on_request() -> None:
         session.receive(
             create(range_end=b64(b"b"), start_revision=1, fragment=fragment, watch_id=3)
         )
-        bench.turn()
+        bench.run_loop()
         _, *parts = sink.results()
         assert [len(part["events"]) for part in parts] == sizes
         assert [part.get("fragment") for part in parts] == [True, None][-len(sizes) :]
@@ -161,16 +161,16 @@ def test_a_slow_client_gets_no_responses_until_it_has_room() -> None:
     bench = WatchBench()
     session, sink = bench.session()
     session.receive(create())
-    bench.turn()
+    bench.run_loop()
     sink.full = True
     bench.put(b"a")
     bench.put(b"a")
-    bench.turn()
+    bench.run_loop()
     assert len(sink.results()) == 1
     sink.full = False
     session.resume()
     session.resume()
-    bench.turn()
+    bench.run_loop()
     assert [item["at"] for item in sink.results()] == [2, 3]
 
 
@@ -181,7 +181,7 @@ def test_a_closed_session_has_no_watchers() -> None:
     bench.put(b"a")
     session.close()
     session.close()
-    bench.turn()
+    bench.run_loop()
     assert sink.messages == []
     assert bench.watches.store.status()[:3] == (0, 0, 0)
 
@@ -207,12 +207,12 @@ def test_creating_a_watcher_requires_permission() -> None:
     session, sink = bench.session("ann")
     session.receive(create(b"a"))
     session.receive(create(b"z"))
-    bench.turn()
-    # In the order they were asked.
+    bench.run_loop()
+    # In request order.
     assert sink.results() == [{"at": 1, "created": True}, denied(NO_PERMISSION)]
     session, sink = bench.session()
     session.receive(create(b"a"))
-    bench.turn()
+    bench.run_loop()
     assert sink.results() == [denied(NO_TOKEN)]
 
 
@@ -224,22 +224,22 @@ def test_a_watcher_ends_when_its_user_loses_the_permission() -> None:
     session, sink = bench.session("ann")
     session.receive(create(b"a"))
     session.receive(create(b"b"))
-    bench.turn()
+    bench.run_loop()
     sink.results()
     bench.put(b"a", b"b")
     bench.auth.may["ann"] = {b"b"}
     bench.auth.revision = 2
     bench.sweep()
-    bench.turn()
+    bench.run_loop()
     reason = f"rpc error: code = {NO_PERMISSION}"
-    heard = sink.results()
-    assert [(item.get("watch_id"), len(item.get("events", []))) for item in heard] == [
+    received = sink.results()
+    assert [(item.get("watch_id"), len(item.get("events", []))) for item in received] == [
         ("1", 1),
         (None, 0),
     ]
-    assert heard[1] == {"at": 2, "canceled": True, "cancel_reason": reason}
+    assert received[1] == {"at": 2, "canceled": True, "cancel_reason": reason}
     bench.put(b"a", b"b")
-    bench.turn()
+    bench.run_loop()
     assert [item.get("watch_id") for item in sink.results()] == ["1"]
 
 
@@ -247,11 +247,11 @@ def test_turning_authentication_on_ends_watches_without_a_user() -> None:
     bench = WatchBench()
     session, sink = bench.session()
     session.receive(create())
-    bench.turn()
+    bench.run_loop()
     sink.results()
     bench.auth.enabled = True
     bench.sweep()
-    bench.turn()
+    bench.run_loop()
     reason = f"rpc error: code = {NO_TOKEN}"
     assert sink.results() == [{"at": 1, "canceled": True, "cancel_reason": reason}]
     assert bench.watches.store.status().watchers == 0
@@ -265,17 +265,17 @@ def test_a_watch_ends_when_the_password_of_its_user_changes() -> None:
     session.receive(create(b"a"))
     bench.auth.revision = 2
     bench.put(b"a")
-    bench.turn()
+    bench.run_loop()
     assert "events" in sink.results()[-1]
     bench.auth.revision = bench.auth.logins_from = 3
     bench.put(b"a")
-    bench.turn()
+    bench.run_loop()
     (ended,) = sink.results()
     assert ended["canceled"]
     assert "Unauthenticated" in ended["cancel_reason"]
     session.receive(create(b"a"))
     bench.put(b"a")
-    bench.turn()
+    bench.run_loop()
     assert "events" in sink.results()[-1]
 
 
@@ -287,11 +287,11 @@ def test_a_new_watcher_with_the_id_of_a_revoked_one_gets_events() -> None:
     session.receive(create(b"a", watch_id=4))
     bench.auth.may.clear()
     bench.auth.revision = 2
-    bench.turn()
+    bench.run_loop()
     bench.auth.may["ann"] = {b"a"}
     session.receive(create(b"a", watch_id=4))
     bench.put(b"a")
-    bench.turn()
+    bench.run_loop()
     assert [sorted(item) for item in sink.results()] == [
         ["at", "created", "watch_id"],
         ["at", "cancel_reason", "canceled", "watch_id"],
@@ -310,12 +310,12 @@ def test_a_watcher_with_the_id_of_an_ended_one_needs_permission_too(watch_id: in
     session.receive(create(b"b", watch_id=watch_id))
     session.receive(request(cancel_request={"watch_id": watch_id}))
     session.receive(create(b"a", watch_id=watch_id))
-    bench.turn()
+    bench.run_loop()
     sink.results()
     bench.auth.may["ann"] = {b"b"}
     bench.auth.revision = 2
     bench.put(b"a")
-    bench.turn()
+    bench.run_loop()
     (ended,) = sink.results()
     assert ended["canceled"]
     assert NO_PERMISSION in ended["cancel_reason"]

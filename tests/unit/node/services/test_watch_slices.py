@@ -19,7 +19,7 @@ def test_the_events_of_a_large_transaction_are_encoded_in_slices(streams: int) -
     sessions = [bench.session() for _ in range(streams)]
     for session, _ in sessions:
         session.receive(create(b"k", range_end=b64(b"l")))
-    bench.turn()
+    bench.run_loop()
     keys = [b"k%05d" % number for number in range(20_000)]
     bench.put(*keys)
     bench.step_seconds = 0.002
@@ -46,7 +46,7 @@ def test_the_permissions_of_very_many_watchers_are_checked_again_in_slices() -> 
     session, sink = bench.session("ann")
     for number in range(10_000):
         session.receive(create(b"a" if number % 2 else b"b"))
-    bench.turn()
+    bench.run_loop()
     sink.results()
     checks = 0
     check_range = bench.auth.check_range
@@ -62,13 +62,13 @@ def test_the_permissions_of_very_many_watchers_are_checked_again_in_slices() -> 
     bench.step_seconds = 0.00002
     bench.sweep()
     bench.put(b"a")
-    turns = [(0, 0)]
+    iterations = [(0, 0)]
     while bench.loop.soon:
         work, arguments = bench.loop.soon.pop(0)
         work(*arguments)
-        turns.append((checks, len(sink.messages)))
+        iterations.append((checks, len(sink.messages)))
     assert checks == 10_000
-    for (before, sent_before), (after, sent) in pairwise(turns):
+    for (before, sent_before), (after, sent) in pairwise(iterations):
         assert after - before <= 1000
         assert sent - sent_before <= 2000
         assert not sent or after == 10_000
