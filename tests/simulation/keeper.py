@@ -167,8 +167,10 @@ class Keeper:
 
     def _is_whole(self, member: SimMember, leader: SimMember) -> bool:
         """Whether a broken member votes again, with all entries from before the fault."""
+        acknowledged = leader.parts.driver.matches().get(member.number, 0)
         return (
             member.serving
+            and member.parts.driver.position().last_index >= acknowledged
             and not member.shutdown.begun.is_set()
             and not member.disk.size(f"/{member.name}/member/backend/database")
             and all(each.members.is_voter(member.number) for each in (member, leader))
@@ -237,6 +239,10 @@ class Keeper:
                 raise Violation(f"{name} ended by itself")
             return
         hurt = name in self.hurt and isinstance(failure, WalError | OSError)
+        # A new member may offer a new ID, and then take the old one before a leader has acted.
+        is_replaced_early = "is an older copy" in str(failure) and _is_unnamed(member)
+        if is_replaced_early:
+            self.damaged(member)
         damaged = name in self.broken and isinstance(failure, Restart)
         if damaged:
             self.keep_evidence(member)
@@ -285,3 +291,9 @@ class Keeper:
         for each in alarms:
             request = AlarmRequest(AlarmAction.DEACTIVATE, each.memberID, each.alarm)
             await self.at(leader, "disarm", lambda s, r=request: s.call(s.propose, r, CLUSTER))
+
+
+def _is_unnamed(member: SimMember) -> bool:
+    """Whether the last process of `member` had not applied its own name."""
+    own = member.members.get(member.number)
+    return own is None or not own.name

@@ -54,6 +54,8 @@ class SimDiscovery:
             )
             reply = HelloReply(VERSION, Verdict.ACCEPTED, *ids, description=description)
             told, context = endpoint.told, network.context
+            if transport := network.endpoints.get(own):
+                transport.redial(endpoint)
         else:
             return None
         if tell:

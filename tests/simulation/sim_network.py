@@ -242,6 +242,12 @@ class SimTransport:
             self._loop.call_soon(sender._lost, to, context=sender._context)
             sender.rejected_by(self, to, verdict)
 
+    def redial(self, peer: SimTransport) -> None:
+        """Dial `peer` without a message to send, as the real transport keeps doing."""
+        for member in [each for each in self._peers if self._host(each) == peer.name]:
+            if (verdict := self._verdict(peer, member)) == Verdict.REMOVED_SENDER:
+                self.rejected_by(peer, member, verdict)
+
     def rejected_by(self, peer: SimTransport, to: int, verdict: Verdict) -> None:
         """`peer` rejects this member's connection. If the reason is that it does not know this
         member, it learns the membership from the end of the handshake.
