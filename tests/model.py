@@ -251,10 +251,8 @@ class Model:
         taken = list(_taken(request, iter(path)))
         for op in taken:
             if op.request_put is not None:
-                # As in etcd, a txn checks these in the opposite order from a plain put.
-                self._check_key(op.request_put)
                 self._check_lease(op.request_put)
-        for op in taken:
+                self._check_key(op.request_put)
             if op.request_range is not None:
                 # Only a txn compares a negative revision with the compacted one.
                 if op.request_range.revision < min(0, self.compacted):

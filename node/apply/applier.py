@@ -78,8 +78,7 @@ from esker.node.apply.requests import CLUSTER, AuthRequest, Request, decode, ide
 from esker.node.apply.responses import AuthTokenResponse, MembersResponse
 from esker.node.apply.schema import decoding_rows
 from esker.node.apply.txn import (
-    check_kept,
-    check_lease,
+    check_put,
     conditional_put,
     delete_steps,
     end_steps,
@@ -273,9 +272,7 @@ class Applier:
     def _put(self, request: PutRequest) -> PutResponse:
         lease = request.lease
         if request.ignore_value or request.ignore_lease or lease != NO_LEASE:
-            # etcd checks the lease first here, but last in a txn.
-            check_lease(self.lessor, request)
-            check_kept(self.store, request)
+            check_put(self.store, self.lessor, request)
         if request.key in self.prefix_quotas.covered:
             finish(self.prefix_quotas.charge_steps(self.store.view(), [request]))
         writing = self.store.write()

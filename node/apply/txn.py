@@ -249,20 +249,16 @@ def _satisfies(kv: KeyValue, compare: Compare) -> bool:
 def check_steps(store: Store, lessor: Lessor, plan: list[Planned]) -> Steps[None]:
     """Phase 2: raise an error if an operation cannot run against the state before the txn.
 
-    Revisions are checked last, as in etcd, so an unknown lease takes precedence over a compacted
-    revision.
+    As in etcd, the first operation that fails decides the error.
     """
-    ranges, in_slice = [], keys_in_slice()
+    in_slice = keys_in_slice()
     for count, (request, _) in enumerate(plan, 1):
         if type(request) is PutRequest:
-            check_kept(store, request)
-            check_lease(lessor, request)
+            check_put(store, lessor, request)
         elif type(request) is RangeRequest:
-            ranges.append(request)
+            check_revision(store, request.revision)
         if count % in_slice == 0:
             yield Work(SLICE_BYTES)
-    for request in ranges:
-        check_revision(store, request.revision)
 
 
 def check_revision(store: Store, revision: int) -> None:
@@ -276,16 +272,12 @@ def check_revision(store: Store, revision: int) -> None:
     store.check_revision(revision)
 
 
-def check_kept(store: Store, request: PutRequest) -> None:
-    """Raise KeyNotFound for `ignore_value` or `ignore_lease` on a missing key."""
-    if (request.ignore_value or request.ignore_lease) and store.index.get(request.key) is None:
-        raise KeyNotFound
-
-
-def check_lease(lessor: Lessor, request: PutRequest) -> None:
-    """Raise LeaseNotFound if the put's lease does not exist."""
+def check_put(store: Store, lessor: Lessor, request: PutRequest) -> None:
+    """Raise LeaseNotFound, or KeyNotFound for `ignore_value` or `ignore_lease` on a missing key."""
     if request.lease != NO_LEASE and not lessor.exists(request.lease):
         raise LeaseNotFound
+    if (request.ignore_value or request.ignore_lease) and store.index.get(request.key) is None:
+        raise KeyNotFound
 
 
 def _write_steps(

@@ -223,7 +223,7 @@ REJECTED: list[tuple[RequestOp, type[Exception]]] = [
     (put_op(b"a", lease=9), errors.LeaseNotFound),
     (put_op(b"a", ignore_value=True), errors.KeyNotFound),
     (put_op(b"a", ignore_lease=True), errors.KeyNotFound),
-    (put_op(b"a", lease=9, ignore_value=True), errors.KeyNotFound),
+    (put_op(b"a", lease=9, ignore_value=True), errors.LeaseNotFound),
 ]
 
 
@@ -243,9 +243,10 @@ def test_a_rejection_on_the_path_rejects_the_whole_txn(
     machine.check()
 
 
-def test_revisions_are_checked_after_everything_else(machine: Machine) -> None:
+def test_the_first_operation_that_fails_decides_the_error(machine: Machine) -> None:
     branch = [txn_op([range_op(b"k", revision=9)]), put_op(b"a", lease=9)]
-    assert error_type(machine.apply(TxnRequest(success=branch))) is errors.LeaseNotFound
+    assert error_type(machine.apply(TxnRequest(success=branch))) is FutureRevision
+    assert error_type(machine.apply(TxnRequest(success=branch[::-1]))) is errors.LeaseNotFound
 
 
 def test_a_negative_revision_is_of_the_past(machine: Machine) -> None:
