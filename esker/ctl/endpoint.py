@@ -135,7 +135,7 @@ def _status_fields(rows: Sequence[tuple[str, Mapping[str, Any]]]) -> Iterator[Fi
         yield "RaftIndex", int(response.get("raftIndex", 0))
         yield "RaftTerm", int(response.get("raftTerm", 0))
         yield "RaftAppliedIndex", int(response.get("raftAppliedIndex", 0))
-        yield "Errors", response.get("errors", [])
+        yield "Errors", Bare(f"[{' '.join(response.get('errors', []))}]")
         yield "Endpoint", target
         downgrade = response.get("downgradeInfo", {})
         yield "DowngradeTargetVersion", downgrade.get("targetVersion", "")
@@ -183,7 +183,7 @@ def _probe(client: Client, target: str) -> ProbeResult:
         # Permission denied counts as healthy: a quorum confirmed the read before that check.
         error_text = "" if error.message.endswith("permission denied") else str(error)
         return ProbeResult(time.monotonic() - started, error_text)
-    active = ", ".join(alarm.get("alarm", "NONE") for alarm in alarms)
+    active = "".join(alarm.get("alarm", "NONE") + " " for alarm in alarms)
     return ProbeResult(time.monotonic() - started, f"Active Alarm(s): {active}" if active else "")
 
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import os
 import sys
+import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any
 
@@ -26,7 +27,7 @@ from esker.ctl.options import (
     single_arg,
     write_format,
 )
-from esker.ctl.output import Field, display_bytes, emit_response, header_fields, pair_fields
+from esker.ctl.output import Field, display_bytes, emit_response, header_fields, pair_fields, quoted
 from esker.ctl.progress import counting
 from esker.ctl.times import BACKUP, revision_at
 
@@ -282,7 +283,7 @@ def get_fields(response: Mapping[str, Any]) -> Iterator[Field]:
 @PREFIX
 @FROM_KEY
 @PREV_KV
-@click.option("--range", is_flag=True, expose_value=False, help="ignored; for compatibility")
+@click.option("--range", "confirmed", is_flag=True, help="delete a range without a 2 s warning")
 def delete(**options: Any) -> None:
     """Delete a key or a range: del <key> [range_end]."""
     response = new_client(table=False).call("kv/deleterange", delete_request(**options))
@@ -290,10 +291,19 @@ def delete(**options: Any) -> None:
 
 
 def delete_request(
-    *, args: Sequence[str], prefix: bool, from_key: bool, prev_kv: bool
+    *, args: Sequence[str], prefix: bool, from_key: bool, prev_kv: bool, confirmed: bool
 ) -> dict[str, Any]:
-    """Build a delete request."""
-    return {**_range("del", args, prefix, from_key), "prev_kv": prev_kv}
+    """Build a delete request. Two keys may have been meant as a list, so warn and pause first."""
+    request = {**_range("del", args, prefix, from_key), "prev_kv": prev_kv}
+    if len(args) > 1 and not confirmed:
+        click.echo(
+            f"Warning: Keys between {quoted(args[0])} and {quoted(args[1])} will be deleted."
+            " Please interrupt the command within next 2 seconds to cancel."
+            " You can provide `--range` flag to avoid the delay.",
+            err=True,
+        )
+        time.sleep(2)
+    return request
 
 
 def delete_lines(response: Mapping[str, Any]) -> Iterator[bytes]:

@@ -20,7 +20,7 @@ from esker.ctl.options import (
     until_interrupted,
     write_format,
 )
-from esker.ctl.output import Field, emit, emit_response, header_fields, with_numbers
+from esker.ctl.output import Field, display_id, emit, emit_response, header_fields, with_numbers
 
 
 @click.group("lease", cls=Group)
@@ -71,7 +71,7 @@ def grant(args: Sequence[str]) -> None:
     lease_id, granted = int(response["ID"]), int(response["TTL"])
     line = f"lease {format_lease_id(lease_id)} granted with TTL({granted}s)"
     json_fields = {"ID": lease_id, "TTL": granted, "Error": response.get("error", "")}
-    _show(response, [line], json_fields, [("ID", lease_id), ("TTL", granted)])
+    _show(response, [line], json_fields, [("ID", display_id(lease_id, 16)), ("TTL", granted)])
 
 
 # revoke
@@ -105,7 +105,7 @@ def timetolive(args: Sequence[str], keys: bool) -> None:
     line = _time_line(lease_id, remaining, granted, attached if keys else None)
     encoded = [b64(key) for key in attached] or None
     json_fields = {"id": lease_id, "ttl": remaining, "granted-ttl": granted, "keys": encoded}
-    fields = [("ID", lease_id), ("TTL", remaining), ("GrantedTTL", granted)]
+    fields = [("ID", display_id(lease_id, 16)), ("TTL", remaining), ("GrantedTTL", granted)]
     _show(response, [line], json_fields, [*fields, *(("Key", key) for key in attached)])
 
 
@@ -129,7 +129,7 @@ def lease_list() -> None:
     found = [int(one["ID"]) for one in response.get("leases", [])]
     lines = [f"found {len(found)} leases", *map(format_lease_id, found)]
     json_fields = {"leases": [{"id": one} for one in found]}
-    _show(response, lines, json_fields, [("ID", one) for one in found])
+    _show(response, lines, json_fields, [("ID", display_id(one, 16)) for one in found])
 
 
 # keep-alive
@@ -191,4 +191,9 @@ def renewals(client: Client, lease_id: int) -> Iterator[dict[str, Any]]:
 def _show_renewal(response: Mapping[str, Any]) -> None:
     lease_id, ttl = int(response["ID"]), int(response["TTL"])
     line = f"lease {format_lease_id(lease_id)} keepalived with TTL({ttl})"
-    _show(response, [line], {"ID": lease_id, "TTL": ttl}, [("ID", lease_id), ("TTL", ttl)])
+    _show(
+        response,
+        [line],
+        {"ID": lease_id, "TTL": ttl},
+        [("ID", display_id(lease_id, 16)), ("TTL", ttl)],
+    )

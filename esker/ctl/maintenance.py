@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
@@ -21,7 +22,15 @@ from esker.ctl.options import (
     require_no_args,
     single_arg,
 )
-from esker.ctl.output import BLANK, Field, emit_response, header_fields
+from esker.ctl.output import (
+    BLANK,
+    Bare,
+    Field,
+    display_id,
+    emit_response,
+    header_fields,
+    human_seconds,
+)
 from esker.ctl.progress import waiting
 from esker.ctl.role import show_done
 
@@ -37,14 +46,19 @@ def defrag(cluster: bool, data_dir: str) -> None:
     client = new_client(no_deadline=True)
     failed = False
     for target in endpoints(client, cluster):
+        started = time.monotonic()
         try:
             with waiting(f"defragmenting {target}"):
                 client.call("maintenance/defragment", {}, target)
         except CallError as error:
             failed = True
-            click.echo(f"Failed to defragment etcd member[{target}] ({error})", err=True)
+            took = human_seconds(time.monotonic() - started)
+            click.echo(
+                f"Failed to defragment etcd member[{target}]. took {took}. ({error})", err=True
+            )
         else:
-            click.echo(f"Finished defragmenting etcd member[{target}]")
+            took = human_seconds(time.monotonic() - started)
+            click.echo(f"Finished defragmenting etcd member[{target}]. took {took}")
     if failed:
         raise click.exceptions.Exit(ERROR)
 
@@ -80,14 +94,14 @@ def _show(response: Mapping[str, Any]) -> None:
 
 def _alarm_lines(response: Mapping[str, Any]) -> Iterator[str]:
     for raised in response.get("alarms", []):
-        yield f"memberID:{raised.get('memberID', 0)} alarm:{raised.get('alarm', 'NONE')} "
+        yield f"memberID:{raised.get('memberID', 0)} alarm:{raised.get('alarm', 'NONE')}"
 
 
 def _alarm_fields(response: Mapping[str, Any]) -> Iterator[Field]:
     yield from header_fields(response)
     for raised in response.get("alarms", []):
-        yield "MemberID", int(raised.get("memberID", 0))
-        yield "AlarmType", raised.get("alarm", "NONE")
+        yield "MemberID", display_id(raised.get("memberID", 0))
+        yield "AlarmType", Bare(raised.get("alarm", "NONE"))
         yield BLANK
 
 

@@ -20,7 +20,7 @@ from esker.ctl.options import (
     setting,
     single_arg,
 )
-from esker.ctl.output import BLANK, Field, emit, emit_response, header_fields, with_numbers
+from esker.ctl.output import BLANK, Field, display_id, emit, header_fields, with_numbers
 
 HEALTHY_SECONDS = 30.0
 """How long to retry a membership change. The cluster accepts one only while its members are
@@ -51,27 +51,30 @@ def member_list(consistency: str) -> None:
         fail(f"{error}\nIf the cluster has no quorum, --consistency=s shows one member's list.")
     emit(
         simple=(", ".join(row) for row in _rows(response)),
-        json=lambda: _with_hex(response) if setting("hex", False) else with_numbers(response),
+        json=lambda: _as_json(response),
         fields=_fields(response),
         table=(TITLES, _rows(response)),
         protobuf=("MemberListResponse", response),
     )
 
 
-def _with_hex(response: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the member list with hexadecimal IDs, in etcdctl's JSON layout."""
-    header = with_numbers(response["header"])
-    ids = {name: f"{header[name]:x}" for name in ("cluster_id", "member_id")}
-    members = [
-        {
-            "ID": f"{int(one['ID']):x}",
-            "name": one.get("name", ""),
-            "peerURLs": one.get("peerURLs"),
-            "clientURLS": one.get("clientURLs"),
-        }
-        for one in response["members"]
-    ]
-    return {"header": {**ids, "raft_term": header["raft_term"]}, "members": members}
+def _as_json(response: Mapping[str, Any]) -> Any:
+    """Return a response as etcdctl prints it: with --hex, the IDs are hexadecimal strings."""
+    result = with_numbers(response)
+    if setting("hex", False):
+        for message in (result["header"], result.get("member", {}), *result.get("members", [])):
+            for name in message.keys() & {"cluster_id", "member_id", "ID"}:
+                message[name] = f"{message[name]:x}"
+    return result
+
+
+def _show(message: str, response: Mapping[str, Any], lines: list[str]) -> None:
+    emit(
+        simple=lines,
+        json=lambda: _as_json(response),
+        fields=_fields(response),
+        protobuf=(message, response),
+    )
 
 
 def _rows(response: Mapping[str, Any]) -> Iterator[list[str]]:
@@ -90,7 +93,7 @@ def _rows(response: Mapping[str, Any]) -> Iterator[list[str]]:
 def _fields(response: Mapping[str, Any]) -> Iterator[Field]:
     yield from header_fields(response)
     for one in response.get("members", []):
-        yield "ID", int(one["ID"])
+        yield "ID", display_id(one["ID"])
         yield "Name", one.get("name", "")
         yield from (("PeerURL", url) for url in one.get("peerURLs", []))
         yield from (("ClientURL", url) for url in one.get("clientURLs", []))
@@ -124,7 +127,7 @@ def _change(path: str, member_id: int, verb: str, **body: Any) -> None:
     """Change an existing member and print the response."""
     response = new_client(table=False).call(path, {"ID": str(member_id), **body})
     line = _change_line(response, member_id, verb)
-    emit_response("MemberListResponse", response, [line], _fields(response))
+    _show("MemberListResponse", response, [line])
 
 
 @member.command("add")
@@ -151,15 +154,16 @@ def _show_added(name: str, response: Mapping[str, Any]) -> None:
         for one in response.get("members", [])
         for url in one.get("peerURLs", [])
     )
+    verb = "added as learner to" if added.get("isLearner") else "added to"
     lines = [
-        _change_line(response, int(added["ID"]), "added to"),
+        _change_line(response, int(added["ID"]), verb),
         "",
         f'ETCD_NAME="{name}"',
         f'ETCD_INITIAL_CLUSTER="{initial}"',
         f'ETCD_INITIAL_ADVERTISE_PEER_URLS="{",".join(added["peerURLs"])}"',
         'ETCD_INITIAL_CLUSTER_STATE="existing"',
     ]
-    emit_response("MemberAddResponse", response, lines, _fields(response))
+    _show("MemberAddResponse", response, lines)
 
 
 @member.command("replace")

@@ -3,7 +3,7 @@
 - `simple`: command-specific lines, with raw bytes.
 - `json`: the response, with 64-bit integers as JSON numbers, as in etcdctl.
 - `fields`: `"Name" : value` lines, one group per message.
-- `table`: an ASCII table.
+- `table`: a table with box-drawing characters.
 - `protobuf`: the response, encoded as in etcd's gRPC API.
 """
 
@@ -169,11 +169,17 @@ def field_lines(fields: Iterable[Field]) -> Iterator[str]:
                 yield f'"{name}" : {value}'
 
 
+def display_id(number: int | str, digits: int = 0) -> Bare:
+    """Return an ID for the `fields` format: decimal, or with --hex padded to `digits`."""
+    return Bare(f"{int(number):0{digits}x}" if setting("hex", False) else number)
+
+
 def header_fields(response: Mapping[str, Any]) -> Iterator[Field]:
     header = response.get("header", {})
-    yield "ClusterID", int(header.get("cluster_id", 0))
-    yield "MemberID", int(header.get("member_id", 0))
-    yield "Revision", int(header.get("revision", 0))
+    yield "ClusterID", display_id(header.get("cluster_id", 0))
+    yield "MemberID", display_id(header.get("member_id", 0))
+    if revision := int(header.get("revision", 0)):
+        yield "Revision", revision
     yield "RaftTerm", int(header.get("raft_term", 0))
 
 
@@ -198,23 +204,23 @@ def pair_fields(pair: Mapping[str, Any], prefix: str = "") -> Iterator[Field]:
     yield f"{prefix}ModRevision", int(pair.get("mod_revision", 0))
     yield f"{prefix}Version", int(pair.get("version", 0))
     yield f"{prefix}Value", unb64(pair.get("value", ""))
-    yield f"{prefix}Lease", int(pair.get("lease", 0))
+    yield f"{prefix}Lease", display_id(pair.get("lease", 0), 16)
 
 
 # Tables
 
 
 def render_table(header: Sequence[str], rows: Iterable[Sequence[object]]) -> str:
-    """Render an ASCII table with centered titles and right-aligned cells."""
+    """Render a table with centered titles and right-aligned cells."""
     cells = [[_cell(cell) for cell in row] for row in rows]
     widths = [max(map(len, column)) for column in zip(header, *cells, strict=True)]
-    rule = "+" + "+".join("-" * (width + 2) for width in widths) + "+"
+    rules = ["─" * (width + 2) for width in widths]
     titles = (_centered(title, width) for title, width in zip(header, widths, strict=True))
-    lines = [
-        "| " + " | ".join(cell.rjust(width) for cell, width in zip(row, widths, strict=True)) + " |"
-        for row in cells
-    ]
-    return "\n".join([rule, f"| {' | '.join(titles)} |", rule, *lines, *([rule] if lines else [])])
+    lines = [f"┌{'┬'.join(rules)}┐", f"│ {' │ '.join(titles)} │"]
+    if cells:
+        lines.append(f"├{'┼'.join(rules)}┤")
+    lines += [f"│ {' │ '.join(map(str.rjust, row, widths))} │" for row in cells]
+    return "\n".join([*lines, f"└{'┴'.join(rules)}┘"])
 
 
 def _centered(title: str, width: int) -> str:

@@ -88,8 +88,9 @@ def choose_endpoint(client: Client) -> str:
     for endpoint in endpoints:
         try:
             found = client.call("maintenance/status", {}, endpoint)
-            alarm = f"memberID:{found['header']['member_id']} alarm:CORRUPT"
-            intact = not any(alarm in error for error in found.get("errors", []))
+            # Depending on the build, etcd puts one or two spaces between the words.
+            alarm = [f"memberID:{found['header']['member_id']}", "alarm:CORRUPT"]
+            intact = alarm not in map(str.split, found.get("errors", []))
             ranks[endpoint] = intact, int(found["header"]["revision"])
             if intact and int(found.get("leader", 0)):
                 # A member that is cut off from the others would deliver old data without an error.

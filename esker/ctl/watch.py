@@ -157,10 +157,11 @@ def as_json(response: Mapping[str, Any]) -> dict[str, Any]:
     ]
     return {
         "Header": with_numbers(response["header"]),
-        "Events": events,
+        "Events": events or None,
         "CompactRevision": int(response.get("compact_revision", 0)),
         "Canceled": response.get("canceled", False),
         "Created": response.get("created", False),
+        "CancelReason": response.get("cancel_reason", ""),
     }
 
 

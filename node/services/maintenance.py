@@ -104,7 +104,7 @@ class MaintenanceService:
         size = self._database.size()
         problems = [] if consensus.leader else ["etcdserver: no leader"]
         problems += [
-            f"memberID:{alarm.memberID} alarm:{AlarmType(alarm.alarm).name} "
+            f"memberID:{alarm.memberID} alarm:{AlarmType(alarm.alarm).name}"
             for alarm in applier.alarms.get(AlarmType.NONE)
         ]
         target = applier.downgrade.target

@@ -161,7 +161,7 @@ def test_cluster_commands(cluster: Cluster) -> None:
     hashes = {row.split(", ")[1] for row in ok("endpoint", "hashkv", at=at).splitlines()}
     assert len(hashes) == 1
     table = ok("endpoint", "status", "--cluster", "-w", "table", at=cluster[0].client_url)
-    assert "| RAFT APPLIED INDEX | ERRORS |" in table
+    assert "│ RAFT APPLIED INDEX │ ERRORS │" in table
     assert table.count("http://") == 3
 
     done = "Downgrade {} success, cluster version 3.7\n"

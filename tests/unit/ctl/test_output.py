@@ -59,12 +59,12 @@ def test_durations_are_printed_as_in_go(seconds: float, text: str) -> None:
 def test_tables_are_rendered_as_in_etcdctl() -> None:
     table = render_table(("ID", "STATUS"), [("8e9e05c52164694d", "started"), ("1", True)])
     assert table.splitlines() == [
-        "+------------------+---------+",
-        "|        ID        | STATUS  |",
-        "+------------------+---------+",
-        "| 8e9e05c52164694d | started |",
-        "|                1 |    true |",
-        "+------------------+---------+",
+        "┌──────────────────┬─────────┐",
+        "│        ID        │ STATUS  │",
+        "├──────────────────┼─────────┤",
+        "│ 8e9e05c52164694d │ started │",
+        "│                1 │    true │",
+        "└──────────────────┴─────────┘",
     ]
 
 

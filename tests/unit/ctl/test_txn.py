@@ -74,7 +74,7 @@ def test_requests() -> None:
     assert (put["key"], put["value"], put["lease"]) == (b64(b"my key"), b64(b"a b"), 31)
     get = request("get k --prefix --limit 3")["request_range"]
     assert (get["key"], get["range_end"], get["limit"]) == (b64(b"k"), b64(b"l"), 3)
-    delete = request("del a b --prev-kv")["request_delete_range"]
+    delete = request("del a b --range --prev-kv")["request_delete_range"]
     assert delete == {"key": b64(b"a"), "range_end": b64(b"b"), "prev_kv": True}
 
 
