@@ -19,7 +19,7 @@ from typing import NamedTuple
 
 from tests.bench.bench_cluster import environment
 from tests.cluster.client import Client, b64
-from tests.cluster.etcd_programs import RELEASES
+from tests.cluster.etcd_programs import ANY_ETCD
 from tests.cluster.harness import Cluster, Member
 
 CONNECTIONS = 8
@@ -103,7 +103,7 @@ def measure(command: tuple[str, ...], keys: int) -> Result:
 
 def main() -> None:
     keys = int(sys.argv[1]) if len(sys.argv) > 1 else 1_000_000
-    etcd = next((release.etcd for release in RELEASES if release.etcd), "")
+    etcd = ANY_ETCD.etcd
     if not etcd:
         sys.exit("etcd is not on the path; Debian's package is etcd-server")
     print(environment() | {"keys": keys, "value_bytes": len(VALUE)})

@@ -24,7 +24,7 @@ from esker.mvcc.record import encode_put, message_of
 from esker.mvcc.revision import row_key
 from tests.cluster.client import Client
 from tests.cluster.eskerctl import environment
-from tests.cluster.etcd_programs import RELEASES
+from tests.cluster.etcd_programs import ANY_ETCD
 from tests.cluster.harness import Cluster, Member
 
 IDLE_SECONDS = 3.0
@@ -99,7 +99,7 @@ def main(rows: int = 1_000_000, value_bytes: int = 1000) -> None:
         member.wait_healthy(300)
         end = time.monotonic() + IDLE_SECONDS
         print("idle:", latencies(member.client, lambda: time.monotonic() > end), flush=True)
-        for name, program in (("etcdctl", (RELEASES[1].etcdctl,)), ("eskerctl", ESKERCTL)):
+        for name, program in (("etcdctl", (ANY_ETCD.etcdctl,)), ("eskerctl", ESKERCTL)):
             before = member.client.metrics()[PREPARING]
             save = (*program, "--endpoints", member.client_url, "snapshot", "save", str(file))
             with timed(f"{name} snapshot save"), ThreadPoolExecutor() as pool:

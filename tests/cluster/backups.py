@@ -97,16 +97,16 @@ def served(client: Client, **options: Any) -> State:
     return {kv.key: kv for kv in client.everything(**options)}
 
 
-def restore_into(cluster: Cluster, snapshot: Path, etcdctl: str = "") -> None:
-    """Create the data directories of a stopped cluster, with `etcdctl` if it runs etcd."""
+def restore_into(cluster: Cluster, snapshot: Path, etcdutl: str = "") -> None:
+    """Create the data directories of a stopped cluster, with `etcdutl` if it runs etcd."""
     for member in cluster:
         member.wipe()
         flags = {**member.identity_flags(), **member.flags}
         wanted = ("name", "data-dir", "initial-advertise-peer-urls", "initial-cluster")
         command = ["snapshot", "restore", str(snapshot)]
         command += [f"--{name}={flags[name]}" for name in (*wanted, "initial-cluster-token")]
-        if etcdctl:
-            subprocess.run([etcdctl, *command], check=True, capture_output=True, timeout=60)
+        if etcdutl:
+            subprocess.run([etcdutl, *command], check=True, capture_output=True, timeout=60)
         else:
             ok(*command, at="")
 

@@ -12,16 +12,14 @@ import shlex
 import signal
 import subprocess
 import time
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 
+from tests.cluster.etcd_programs import RECORDINGS, REFERENCE, reference_output
 from tests.cluster.harness import Member, Overdue
 
 LIMIT_SECONDS = 60.0
-ENVIRONMENT = {**os.environ, "ETCDCTL_API": "3"}
 PATIENT = ("--command-timeout=50s", "--dial-timeout=50s")
-"""On a busy machine, commands can exceed the default 5 s and logins the default 2 s. These are
-flags because etcdctl 3.5's `move-leader` rejects the equivalent environment variables.
-"""
+"""On a busy machine, commands can exceed the default 5 s and logins the default 2 s."""
 
 ID = re.compile(r"\b(?:\d{17,20}|[0-9a-f]{14,16})\b")
 """A member, cluster or lease ID, in decimal or hex."""
@@ -40,12 +38,17 @@ REPLACED = (
     (r"\b\d+(\.\d+)?(µs|ms|s)\b", "<time>"),
     (r'("(?i:ttl)" ?: ?)\d+', r"\1<time>"),
     (r"\b\d+(\.\d+)? [kM]?B\b", "<size>"),
+    (r"(<size> ?[,│]) \d+%", r"\1 <share>"),
     (r'((?i:dbsize(?:inuse)?)"? ?: ?)\d+', r"\1<size>"),
     # Term, index and applied index: first as JSON fields, then as table columns.
     (r'((?i:raft_?term|raft(?:applied)?index)"? ?: ?)\d+', r"\1<number>"),
-    (r"((?:true|false) ?[,|]) \d+(,| \|) \d+(,| \|) \d+", r"\1 <number>\2 <number>\3 <number>"),
-    # esker reports the etcd version whose API it implements.
-    (r"\b3\.[4-7]\.\d+\b", "<version>"),
+    (r"((?:true|false)( ?[,|│])) \d+\2 \d+\2 \d+", r"\1 <number>\2 <number>\2 <number>"),
+    # Go's protobuf library picks one or two spaces, depending on the build.
+    (r"(?<=>)  (?=alarm:)", " "),
+    # Any patch release can be the reference.
+    (r"\b3\.7\.[1-9]\d*\b", "3.7.<patch>"),
+    # Flag errors are followed by the client's own help text.
+    (r"(?s)^(NAME|Usage):\n.*", "<help>"),
 )
 
 
@@ -56,7 +59,6 @@ class Running:
         self.command = command
         self._process = subprocess.Popen(
             words,
-            env=ENVIRONMENT,
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,
@@ -140,25 +142,31 @@ class Etcdctl:
 
 
 class Transcript:
-    """Each step is a command with its stdout, stderr and exit code. `ids` names the known IDs."""
+    """Each step is a command with its stdout, stderr and exit code.
 
-    def __init__(self, ids: Mapping[int, str]) -> None:
+    `ids` names the known IDs, and `places` the addresses and directories.
+    """
+
+    def __init__(self, ids: Mapping[int, str], places: Mapping[str, str]) -> None:
+        self._places = places
         self._names = dict(ids)
-        self.steps: list[tuple[str, str]] = []
+        self.text = ""
 
     def add(self, running: Running, out: bytes, error: str, *, any_order: bool) -> None:
         command = running.command
         printed = repr(_without_header(out)) if "-w protobuf" in command else out.decode()
         if "-w table" in command:
             # Column widths depend on the longest cell.
-            printed = re.sub(r"-+", "-", re.sub(r" +", " ", printed))
+            printed = re.sub(r"([-─ ])\1+", r"\1", printed)
         command, *texts = map(self._comparable, (command, printed, error))
         if any_order:
             texts = list(map(_sorted, texts))
         texts.append(f"exit code {running.code}")
-        self.steps.append((command, "\n".join(filter(None, texts))))
+        self.text += "\n".join([f"$ {command}", *filter(None, texts), ""])
 
     def _comparable(self, text: str) -> str:
+        for place, name in self._places.items():
+            text = text.replace(place, name)
         text = ID.sub(self._name, text)
         for pattern, replacement in REPLACED:
             text = re.sub(pattern, replacement, text, flags=re.MULTILINE)
@@ -183,3 +191,22 @@ def _sorted(text: str) -> str:
         text = re.sub(r"(?<=\}),(?=\{)|\[(?=\{)|(?<=\})\]", "\n", text)
     text = re.sub(r'(?<=CLUSTER=")[^"]*', lambda found: ",".join(sorted(found[0].split(","))), text)
     return "\n".join(sorted(text.splitlines()))
+
+
+def documented_flags() -> dict[str, list[str]]:
+    """The flags of each command of etcdctl 3.7. The global flags are those of the command ""."""
+    text = reference_output(RECORDINGS / "etcdctl_help.txt", lambda: "".join(_help_lines()))
+    rows = (line.partition(":") for line in text.splitlines())
+    return {command: flags.split() for command, _, flags in rows}
+
+
+def _help_lines(*command: str) -> Iterator[str]:
+    page = subprocess.check_output([REFERENCE.etcdctl, *command, "--help"], text=True)
+    commands = re.findall(r"^  (?!etcdctl)([a-z][a-z-]*) +\w", page.partition("Usage:")[2], re.M)
+    if not command:
+        page = subprocess.check_output([REFERENCE.etcdctl, "options"], text=True)
+    if not command or not commands:
+        flags = re.findall(r"^ +(?:-\w,)? (--(?!help)[a-z-]+)", page, re.M)
+        yield " ".join([f"{' '.join(command)}:", *flags]) + "\n"
+    for name in commands:
+        yield from _help_lines(*command, name)

@@ -22,25 +22,28 @@ from tests.cluster.backups import BackupProcess, ModelWriter, keys_in, restore_i
 from tests.cluster.client import NO_RESPONSE, ApiError
 from tests.cluster.conftest import NewCluster
 from tests.cluster.eskerctl import all_of, ok, run
-from tests.cluster.etcd_programs import RELEASES, Release
+from tests.cluster.etcd_programs import (
+    ANY_ETCD,
+    ON_ANY_ETCD,
+    ON_ESKER,
+    ON_REFERENCE,
+    Programs,
+    needs_etcd,
+)
 from tests.cluster.harness import Cluster, wait_until
 
-ESKER, ETCD = Release("esker", "", ""), RELEASES[1]
-if "ETCD" in os.environ:
-    ETCD = Release("other", os.environ["ETCD"], os.environ.get("ETCDUTL", ETCD.etcdctl))
-NewServers = Callable[[Release, int], Cluster]
+ESKER = Programs()
+NewServers = Callable[[Programs, int], Cluster]
 
 
 @pytest.fixture
 def new_servers(new_cluster: NewCluster) -> NewServers:
     """Create a cluster of esker or etcd without starting it."""
 
-    def make(release: Release, size: int) -> Cluster:
-        if release is not ESKER and not release.complete:
-            pytest.skip("this etcd is not installed")
+    def make(server: Programs, size: int) -> Cluster:
         cluster = new_cluster(size)
-        for member in cluster if release.etcd else ():
-            member.command = (release.etcd,)
+        for member in cluster if server.etcd else ():
+            member.command = (server.etcd,)
         return cluster
 
     return make
@@ -50,20 +53,24 @@ def new_backup(tmp_path: Path, cluster: Cluster, *flags: str) -> BackupProcess:
     return BackupProcess(tmp_path / "backup", all_of(cluster), tmp_path / "backup.log", *flags)
 
 
+def backed_up_at(backup: BackupProcess) -> float:
+    return time.time() - backup.metric("esker_backup_age_seconds")
+
+
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize(
-    ("release", "seconds"),
+    ("server", "seconds"),
     [
         pytest.param(ESKER, 8, id="esker-short", marks=pytest.mark.gate),
         pytest.param(ESKER, 60, id="esker"),
-        pytest.param(ETCD, 60, id="etcd", marks=pytest.mark.compat),
+        pytest.param(ANY_ETCD, 60, id="etcd", marks=ON_ANY_ETCD.marks),
     ],
 )
 def test_restores_equal_a_model_after_faults(
-    new_servers: NewServers, tmp_path: Path, release: Release, seconds: int
+    new_servers: NewServers, tmp_path: Path, server: Programs, seconds: int
 ) -> None:
     """Two backups share the destination. One is killed repeatedly, and so is the leader."""
-    cluster, chance = new_servers(release, 3).start(), random.Random(seconds)
+    cluster, chance = new_servers(server, 3).start(), random.Random(seconds)
     for lease in (7, 8):
         cluster[0].client.call("lease/grant", {"ID": lease, "TTL": 1000 + lease})
     steady, killed = (new_backup(tmp_path, cluster, "--snapshot-interval=7s") for _ in range(2))
@@ -105,9 +112,9 @@ def test_restores_equal_a_model_after_faults(
     facts = json.loads(ok("backup", "restore", steady.destination, str(file), "-w", "json", at=""))
     print(f"{len(points)} points; restored {facts['revision']} of {writer.revision} revisions")
     assert facts["revision"] >= safe
-    for target in (ESKER, ETCD):
+    for target in dict.fromkeys((ESKER, server)):
         restored = new_servers(target, 1)
-        restore_into(restored, file, target.etcdctl)
+        restore_into(restored, file, target.etcdutl)
         client = restored.start()[0].client
         assert client.revision() == facts["revision"]
         assert served(client) == writer.states[facts["revision"]]
@@ -170,12 +177,12 @@ def test_a_compaction_that_overtakes_the_backup(new_servers: NewServers, tmp_pat
     assert "the history up to 5 has been compacted" in backup.log()
 
 
-@pytest.mark.parametrize("release", [ESKER, ETCD], ids=["esker", "etcd"])
+@pytest.mark.parametrize("server", [ON_ESKER, ON_ANY_ETCD, ON_REFERENCE])
 def test_a_cluster_that_is_restored_underneath(
-    new_servers: NewServers, tmp_path: Path, release: Release
+    new_servers: NewServers, tmp_path: Path, server: Programs
 ) -> None:
     """etcd comes back with the same cluster ID, and here also with a higher revision and term."""
-    cluster, file = new_servers(release, 1).start(), tmp_path / "old.db"
+    cluster, file = new_servers(server, 1).start(), tmp_path / "old.db"
     cluster[0].client.put(b"shared", b"")
     ok("snapshot", "save", str(file), at=all_of(cluster))
     with new_backup(tmp_path, cluster) as backup:
@@ -183,7 +190,7 @@ def test_a_cluster_that_is_restored_underneath(
         backup.wait_for(cluster[0].client.put(b"lost", b""))
         backup.process.send_signal(signal.SIGSTOP)
         cluster.end()
-        restore_into(cluster, file, release.etcdctl)
+        restore_into(cluster, file, server.etcdutl)
         cluster.start()[0].client.put(b"new", b"")
         cluster[0].client.put(b"newer", b"")
         backup.process.send_signal(signal.SIGCONT)
@@ -221,7 +228,7 @@ def test_a_restart_does_not_hide_that_there_is_no_snapshot(
     with new_backup(tmp_path, cluster) as backup:
         backup.wait_for(1)
         started = time.time()
-        time.sleep(2)
+        wait_until("a later backup time", lambda: backed_up_at(backup) > started + 1)
         backup.wait_for(cluster[0].client.put(b"a", b"1"))
         backup.kill()
         (snapshots,) = (tmp_path / "backup").glob("*/snapshots")
@@ -229,8 +236,7 @@ def test_a_restart_does_not_hide_that_there_is_no_snapshot(
         snapshots.symlink_to("nowhere")  # No snapshot can be stored from now on.
         backup.start()
         wait_until("a failure", lambda: backup.metric("esker_backup_failures_total") > 0)
-        backed_up_at = time.time() - backup.metric("esker_backup_age_seconds")
-        assert backed_up_at <= started
+        assert backed_up_at(backup) <= started
 
 
 def test_a_user_without_permission_gets_an_error(new_servers: NewServers, tmp_path: Path) -> None:
@@ -241,8 +247,10 @@ def test_a_user_without_permission_gets_an_error(new_servers: NewServers, tmp_pa
     assert (done.code, done.err) == (1, "Error: etcdserver: permission denied\n")
 
 
+@pytest.mark.compat
+@needs_etcd
 def test_moving_from_etcd_by_replaying_the_tail(new_servers: NewServers, tmp_path: Path) -> None:
-    source, target = new_servers(ETCD, 1).start(), new_servers(ESKER, 3)
+    source, target = new_servers(ANY_ETCD, 1).start(), new_servers(ESKER, 3)
     client, file = source[0].client, tmp_path / "early.db"
     with new_backup(tmp_path, source) as backup:
         backup.wait_for(1)

@@ -1,11 +1,7 @@
-"""eskerctl against healthy etcd servers whose JSON gateway cannot be used.
-
-Set ETCD to the path of another etcd, such as 3.6, to test that one too.
-"""
+"""eskerctl against healthy etcd servers whose JSON gateway cannot be used."""
 
 from __future__ import annotations
 
-import os
 from pathlib import Path
 
 import pytest
@@ -13,23 +9,15 @@ import pytest
 from tests.cluster.certificates import Authority
 from tests.cluster.conftest import NewCluster
 from tests.cluster.eskerctl import ok, run
-from tests.cluster.etcd_programs import RELEASES
+from tests.cluster.etcd_programs import ON_ANY_ETCD, ON_REFERENCE
 from tests.cluster.harness import Member, free_port, wait_until
 
-pytestmark = pytest.mark.compat
 
-PROGRAMS = {release.name: release.etcd for release in RELEASES}
-if "ETCD" in os.environ:
-    PROGRAMS["other"] = os.environ["ETCD"]
-
-
-@pytest.fixture(params=PROGRAMS)
+@pytest.fixture(params=[ON_ANY_ETCD, ON_REFERENCE])
 def etcd(request: pytest.FixtureRequest, new_cluster: NewCluster) -> Member:
     """An etcd that has not been started."""
-    if not PROGRAMS[request.param]:
-        pytest.skip("this etcd is not installed")
     member = new_cluster(1)[0]
-    member.command = (PROGRAMS[request.param],)
+    member.command = (request.param.etcd,)
     return member
 
 
@@ -62,13 +50,11 @@ def test_without_the_gateway(etcd: Member) -> None:
     assert "skipped" not in use_the_tools(etcd)
 
 
-if "ETCD" in os.environ:  # The flag is newer than the releases that the other tests use.
-
-    @pytest.mark.parametrize("etcd", ["other"], indirect=True)
-    def test_with_http_on_another_port(etcd: Member) -> None:
-        etcd.flags["listen-client-http-urls"] = f"http://127.0.0.1:{free_port()}"
-        start(etcd)
-        assert "because /metrics is not available on this port" in use_the_tools(etcd)
+@pytest.mark.parametrize("etcd", [ON_REFERENCE], indirect=True)  # Debian's etcd lacks the flag.
+def test_with_http_on_another_port(etcd: Member) -> None:
+    etcd.flags["listen-client-http-urls"] = f"http://127.0.0.1:{free_port()}"
+    start(etcd)
+    assert "because /metrics is not available on this port" in use_the_tools(etcd)
 
 
 def test_with_users_identified_by_certificate(etcd: Member, tmp_path: Path) -> None:

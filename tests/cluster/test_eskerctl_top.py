@@ -12,7 +12,7 @@ import pytest
 
 from tests.cluster.conftest import NewCluster
 from tests.cluster.eskerctl import ok, run
-from tests.cluster.etcd_programs import RELEASES
+from tests.cluster.etcd_programs import ANY_ETCD, needs_etcd
 from tests.cluster.grpc_client import GrpcClient
 from tests.cluster.harness import Cluster, Member, wait_until
 
@@ -57,11 +57,11 @@ def test_the_noisy_client_is_at_the_top_although_a_member_is_down(cluster: Clust
     assert [each["name"] for each in report["members"] if each["error"]] == [down.name]
 
 
+@pytest.mark.compat
+@needs_etcd
 def test_etcd_shows_writes_and_needs_root(new_cluster: NewCluster) -> None:
-    if not RELEASES[1].etcd:
-        pytest.skip("etcd 3.5 is not installed")
     etcd = new_cluster(1)[0]
-    etcd.command, at = (RELEASES[1].etcd,), etcd.client_url
+    etcd.command, at = (ANY_ETCD.etcd,), etcd.client_url
     etcd.start()
     wait_until("etcd serves", lambda: run("put", "a", "1", at=at).code == 0)
     with twenty_clients([etcd]):

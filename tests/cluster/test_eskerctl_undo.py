@@ -18,23 +18,21 @@ from esker.ctl.client import Client
 from tests.cluster.client import b64, prefix_end
 from tests.cluster.conftest import NewCluster
 from tests.cluster.eskerctl import Background, Done, all_of
-from tests.cluster.etcd_programs import RELEASES
+from tests.cluster.etcd_programs import ON_ANY_ETCD, ON_ESKER
 from tests.cluster.harness import Cluster, Member, wait_until
 
 Ctl = Callable[..., Done]
 Start = Callable[..., Member]
 
 
-@pytest.fixture(params=["esker", "etcd"])
+@pytest.fixture(params=[ON_ESKER, ON_ANY_ETCD])
 def start(request: pytest.FixtureRequest, new_cluster: NewCluster) -> Start:
     """Start one server with these flags."""
-    if request.param == "etcd" and not RELEASES[1].etcd:
-        pytest.skip("etcd is not installed")
 
     def started(**flags: object) -> Member:
         member = new_cluster(1, **flags)[0]
-        if request.param == "etcd":
-            member.command = (RELEASES[1].etcd,)
+        if request.param.etcd:
+            member.command = (request.param.etcd,)
         member.start()
         member.wait_healthy()
         return member
@@ -101,9 +99,9 @@ def test_preview_undo_and_revert(start: Start, ctl: Ctl) -> None:
         "This was a dry run. To make these changes:"
         f" eskerctl --endpoints={member.client_url} undo /app/ --to 5",
     ]
-    with Background("undo", "/app/", "--to", "5", at=member.client_url) as asking:
-        asking.type("n")
-        assert "nothing was changed" in asking.wait().err
+    with Background("undo", "/app/", "--to", "5", at=member.client_url) as prompt:
+        prompt.type("n")
+        assert "nothing was changed" in prompt.wait().err
     assert contents(member) == new
 
     done = ctl(member, "undo /app/ --to 5 --yes -w json")

@@ -1,7 +1,8 @@
-"""Unmodified etcdctl gives the same output and exit codes with esker as with its own etcd.
+"""Unmodified etcdctl gives the same output and exit codes with esker as with etcd 3.7.
 
 Each scenario sends the same commands to both. Every documented command and flag must appear here,
-or in NOT_COMPARED with a reason.
+or in NOT_COMPARED with a reason. The client is etcdctl 3.7 if ETCD_BIN is set. Otherwise it is
+Debian's, and what that printed with etcd 3.7 is in `recorded/`.
 """
 
 from __future__ import annotations
@@ -9,8 +10,8 @@ from __future__ import annotations
 import json
 import re
 import subprocess
-import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
+from difflib import unified_diff
 from pathlib import Path
 
 import pytest
@@ -18,38 +19,30 @@ import pytest
 from tests.cluster import eskerctl
 from tests.cluster.certificates import Authority
 from tests.cluster.conftest import NewCluster
-from tests.cluster.etcd_programs import RELEASE_PARAMS, RELEASES, Release
-from tests.cluster.etcdctl import ENVIRONMENT, Etcdctl, Transcript
+from tests.cluster.etcd_programs import (
+    ANY_ETCD,
+    NO_REFERENCE,
+    RECORDINGS,
+    REFERENCE,
+    REWRITE,
+    needs_etcd,
+    reference_output,
+)
+from tests.cluster.etcdctl import Etcdctl, Transcript, documented_flags
 from tests.cluster.harness import Cluster, Member, wait_until
 
-pytestmark = [pytest.mark.compat, pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.compat, pytest.mark.timeout(400), needs_etcd]
 
 FORMATS = ("simple", "json", "fields", "table", "protobuf")
-ESKER = (sys.executable, "-m", "esker")
-
-DIFFERENCES = {
-    r"^snapshot (status|restore) .*snapshot\b": "prints hashes and times: see test_snapshots.py",
-    # etcd 3.6 returns the same error. etcdctl retries the one from 3.4 and 3.5 a hundred times.
-    r"--endpoints=\S+ (get a|put a 2|endpoint health)$": "a learner refuses requests once",
-    r"^alarm list -w (json|fields)$": "etcd 3.4 forgets the header, and etcdctl 3.4 crashes",
-}
-"""Patterns of commands whose output may differ on purpose, with the reasons."""
+ETCDCTL = ANY_ETCD.etcdctl if REWRITE or not REFERENCE.etcd else REFERENCE.etcdctl
 
 NOT_COMPARED = {
     "check": "prints measurements, so it has its own test",
-    "completion": "asks no server",
-    "help": "asks no server",
-    "version": "asks no server",
-    "migrate": "converts the files of etcd 2",
-    "--data-dir": "defragments the files of a stopped etcd",
-    "--wal-dir": "is a flag for the files of etcd",
-    "--discovery": "asks a DNS server",
-    "--insecure-discovery": "asks a DNS server",
+    "completion": "sends no request",
+    "help": "sends no request",
+    "options": "sends no request",
+    "version": "sends no request",
     "--dest-": "has the meaning of the same flag without dest, which is compared",
-    "--initial-": "snapshot restore uses no server",
-    "--name": "snapshot restore uses no server",
-    "--skip-hash-check": "snapshot restore uses no server",
-    "--help": "asks no server",
 }
 """Prefixes of the commands and flags that no scenario uses, with the reasons."""
 
@@ -380,6 +373,11 @@ move-leader {third.id:x}
 """)
 
 
+def wait_storage_version(member: Member) -> None:
+    """A new etcd member reports an older storage version for its first seconds."""
+    wait_until("storage 3.7", lambda: member.client.status().get("storageVersion") == "3.7.0")
+
+
 def members(etcdctl: Etcdctl) -> None:
     """A learner joins with the variables that `member add` prints, and is promoted."""
     first, joining = etcdctl.members[0], etcdctl.spare
@@ -416,6 +414,7 @@ member list
     joining.start()
     etcdctl.run("put a 1")
     wait_until("a copied key", lambda: bool(joining.client.get(b"a", serializable=True)))
+    wait_storage_version(joining)
     for form in ("simple", "json", "table"):
         etcdctl.run(f"member list -w {form}", any_order=True)
     learner = f"--endpoints={joining.client_url}"
@@ -494,14 +493,14 @@ def certificates(etcdctl: Etcdctl) -> None:
     member.wait_healthy()
     trust = f"--cacert={authority.certificate}"
     identity = f"--cert={certificate} --key={key}"
-    refused = f"--endpoints={url} --command-timeout=1s"
+    rejected = f"--endpoints={url} --command-timeout=1s"
     etcdctl.each(f"""
 --endpoints={url} {trust} {identity} put a 1
 --endpoints={url} {trust} {identity} member list
 --endpoints={url} --insecure-skip-tls-verify {identity} get a
-{refused} {identity} get a
-{refused} {trust} get a
-{refused} get a
+{rejected} {identity} get a
+{rejected} {trust} get a
+{rejected} get a
 """)
     # The certificate's CN is the user, who can write only one key.
     etcdctl.each(f"""
@@ -519,14 +518,35 @@ auth enable
 
 def snapshots(etcdctl: Etcdctl) -> None:
     file = etcdctl.members[0].directory / "snapshot"
-    restored = etcdctl.spare.data_dir
     etcdctl.run("put a 1")
     etcdctl.run(f"snapshot save {file}")
     etcdctl.run(f"snapshot save {file}/impossible")
     etcdctl.run("snapshot save")
-    for form in ("simple", "json", "table"):
-        etcdctl.run(f"snapshot status {file} -w {form}")
-    etcdctl.run(f"snapshot restore {file} --data-dir={restored}")
+
+
+def added_since_3_4(etcdctl: Etcdctl) -> None:
+    etcdctl.each("""
+put a 1
+put b 2
+put a 3
+get a c --min-create-rev=3
+get a c --max-create-rev=2
+get a c --min-mod-rev=4
+get a c --max-mod-rev=3
+get a c --stream -w json
+del a c --range
+member list --consistency=s
+downgrade validate 3.5
+downgrade validate 3.6
+downgrade enable 3.6
+downgrade cancel
+""")
+    url = etcdctl.members[0].client_url
+    etcdctl.run("put b1 1")
+    mirror = etcdctl.start(f"make-mirror --prefix=b --dest-prefix=c --rev=3 --max-txn-ops=1 {url}")
+    wait_key(etcdctl, b"c1")
+    mirror.interrupt()
+    etcdctl.end(mirror)
 
 
 SCENARIOS: tuple[Callable[[Etcdctl], None], ...] = (
@@ -549,57 +569,38 @@ FLAGS = {"bcrypt_cost": 4, "election_timeout": 4000}
 
 
 def transcript(
-    etcdctl: str, cluster: Cluster, spare: Member, scenario: Callable[[Etcdctl], None]
-) -> list[tuple[str, str]]:
+    command: tuple[str, ...], scenario: Callable[[Etcdctl], None], new_cluster: NewCluster
+) -> str:
     """Start a new cluster, led by its first member, and run a scenario against it."""
-    cluster.start()
-    leader = cluster.wait_leader()
-    if leader is not cluster[0]:
-        leader.client.move_leader(cluster[0].id)
-    ids = {member.id: f"<{member.name}>" for member in cluster}
-    ids[int(cluster[0].client.status()["header"]["cluster_id"])] = "<cluster>"
-    noted = Transcript(ids)
-    scenario(Etcdctl(etcdctl, cluster, spare, noted))
-    return noted.steps
-
-
-def both_transcripts(
-    release: Release, cluster: Cluster, scenario: Callable[[Etcdctl], None]
-) -> Iterator[list[tuple[str, str]]]:
-    """The transcripts of etcd and esker. Both use the same ports, one after the other."""
-    spare = Member("spare", cluster[0].directory.parent / "spare")
-    for command in ((release.etcd,), ESKER):
+    with new_cluster(SIZES.get(scenario, 1), **FLAGS) as cluster:
+        root = cluster[0].directory.parent
+        spare, places = Member("spare", root / "spare"), {str(root): "<root>"}
         for member in (*cluster, spare):
             member.command = command
+            places[member.client_url.removeprefix("http://")] = f"{member.name}:2379"
+            places[member.peer_url.removeprefix("http://")] = f"{member.name}:2380"
+        leader = cluster.start().wait_leader()
+        if leader is not cluster[0]:
+            leader.client.move_leader(cluster[0].id)
+        for member in cluster:
+            wait_storage_version(member)
+        ids = {member.id: f"<{member.name}>" for member in cluster}
+        ids[int(cluster[0].client.status()["header"]["cluster_id"])] = "<cluster>"
+        recorded = Transcript(ids, places)
         try:
-            yield transcript(release.etcdctl, cluster, spare, scenario)
+            scenario(Etcdctl(ETCDCTL, cluster, spare, recorded))
         finally:
-            for member in (*cluster, spare):
-                member.end()
-                member.wipe()
+            spare.end()
+    return recorded.text
 
 
-def documented(etcdctl: str, *command: str) -> Iterator[str]:
-    """The commands that `help` lists, or the flags of a command."""
-    words = [etcdctl, *command, "--help"] if command else [etcdctl, "help"]
-    heading = "OPTIONS:" if command else "COMMANDS:"
-    page = subprocess.run(words, env=ENVIRONMENT, capture_output=True, text=True, check=True).stdout
-    section = page.partition(f"\n{heading}\n")[2].partition("\n\n")[0]
-    pattern = r"^ .*?(--[\w-]+)" if command else r"^\t(\w[\w -]*?)\t"
-    return iter(re.findall(pattern, section, re.MULTILINE))
-
-
-@pytest.mark.parametrize("release", RELEASES, ids=lambda release: release.name)
-def test_all_documented_commands_and_flags_are_compared(release: Release) -> None:
-    if not release.etcdctl:
-        pytest.skip(f"etcdctl of {release.name} is not installed")
+def test_all_documented_commands_and_flags_are_compared() -> None:
     lines = Path(__file__).read_text().splitlines()
     missing = []
-    for command in documented(release.etcdctl):
-        used = [line for line in lines if re.search(rf"(^|[\"' ]){command}\b", line)]
-        flags = documented(release.etcdctl, *command.split())
-        unused = [flag for flag in flags if not any(flag in line for line in used)]
-        if not command.startswith(tuple(NOT_COMPARED)):
+    for command, flags in documented_flags().items():
+        if command and not command.startswith(tuple(NOT_COMPARED)):
+            used = [line for line in lines if re.search(rf"(^|[\"' ]){command}\b", line)]
+            unused = [flag for flag in flags if not any(flag in line for line in used)]
             missing += [
                 f"{command} {flag}" for flag in unused if not flag.startswith(tuple(NOT_COMPARED))
             ]
@@ -607,29 +608,41 @@ def test_all_documented_commands_and_flags_are_compared(release: Release) -> Non
     assert missing == []
 
 
+def compare(with_etcd: str, with_esker: str) -> None:
+    diff = unified_diff(with_etcd.split("\n"), with_esker.split("\n"), "etcd", "esker", lineterm="")
+    assert with_esker == with_etcd, "\n".join(diff)
+
+
+def client_release() -> str:
+    """The major and minor version of ETCDCTL, on which its output depends."""
+    return re.findall(r"\d+\.\d+", subprocess.check_output([ETCDCTL, "version"], text=True))[0]
+
+
 @pytest.mark.parametrize("scenario", SCENARIOS, ids=lambda scenario: scenario.__name__)
-@pytest.mark.parametrize("release", RELEASE_PARAMS)
 def test_same_output_as_with_etcd(
-    release: Release, scenario: Callable[[Etcdctl], None], new_cluster: NewCluster
+    scenario: Callable[[Etcdctl], None], new_cluster: NewCluster
 ) -> None:
-    if not release.complete:
-        pytest.skip(f"etcd and etcdctl of {release.name} are not installed")
-    cluster = new_cluster(SIZES.get(scenario, 1), **FLAGS)
-    expected, printed = both_transcripts(release, cluster, scenario)
-    for (command, by_etcd), (_, by_esker) in zip(expected, printed, strict=True):
-        if not any(re.search(pattern, command) for pattern in DIFFERENCES):
-            assert by_esker == by_etcd, command
+    recording = RECORDINGS / f"etcdctl-{client_release()}" / f"{scenario.__name__}.txt"
+    if not REFERENCE.etcd and not recording.parent.exists():
+        pytest.skip(NO_REFERENCE)
+    expected = reference_output(
+        recording, lambda: transcript((REFERENCE.etcd,), scenario, new_cluster)
+    )
+    compare(expected, transcript(Member.command, scenario, new_cluster))
 
 
-@pytest.fixture(params=RELEASE_PARAMS)
-def on_three_members(request: pytest.FixtureRequest, cluster: Cluster) -> Etcdctl:
+@pytest.mark.skipif(REFERENCE.etcdctl != ETCDCTL, reason=NO_REFERENCE)
+def test_same_output_of_newer_commands(new_cluster: NewCluster) -> None:
+    expected = transcript((REFERENCE.etcd,), added_since_3_4, new_cluster)
+    compare(expected, transcript(Member.command, added_since_3_4, new_cluster))
+
+
+@pytest.fixture
+def on_three_members(cluster: Cluster) -> Etcdctl:
     """etcdctl with three members, led by the first."""
-    program = request.param.etcdctl
-    if not program:
-        pytest.skip(f"etcdctl of {request.param.name} is not installed")
     leader = cluster.wait_leader()
     members = [leader, *(member for member in cluster if member is not leader)]
-    return Etcdctl(program, members, leader, Transcript({}))
+    return Etcdctl(ETCDCTL, members, leader, Transcript({}, {}))
 
 
 def test_a_lock_and_a_watch_survive_leader_failure(on_three_members: Etcdctl) -> None:
@@ -661,15 +674,9 @@ def test_eskerctl_reads_an_etcdctl_snapshot(on_three_members: Etcdctl, tmp_path:
     assert (tmp_path / "new/member").is_dir()
 
 
-@pytest.mark.compat
 def test_check_perf_and_datascale_run_without_errors(cluster: Cluster) -> None:
-    """`check perf` takes a minute, so only one release runs. Its verdict depends on the speed of
-    the machine, and may be FAIL.
-    """
-    program = next((release.etcdctl for release in reversed(RELEASES) if release.etcdctl), "")
-    if not program:
-        pytest.skip("etcdctl is not installed")
-    etcdctl = Etcdctl(program, cluster, cluster[0], Transcript({}))
+    """The verdict of `check perf` depends on the speed of the machine, and may be FAIL."""
+    etcdctl = Etcdctl(ETCDCTL, cluster, cluster[0], Transcript({}, {}))
     for check, writes, last_line in (
         ("datascale", 10_000, r"PASS: Approximate system memory used : \S+ MB\."),
         ("perf", 1, "PASS|FAIL"),

@@ -1,6 +1,6 @@
 """A client floods a real kube-apiserver (`KUBE_APISERVER`) with Events while others keep writing.
 
-With `-s`, each test prints the figures in docs/prefix-quotas.md. ETCD selects the etcd to compare.
+With `-s`, each test prints the figures in docs/prefix-quotas.md.
 """
 
 from __future__ import annotations
@@ -8,7 +8,6 @@ from __future__ import annotations
 import asyncio
 import itertools
 import json
-import os
 from collections import Counter
 from pathlib import Path
 
@@ -16,8 +15,9 @@ import pytest
 
 from tests.cluster.conftest import NewCluster
 from tests.cluster.eskerctl import all_of, ok
-from tests.cluster.kubernetes import ApiServer, Response
-from tests.cluster.space_stories.story import Etcd, running_etcd
+from tests.cluster.etcd_programs import needs_etcd
+from tests.cluster.kubernetes import Response, ApiServer
+from tests.cluster.space_stories.story import running_etcd
 from tests.cluster.test_kubernetes import PROGRAM
 
 pytestmark = [
@@ -164,15 +164,12 @@ async def test_without_a_quota_everyone_is_rejected(
                 await asyncio.sleep(0.1)
 
 
-async def test_on_etcd_everyone_is_rejected(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    if program := os.environ.get("ETCD"):
-        monkeypatch.setattr(Etcd, "command", (program,))
+@needs_etcd
+async def test_on_etcd_everyone_is_rejected(tmp_path: Path) -> None:
     with running_etcd(tmp_path, {"quota-backend-bytes": str(DATABASE_BYTES)}) as etcd:
         async with ApiServer(PROGRAM, tmp_path / "api", [etcd.client_url]) as server:
             flood = Flood(server)
             await flood.run()
             assert flood.others[FULL] > 0
-            assert await flood.delete_events() in ("ok", FULL)  # etcd 3.5 may reject even that.
+            assert await flood.delete_events() in ("ok", FULL)  # etcd may reject even that.
             assert await flood.update_others() == [FULL, FULL]

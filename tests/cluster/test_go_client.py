@@ -15,7 +15,7 @@ import pytest
 
 from tests.cluster import eskerctl
 from tests.cluster.conftest import NewCluster
-from tests.cluster.etcd_programs import RELEASES, Release
+from tests.cluster.etcd_programs import RECORDINGS, REFERENCE, reference_output
 from tests.cluster.harness import Cluster, Member
 
 SOURCE = Path(__file__).parent / "go_client"
@@ -50,13 +50,13 @@ def output(program: Path, command: str, member: Member) -> bytes:
     return subprocess.check_output([program, command, member.client_url])
 
 
-@pytest.mark.parametrize("release", RELEASES, ids=lambda release: release.name)
-def test_same_output_as_with_etcd(program: Path, release: Release, new_cluster: NewCluster) -> None:
-    if not release.etcd:
-        pytest.skip(f"etcd of {release.name} is not installed")
-    with new_cluster(1) as etcd:
-        etcd[0].command = (release.etcd,)
-        expected = output(program, "tour", etcd.start()[0]).decode().splitlines()
+def test_same_output_as_with_etcd(program: Path, new_cluster: NewCluster) -> None:
+    def on_etcd() -> str:
+        with new_cluster(1) as etcd:
+            etcd[0].command = (REFERENCE.etcd,)
+            return output(program, "tour", etcd.start()[0]).decode()
+
+    expected = reference_output(RECORDINGS / "go_client.txt", on_etcd).splitlines()
     follower = new_cluster(3).start().followers()[0]
     printed = output(program, "tour", follower).decode().splitlines()
     assert printed == expected

@@ -13,7 +13,7 @@ import pytest
 from tests.cluster.backups import BackupProcess, restore_into
 from tests.cluster.conftest import NewCluster
 from tests.cluster.eskerctl import all_of, ok
-from tests.cluster.etcd_programs import RELEASES
+from tests.cluster.etcd_programs import ANY_ETCD, needs_etcd
 from tests.cluster.harness import Cluster, free_port, wait_until
 from tests.cluster.kubernetes import ApiServer, Event
 from tests.cluster.test_kubernetes import CONFIG_MAPS, PROGRAM
@@ -97,10 +97,10 @@ async def switch(etcd: Cluster, esker: Cluster, backup: BackupProcess, private: 
     print(f"esker was healthy {time.monotonic() - started:.1f} s after etcd stopped serving")
 
 
-@pytest.mark.skipif(not RELEASES[1].complete, reason="etcd is not installed")
+@needs_etcd
 async def test_a_watch_outlives_a_move_from_etcd(new_cluster: NewCluster, tmp_path: Path) -> None:
     etcd, esker, file = new_cluster(1), new_cluster(3), tmp_path / "early.db"
-    etcd[0].command = (RELEASES[1].etcd,)
+    etcd[0].command = (ANY_ETCD.etcd,)
     public, private = etcd.start()[0].client_url, f"http://127.0.0.1:{free_port()}"
     esker[0].client_url = public
     written: list[float] = []

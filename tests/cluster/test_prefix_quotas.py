@@ -10,8 +10,9 @@ from esker.node.apply.prefix_quotas import COUNT_BYTES
 from tests.cluster.client import ApiError, Client, b64
 from tests.cluster.conftest import NewCluster
 from tests.cluster.eskerctl import ok
+from tests.cluster.etcd_programs import Programs
 from tests.cluster.harness import Cluster, wait_until
-from tests.cluster.test_etcd_files import ETCD, new_etcd
+from tests.cluster.test_etcd_files import new_etcd, on_each_etcd
 
 PATH = "maintenance/quota/prefix"
 PREFIX = b"/events/"
@@ -77,15 +78,15 @@ def test_usage_survives_crashes_a_snapshot_and_a_restore(
     wait_exact(restored(new_cluster, tmp_path / "backup.db"))
 
 
-@pytest.mark.skipif(not ETCD, reason="etcd is not installed")
+@on_each_etcd
 def test_quotas_apply_again_after_etcd_has_changed_the_keys(
-    new_cluster: NewCluster, tmp_path: Path
+    programs: Programs, new_cluster: NewCluster, tmp_path: Path
 ) -> None:
     ours, back = tmp_path / "ours.db", tmp_path / "back.db"
     member = new_cluster(1).start()[0]
     fill(member.client)
     ok("snapshot", "save", str(ours), at=member.client_url)
-    with new_etcd(tmp_path / "etcd", ours).start() as etcd:
+    with new_etcd(programs, tmp_path / "etcd", ours).start() as etcd:
         for number in range(5):
             etcd[0].client.put(b"/events/in-etcd/%d" % number, LARGE)
         etcd[0].client.defragment()

@@ -1,4 +1,4 @@
-"""The unmodified test suites of three Python etcd clients pass with esker as they do with etcd.
+"""The unmodified test suites of three Python etcd clients pass with esker as with etcd 3.7.
 
 pip downloads the versions named here. Without network access, these tests are skipped.
 """
@@ -18,10 +18,16 @@ from xml.etree import ElementTree
 
 import pytest
 
-from tests.cluster.etcd_programs import RELEASES
-from tests.cluster.harness import Cluster
+from tests.cluster.etcd_programs import (
+    ANY_ETCD,
+    RECORDINGS,
+    REFERENCE,
+    needs_etcd,
+    reference_output,
+)
+from tests.cluster.harness import Cluster, Member
 
-pytestmark = pytest.mark.compat
+pytestmark = [pytest.mark.compat, needs_etcd]  # The suites run etcdctl.
 
 LIMIT_SECONDS = 300
 URL = "http://127.0.0.1:PORT"
@@ -83,9 +89,6 @@ ETCD3GW = Suite(
     "",
 )
 
-DIFFERENCES = {"test_snapshot": "etcdctl cannot read esker's snapshots, which are LMDB files"}
-"""Tests that pass only with etcd, with the reasons."""
-
 
 def pip(*words: str) -> None:
     """Run pip; without a package index the test is skipped."""
@@ -123,7 +126,7 @@ class Servers:
     PIDs they get from pgrep.
     """
 
-    def __init__(self, root: Path, etcdctl: str, command: tuple[str, ...]) -> None:
+    def __init__(self, root: Path, command: tuple[str, ...]) -> None:
         self.cluster = Cluster(root)
         peers = [f"pifpaf{n}={member.peer_url}" for n, member in enumerate(self.cluster)]
         for number, member in enumerate(self.cluster):
@@ -131,7 +134,7 @@ class Servers:
             member.flags |= {"name": f"pifpaf{number}", "initial-cluster": ",".join(peers)}
         self.programs = root / "programs"
         self.programs.mkdir()
-        (self.programs / "etcdctl").symlink_to(etcdctl)
+        (self.programs / "etcdctl").symlink_to(ANY_ETCD.etcdctl)
 
     def start(self) -> None:
         self.cluster.start()
@@ -140,8 +143,8 @@ class Servers:
         script.write_text(f"#!/bin/sh\nprintf '%s\\n' {pids[1]} {pids[2]}\n")
         script.chmod(0o755)
 
-    def run(self, suite: Suite, folder: Path) -> subprocess.Popen[bytes]:
-        """Start the tests with these servers. Their results are in `results.xml`."""
+    def run(self, suite: Suite, folder: Path) -> None:
+        """Run the tests with these servers. Their results are in `results.xml`."""
         source = self.programs.parent / "source"
         shutil.copytree(folder / "source", source)
         port = str(urlsplit(self.cluster[0].client_url).port)
@@ -155,8 +158,14 @@ class Servers:
         }
         pytest_words = ["-m", "pytest", "-o", "addopts=", "--junitxml=results.xml", *suite.flags]
         with (source / "log").open("wb") as log:
-            return subprocess.Popen(
-                [sys.executable, *pytest_words], cwd=source, env=environment, stdout=log, stderr=log
+            subprocess.run(
+                [sys.executable, *pytest_words],
+                cwd=source,
+                env=environment,
+                stdout=log,
+                stderr=log,
+                timeout=LIMIT_SECONDS,
+                check=False,
             )
 
     def results(self) -> dict[str, str]:
@@ -173,27 +182,19 @@ class Servers:
 
 @pytest.mark.timeout(600)
 def test_same_tests_pass_as_with_etcd(suite: Suite, tmp_path: Path) -> None:
-    release = next((release for release in RELEASES if release.complete), None)
-    if release is None:
-        pytest.skip("etcd and etcdctl are not installed")
-    both = [
-        Servers(tmp_path / name, release.etcdctl, command)
-        for name, command in (("etcd", (release.etcd,)), ("esker", (sys.executable, "-m", "esker")))
-    ]
-    running: list[subprocess.Popen[bytes]] = []
-    try:
-        for servers in both:
+    def summary(name: str, command: tuple[str, ...]) -> str:
+        """The number of tests that pass, and the results of the others."""
+        servers = Servers(tmp_path / name, command)
+        with servers.cluster:
             servers.start()
-            running.append(servers.run(suite, tmp_path))
-        for tests in running:
-            tests.wait(LIMIT_SECONDS)
-        by_etcd, by_esker = (servers.results() for servers in both)
-    finally:
-        for tests in running:
-            tests.kill()
-            tests.wait()
-        for servers in both:
-            servers.cluster.end()
-    differing = {name for name in by_etcd if by_esker[name] != by_etcd[name]}
-    assert differing == {name for name in by_etcd if name.endswith(tuple(DIFFERENCES))}
-    assert list(by_etcd.values()).count("passed") > 35
+            servers.run(suite, tmp_path)
+        results = servers.results()
+        others = [f"{result} {test}\n" for test, result in results.items() if result != "passed"]
+        passed = len(results) - len(others)
+        assert passed > 35
+        return f"{passed} passed\n" + "".join(sorted(others))
+
+    expected = reference_output(
+        RECORDINGS / f"{suite}.txt", lambda: summary("etcd", (REFERENCE.etcd,))
+    )
+    assert summary("esker", Member.command) == expected

@@ -1,21 +1,27 @@
-"""etcd and esker respond identically to the same random requests, valid or not."""
+"""etcd 3.7 and esker respond identically to the same random requests, valid or not.
+
+ESKER_SEED chooses the requests. Any seed but the recorded one needs ETCD_BIN.
+"""
 
 from __future__ import annotations
 
 import json
+import os
 import random
 from collections.abc import Iterator
-from pathlib import Path
 from typing import Any
 
 import pytest
 
 from tests.cluster.client import b64
-from tests.cluster.etcd_programs import RELEASES, Release
+from tests.cluster.conftest import NewCluster
+from tests.cluster.etcd_programs import RECORDINGS, REFERENCE, reference_output
 from tests.cluster.harness import Cluster
 
 pytestmark = [pytest.mark.compat, pytest.mark.timeout(400)]
 
+SEED = int(os.environ.get("ESKER_SEED") or 1)
+RECORDING = RECORDINGS / f"random_requests-{SEED}.jsonl.xz"
 REQUESTS = 2000
 KEYS = (b"a", b"a\0", b"aa", b"ab", b"b", b"c", b"\0", b"\xff", b"")
 ENDS = (b"", b"\0", b"a", b"b", b"c", b"\xff", b"\0\0")
@@ -101,36 +107,43 @@ class Requests:
         return near if self._random.random() < 0.7 else self._random.choice(INT64)
 
 
-def answer(cluster: Cluster, path: str, body: dict[str, Any]) -> tuple[int, Any]:
-    """Return the status and the JSON, without the fields that differ in every cluster."""
-    status, text = cluster[0].client.send("POST", f"/v3/{path}", json.dumps(body).encode())
-    found = json.loads(text)
-    if "message" in found:
-        # The older release uses a different status for some errors.
-        return found["code"], found["message"]
-    for name in ("cluster_id", "member_id", "raft_term"):
-        del found["header"][name]
-    return status, found
-
-
-@pytest.fixture(params=RELEASES, ids=lambda release: release.name)
-def both(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[tuple[Cluster, Cluster]]:
-    release: Release = request.param
-    if not release.etcd:
-        pytest.skip(f"etcd of {release.name} is not installed")
-    with Cluster(tmp_path / "etcd", 1) as etcd, Cluster(tmp_path / "esker", 1) as esker:
-        etcd[0].command = (release.etcd,)
-        yield etcd.start(), esker.start()
-
-
-def test_equal_responses_to_random_requests(both: tuple[Cluster, Cluster]) -> None:
-    for cluster in both:
-        for lease in (7, -7):
-            cluster[0].client.call("lease/grant", {"ID": lease, "TTL": 10_000})
-    requests = Requests(seed=1)
+def exchanges(cluster: Cluster) -> Iterator[tuple[str, dict[str, Any], int, Any]]:
+    """Yield each path and request with its status and response, less the IDs and the term."""
+    client, requests = cluster.start()[0].client, Requests(SEED)
+    for lease in (7, -7):
+        client.call("lease/grant", {"ID": lease, "TTL": 10_000})
     for _ in range(REQUESTS):
-        path, body = requests.next()
-        expected, got = [answer(cluster, path, body) for cluster in both]
-        assert got == expected, (path, body)
-        if isinstance(got[1], dict):
-            requests.revision = int(got[1]["header"]["revision"])
+        path, request = requests.next()
+        status, text = client.send("POST", f"/v3/{path}", json.dumps(request).encode())
+        response = json.loads(text)
+        if status == 200:
+            requests.revision = int(response["header"]["revision"])
+            for name in ("cluster_id", "member_id", "raft_term"):
+                del response["header"][name]
+        yield path, request, status, response
+
+
+def drop_keys_only_leases(request: dict[str, Any], response: dict[str, Any]) -> None:
+    """Remove the leases that only esker reports, on purpose: see docs/decisions.md."""
+    if request.get("keys_only") and request.get("sort_target") != "VALUE":
+        for kv in response.get("kvs", ()):
+            kv.pop("lease", None)
+    if "responses" in response:
+        operations = request["success" if response.get("succeeded") else "failure"]
+        for operation, result in zip(operations, response["responses"], strict=True):
+            drop_keys_only_leases(*operation.values(), *result.values())
+
+
+def test_equal_responses_to_random_requests(new_cluster: NewCluster) -> None:
+    def on_etcd() -> str:
+        with new_cluster(1) as etcd:
+            etcd[0].command = (REFERENCE.etcd,)
+            return "".join(json.dumps(exchange[2:]) + "\n" for exchange in exchanges(etcd))
+
+    assert REFERENCE.etcd or RECORDING.exists(), f"seed {SEED} is not recorded: set ETCD_BIN"
+    expected = map(json.loads, reference_output(RECORDING, on_etcd).splitlines())
+    for path, request, status, response in exchanges(new_cluster(1)):
+        drop_keys_only_leases(request, response)
+        if status != 200:  # Only esker repeats the message, on purpose: see docs/decisions.md.
+            assert response.pop("error") == response["message"]
+        assert [status, response] == next(expected), f"ESKER_SEED={SEED}: {path} {request}"

@@ -12,19 +12,21 @@ import pytest
 
 from tests.cluster.client import ApiError
 from tests.cluster.eskerctl import Background, all_of, ok, run
-from tests.cluster.etcd_programs import RELEASE_PARAMS, Release
+from tests.cluster.etcd_programs import Programs
 from tests.cluster.harness import Cluster, Member, wait_until
 from tests.cluster.processes import children, unnamed_files
-from tests.cluster.test_etcd_files import ALL, LEASES, NewCluster, write_history
+from tests.cluster.test_etcd_files import (
+    ALL,
+    LEASES,
+    NewCluster,
+    new_etcd,
+    on_each_etcd,
+    write_history,
+)
 
 
-def etcdctl(release: Release, *arguments: str) -> str:
-    if not release.complete:
-        pytest.skip(f"etcd {release.name} is not installed")
-    program = release.etcdctl
-    if arguments[:2] in (("snapshot", "status"), ("snapshot", "restore")):
-        program = os.environ.get("ETCDUTL", program)
-    done = run(*arguments, program=("env", "ETCDCTL_API=3", program))
+def output(program: str, *arguments: str) -> str:
+    done = run(*arguments, program=(program,))
     assert done.code == 0, done.err
     return done.out
 
@@ -37,23 +39,9 @@ def restore_arguments(snapshot: Path, member: Member) -> tuple[str, ...]:
     )
 
 
-def etcd_from(release: Release, snapshot: Path) -> Cluster:
-    """A real etcd, restored by its own tool. ETCD and ETCDUTL override the programs."""
-
-    class EtcdMember(Member):
-        command = (os.environ.get("ETCD", release.etcd),)
-
-    cluster = Cluster(snapshot.parent / "etcd", 1)
-    member = EtcdMember("n1", snapshot.parent / "etcd/etcd")
-    member.flags = {"initial-cluster": f"n1={member.peer_url}"}
-    cluster.members = [member]
-    etcdctl(release, *restore_arguments(snapshot, member))
-    return cluster
-
-
-@pytest.mark.parametrize("release", RELEASE_PARAMS)
+@on_each_etcd
 def test_etcd_starts_on_a_snapshot(
-    release: Release, new_cluster: NewCluster, tmp_path: Path
+    programs: Programs, new_cluster: NewCluster, tmp_path: Path
 ) -> None:
     member, snapshot = new_cluster(1).start()[0], tmp_path / "backup.db"
     write_history(member.client)
@@ -61,11 +49,19 @@ def test_etcd_starts_on_a_snapshot(
     history = {revision: member.client.range(*ALL, revision=revision) for revision in (100, 200, 0)}
     member.client.call("auth/enable", {})
     login = ("--user", "root:secret of root")
-    etcdctl(release, "--endpoints", member.client_url, *login, "snapshot", "save", str(snapshot))
-    status = json.loads(etcdctl(release, "snapshot", "status", str(snapshot), "-w", "json"))
+    output(
+        programs.etcdctl,
+        "--endpoints",
+        member.client_url,
+        *login,
+        "snapshot",
+        "save",
+        str(snapshot),
+    )
+    status = json.loads(output(programs.etcdutl, "snapshot", "status", str(snapshot), "-w", "json"))
     assert status["revision"] == history[0].revision
 
-    with etcd_from(release, snapshot).start() as etcd:
+    with new_etcd(programs, tmp_path / "etcd", snapshot).start() as etcd:
         client = etcd[0].client
 
         def log_in(name: str) -> None:
@@ -93,9 +89,9 @@ def test_etcd_starts_on_a_snapshot(
         assert client.range(b"after").revision == history[0].revision + 1
 
 
-@pytest.mark.parametrize("release", RELEASE_PARAMS)
+@on_each_etcd
 def test_etcd_keeps_a_bumped_revision(
-    release: Release, new_cluster: NewCluster, tmp_path: Path
+    programs: Programs, new_cluster: NewCluster, tmp_path: Path
 ) -> None:
     """No row has that revision, and the compaction that records it may not have finished."""
     first, bumped, second = tmp_path / "first.db", new_cluster(1)[0], tmp_path / "second.db"
@@ -105,9 +101,9 @@ def test_etcd_keeps_a_bumped_revision(
     ok(*restore_arguments(first, bumped), "--bump-revision=1000", "--mark-compacted", at="")
     database = bumped.data_dir / "member/backend/00000001/data.mdb"
     ok("snapshot", "convert", str(database), str(second), at="")
-    status = json.loads(etcdctl(release, "snapshot", "status", str(second), "-w", "json"))
+    status = json.loads(output(programs.etcdutl, "snapshot", "status", str(second), "-w", "json"))
     assert status["revision"] == revision
-    with etcd_from(release, second).start() as etcd:
+    with new_etcd(programs, tmp_path / "etcd", second).start() as etcd:
         assert etcd[0].client.range(*ALL).kvs == source.client.range(*ALL).kvs
         assert etcd[0].client.put(b"color", b"blue") == revision + 1
 

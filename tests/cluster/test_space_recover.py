@@ -13,7 +13,7 @@ import pytest
 from tests.cluster.client import ApiError, Client
 from tests.cluster.conftest import NewCluster
 from tests.cluster.eskerctl import all_of, ok, run
-from tests.cluster.etcd_programs import RELEASES, Release
+from tests.cluster.etcd_programs import ON_ANY_ETCD, ON_ESKER, ON_REFERENCE, Programs
 from tests.cluster.harness import Cluster, wait_until
 from tests.cluster.test_members import add, newcomer
 
@@ -50,26 +50,21 @@ def fill(client: Client) -> None:
     wait_until("the alarm is raised", lambda: bool(client.alarms()))
 
 
-@pytest.fixture(params=[None, *RELEASES], ids=["esker", "etcd-3.4", "etcd-3.5"])
-def release(request: pytest.FixtureRequest) -> Release | None:
-    """A release of etcd, or None for esker."""
-    found: Release | None = request.param
-    if found is not None and not found.etcd:
-        pytest.skip("this etcd is not installed")
-    return found
+on_each_server = pytest.mark.parametrize("server", [ON_ESKER, ON_ANY_ETCD, ON_REFERENCE])
 
 
-def started(cluster: Cluster, release: Release | None) -> Cluster:
-    if release is not None:
+def started(cluster: Cluster, server: Programs) -> Cluster:
+    if server.etcd:
         for member in cluster:
-            member.command = (release.etcd,)
+            member.command = (server.etcd,)
     return cluster.start()
 
 
+@on_each_server
 def test_a_full_cluster_is_examined_explained_and_recovered(
-    release: Release | None, new_cluster: NewCluster
+    server: Programs, new_cluster: NewCluster
 ) -> None:
-    cluster = started(new_cluster(3, quota_backend_bytes=QUOTA_BYTES, **ALL_HISTORY), release)
+    cluster = started(new_cluster(3, quota_backend_bytes=QUOTA_BYTES, **ALL_HISTORY), server)
     client, at = cluster[0].client, all_of(cluster)
     fill(client)
 
@@ -77,8 +72,8 @@ def test_a_full_cluster_is_examined_explained_and_recovered(
     assert sick.code == 1
     assert "critical The NOSPACE alarm is active." in sick.out
     assert sick.out.count("critical") == 1
-    assert ("compaction is disabled on 3 of 3 members" in sick.out) == (not release)
-    assert ("the file uses" if release else "the data uses") in sick.out
+    assert ("compaction is disabled on 3 of 3 members" in sick.out) == (not server.etcd)
+    assert ("the file uses" if server.etcd else "the data uses") in sick.out
     finding, *_ = json.loads(ok("space", "-w", "json", at=at))["findings"]
     assert (finding["cause"], finding["prefix"]) == ("rewritten-unchanged", "/agents/")
     assert "Defragment" in run("space", "recover", "--dry-run", at=at).err
@@ -93,10 +88,11 @@ def test_a_full_cluster_is_examined_explained_and_recovered(
     assert "NOSPACE" not in run("doctor", "--seconds=0.2", at=at).out
 
 
+@on_each_server
 def test_an_interrupted_recovery_is_finished_by_the_next_run(
-    release: Release | None, new_cluster: NewCluster
+    server: Programs, new_cluster: NewCluster
 ) -> None:
-    cluster = started(new_cluster(3, quota_backend_bytes=QUOTA_BYTES, **ALL_HISTORY), release)
+    cluster = started(new_cluster(3, quota_backend_bytes=QUOTA_BYTES, **ALL_HISTORY), server)
     client, at = cluster[0].client, all_of(cluster)
     fill(client)
     before = list(client.everything())
@@ -111,10 +107,11 @@ def test_an_interrupted_recovery_is_finished_by_the_next_run(
         assert int(member.client.status()["dbSize"]) < QUOTA_BYTES / 2
 
 
+@on_each_server
 def test_doctor_finds_no_different_data_while_clients_write(
-    release: Release | None, new_cluster: NewCluster
+    server: Programs, new_cluster: NewCluster
 ) -> None:
-    cluster = started(new_cluster(3), release)
+    cluster = started(new_cluster(3), server)
     examined = threading.Event()
 
     def write(client: Client) -> None:
@@ -186,10 +183,10 @@ def test_a_member_that_is_unreachable_is_reported_before_anything_is_changed(
     frozen = cluster.followers()[0]
     frozen.pause()
     try:
-        refused = run("space", "recover", "--yes", at=leader.client_url)
+        rejected = run("space", "recover", "--yes", at=leader.client_url)
     finally:
         frozen.resume()
-    assert refused.code == 1 and "a member is unreachable" in refused.err
+    assert rejected.code == 1 and "a member is unreachable" in rejected.err
     assert client.get(b"a", revision=first) is not None, "the history is compacted"
 
 

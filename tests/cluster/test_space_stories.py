@@ -1,7 +1,7 @@
 """Five ways to run into `database space exceeded`, each solved by following eskerctl's advice.
 
 Three of the databases were written by real etcd (`tests/etcd_snapshots`). They are tested with
-esker, and with etcd if it is installed.
+esker and with etcd.
 """
 
 from __future__ import annotations
@@ -14,29 +14,24 @@ import pytest
 from tests.cluster.client import ApiError, Client
 from tests.cluster.conftest import NewCluster
 from tests.cluster.eskerctl import all_of, ok, run
-from tests.cluster.etcd_programs import RELEASES
+from tests.cluster.etcd_programs import ON_ANY_ETCD, ON_ESKER, Programs
 from tests.cluster.harness import Cluster, wait_until
 from tests.etcd_snapshots import unpack
 
-SERVERS = ("esker", "etcd")
-ETCD = RELEASES[-1]
+SERVERS = (ON_ESKER, ON_ANY_ETCD)
 QUOTA_BYTES = 2 << 20
 
-pytestmark = pytest.mark.compat
 
-
-def full_server(server: str, name: str, new_cluster: NewCluster, directory: Path) -> Cluster:
+def full_server(server: Programs, name: str, new_cluster: NewCluster, directory: Path) -> Cluster:
     """A server with the database `name`, and a quota of half its file size."""
-    if server == "etcd" and not ETCD.complete:
-        pytest.skip("etcd is not installed")
     file = unpack(name, directory)
     quota = file.stat().st_size // 2
     cluster = new_cluster(1, quota_backend_bytes=quota, auto_compaction_retention=0)
     member = cluster[0]
     program: tuple[str, ...] = ()
-    if server == "etcd":
-        member.command = (ETCD.etcd,)
-        program = ("env", "ETCDCTL_API=3", ETCD.etcdctl)
+    if server.etcd:
+        member.command = (server.etcd,)
+        program = (server.etcdutl,)
     restored = run(
         *("snapshot", "restore", str(file), "--name", member.name),
         *("--data-dir", str(member.data_dir), "--initial-cluster-token", "test"),
@@ -65,7 +60,7 @@ def recover(cluster: Cluster) -> None:
 
 @pytest.mark.parametrize("server", SERVERS)
 def test_deleted_services_still_use_the_space(
-    server: str, new_cluster: NewCluster, tmp_path: Path
+    server: Programs, new_cluster: NewCluster, tmp_path: Path
 ) -> None:
     """An operator deleted thousands of services, but the database did not shrink."""
     cluster = full_server(server, "services-3.5", new_cluster, tmp_path)
@@ -102,7 +97,7 @@ def test_the_cluster_is_full_at_night(new_cluster: NewCluster) -> None:
 
 @pytest.mark.parametrize("server", SERVERS)
 def test_a_registry_writes_the_same_services_in_another_order(
-    server: str, new_cluster: NewCluster, tmp_path: Path
+    server: Programs, new_cluster: NewCluster, tmp_path: Path
 ) -> None:
     """A registry had only a few services, but every registration created a revision because the
     order of the JSON fields changed.
@@ -120,7 +115,7 @@ def test_a_registry_writes_the_same_services_in_another_order(
 
 @pytest.mark.parametrize("server", SERVERS)
 def test_a_standby_tries_a_lock_for_weeks(
-    server: str, new_cluster: NewCluster, tmp_path: Path
+    server: Programs, new_cluster: NewCluster, tmp_path: Path
 ) -> None:
     """A standby polled for a lock every five seconds. Each attempt created and deleted a key."""
     cluster = full_server(server, "lock-3.6", new_cluster, tmp_path)

@@ -19,7 +19,7 @@ from PyInstaller.archive.readers import CArchiveReader
 from esker.analyzer.analysis import PARALLEL_BYTES_MIN
 from tests.cluster.certificates import Authority
 from tests.cluster.eskerctl import ok, run
-from tests.cluster.etcd_programs import RELEASES
+from tests.cluster.etcd_programs import ANY_ETCD, needs_etcd
 from tests.cluster.harness import ROOT, Cluster, wait_until
 from tests.docs.pages import steps
 from tests.etcd_snapshots import unpack
@@ -90,9 +90,8 @@ def test_a_snapshot_is_analyzed(image: str, tmp_path: Path) -> None:
     assert "/registry/" in inside(image, volume, command)
 
 
+@needs_etcd
 def test_the_command_for_a_kubeadm_node(image: str, tmp_path: Path) -> None:
-    if not RELEASES[-1].etcd:
-        pytest.skip("etcd is not installed")
     pki = tmp_path / "pki"
     authority = Authority(pki)
     shutil.copy(authority.certificate, pki / "ca.crt")
@@ -109,7 +108,7 @@ def test_the_command_for_a_kubeadm_node(image: str, tmp_path: Path) -> None:
     (step,) = steps(ROOT / "docs/installation.md", "tests/docker/test_executable.py")
     with Cluster(tmp_path, 1, flags) as cluster:
         etcd = cluster[0]
-        etcd.command = (RELEASES[-1].etcd,)
+        etcd.command = (ANY_ETCD.etcd,)
         etcd.client_url = at = etcd.client_url.replace("http:", "https:")
         etcd.start()
         wait_until("etcd serves", lambda: run("put", "/planted/a", "1", *tls, at=at).code == 0)

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Self
 
 from esker.testing import Cluster
-from tests.cluster.etcd_programs import RELEASES
+from tests.cluster.etcd_programs import ANY_ETCD
 from tests.cluster.harness import free_port
 from tests.docs.pages import ROOT, Step, pattern, steps
 from tests.docs.terminal import FAILED, Terminal
@@ -77,10 +77,9 @@ class Reader:
         for name, script in PROGRAMS.items():
             (programs / name).write_text(f"#!/bin/sh\n{script}")
             (programs / name).chmod(0o755)
-        newest = next((release for release in reversed(RELEASES) if release.complete), None)
-        if newest is not None:
-            for program in Path(newest.etcd).parent.glob("etcd*"):
-                (programs / program.name).symlink_to(program)
+        for name, program in ANY_ETCD._asdict().items():
+            if program:
+                (programs / name).symlink_to(program)
         return self
 
     def __exit__(self, *_: object) -> None:

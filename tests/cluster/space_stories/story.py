@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import ClassVar, NamedTuple
 
 from tests.cluster.client import Client
-from tests.cluster.etcd_programs import RELEASES
+from tests.cluster.etcd_programs import ANY_ETCD
 from tests.cluster.harness import Member
 
 Recorder = Callable[[Path], bytes]
@@ -45,7 +45,7 @@ def noise(seed: int | str, size: int) -> bytes:
 
 
 class Etcd(Member):
-    command: ClassVar = (RELEASES[1].etcd,)
+    command: ClassVar = (ANY_ETCD.etcd,)
 
 
 @contextmanager

@@ -1,13 +1,8 @@
-"""Every command and flag in the table in docs/etcdctl.md exists.
-
-With ETCDCTL=/path/to/etcdctl-3.5, a second test checks that the table is complete.
-"""
+"""The table in docs/etcdctl.md has every command and flag of etcdctl 3.7, and so has eskerctl."""
 
 from __future__ import annotations
 
-import os
 import re
-import subprocess
 from typing import NamedTuple
 
 import click
@@ -15,10 +10,9 @@ import pytest
 
 from esker.ctl.__main__ import cli
 from esker.ctl.options import global_options
-from tests.cluster.etcd_programs import RELEASES
+from tests.cluster.etcdctl import documented_flags
 from tests.cluster.harness import ROOT
 
-ETCDCTL = os.environ.get("ETCDCTL", RELEASES[-1].etcdctl)
 ALL = "all commands"
 
 
@@ -57,21 +51,10 @@ def test_flags_exist(name: str) -> None:
     assert row.missing == ""
 
 
-@pytest.mark.skipif(not ETCDCTL, reason="ETCDCTL does not name an etcdctl of version 3.5")
 @pytest.mark.compat
 def test_the_table_is_complete() -> None:
-    commands = help_of("").split("COMMANDS:")[1].split("OPTIONS:")[0]
-    names = re.findall(r"^\t([a-z-]+(?: [a-z-]+)?)\t", commands, re.MULTILINE)
-    assert len(names) > 40
-    table = rows()
-    for name in names:
-        options = re.split(r"\n(?:GLOBAL )?OPTIONS:", help_of(name))[1]
-        wanted = set(re.findall(r"^ +(?:-\w, )?(--[a-z-]+)", options, re.MULTILINE)) - {"--help"}
-        assert wanted <= table[name].same | table[name].different, name
-    options = help_of("").split("OPTIONS:")[1]
-    assert set(re.findall(r"--[a-z-]+(?==|\[)", options)) - {"--help"} <= table[ALL].same
-
-
-def help_of(name: str) -> str:
-    done = subprocess.run([ETCDCTL, *name.split(), "--help"], capture_output=True, check=True)
-    return done.stdout.decode()
+    table, documented = rows(), documented_flags()
+    assert len(documented) > 40
+    for command, flags in documented.items():
+        row = table[command or ALL]
+        assert set(flags) <= row.same | row.different, command

@@ -95,18 +95,19 @@ def parse(text: str) -> list[Step]:
 
 
 _VARYING = {
-    r"(?ms)^(NAME:|Usage: ).*\Z": "HELP\n",
+    r"(?ms)(\A[^\n]*\n\n|^)Usage:.*\Z": "HELP\n",
     r"(?ms)^(panic: .*?\n).*\Z": r"\1",
     r"\.? \(?Did you mean .*": "",
-    r"(took = |\"took\":\"|\"Took\" : )[\d.]+[µmn]?s": r"\1TIME",
+    r"(took = |took |\"took\":\"|\"Took\" : )[\d.]+[µmn]?s": r"\1TIME",
+    r"\(&\{\{\{\}.*": "(MESSAGE)",
     r"Member +[0-9a-f]+ added": "Member ID added",
     r"(remaining\(|\"ttl\":|\"TTL\" : )59\d": r"\g<1>59x",
     r"(Index\"(?: : |:))\d+": r"\1N",
     r"((?i:dbsize(?:inuse)?)\"(?: : |:))\d+": r"\1N",
     r"\b\d\.?\d kB": "NN kB",
-    r"(kB,|kB \|) +\d+%": r"\1 N%",
+    r"(kB,|kB │) +\d+%": r"\1 N%",
     r"(false, 2, )\d+, \d+": r"\1N, N",
-    r"(false \| +2 \| +)\d+( \| +)\d+": r"\1N\2N",
+    r"(false │ +2 │ +)\d+( │ +)\d+": r"\1N\2N",
 }
 """Replacements for output that is long or varies between runs.
 

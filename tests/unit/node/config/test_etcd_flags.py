@@ -1,4 +1,4 @@
-"""Every flag of etcd is accepted. The files in `etcd_flags` list the flags of three versions of
+"""Every flag of etcd is accepted. The files in `etcd_flags` list the flags of each release of
 etcd with their defaults, as `etcd --help` shows them.
 """
 
@@ -15,10 +15,11 @@ from esker.node.config.etcd_flags import ONLY_ESKER, OTHER_DEFAULTS, UNUSED, can
 from esker.node.config.load import load
 from esker.node.config.settings import READERS
 from esker.node.config.usage import page, usage
-from tests.cluster.etcd_programs import RELEASES, Release
+from tests.cluster.etcd_programs import REFERENCE, reference_output
 from tests.tidy.source import ROOT
 
-VERSIONS = sorted((Path(__file__).parent / "etcd_flags").iterdir())
+LISTS = Path(__file__).with_name("etcd_flags")
+VERSIONS = sorted(LISTS.iterdir())
 FLAGS = sorted({line for path in VERSIONS for line in path.read_text().splitlines()})
 
 
@@ -64,17 +65,18 @@ def test_page_names_the_flags_that_etcd_does_not_have() -> None:
     assert set(READERS) - of_etcd == set(ONLY_ESKER)
 
 
-@pytest.mark.compat
-@pytest.mark.parametrize("release", RELEASES, ids=lambda release: release.name)
-def test_lists_agree_with_the_help_of_etcd(release: Release) -> None:
-    if not release.etcd:
-        pytest.skip("this etcd is not installed")
-    done = subprocess.run([release.etcd, "--help"], capture_output=True, text=True, check=True)
+def flags_in_help() -> str:
+    done = subprocess.run([REFERENCE.etcd, "--help"], capture_output=True, text=True, check=True)
     shown = re.findall(r"^  --([\w-]+)(?: '?(.*?)'?)?$", done.stdout + done.stderr, re.MULTILINE)
     assert len(shown) > 70
     same = {"${name}.etcd": "default.etcd", "math.MaxUint32": "4294967295"}
-    flags = {f"--{name}={same.get(text, text)}" for name, text in shown}
-    assert sorted(flags - set(FLAGS)) == []
+    return "".join(f"--{name}={same.get(text, text)}\n" for name, text in shown)
+
+
+@pytest.mark.compat
+def test_the_newest_list_agrees_with_the_help_of_etcd() -> None:
+    path = LISTS / "3.7.txt"
+    assert reference_output(path, flags_in_help) == path.read_text()
 
 
 def test_ignored_flag_gets_a_warning() -> None:
