@@ -72,7 +72,7 @@ MEMBERS = {
         {"ID": "171", "peerURLs": ["http://b:2380"], "isLearner": True},
     ],
 }
-ADDED = """Member               ab added to cluster                7
+ADDED = """Member               ab added as learner to cluster                7
 
 ETCD_NAME="n2"
 ETCD_INITIAL_CLUSTER="n1=http://a:2380,n2=http://b:2380"
