@@ -15,7 +15,7 @@ from esker.node.config.etcd_flags import ONLY_ESKER, OTHER_DEFAULTS, UNUSED, can
 from esker.node.config.load import load
 from esker.node.config.settings import READERS
 from esker.node.config.usage import page, usage
-from tests.cluster.etcd_programs import REFERENCE, reference_output
+from tests.cluster.etcd_programs import REFERENCE, needs_reference, reference_output
 from tests.tidy.source import ROOT
 
 LISTS = Path(__file__).with_name("etcd_flags")
@@ -74,6 +74,7 @@ def flags_in_help() -> str:
 
 
 @pytest.mark.compat
+@needs_reference
 def test_the_newest_list_agrees_with_the_help_of_etcd() -> None:
     path = LISTS / "3.7.txt"
     assert reference_output(path, flags_in_help) == path.read_text()
