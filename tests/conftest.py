@@ -56,7 +56,9 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
 
 def tier_of(item: pytest.Item) -> str:
     """The test's tier, or an empty string for a fast test."""
-    tiers = [mark.name for mark in item.iter_markers() if mark.name in TIERS]
+    # A parameter's markers come after those of its function, and are closer.
+    marks = [mark for node in item.listchain() for mark in node.own_markers]
+    tiers = [mark.name for mark in reversed(marks) if mark.name in TIERS]
     tiers += [tier for folder, tier in FOLDER_TIERS.items() if folder in item.path.parents]
     return tiers[0] if tiers else ""
 

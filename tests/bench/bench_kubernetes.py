@@ -22,7 +22,7 @@ a transaction that compares the mod revision, and an update reads the key if tha
 
 Simplifications: values are random bytes; pods are updated but never created or deleted; leases are
 revoked instead of expiring; each API server uses one member; pods are listed from the leader; and
-every scan reaches the store, although an API server may answer some from its watch cache.
+every scan reaches the store, although an API server may serve some from its watch cache.
 
 A run shorter than an interval still has one round of scans, one list and one compaction, so these
 weigh more than in a real cluster. The snapshot holds five minutes of history for that compaction.

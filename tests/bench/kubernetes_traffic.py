@@ -221,9 +221,9 @@ class ApiServers(Load):
                 branches = field(2, field(2, named + value + field(3, self._leases[-1])))
             else:
                 branches = field(2, field(2, named + value)) + field(3, field(1, named))
-            answer = await connection.call("KV/Txn", field(1, compare) + branches)
+            data = await connection.call("KV/Txn", field(1, compare) + branches)
             self.record(resource.write, due)
-            response = TxnResponse.FromString(answer)
+            response = TxnResponse.FromString(data)
             if not response.succeeded:
                 raise RpcFailed(f"{resource.write}: the compare failed")
             self._revision = self._revisions[key] = response.header.revision
@@ -234,9 +234,9 @@ class ApiServers(Load):
     async def get(self, due: float) -> None:
         turn = next(self._turns["get"])
         request = field(1, PODS.key(turn * 7919 % PODS.count(self._scale))) + field(3, 1)
-        answer = await self._connections[PODS][turn % API_SERVERS].call("KV/Range", request)
+        data = await self._connections[PODS][turn % API_SERVERS].call("KV/Range", request)
         self.record("pod get", due)
-        if len(answer) < PODS.value_bytes:
+        if len(data) < PODS.value_bytes:
             raise RpcFailed("a pod is missing")
 
     async def progress(self, due: float) -> None:
@@ -285,10 +285,10 @@ class Lists(Load):
         async def scan(due: float) -> None:
             connection = await Connection.open(port, self._context)
             request = field(1, resource.prefix) + field(2, resource.range_end) + field(8, 1)
-            answer = await connection.call("KV/Range", request)
+            data = await connection.call("KV/Range", request)
             self.record("keys-only scan", due)
             connection.close()
-            response = RangeResponse.FromString(answer)
+            response = RangeResponse.FromString(data)
             expected = response.count if resource is EVENTS else resource.count(self._scale)
             if len(response.kvs) != expected:
                 raise RpcFailed(f"a scan returned {len(response.kvs)} of {expected} keys")
@@ -301,9 +301,9 @@ class Lists(Load):
             key, revision, pods, more = PODS.prefix, 0, 0, True
             while more:
                 request = (1, key), (2, PODS.range_end), (3, PAGE_KEYS), (4, revision)
-                answer = await connection.call("KV/Range", b"".join(field(*f) for f in request))
+                data = await connection.call("KV/Range", b"".join(field(*f) for f in request))
                 self.record("page of pods", due)
-                page = RangeResponse.FromString(answer)
+                page = RangeResponse.FromString(data)
                 key, revision = page.kvs[-1].key + b"\0", revision or page.header.revision
                 pods, more, due = pods + len(page.kvs), page.more, time.monotonic()
             connection.close()

@@ -43,6 +43,7 @@ def twenty_clients(members: Sequence[Member]) -> Iterator[None]:
             writer.result()
 
 
+@pytest.mark.gate
 def test_the_noisy_client_is_at_the_top_although_a_member_is_down(cluster: Cluster) -> None:
     down, follower = cluster.followers()
     leader = cluster.wait_leader()

@@ -80,6 +80,7 @@ def before_request(
     monkeypatch.setattr(Client, "call", call)
 
 
+@pytest.mark.gate
 def test_preview_undo_and_revert(start: Start, ctl: Ctl) -> None:
     member = start()
     for key in (b"/app/gone\x1b\xff", b"/app/edited", b"/app/same", b"/app0"):

@@ -16,7 +16,7 @@ import pytest
 from tests.cluster.conftest import NewCluster
 from tests.cluster.eskerctl import all_of, ok
 from tests.cluster.etcd_programs import needs_etcd
-from tests.cluster.kubernetes import Response, ApiServer
+from tests.cluster.kubernetes import ApiServer, Response
 from tests.cluster.space_stories.story import running_etcd
 from tests.cluster.test_kubernetes import PROGRAM
 

@@ -28,6 +28,7 @@ def test_a_member_that_loses_its_log_while_running_repairs_itself(cluster: Clust
     assert leader.client.metrics()[f'esker_member_repairs_total{{peer="{leader.peer_url}"}}'] == 1
 
 
+@pytest.mark.gate
 def test_a_member_without_its_state_responds_only_to_probes(new_cluster: NewCluster) -> None:
     cluster = new_cluster(**CHEAP).start()
     switch_on(cluster)

@@ -60,6 +60,7 @@ def started(cluster: Cluster, server: Programs) -> Cluster:
     return cluster.start()
 
 
+@pytest.mark.gate
 @on_each_server
 def test_a_full_cluster_is_examined_explained_and_recovered(
     server: Programs, new_cluster: NewCluster
