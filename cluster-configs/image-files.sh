@@ -12,6 +12,14 @@ cd "$library"
 rm -rf config-* ensurepip idlelib lib2to3 pydoc_data site-packages test tkinter turtledemo
 # The member's user cannot write bytecode caches, so it would otherwise recompile on every start.
 python3 -m compileall -q .
+
+# The descriptions of AWS services other than S3 and those that issue credentials, the backend of
+# zstandard for PyPy, and the sources of compiled extensions.
+cd /opt/esker/lib/python3*/site-packages
+find botocore/data -mindepth 1 -maxdepth 1 -type d \
+    ! -name s3 ! -name signin ! -name sso ! -name sso-oidc ! -name sts -exec rm -r {} +
+rm zstandard/_cffi.*
+find . -type f \( -name '*.c' -o -name '*.pxd' -o -name '*.pyi' -o -name '*.pyx' \) -delete
 cd /
 
 mkdir -p "$image/var/lib/esker" "$image/usr/bin"

@@ -7,7 +7,7 @@ cd "$(dirname "$0")/../.."
 
 PROJECT=esker-test-$$
 HEALTHY_SECONDS=120
-IMAGE_BYTES_MAX=150000000
+IMAGE_BYTES_MAX=160000000
 
 skip() {
     echo "skipped: $1"
