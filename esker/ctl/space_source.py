@@ -41,9 +41,8 @@ def add_times(report: dict[str, Any], timeline: Timeline) -> None:
     times between which all its revisions were written.
     """
     for part in (report, *report["findings"]):
-        # The findings of a member of an earlier release have no revisions.
-        first = timeline.written(part.get("first_revision", 0))
-        last = timeline.written(part.get("last_revision", 0))
+        first = timeline.written(part["first_revision"])
+        last = timeline.written(part["last_revision"])
         if first and last:
             part.update(since=first[0], until=last[1])
 

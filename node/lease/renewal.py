@@ -171,7 +171,7 @@ class Leases:
                 await asyncio.sleep(0)
             finally:
                 self._gathering = None
-            # A leader of an older release rejects this method.
+            # The caller falls back to a renewal of its own, which retries.
             with suppress(PeerUnavailable, CallFailed):
                 response = await self._peer_rpc.call(
                     self._consensus.leader,

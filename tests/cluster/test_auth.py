@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import threading
-import time
 from collections.abc import Callable, Iterator
 from itertools import product
 from pathlib import Path
@@ -270,7 +269,6 @@ def test_no_secret_is_stored_or_logged(new_cluster) -> None:
         assert b"Geheimnis" not in result
     metrics = client.send("GET", "/metrics")[1]
     assert b"etcd_debugging_auth_revision" in metrics
-    time.sleep(0.3)  # Give the backend time to commit its batch to the file.
     written = [*files_of(member), (Path("/metrics"), metrics)]
     member.stop()
     written += files_of(member)

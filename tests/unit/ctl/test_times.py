@@ -44,6 +44,6 @@ def test_a_finding_has_a_rate_only_if_both_its_ends_have_times() -> None:
     common = {"share": 1, "text": "", "normal": False, "evidence": [], "remedy": ""}
     common |= {"compaction_helps": False, "writes": 400, "last_revision": 10}
     known, older = {**common, "first_revision": 6}, {**common, "first_revision": 5}
-    add_times({"findings": [known, older]}, TIMELINE)
+    add_times({**known, "findings": [known, older]}, TIMELINE)
     assert "400 writes in 7 minutes (60 per minute), between " in "".join(finding_lines(known))
     assert "writes" not in "".join(finding_lines(older))

@@ -7,7 +7,7 @@ const UNIMPLEMENTED = 12;
 // A write is shown with one time if that is known to within this many seconds.
 const PRECISE = 3;
 
-// Return {samples, problem}. A member of an earlier release has no samples, which is no problem.
+// Return {samples, problem}. etcd and snapshot files may have no samples, which is no problem.
 export async function readTimes() {
   try {
     return { samples: (await call("maintenance/times", {})).times.samples, problem: "" };
