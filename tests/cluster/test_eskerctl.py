@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.client import Client, b64
+from tests.cluster.client import ApiError, Client, b64
 from tests.cluster.eskerctl import Done, all_of, ok, run
 from tests.cluster.harness import Cluster, free_port, wait_until
 
@@ -202,10 +202,11 @@ def test_recovery_from_a_full_database(new_cluster: NewCluster) -> None:
     cluster = new_cluster(3, quota_backend_bytes=4 << 20, auto_compaction_retention=0).start()
     at = all_of(cluster)
     value = "x" * 100_000
-    for number in range(1000):
-        done = run("put", f"churn/{number % 5}", at=at, stdin=value)
-        if done.code:
-            break
+    with pytest.raises(ApiError, match="database space exceeded"):
+        for number in range(1000):
+            cluster[0].client.put(b"churn/%d" % (number % 5), value.encode())
+    wait_until("all members know the alarm", lambda: all(each.client.alarms() for each in cluster))
+    done = run("put", "churn/0", at=at, stdin=value)
     assert done.code == 1 and done.err.startswith(EXCEEDED)
     assert ok("get", "churn/0", "--print-value-only", at=at) == value + "\n"
     assert "NOSPACE" in ok("endpoint", "status", "-w", "table", at=at)
