@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from esker.node.api.messages import Member
 from esker.node.config.settings import NodeConfig
-from esker.node.membership.decision import Decision, Reason
+from esker.node.membership.decision import Action, Decision, Reason
 from esker.node.membership.facts import Cluster, Directory, Flags, Heard
 from esker.node.storage.bootstrap import BUILDING, CHECK_VOLUMES, Directories
 from esker.node.storage.damage import move_away_command
@@ -34,7 +34,12 @@ _NOT_REPLACED = (
     " needs a quorum of the other members, so start them. If only one is intact, restart that one"
     " once with --force-new-cluster."
 )
-_IF_NONE = " If no member is intact, start over on one member only, and add the others to it."
+_IF_NONE = " Only if no member is intact, start over on one of them, and add the others to it."
+_NEW_ID = Advice(
+    "The {cluster} has a seat for this member, but {missing}. So this member has asked the leader"
+    " for a new ID, and joins when it has one. If that takes long, start the other members",
+    "a new ID",
+)
 _ADVICE = {
     Reason.LISTENING: Advice(""),
     Reason.RESTORING: Advice(
@@ -167,9 +172,10 @@ def advise(
     peers = decision.peers or heard.peers(flags)
     urls = ",".join(config.initial_advertise_peer_urls)
     add = shlex.join(["eskerctl", "member", "add", flags.name, f"--peer-urls={urls}", "--learner"])
-    add = f"`{add}` (promote it once the member list shows it as started)"
+    add = f"`{add}` (one member at a time: promote it once the member list shows it as started)"
     move = f"`{move_away_command(config)}`"
-    advice = _ADVICE[decision.reason]
+    needs_id = decision.action is Action.REPLACE and decision.reason is Reason.MISSING_VOTERS
+    advice = _NEW_ID if needs_id else _ADVICE[decision.reason]
     text = advice.text.format(
         name=flags.name,
         urls=urls,

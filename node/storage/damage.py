@@ -166,11 +166,13 @@ def salvage_advice(config: NodeConfig) -> str:
     if path is None:
         return (
             f"The database in {backend} is missing or damaged, and the log alone cannot rebuild it."
-            f" Keep these files, and restore a backup with {_restore(config, 'BACKUP')}"
+            " Keep these files. If no other member is intact, start a new one-member cluster from a"
+            f" backup with {_restore(config, 'BACKUP')}"
         )
     return (
-        "The database is intact, but may lack the latest writes. Do not empty the directory. Save"
-        f" its data with {_restore(config, path, '--skip-hash-check')}"
+        "The database is intact, but may lack the latest writes. Do not empty the directory. If no"
+        " other member is intact, start a new one-member cluster from it with"
+        f" {_restore(config, path, '--skip-hash-check')}"
     )
 
 

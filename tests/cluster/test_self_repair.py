@@ -93,5 +93,5 @@ def test_a_member_without_its_log_does_not_help_to_found_a_cluster(cluster: Clus
         member.start()
     for member in wiped:
         says(member, f"{third.name} has or had files")
-    says(third, "The database is intact")
+    assert "If no other member is intact, start a new" in says(third, "The database is intact")
     assert not any((member.data_dir / "member" / "wal").exists() for member in cluster)

@@ -108,7 +108,10 @@ def test_an_unused_seat_is_taken_after_hearing_from_the_other_voters(
 
 @pytest.mark.parametrize(("first", "action"), [("leads", Action.REPLACE), ("up", Action.WAIT)])
 def test_a_voter_that_stays_silent_calls_for_a_new_id(first: str, action: Action) -> None:
-    assert at_unused_seat(first, "up", "up", "silent", seconds=5).action is action
+    decision = at_unused_seat(first, "up", "up", "silent", seconds=5)
+    assert decision.action is action
+    advice = advise(load([], {}), EMPTY, decision, Heard(), {})
+    assert ("--force-new-cluster" in advice.text) == (action is Action.WAIT)
 
 
 @pytest.mark.parametrize(
