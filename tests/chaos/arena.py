@@ -83,10 +83,13 @@ class Arena:
         return place
 
     def close(self) -> None:
-        self.cluster.end()
-        self.links.close()
-        if self.small_disk is not None:
-            subprocess.run(["umount", "-l", str(self.small_disk)], check=True, timeout=10)
+        """Raises AssertionError if a member has crashed."""
+        try:
+            self.cluster.end()
+        finally:
+            self.links.close()
+            if self.small_disk is not None:
+                subprocess.run(["umount", "-l", str(self.small_disk)], check=True, timeout=10)
 
     @property
     def names(self) -> list[str]:

@@ -56,6 +56,8 @@ def run(settings: Settings, root: Path) -> tuple[Report, History]:
     report = Report(settings.seed, settings.seconds)
     history = History()
     arena = Arena(root, seed=settings.seed, namespaces=settings.namespaces)
+    for member in arena.cluster:
+        member.allowed_exits.add(1)  # `complaints` looks at the reason.
     try:
         arena.start()
         load = Load(
@@ -79,7 +81,10 @@ def run(settings: Settings, root: Path) -> tuple[Report, History]:
         log.exception("the run ends early")
         report.failure = f"{error!r}\n{arena.cluster.report()}"
     finally:
-        arena.close()
+        try:
+            arena.close()
+        except AssertionError as error:
+            report.failure = report.failure or str(error)
     report.findings = judge(history)
     for member in arena.cluster:
         for line in complaints(member.log(), arena.due):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -32,8 +33,9 @@ def new_cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[NewC
         return clusters[-1]
 
     yield make
-    for cluster in clusters:
-        cluster.end()
+    with ExitStack() as stack:
+        for cluster in clusters:
+            stack.callback(cluster.end)
 
 
 @pytest.fixture

@@ -3,6 +3,9 @@
 That is a full API client, failpoints, and control over bootstrap: a cluster here is created without
 being started, so that a test can change flags, addresses or the command first. Every wait has a
 timeout, and `Cluster.report` shows the members' logs when a test fails.
+
+A cluster survives the crash of a member, and so might a test. So `end` fails if a member has logged
+a traceback, or has failed without the test waiting for its exit.
 """
 
 from __future__ import annotations
@@ -11,11 +14,13 @@ import shutil
 import subprocess
 import time
 from collections.abc import Callable, Mapping
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Self
 
 from esker import testing
 from esker.launcher import STOP_SECONDS
+from esker.node.runtime.failpoint import EXIT_CODE
 from esker.testing import free_port
 from tests.cluster.client import NO_RESPONSE, ApiError, Client
 
@@ -58,11 +63,17 @@ def wait_until(what: str, condition: Callable[[], bool], seconds: float = START_
 
 
 class Member(testing.Member):
-    """A member with API clients. `token` authenticates the clients that are created afterwards."""
+    """A member with API clients. `token` authenticates the clients that are created afterwards.
+
+    It may exit with one of `allowed_exits` at any time. Any other exit needs `wait_exit`.
+    """
 
     def __init__(self, name: str, directory: Path) -> None:
         super().__init__(name, directory)
         self.token = ""
+        self.allowed_exits = {0, EXIT_CODE}
+        self._is_awaited = True
+        self._unnoticed_exits: list[int] = []
         self._client: Client | None = None
         self._connections: list[Client] = []
 
@@ -92,9 +103,21 @@ class Member(testing.Member):
 
         `failpoints` has the format of ESKER_FAILPOINTS.
         """
+        self._record_exit()
         self.launch({"ESKER_FAILPOINTS": failpoints, **(environment or {})})
+        self._is_awaited = False
+
+    def kill(self) -> None:
+        self._record_exit()
+        super().kill()
+
+    def _record_exit(self) -> None:
+        code = None if self._is_awaited or self.process is None else self.process.poll()
+        if code is not None and code not in self.allowed_exits:
+            self._unnoticed_exits.append(code)
 
     def wait_exit(self, seconds: float = STOP_SECONDS) -> int:
+        self._is_awaited = True
         if self._client is not None:
             self._client.close()
             self._client = None
@@ -104,10 +127,15 @@ class Member(testing.Member):
             raise Overdue(f"{self.name} is still running after {seconds:g} s") from error
 
     def end(self) -> None:
-        """Close all clients and kill the process, whatever state it is in."""
+        """Close all clients and kill the process. Then check that it has never crashed."""
         for client in self._connections:
             client.close()
         self.kill()
+        log = self.log()
+        assert "Traceback" not in log, f"{self.name}: {log[log.find('Traceback') :][:4000]}"
+        assert not self._unnoticed_exits, (
+            f"{self.name} exited with {self._unnoticed_exits}:\n{self.log_tail(20)}"
+        )
 
     def wipe(self) -> None:
         """Delete the member's data."""
@@ -188,8 +216,9 @@ class Cluster(testing.Cluster):
         return hashes.pop()
 
     def end(self) -> None:
-        for member in self.members:
-            member.end()
+        with ExitStack() as stack:
+            for member in self.members:
+                stack.callback(member.end)
 
     def report(self, lines: int = 40) -> str:
         """The last lines of each log."""

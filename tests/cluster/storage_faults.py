@@ -178,6 +178,7 @@ def restart(cluster: Cluster, victim: Member, fault: str, seconds: float) -> Out
         return not victim.running or all_vote(cluster)
 
     started = time.monotonic()
+    victim.allowed_exits.add(1)
     victim.start()
     with suppress(Overdue):
         wait_until("it recovers or exits", is_over, seconds)

@@ -291,7 +291,8 @@ def test_members_that_are_restored_separately_leave_one_cluster(grown: Cluster) 
         member.start()
         wait_until("it serves or exits", lambda m=member: not m.running or m.client.healthy())
     wait_until("one is left", lambda: len(grown.running()) == 1)
-    assert all("from the same data" in each.log() for each in grown if not each.running)
+    for member in grown:
+        assert member.running or (member.wait_exit() == 1 and "from the same data" in member.log())
 
 
 def test_a_copy_from_before_the_cluster_grew_takes_no_writes(new_cluster: NewCluster) -> None:
