@@ -10,6 +10,7 @@ import pytest
 
 from tests.cluster.eskerctl import Background, all_of, ok, run
 from tests.cluster.harness import Cluster, wait_until
+from tests.cluster.test_lease import grant, keep_alive
 
 NewCluster = Callable[..., Cluster]
 
@@ -46,10 +47,15 @@ def test_a_lease_from_grant_to_revoke(alone: Cluster) -> None:
 
 
 def test_a_lease_is_kept_alive_until_it_is_revoked(cluster: Cluster) -> None:
-    at = all_of(cluster)
-    lease = granted(3, at)
-    ok("put", "k", "v", "--lease", lease, at=at)
+    at, client = all_of(cluster), cluster[0].client
+    number = grant(client, 3)
+    client.put(b"k", b"v", number)
+    lease = f"{number:016x}"
     with Background("lease", "keep-alive", lease, at=at) as kept:
+        # Starting a process can take longer than the TTL.
+        wait_until(
+            "it has taken over", lambda: keep_alive(client, number) == [3] and kept.lines != []
+        )
         kept.wait_lines(3)
         cluster.wait_leader().kill()
         kept.wait_lines(7)

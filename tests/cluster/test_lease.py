@@ -101,17 +101,18 @@ def keys(client: Client, *, serializable: bool = False) -> int:
 
 
 def test_every_member_grants_and_renews_leases_and_reports_their_time(cluster: Cluster) -> None:
+    def was_renewed_since(sent: float, member: Member, number: int) -> bool:
+        return 30 >= time_left(member.client, number) >= 29 - (time.monotonic() - sent)
+
     for place, member in enumerate(cluster):
-        client = member.client
-        number = grant(client, 30, -7 - place)
-        assert number == -7 - place
-        assert [29 <= time_left(other.client, number) <= 30 for other in cluster] == [True] * 3
-    time.sleep(2.1)
+        sent, number = time.monotonic(), -7 - place
+        assert grant(member.client, 30, number) == number
+        assert all(was_renewed_since(sent, other, number) for other in cluster)
+    wait_until("it counts down", lambda: all(time_left(m.client, -7) < 27 for m in cluster))
     for member in cluster:
-        assert time_left(member.client, -7) < 29
-    for member in cluster:
+        sent = time.monotonic()
         assert keep_alive(member.client, -7, 12345, -8, -7) == [30, 0, 30, 30]
-        assert 29 <= time_left(member.client, -7) <= 30
+        assert was_renewed_since(sent, member, -7)
         assert time_left(member.client, 12345) == -1
     leader = cluster.wait_leader().client
     assert leases(leader)[0] == -9, "the one that nobody renewed"
@@ -223,10 +224,8 @@ def test_many_leases_expire_together_while_clients_write(cluster: Cluster) -> No
     """Each lease deletes its keys, and writers hardly notice it."""
     count = 5000
     leader = cluster.wait_leader()
-    _grant_many(leader, count, ttl=25)
+    _grant_many(leader, count, ttl=15)
     client = cluster.followers()[0].client
-    for number in range(1, count + 1, 10):
-        client.put(b"lease/%d" % number, b"", number)
     between = 0
     deadline = time.monotonic() + 60
     while left := len(leases(leader.client)):
@@ -241,10 +240,14 @@ def test_many_leases_expire_together_while_clients_write(cluster: Cluster) -> No
 
 
 def _grant_many(member: Member, count: int, ttl: int) -> None:
+    """Grant the leases 1 to `count`, and attach a key to every tenth."""
+
     def some(numbers: range) -> None:
         client = member.connect()
         for number in numbers:
             grant(client, ttl, number)
+            if number % 10 == 0:
+                client.put(b"lease/%d" % number, b"", number)
         client.close()
 
     threads = [
