@@ -62,6 +62,7 @@ def test_from_etcd_and_back(programs: Programs, name: str, tmp_path: Path) -> No
         assert hash_kv(programs, etcd)[0] == HASH_KV[name]
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("name", HASH_KV)
 def test_a_restored_member_has_etcds_hash(
     name: str, new_cluster: NewCluster, tmp_path: Path

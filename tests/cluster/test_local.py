@@ -89,6 +89,8 @@ def test_members_are_restarted_and_data_is_kept(
     local.wait_ready()
     first, second, third = clients
     first.put(b"k", b"kept")
+    status, console = first.send("GET", "/ui/")
+    assert status == 200 and b"<title>" in console
 
     os.kill(pids(local.text())["n2"], signal.SIGKILL)
     wait_until("n2 restarted", lambda: "n2 restarted" in local.text())

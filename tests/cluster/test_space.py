@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import json
-import subprocess
-import sys
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import pytest
 
+from tests.cluster import eskerctl
 from tests.cluster.client import ApiError, Client, b64
-from tests.cluster.harness import ROOT, Cluster, wait_until
+from tests.cluster.harness import Cluster, wait_until
+from tests.etcd_snapshots import unpack
 
 QUOTA_BYTES = 4 << 20
 ALL_HISTORY = {"auto_compaction_retention": 0}
@@ -56,6 +58,36 @@ def test_history_never_fills_the_quota_with_the_default_settings(new_cluster) ->
 
 
 @pytest.mark.gate
+def test_a_member_serves_while_it_defragments(new_cluster) -> None:
+    cluster = new_cluster(1)
+    member = cluster[0]
+    # The defragmentation outlasts the test, so no request can have waited for its end.
+    member.start(failpoints="defrag.after_copy=sleep(600000)")
+    member.wait_healthy()
+    member.client.put(b"before", b"x")
+    with ThreadPoolExecutor(1) as pool:
+        defragmenting = pool.submit(member.connect(600).defragment)
+        backend = member.data_dir / "member/backend"
+        wait_until("there is a copy", lambda: len(list(backend.glob("*/data.mdb"))) == 2)
+        try:
+            for number in range(50):
+                member.client.put(b"during", b"%d" % number)
+                assert member.client.get(b"during").value == b"%d" % number
+            assert not defragmenting.done()
+        finally:
+            member.kill()
+    assert cluster.start()[0].client.get(b"during").value == b"49"
+
+
+@pytest.mark.gate
+def test_the_culprit_in_an_etcd_snapshot_is_named(tmp_path: Path) -> None:
+    snapshot = unpack("kubernetes-controllers-3.6", tmp_path)
+    report = " ".join(eskerctl.ok("space", "--from", str(snapshot), at="unused").split())
+    assert "Helm keeps 40 releases" in report
+    assert "fighting over spec.replicas of Deployment shop/web" in report
+
+
+@pytest.mark.gate
 def test_recovery_with_etcds_procedure(new_cluster) -> None:
     cluster = new_cluster(3, quota_backend_bytes=QUOTA_BYTES, **ALL_HISTORY).start()
     client = cluster[0].client
@@ -96,33 +128,6 @@ def test_disarming_without_free_space_raises_the_alarm_again(new_cluster) -> Non
     with pytest.raises(ApiError, match="space exceeded"):
         client.put(b"churn/0", VALUE)
     wait_until("the alarm is raised again", lambda: bool(client.alarms()))
-
-
-def test_recovery_with_every_step_by_eskerctl(new_cluster) -> None:
-    cluster = new_cluster(3, quota_backend_bytes=QUOTA_BYTES, **ALL_HISTORY).start()
-    endpoints = ",".join(member.client_url for member in cluster)
-
-    def ctl(*words: str, ok: bool = True) -> str:
-        command = [sys.executable, "-m", "esker.ctl", "--endpoints", endpoints, *words]
-        done = subprocess.run(
-            command, cwd=ROOT, capture_output=True, text=True, timeout=60, check=False
-        )
-        assert (done.returncode == 0) == ok, (words, done)
-        return done.stdout if ok else done.stderr
-
-    fill(cluster[0].client)
-    wait_until("the alarm is raised", lambda: bool(cluster[0].client.alarms()))
-    assert EXCEEDED in ctl("put", "small", "x", ok=False)
-    assert "NOSPACE" in ctl("alarm", "list")
-    assert "NOSPACE" in ctl("endpoint", "status", "-w", "table")
-    status = json.loads(ctl("endpoint", "status", "-w", "json"))
-    revision = max(int(row["Status"]["header"]["revision"]) for row in status)
-    assert f"compacted revision {revision}" in ctl("compaction", str(revision), "--physical")
-    assert ctl("defrag").count("Finished defragmenting") == len(cluster)
-    ctl("alarm", "disarm")
-    assert ctl("put", "small", "x").strip() == "OK"
-    assert ctl("get", "small", "--print-value-only").strip() == "x"
-    assert ctl("alarm", "list").strip() == ""
 
 
 def test_the_quota_is_changed_for_all_members_while_they_run(new_cluster) -> None:
