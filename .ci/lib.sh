@@ -4,6 +4,10 @@
 
 passed=0
 failed=0
+skipped=0
+
+# These would turn comparisons off, or select other tests.
+unset ESKER_REWRITE_TRACES PYTEST_ADDOPTS
 
 # The tests start thousands of Python processes, so keep bytecode caching on, outside the tree.
 unset PYTHONDONTWRITEBYTECODE
@@ -32,12 +36,14 @@ suite() {
     fi
     passed=$((passed + $(summary_count passed)))
     failed=$((failed + bad))
+    skipped=$((skipped + $(summary_count skipped)))
 }
 
 summary_count() { tail -n 1 "$SCRATCH/output" | grep -oE "[0-9]+ $1" | grep -oE '[0-9]+' || echo 0; }
 
 finish() {
     heading total
+    [ "$skipped" = 0 ] || echo "$skipped skipped, for the reasons above"
     echo "$passed passed, $failed failed"
     exit $((failed > 0))
 }
@@ -93,9 +99,10 @@ conda() {
 
 install_etcd() { debian etcd etcd-server && debian etcdctl etcd-client; }
 
+# tests/unit/objects reads the descriptors that the program embeds until 1.34.
 install_kube_apiserver() {
     [ -z "${KUBE_APISERVER:-}" ] || return 0
-    conda kube-apiserver 'kubernetes-server>=1.30' --no-deps || return
+    conda kube-apiserver 'kubernetes-server>=1.30,<1.35' --no-deps || return
     KUBE_APISERVER=$(command -v kube-apiserver || true)
     export KUBE_APISERVER
 }
@@ -104,8 +111,11 @@ install_gate_tools() {
     python3 -c 'import ensurepip' 2>/dev/null || ! can_install || apt_install python3-venv
 }
 
-# The C compiler builds the library that injects disk faults.
-install_system_tools() { debian cc gcc libc6-dev; }
+# The C compiler builds the library that injects disk faults, and promtool checks the alerts.
+install_system_tools() {
+    debian cc gcc libc6-dev || return
+    command -v promtool >/dev/null || ! can_install || install_promtool
+}
 
 install_compat_tools() {
     install_etcd && install_kube_apiserver && conda weed seaweedfs &&
@@ -116,10 +126,9 @@ install_compat_tools() {
     compgen -G '/usr/lib/postgresql/*/bin/initdb' >/dev/null || install_postgresql
 }
 
-# debootstrap builds the containers' base image, and promtool checks the alerting rules.
+# debootstrap builds the containers' base image.
 install_deploy_tools() {
     install_etcd && install_kube_apiserver && conda helm kubernetes-helm &&
         debian debootstrap debootstrap && debian chromedriver chromium chromium-driver &&
-        debian systemd-analyze systemd || return
-    command -v promtool >/dev/null || ! can_install || install_promtool
+        debian systemd-analyze systemd
 }

@@ -66,6 +66,8 @@ def tier_of(item: pytest.Item) -> str:
 def pytest_itemcollected(item: pytest.Item) -> None:
     if tier_of(item):
         item.add_marker("slow")
+    elif item.get_closest_marker("slow"):
+        raise pytest.UsageError(f"no tier would run {item.nodeid}: mark it with one of {TIERS}")
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
@@ -99,9 +101,11 @@ def pytest_make_collect_report(collector: pytest.Collector) -> Generator[None, R
 
 
 def fail_unexpected_skip(report: Report, config: pytest.Config) -> Report:
-    if config.option.fail_on_skip and report.skipped and isinstance(report.longrepr, tuple):
-        reason = report.longrepr[2].removeprefix("Skipped: ")
+    if config.option.fail_on_skip and report.skipped:
+        is_skip = isinstance(report.longrepr, tuple)
+        reason = report.longrepr[2].removeprefix("Skipped: ") if is_skip else "xfail"
         if not (config.option.allow_skip and re.search(config.option.allow_skip, reason)):
+            vars(report).pop("wasxfail", None)  # With it, a failure would not set the exit code.
             report.outcome = "failed"
             report.longrepr = f"unexpected skip: {reason}"
     return report

@@ -11,9 +11,12 @@ from __future__ import annotations
 
 import argparse
 import os
+import re
 import shlex
+import signal
 import subprocess
 import sys
+import tempfile
 import time
 from collections import Counter
 from collections.abc import Callable, Mapping
@@ -29,6 +32,7 @@ ROOT = Path(__file__).parents[1]
 REPORTS = "build/explore"
 _SEEDS = 10**8
 _LAST_LINES = 60
+HANG_SECONDS = 1200.0
 
 Command = Callable[[int], str]
 """Returns the command line for a seed."""
@@ -43,7 +47,7 @@ def hypothesis(seed: int) -> str:
     files = sorted(
         path.relative_to(ROOT)
         for path in ROOT.glob("tests/**/test_*.py")
-        if "\nfrom hypothesis" in path.read_text()
+        if re.search(r"^ *@given\b|RuleBasedStateMachine\)", path.read_text(), re.MULTILINE)
     )
     return (
         f"env HYPOTHESIS_PROFILE=explore python -m pytest -q -n0 -m hypothesis --timeout=900"
@@ -83,14 +87,23 @@ class Round(NamedTuple):
     """The end of the output if the command has failed, and otherwise empty."""
 
 
-def run_round(command: str) -> Round:
+def run_round(command: str, limit: float = HANG_SECONDS) -> Round:
+    """Run `command`. After `limit` seconds it counts as hung, and is aborted with a stack dump."""
     started = time.monotonic()
     words = [sys.executable if word == "python" else word for word in shlex.split(command)]
-    done = subprocess.run(
-        words, cwd=ROOT, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False
-    )
-    lines = [*done.stdout.splitlines()[-_LAST_LINES:], f"exit status {done.returncode}"]
-    return Round(command, time.monotonic() - started, "\n".join(lines) if done.returncode else "")
+    variables = os.environ | {"PYTHONFAULTHANDLER": "1"}
+    with tempfile.TemporaryFile("w+", errors="replace") as output:
+        process = subprocess.Popen(words, cwd=ROOT, env=variables, stdout=output, stderr=output)
+        try:
+            ending = f"exit status {process.wait(limit)}"
+        except subprocess.TimeoutExpired:
+            ending = f"still running after {limit:g} s"
+            process.send_signal(signal.SIGABRT)
+            process.wait()
+        output.seek(0)
+        lines = [*output.read().splitlines()[-_LAST_LINES:], ending]
+    failure = "\n".join(lines) if process.returncode else ""
+    return Round(command, time.monotonic() - started, failure)
 
 
 def explore(kinds: Mapping[str, Command], *, seconds: float, jobs: int) -> list[Round]:
@@ -138,7 +151,7 @@ def main() -> int:
     for each in failed:
         print(f"reproduce: {each.command}")
     print(f"{len(rounds) - len(failed)} passed, {len(failed)} failed")
-    return int(bool(failed))
+    return int(bool(failed) or not rounds)
 
 
 if __name__ == "__main__":

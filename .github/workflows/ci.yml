@@ -68,6 +68,11 @@ jobs:
           tar -xzf "$name.tar.gz"
           echo "ETCD_BIN=$PWD/$name" >>"$GITHUB_ENV"
       - run: sudo env "PATH=$PATH" "ETCD_BIN=$ETCD_BIN" make ${{ matrix.tier }}
+      - name: Check the responses that were recorded for machines without etcd 3.7
+        if: matrix.tier == 'compat'
+        run: >-
+          sudo env -u ETCD_BIN "PATH=$PATH" .ci/tier compat
+          -k 'test_etcdctl or go_client or python_clients or random_requests'
       - if: failure() && matrix.tier == 'explore'
         uses: actions/upload-artifact@v4
         with:

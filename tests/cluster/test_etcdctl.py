@@ -624,7 +624,7 @@ def test_same_output_as_with_etcd(
 ) -> None:
     recording = RECORDINGS / f"etcdctl-{client_release()}" / f"{scenario.__name__}.txt"
     if not REFERENCE.etcd and not recording.parent.exists():
-        pytest.skip(NO_REFERENCE)
+        pytest.skip(f"nothing is recorded for etcdctl {client_release()}; use 3.4, or etcd 3.7")
     expected = reference_output(
         recording, lambda: transcript((REFERENCE.etcd,), scenario, new_cluster)
     )

@@ -19,7 +19,7 @@ if docker compose version >/dev/null 2>&1; then
 elif command -v docker-compose >/dev/null; then
     compose() { docker-compose -p "$PROJECT" "$@"; }
 else
-    skip "no docker-compose"
+    skip "no Docker Compose"
 fi
 
 BASE=$(tests/docker/base.sh)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import signal
 import subprocess
 import sys
 from pathlib import Path
@@ -10,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests import explore
+from tests.cluster.harness import Cluster, wait_until
 from tests.tidy.source import ROOT
 
 pytestmark = pytest.mark.gate
@@ -26,6 +28,23 @@ def test_fails_only_on_its_first_run():
     marker.touch()
     assert has_run, "an acknowledged write is missing"
 """
+DOES_NOT_RUN = """
+import pytest
+
+def test_skipped():
+    pytest.skip("a tool is missing")
+
+@pytest.mark.xfail
+def test_expected_to_fail():
+    assert False
+"""
+HAS_NO_TIER = """
+import pytest
+
+@pytest.mark.slow
+def test_slow():
+    pass
+"""
 PRINTS_EXAMPLES = """
 import tests.conftest
 from hypothesis import given, strategies
@@ -35,10 +54,20 @@ given(strategies.binary())(lambda data: print(data, end=""))()
 """
 
 
-def test_a_test_that_fails_only_once_fails_its_tier(tmp_path: Path) -> None:
-    (tmp_path / "test_once.py").write_text(FAILS_ONCE)
-    pytest_arguments = "-c pyproject.toml --rootdir=$SCRATCH $SCRATCH/test_once.py"
-    script = f". .ci/lib.sh; suite once run_pytest_with_processes {pytest_arguments}; finish"
+@pytest.mark.parametrize(
+    ("tests", "last_line"),
+    [
+        pytest.param(FAILS_ONCE, "1 passed, 1 failed", id="fails once"),
+        pytest.param(DOES_NOT_RUN, "0 passed, 2 failed", id="skipped or expected to fail"),
+        pytest.param(HAS_NO_TIER, "0 passed, 1 failed", id="no tier"),
+    ],
+)
+def test_a_tier_is_red(tests: str, last_line: str, tmp_path: Path) -> None:
+    (tmp_path / "test_it.py").write_text(tests)
+    options = "-p tests.conftest --fail-on-skip -c pyproject.toml --rootdir=$SCRATCH"
+    script = (
+        f". .ci/lib.sh; suite it run_pytest_with_processes {options} $SCRATCH/test_it.py; finish"
+    )
     variables = {"BIN": str(Path(sys.executable).parent), "SCRATCH": str(tmp_path), "WORKERS": "0"}
     done = subprocess.run(
         ["bash", "-c", script],
@@ -48,7 +77,14 @@ def test_a_test_that_fails_only_once_fails_its_tier(tmp_path: Path) -> None:
         text=True,
         check=False,
     )
-    assert (done.returncode, done.stdout.splitlines()[-1]) == (1, "1 passed, 1 failed"), done
+    assert (done.returncode, done.stdout.splitlines()[-1]) == (1, last_line), done
+
+
+def test_a_crash_fails_a_test_that_has_not_noticed_it(tmp_path: Path) -> None:
+    with pytest.raises(AssertionError, match="n1 exited with"), Cluster(tmp_path, 1) as cluster:
+        cluster.start()[0].send_signal(signal.SIGKILL)
+        wait_until("it is down", lambda: not cluster.running())
+        cluster.start()
 
 
 @pytest.mark.parametrize(("profile", "distinct"), [("fixed", 1), ("explore", 2)])
@@ -68,3 +104,8 @@ def test_exploring_reports_the_command_that_failed() -> None:
     bad = [each for each in rounds if each.failure]
     assert 0 < len(bad) < len(rounds)
     assert explore.run_round(bad[0].command).failure == bad[0].failure
+
+
+def test_exploring_reports_a_command_that_hangs() -> None:
+    hung = explore.run_round("python -c 'import signal; signal.pause()'", limit=1.0)
+    assert hung.failure.endswith("still running after 1 s")
