@@ -1,6 +1,6 @@
 """Measures a restart of one member of esker and one of etcd, with the same million keys.
 
-    python -m tests.bench.bench_restart ETCD [--keys N] [--shuffled]
+    python -m tests.bench.bench_restart [ETCD] [--keys N] [--shuffled]
 
 ETCD is the etcd program. Each time is from SIGKILL to the first successful read, with the database
 in the page cache. The read is serializable, so that the time does not include an election.
@@ -41,7 +41,7 @@ def restart(member: Member) -> float:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("etcd")
+    parser.add_argument("etcd", nargs="?", default="etcd")
     parser.add_argument("--keys", type=int, default=1_000_000)
     parser.add_argument("--shuffled", action="store_true")
     options = parser.parse_args()
