@@ -20,13 +20,14 @@ from tests.cluster.kubernetes import ApiServer, Event
 PROGRAM = os.environ.get("KUBE_APISERVER", "")
 SERVICES = "/api/v1/namespaces/default/services"
 CONFIG_MAPS = "/api/v1/namespaces/default/configmaps"
-COUNT = 10_000
+COUNT = 2_000
+"""The number of Services. The API servers' own work grows with its square."""
 CLIENTS = 32
 """The number of concurrent requests."""
 
 pytestmark = [
     pytest.mark.compat,
-    pytest.mark.timeout(1800),
+    pytest.mark.timeout(600),
     pytest.mark.skipif(not PROGRAM, reason="KUBE_APISERVER does not name an API server"),
 ]
 
@@ -120,7 +121,7 @@ def check_lists(lists: list[tuple[int, list[str]]], events: Sequence[Event]) -> 
         assert names == sorted(present), f"the list of revision {revision}"
 
 
-async def test_ten_thousand_services_while_leaders_die(
+async def test_thousands_of_services_while_leaders_die(
     cluster: Cluster, servers: list[ApiServer]
 ) -> None:
     names = [f"service-{number:05}" for number in range(COUNT)]
@@ -142,8 +143,8 @@ async def test_ten_thousand_services_while_leaders_die(
         status, response = await next(turns).decide("DELETE", f"{SERVICES}/{name}")
         assert status == 200, response
 
-    await for_each(names[:1000], create)
-    await asyncio.gather(for_each(names[1000:], create), asyncio.to_thread(replace_leader, cluster))
+    await for_each(names[:500], create)
+    await asyncio.gather(for_each(names[500:], create), asyncio.to_thread(replace_leader, cluster))
     await asyncio.gather(for_each(half, delete), asyncio.to_thread(replace_leader, cluster))
     for follower in followers:
         await follower.wait(len(names) + len(half))

@@ -106,7 +106,7 @@ def suite(request: pytest.FixtureRequest, tmp_path: Path) -> Suite:
         "download",
         "--quiet",
         "--no-deps",
-        "--no-binary=:all:",
+        f"--no-binary={wanted}",  # With :all:, pip would also compile the build tools.
         f"--dest={tmp_path}",
         wanted.package,
     )
