@@ -89,6 +89,7 @@ class _Lifecycle:
         self._files = DataDirectory(config, seams, builder, memory)
         self._waiting = Waiting(config, seams.waiting_port)
         self._warnings = ThrottledWarnings(log, asyncio.get_running_loop().time)
+        self._first_cluster = memory.former
         self._survey = Survey(
             Flags.of(config),
             builder.discovery,
@@ -113,7 +114,7 @@ class _Lifecycle:
         if decision.action is Action.OPEN:
             loaded = await files.open()
         elif decision.action is Action.FOUND:
-            if decision.reason is Reason.NEW and heard.former is not None:
+            if self._has_lost_cluster(decision):
                 log.warning("no member has any data left; starting a new, empty cluster")
             loaded = await files.create(None, decision.floor)
         else:
@@ -133,6 +134,7 @@ class _Lifecycle:
         files, has_offered = self._files, False
         while True:
             heard = await self._survey.ask(files.found)
+            self._first_cluster = self._first_cluster or heard.former
             if files.is_changing():
                 self._survey.withdraw()
                 await self._waiting.report("its files to stop changing", "")
@@ -151,6 +153,13 @@ class _Lifecycle:
             is_early = heard.seconds < _EARLY_SECONDS
             await asyncio.sleep(_EARLY_POLL_SECONDS if is_early else POLL_SECONDS)
             await files.recheck()
+
+    def _has_lost_cluster(self, founding: Decision) -> bool:
+        """Whether this member has belonged to another cluster than the one that it founds, alone or
+        after a peer that was quicker.
+        """
+        old, new = self._first_cluster, founding.cluster
+        return old is not None and (new is None or old.origin not in (0, new.state.origin))
 
     def _prepare_join(self, decision: Decision) -> MemberIdentity:
         assert decision.cluster is not None and decision.seat is not None

@@ -186,3 +186,25 @@ def test_a_new_voter_takes_a_new_id_rather_than_wait_beside_a_leader() -> None:
         assert x.number not in added
 
     simulate(scenario)
+
+
+@pytest.mark.parametrize("seconds", [3.0, 3.1, 3.2, 3.3, 3.4])
+def test_a_member_warns_if_its_seat_is_unused_because_all_data_is_gone(
+    seconds: float, caplog: pytest.LogCaptureFixture
+) -> None:
+    """The last one to be wiped has not heard of the old cluster, and may be the first founder."""
+
+    async def scenario(cluster: SimCluster) -> None:
+        await founded(cluster, 3)
+        *early, last = cluster.members.values()
+        for group in (early, [last]):
+            await kill(*group)
+            await asyncio.sleep(seconds)
+            for member in group:
+                member.volume = Volume.empty()
+                member.start()
+            await asyncio.sleep(10)
+        assert all(member.serving for member in cluster.members.values())
+
+    simulate(scenario)
+    assert caplog.text.count("starting a new, empty cluster") == 2
