@@ -277,6 +277,7 @@ def test_members_that_are_forced_together_leave_one_cluster(filled: Cluster) -> 
         member.start()
     wait_until("one is left", lambda: len(filled.running()) == 1)
     (survivor,) = filled.running()
+    assert [member.wait_exit() for member in filled if member is not survivor] == [1, 1]
     survivor.wait_healthy()
     assert read(survivor) == WRITES
 

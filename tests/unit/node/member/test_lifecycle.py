@@ -29,5 +29,5 @@ async def test_forcing_a_new_cluster_from_damaged_data_does_not_restart(tmp_path
     """The restart would have the same flags, and so would find the same damage, forever."""
     await run(settings(tmp_path))
     (tmp_path / "member/backend/00000001/data.mdb").write_bytes(b"")
-    with pytest.raises(BootstrapError, match="restore a backup"):
+    with pytest.raises(BootstrapError, match="from a backup"):
         await run(settings(tmp_path, force_new_cluster="true"))
