@@ -208,6 +208,7 @@ def test_a_report_in_a_progress_response_is_ignored(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """That report may predate the command."""
+    report = {"first_revision": 1, "last_revision": 1, "findings": []}
     requested = threading.Event()
 
     def call(_: Client, path: str, body: dict[str, Any], _endpoint: str | None = None) -> Any:
@@ -216,12 +217,12 @@ def test_a_report_in_a_progress_response_is_ignored(
         if body.get("progress"):
             requested.set()
         assert requested.wait(20)
-        return {"percent": 100, "report": {"fresh": body.get("fresh"), "findings": []}}
+        return {"percent": 100, "report": {**report, "fresh": body.get("fresh")}}
 
     monkeypatch.setattr(Client, "call", call)
     monkeypatch.setattr(space_source, "show_progress", lambda: True)
     assert run(["space", "-w", "json"]) == 0
-    assert json.loads(capsys.readouterr().out) == {"fresh": True, "findings": []}
+    assert json.loads(capsys.readouterr().out) == {**report, "fresh": True}
 
 
 def test_explain_takes_the_key_of_a_client_certificate(
