@@ -426,8 +426,9 @@ member list
 {learner} endpoint health
 member promote {printed.split()[1]}
 member promote {printed.split()[1]}
-{learner} put a 2
 """)
+    wait_until("it knows of its promotion", lambda: not joining.client.status().get("isLearner"))
+    etcdctl.run(f"{learner} put a 2")
     etcdctl.run("member list", any_order=True)
 
 
