@@ -333,6 +333,8 @@ def plain(message: Any, response: dict[str, Any]) -> dict[str, Any]:
     if "token" in fields:
         # A token consists of random letters followed by its entry's log index.
         fields["token"] = fields["token"].partition(".")[2]
+    if "times" in fields:
+        del fields["times"]["now"]  # This one is the wall clock.
     return fields
 
 
@@ -420,6 +422,7 @@ def test_every_method_is_tested() -> None:
 @settings(max_examples=examples(120))
 @given(calls=st.lists(CALLS, min_size=1, max_size=12), auth=st.booleans())
 @example(calls=[Call("/v3/kv/txn", NESTED, "")], auth=False)
+@example(calls=[Call("/v3/maintenance/times", EmptyMessage(), "")], auth=False)
 def test_json_and_grpc_get_the_same_responses(calls: list[Call], auth: bool) -> None:
     found = simulated(responses(calls, auth=auth))
     for call, (over_json, over_grpc) in zip(calls, found, strict=True):
