@@ -19,6 +19,7 @@ import signal
 import socket
 import tempfile
 import time
+import warnings
 from base64 import b64encode
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
@@ -223,6 +224,7 @@ class Cluster:
                 if not port_taken or attempt == ATTEMPTS_MAX:
                     raise
                 attempt += 1
+                warnings.warn("a port was taken; starting the cluster again", stacklevel=2)
             else:
                 return self
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import os
 import socket
 import subprocess
@@ -11,7 +12,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from esker.testing import EVERYTHING, CallFailed, Cluster, Member, StartFailed
+from esker.testing import EVERYTHING, CallFailed, Cluster, Member, StartFailed, free_port
 from tests.cluster.harness import wait_until
 
 KEY = b64encode(b"key").decode()
@@ -141,6 +142,14 @@ def test_members_end_when_the_tests_are_killed() -> None:
     assert len(ports) == 2
     for port in ports:
         wait_until(f"no process listens on {port}", lambda port=port: not listening(port))
+
+
+def test_a_cluster_starts_again_if_a_port_is_taken(monkeypatch: pytest.MonkeyPatch) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        ports = itertools.chain([taken.getsockname()[1]], iter(free_port, None))
+        monkeypatch.setattr("esker.testing.free_port", ports.__next__)
+        with pytest.warns(UserWarning, match="a port was taken"), Cluster() as cluster:
+            assert keys(cluster[0]) == 0
 
 
 def listening(port: int) -> bool:
