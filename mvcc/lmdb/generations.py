@@ -309,7 +309,7 @@ def _has_tables(path: str) -> bool:
 def _current(backend: str) -> int | None:
     path = os.path.join(backend, _CURRENT)
     try:
-        with open(path, encoding="ascii", errors="replace") as file:
+        with _with_filename(path), open(path, encoding="ascii", errors="replace") as file:
             text = file.read(64)
     except FileNotFoundError:
         return None

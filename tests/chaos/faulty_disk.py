@@ -18,7 +18,7 @@ from pathlib import Path
 
 from tests.cluster.harness import Member
 
-WRITES, SYNCS = 1, 2
+WRITES, SYNCS, READS = 1, 2, 4
 FOREVER = 2**32 - 1
 PLACES = ("wal", "backend")
 

@@ -15,6 +15,7 @@ import pytest
 
 from tests.chaos.faulty_disk import (
     FOREVER,
+    READS,
     SYNCS,
     WRITES,
     FaultyDisk,
@@ -164,6 +165,40 @@ def test_start_on_a_failing_disk(cluster: Cluster, tmp_path: Path, calls: int, f
     cluster.start()
     member.client.put(b"key", b"value")
     check_no_write_lost(cluster, {b"key": b"value"})
+
+
+def test_a_read_error_on_two_members_passes(cluster: Cluster, tmp_path: Path) -> None:
+    """Fail every other read during startup in turn, while the third member is down.
+
+    A member either reads again by itself, or exits and names the file. Neither needs a repair.
+    """
+    *two, third = cluster
+    disks = [faulty(member, tmp_path) for member in two]
+    cluster.start()[0].client.put(b"key", b"value")
+    ids = [member.id for member in cluster]
+    third.kill()
+
+    def serves(member: Member) -> bool:
+        if not member.running:
+            assert member.wait_exit() == 1
+            last_words(member.log(), member.data_dir, errno.EIO)
+            member.start()
+        return member.client.healthy()
+
+    for passes in itertools.count(step=2):
+        for member in two:
+            member.kill()
+        for member, disk in zip(two, disks, strict=True):
+            disk.fail(READS, member.data_dir, passes=passes)
+            member.start(environment=disk.environment)
+        wait_until("both serve", lambda: [serves(member) for member in two] == [True, True])
+        if not any(disk.met for disk in disks):
+            break
+    assert passes > 3
+    for disk in disks:
+        disk.repair()
+    check_no_write_lost(cluster.start(), {b"key": b"value"})
+    assert [member.id for member in cluster] == ids
 
 
 def test_failing_sync_while_it_stops(cluster: Cluster, tmp_path: Path) -> None:

@@ -1,9 +1,9 @@
-/* Preloaded into a member: lets writes and syncs of the files below one directory fail or take longer.
+/* Preloaded into a member: lets reads, writes and syncs of the files below one directory fail or stall.
  *
  * A page of memory that the member shares with the test (`faulty_disk.py`) controls it. Without
  * ESKER_TEST_DISK in the environment, or while the page is not armed, all calls work normally.
  *
- * Writes through a memory map are not affected; the members use none.
+ * Access through a memory map is not affected; the members write through none.
  */
 #define _GNU_SOURCE
 #include <errno.h>
@@ -25,11 +25,11 @@
 #error "offsets are one word of a Linux system call here"
 #endif
 
-enum { WRITES = 1, SYNCS = 2 };
+enum { WRITES = 1, SYNCS = 2, READS = 4 };
 
 struct control {
     uint32_t armed;           /* set last */
-    uint32_t calls;           /* the affected calls: WRITES, SYNCS */
+    uint32_t calls;           /* the affected calls: WRITES, SYNCS, READS */
     uint32_t error;           /* the errno of a failed call; 0 to delay calls only */
     uint32_t passes, times;   /* the calls that succeed first, and those that fail then */
     uint32_t from_ms, to_ms;  /* the delay of each affected call */
@@ -115,7 +115,7 @@ static int fate(const struct file *file, unsigned call)
     int error = 0;
     pthread_mutex_lock(&lock);
     for (const struct file *each = failed; each; each = each->next)
-        if (each->device == file->device && each->number == file->number)
+        if (call != READS && each->device == file->device && each->number == file->number)
             control->retried++;
     if (control->calls & call) {
         if (control->passes) {
@@ -147,7 +147,7 @@ static void save_old_data(int fd, const struct file *file, size_t size, off_t of
     undo->offset = offset;
     undo->size = size;
     /* There was no data past the end of the file; it reads as zeros afterwards. */
-    if (pread(fd, undo->bytes, size, offset) < 0)
+    if (syscall(SYS_pread64, fd, undo->bytes, size, offset) < 0)
         undo->size = 0;
     pthread_mutex_lock(&lock);
     undo->earlier = latest;
@@ -221,6 +221,35 @@ static int sync_by(long call, int fd)
     if (error)
         errno = error;
     return result;
+}
+
+/* Read at an offset, or at the file's position (-1). */
+static ssize_t get(int fd, void *bytes, size_t size, off_t offset)
+{
+    struct file file;
+    int error = control && control->calls & READS && watched(fd, &file) ? fate(&file, READS) : 0;
+    if (error) {
+        errno = error;
+        return -1;
+    }
+    if (offset < 0)
+        return syscall(SYS_read, fd, bytes, size);
+    return syscall(SYS_pread64, fd, bytes, size, offset);
+}
+
+ssize_t read(int fd, void *bytes, size_t size)
+{
+    return get(fd, bytes, size, -1);
+}
+
+ssize_t pread(int fd, void *bytes, size_t size, off_t offset)
+{
+    return get(fd, bytes, size, offset);
+}
+
+ssize_t pread64(int fd, void *bytes, size_t size, off64_t offset)
+{
+    return get(fd, bytes, size, offset);
 }
 
 int fsync(int fd)
