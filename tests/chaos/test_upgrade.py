@@ -18,9 +18,11 @@ from tests.chaos.history import History
 from tests.chaos.load import Addresses, Load
 from tests.chaos.run import complaints, settle
 from tests.chaos.verdict import judge
+from tests.cluster.client import ApiError
 from tests.cluster.eskerctl import environment, ok
 from tests.cluster.harness import ROOT, Cluster, Member, wait_until
 from tests.cluster.storage_faults import all_vote
+from tests.cluster.test_auth import switch_on
 from tests.cluster.test_members import add, eventually, newcomer
 
 pytestmark = [pytest.mark.compat, pytest.mark.timeout(600)]
@@ -171,6 +173,18 @@ def test_an_upgraded_member_is_repaired(cluster: Cluster, leader_is_upgraded: bo
     wiped.start()
     wait_until("all vote", lambda: all_vote(cluster), 60)
     assert cluster.wait_same_history()[2] == 2
+
+
+def test_a_change_that_is_forwarded_without_its_caller_is_denied(cluster: Cluster) -> None:
+    leader, follower, other = cluster
+    upgrade(leader)
+    if not leader.leads:
+        cluster.wait_leader().client.move_leader(leader.id)
+    number = other.id
+    switch_on(cluster)
+    with pytest.raises(ApiError):  # The old release reports an unknown error as a timeout.
+        follower.client.call("cluster/member/remove", {"ID": number})
+    assert len(leader.client.members()) == 3
 
 
 def test_every_member_is_rolled_back(cluster: Cluster, old: dict[str, str]) -> None:
