@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -23,19 +22,17 @@ def pytest_runtest_makereport(item: pytest.Item) -> Iterator[None]:
 
 
 @pytest.fixture
-def new_cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[NewCluster]:
+def new_cluster(request: pytest.FixtureRequest, tmp_path: Path) -> NewCluster:
     """Create a cluster without starting it: `new_cluster(size, flag_name=value)`."""
     clusters: list[Cluster] = []
     request.node.clusters = clusters
 
     def make(size: int = 3, **flags: object) -> Cluster:
         clusters.append(Cluster(tmp_path / f"c{len(clusters)}", size, flags))
+        request.addfinalizer(clusters[-1].end)
         return clusters[-1]
 
-    yield make
-    with ExitStack() as stack:
-        for cluster in clusters:
-            stack.callback(cluster.end)
+    return make
 
 
 @pytest.fixture

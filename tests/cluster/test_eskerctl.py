@@ -8,9 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.client import ApiError, Client, b64
+from tests.cluster.client import Client, b64
 from tests.cluster.eskerctl import Done, all_of, ok, run
 from tests.cluster.harness import Cluster, free_port, wait_until
+from tests.cluster.test_space import fill
 
 NewCluster = Callable[..., Cluster]
 
@@ -202,13 +203,12 @@ def test_recovery_from_a_full_database(new_cluster: NewCluster) -> None:
     cluster = new_cluster(3, quota_backend_bytes=4 << 20, auto_compaction_retention=0).start()
     at = all_of(cluster)
     value = "x" * 100_000
-    with pytest.raises(ApiError, match="database space exceeded"):
-        for number in range(1000):
-            cluster[0].client.put(b"churn/%d" % (number % 5), value.encode())
+    cluster[0].client.put(b"churn/kept", value.encode())
+    fill(cluster[0].client)
     wait_until("all members know the alarm", lambda: all(each.client.alarms() for each in cluster))
     done = run("put", "churn/0", at=at, stdin=value)
     assert done.code == 1 and done.err.startswith(EXCEEDED)
-    assert ok("get", "churn/0", "--print-value-only", at=at) == value + "\n"
+    assert ok("get", "churn/kept", "--print-value-only", at=at) == value + "\n"
     assert "NOSPACE" in ok("endpoint", "status", "-w", "table", at=at)
     assert "alarm:NOSPACE" in ok("alarm", "list", at=at)
     assert run("endpoint", "health", at=at).code == 1
@@ -216,7 +216,7 @@ def test_recovery_from_a_full_database(new_cluster: NewCluster) -> None:
     (first, *_) = json.loads(ok("endpoint", "status", "-w", "json", at=at))
     revision = first["Status"]["header"]["revision"]
     assert ok("compaction", str(revision), "--physical", at=at).startswith("compacted revision")
-    ok("defrag", "--cluster", at=at)
+    assert ok("defrag", "--cluster", at=at).count("Finished defragmenting") == 3
     ok("alarm", "disarm", at=at)
     assert ok("alarm", "list", at=at) == ""
     assert ok("put", "again", "works", at=at) == "OK\n"

@@ -21,7 +21,7 @@ PROGRAM = os.environ.get("KUBE_APISERVER", "")
 SERVICES = "/api/v1/namespaces/default/services"
 CONFIG_MAPS = "/api/v1/namespaces/default/configmaps"
 COUNT = 2_000
-"""The number of Services. The API servers' own work grows with its square."""
+"""The number of Services. With 10,000, the test outlasts its tier."""
 CLIENTS = 32
 """The number of concurrent requests."""
 

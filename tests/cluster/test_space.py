@@ -68,8 +68,8 @@ def test_a_member_serves_while_it_defragments(new_cluster) -> None:
     with ThreadPoolExecutor(1) as pool:
         defragmenting = pool.submit(member.connect(600).defragment)
         backend = member.data_dir / "member/backend"
-        wait_until("there is a copy", lambda: len(list(backend.glob("*/data.mdb"))) == 2)
         try:
+            wait_until("there is a copy", lambda: len(list(backend.glob("*/data.mdb"))) == 2)
             for number in range(50):
                 member.client.put(b"during", b"%d" % number)
                 assert member.client.get(b"during").value == b"%d" % number
