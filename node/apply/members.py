@@ -35,6 +35,7 @@ from esker.node.apply.schema import (
     CONF_STATE,
     END,
     FIRST,
+    FORMER_URLS,
     MEMBERS,
     MEMBERS_REMOVED,
     ORIGIN,
@@ -122,6 +123,12 @@ def first_members(initial_cluster: Mapping[str, Sequence[str]], token: str) -> l
     return sorted(members, key=lambda member: member.ID)
 
 
+def former_urls_row(row: bytes | None, member_rows: Iterable[bytes]) -> bytes:
+    """The row FORMER_URLS, with the peer URLs of these rows of MEMBERS added to it."""
+    urls = {url for member in map(_DECODE_MEMBER, member_rows) for url in member.peerURLs}
+    return _ENCODE(sorted(urls.union(_DECODE_URLS(row) if row else ())))
+
+
 class Members:
     """The membership as of the last applied entry.
 
@@ -131,6 +138,7 @@ class Members:
       reject each other. Otherwise an old member with a longer log could win an election, and writes
       that the new cluster has acknowledged would be lost. It is 0 until the first member publishes
       its name.
+    - `former_urls`: the peer URLs of the cluster that this one was forced or restored from.
     - `conf_state`: Raft's configuration, which lists exactly the current members.
 
     A removed member's ID is never reused, and no two members share a URL.
@@ -144,6 +152,7 @@ class Members:
         self._repairs: dict[int, Repair] = {}
         self.cluster_id = 0
         self.origin = 0
+        self.former_urls: builtins.list[str] = []
         self.conf_state = ConfState()
         self._observers: list[Callable[[], None]] = []
 
@@ -167,6 +176,8 @@ class Members:
         self.cluster_id = 0 if row is None else member_id_of(row)
         row = backend.get(CLUSTER, ORIGIN)
         self.origin = 0 if row is None else member_id_of(row)
+        row = backend.get(CLUSTER, FORMER_URLS)
+        self.former_urls = [] if row is None else _DECODE_URLS(row)
         row = backend.get(CLUSTER, VERSIONS)
         self._versions = {} if row is None else _DECODE_VERSIONS(row)
         repairs = {
@@ -195,6 +206,9 @@ class Members:
 
     def keep_only(self, number: int) -> None:
         """Recover from quorum loss: remove every member but `number`, and reset the origin."""
+        row = former_urls_row(self._backend.get(CLUSTER, FORMER_URLS), map(_ENCODE, self.list()))
+        self._backend.put(CLUSTER, FORMER_URLS, row)
+        self.former_urls = _DECODE_URLS(row)
         for member in self.list():
             if number != member.ID:
                 self._remove(member.ID)
@@ -372,6 +386,7 @@ def _as_listed(members: Members, member: Member) -> Member:
 
 _ENCODE = msgspec.msgpack.Encoder().encode
 _DECODE_MEMBER = msgspec.msgpack.Decoder(Member).decode
+_DECODE_URLS = msgspec.msgpack.Decoder(list[str]).decode
 _DECODE_VERSIONS = msgspec.msgpack.Decoder(dict[int, int]).decode
 _DECODE_REPAIR = msgspec.msgpack.Decoder(Repair).decode
 _DECODE_CHANGE = msgspec.msgpack.Decoder(MemberChange).decode

@@ -103,7 +103,8 @@ class DataDirectory:
         found = self._builder.directory_of(self._loaded)
         if self._suspicion:
             return found._replace(condition=Condition.SUSPECT, finding=self._suspicion)
-        if found.state.source and is_unused(self._loaded.opened.wal_state):
+        identity, wal_state = self._loaded.opened.identity, self._loaded.opened.wal_state
+        if identity.source and not identity.peers and is_unused(wal_state):
             return found._replace(condition=Condition.RESTORED)
         return found
 

@@ -26,6 +26,7 @@ from esker.node.member.waiting import Waiting
 from esker.node.membership.advice import Advice, advise, finding_of
 from esker.node.membership.decision import Action, Decision, Reason, decide
 from esker.node.membership.facts import Condition, Directory, Flags, Heard
+from esker.node.membership.peers import Description
 from esker.node.membership.survey import Survey
 from esker.node.net.auto_tls import with_auto_tls
 from esker.node.storage.bootstrap import BootstrapError, MemberIdentity
@@ -89,7 +90,7 @@ class _Lifecycle:
         self._files = DataDirectory(config, seams, builder, memory)
         self._waiting = Waiting(config, seams.waiting_port)
         self._warnings = ThrottledWarnings(log, asyncio.get_running_loop().time)
-        self._first_cluster = memory.former
+        self._first_cluster: Description | None = None
         self._survey = Survey(
             Flags.of(config),
             builder.discovery,
@@ -156,7 +157,7 @@ class _Lifecycle:
 
     def _has_lost_cluster(self, founding: Decision) -> bool:
         """Whether this member has belonged to another cluster than the one that it founds, alone or
-        after a peer that was quicker.
+        after a peer that was quicker. Unlike in `is_same_cluster`, one without an origin is new.
         """
         old, new = self._first_cluster, founding.cluster
         return old is not None and (new is None or old.origin not in (0, new.state.origin))
@@ -168,7 +169,7 @@ class _Lifecycle:
         files.set_aside(finding_of(self._config, files.found, decision), has_quorum=has_quorum)
         log.info("joining", extra={"cluster": f"{state.cluster:x}", "member": f"{own:x}"})
         peers = [(member.ID, member.peerURLs) for member in state.members]
-        return MemberIdentity(own, state.cluster, state.token, peers)
+        return MemberIdentity(own, state.cluster, state.token, peers, state.source)
 
     # -- stopping
 

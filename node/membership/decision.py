@@ -145,6 +145,15 @@ def decide(flags: Flags, directory: Directory, heard: Heard) -> Decision:
     return _with_intact_files(flags, directory, heard)
 
 
+def former_peers(flags: Flags, files: Description) -> Urls:
+    """The addresses that this cluster has dropped when it was forced or restored. The same may have
+    been done there. A cluster that runs elsewhere, such as a copy for a test, has none.
+    """
+    current = {url for member in files.members for url in member.peerURLs}
+    is_in_place = not current.isdisjoint(files.former_urls) and not _has_moved(flags, files)
+    return frozenset(files.former_urls if is_in_place else ()) - current
+
+
 # -- Which cluster is its own
 
 
@@ -351,6 +360,7 @@ def _siblings(files: Description, heard: Heard) -> list[Cluster]:
         if cluster.has_leader and not files.is_same_cluster(cluster.state)
         if cluster.state.cluster == files.cluster or cluster.state.source == files.source != ""
         if len(cluster.state.members) == 1 or cluster.get(files.member) is None
+        if not are_different_tokens(files.token, cluster.state.token)
     ]
 
 
@@ -370,7 +380,8 @@ def _with_intact_files(flags: Flags, directory: Directory, heard: Heard) -> Deci
     for other in others:
         if _gives_way(flags, directory, other):
             return Decision(Action.EXIT, Reason.TWIN, other, other.seat_of(flags))
-    for sibling in _siblings(files, heard) if is_alone else ():
+    may_be_sibling = is_alone or (files.has_leader and files.former_urls)
+    for sibling in _siblings(files, heard) if may_be_sibling else ():
         if _seniority(sibling.state) > _seniority(files):
             return Decision(Action.EXIT, Reason.SIBLING, sibling)
     if (is_alone or _is_stranger(flags, files, own)) and not _has_listened(flags, heard):
@@ -437,7 +448,9 @@ def _is_rival(flags: Flags, files: Description, own: Member, other: Cluster) -> 
 
 
 def _seniority(state: Description) -> tuple[int, ...]:
-    return len(state.members), state.index, state.cluster, state.origin
+    """A cluster of several members that was never forced or restored ranks above all that were."""
+    is_original = len(state.members) > 1 and not state.former_urls
+    return is_original, len(state.members), state.index, state.cluster, state.origin
 
 
 def _other_clusters(directory: Directory, heard: Heard) -> list[Cluster]:

@@ -3,8 +3,10 @@
 Twice a second it exchanges descriptions with whatever listens at a disconnected peer's URL. That is
 how a wiped member learns that it has a cluster, a leader finds a member that needs a repair, and
 two clusters at the same addresses meet. A member without a leader also asks at its own URL, where
-it finds another process if it is running on a copy of that one's directory. The only member
-of a cluster asks the peers in its flags, which may have been forced or restored separately.
+it finds another process if it is running on a copy of that one's directory.
+
+Other members may have been forced or restored separately. So a cluster keeps asking its former
+peers, and the only member of one also asks the peers in its flags.
 """
 
 from __future__ import annotations
@@ -13,7 +15,7 @@ import asyncio
 from collections.abc import Callable, Sequence
 from math import inf
 
-from esker.node.membership.decision import Decision, Reason, decide
+from esker.node.membership.decision import Decision, Reason, decide, former_peers
 from esker.node.membership.facts import Cluster, Directory, Flags, Heard, Report
 from esker.node.membership.peers import Description, Peers, describe, read_description
 from esker.node.membership.repair import Repairs
@@ -23,6 +25,8 @@ from esker.raft.net.discovery import Discovery
 from esker.raft.net.transport import Transport
 
 PROBE_SECONDS = 0.5
+FORMER_PEERS_SECONDS = 5.0
+"""How often a cluster that has grown again asks its former peers, which are probably gone."""
 
 
 class Lookout:
@@ -82,10 +86,10 @@ class Lookout:
     def _targets(self) -> dict[int, list[str]]:
         peers, active_since = self._peers.peers, self._transport.active_since
         targets = {member: urls for member, urls in peers.items() if active_since(member) is None}
-        if not peers:
-            return {NONE: [url for urls in self._flags.peers.values() for url in urls]}
         state = self.directory().state
-        if not state.has_leader and (own := Cluster(state).get(state.member)):
+        listed = () if peers else self._flags.peers.values()
+        targets[NONE] = list(former_peers(self._flags, state).union(*listed))
+        if peers and not state.has_leader and (own := Cluster(state).get(state.member)):
             targets[own.ID] = own.peerURLs
         return targets
 
@@ -101,6 +105,8 @@ class Lookout:
                 is_offer = is_ours and offer.replaces == member
                 if is_offer and await self._repairs.replace(member, offer.new_id):
                     await self._exchange(member, urls)
+            if member == NONE and self._peers.peers:
+                await asyncio.sleep(FORMER_PEERS_SECONDS)
         finally:
             self._probing.discard(member)
 

@@ -41,6 +41,7 @@ class Description(msgspec.Struct):
     - `founds`: if its directory is empty, the ID of the cluster that its flags describe.
     - `new_id`, `replaces`: it asks the leader to replace one member ID with the other.
     - `to`: in a probe, the member whose peer URL the sender has dialed.
+    - `former_urls`: the peer URLs of the cluster that its own was forced or restored from.
     """
 
     index: int
@@ -62,6 +63,7 @@ class Description(msgspec.Struct):
     new_id: Annotated[int, msgspec.Meta(ge=0)] = 0
     replaces: int = 0
     to: int = 0
+    former_urls: list[str] = []
 
     def is_same_cluster(self, other: Description) -> bool:
         """A cluster has no origin until its first member has published its name."""
@@ -88,6 +90,7 @@ def description_of(
         has_leader=replica.leader != NONE,
         position=Position.furthest(position, identity.floor),
         has_auth=applier.auth.enabled,
+        former_urls=members.former_urls,
     )
 
 

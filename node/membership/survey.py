@@ -8,7 +8,7 @@ from contextlib import AbstractAsyncContextManager, suppress
 
 import msgspec
 
-from esker.node.membership.decision import Action, Decision, Reason
+from esker.node.membership.decision import Action, Decision, Reason, former_peers
 from esker.node.membership.facts import Cluster, Condition, Directory, Flags, Heard, Report, Urls
 from esker.node.membership.peers import Description, describe, read_description
 from esker.raft.net.discovery import Discovery
@@ -102,7 +102,7 @@ class Survey:
         """Ask every member that the flags, the files or the peers have named."""
         urls = [url for each in self._heard.peers(self.flags).values() for url in each]
         urls += [url for member in directory.state.members for url in member.peerURLs]
-        reports = await ask(self._discovery, set(urls))
+        reports = await ask(self._discovery, former_peers(self.flags, directory.state).union(urls))
         now = self._now()
         reports += [Report(state) for state, at in self._told.values() if now < at + TOLD_SECONDS]
         await self._add_aliases(reports)

@@ -64,7 +64,7 @@ class MemberIdentity(NamedTuple):
 
     `peers` is used only when joining a running cluster. It lists the discovered members as (ID,
     peer URLs), and stands in for the member list until the first snapshot arrives. `source` is the
-    digest of the snapshot that the member was restored from, if any. `floor` is how far the peers
+    digest of the snapshot that the cluster was restored from, if any. `floor` is how far the peers
     had come when this directory was created (`raft.core.config.Config.floor`).
     """
 

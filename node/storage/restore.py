@@ -38,12 +38,14 @@ from esker.mvcc.schema import (
     encode_int,
 )
 from esker.mvcc.state import FIRST_REV
+from esker.node.apply.members import former_urls_row
 from esker.node.apply.schema import (
     ALARM,
     CLUSTER,
     CONF_STATE,
     END,
     FIRST,
+    FORMER_URLS,
     MEMBERS,
     MEMBERS_REMOVED,
     TABLES,
@@ -175,16 +177,18 @@ OPENER = Opener(OsDisk(), open_copy, Wal, check_snapshot_file)
 
 
 def drop_cluster_state(environment: lmdb.Environment, tables: Tables) -> None:
-    """Delete the members, the alarms and the log position."""
+    """Delete the members, the alarms and the log position. Keep only the members' peer URLs."""
     with environment.begin() as txn:
-        dropped = {
-            name: [key for key, _ in read_rows(name, txn.cursor(tables[name]), FIRST, END, 0)]
+        old = {
+            name: dict(read_rows(name, txn.cursor(tables[name]), FIRST, END, 0))
             for name in (ALARM, CLUSTER, MEMBERS, MEMBERS_REMOVED)
         }
-    dropped[META] = [CONSISTENT_INDEX, CONF_STATE]
+    former_urls = former_urls_row(old[CLUSTER].get(FORMER_URLS), old[MEMBERS].values())
     with tables.transaction() as writes:
-        for name, keys in dropped.items():
-            writes.write(name, dict.fromkeys(keys))
+        for name, rows in old.items():
+            writes.write(name, dict.fromkeys(rows))
+        writes.write(META, dict.fromkeys((CONSISTENT_INDEX, CONF_STATE)))
+        writes.write(CLUSTER, {FORMER_URLS: former_urls})
 
 
 def _bump_revision(environment: lmdb.Environment, tables: Tables, bump: int) -> None:

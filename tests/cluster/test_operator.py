@@ -223,7 +223,7 @@ def test_a_member_restored_alone_waits_for_the_old_cluster(filled: Cluster) -> N
 
 
 def test_a_new_cluster_is_forced_only_once(filled: Cluster) -> None:
-    first, second, third = filled
+    first, second, _ = filled
     for member in filled:
         member.kill()
         member.flags["force-new-cluster"] = "true"
@@ -238,24 +238,53 @@ def test_a_new_cluster_is_forced_only_once(filled: Cluster) -> None:
     second.start()
     wait_until("it has a copy", lambda: has_writes(second))
 
-    # The third is forced while those are down. Until it meets them, only `doctor` can tell.
-    first.stop()
-    second.stop()
-    third.start()
-    third.wait_healthy()
-    third.stop()
-    del third.flags["force-new-cluster"]
-    usual = third.flags.pop("initial-cluster")
-    first.flags = {"initial-cluster": initial_cluster([first])}
-    for member in (first, third):
+
+@pytest.mark.parametrize("size", [1, 2])
+@pytest.mark.parametrize("how", ["forced", "restored"])
+def test_members_that_were_recovered_apart_find_each_other(
+    filled: Cluster, new_cluster: NewCluster, how: str, size: int
+) -> None:
+    """Each grows to `size` while the other is down, and no flag has the other's address."""
+    snapshot, halves = save(filled[0]), [new_cluster(0), new_cluster(0)]
+    for member in filled:
+        member.kill()
+    for member, half in zip(filled, halves, strict=False):
+        half.members.append(member)
+        member.flags["initial-cluster"] = initial_cluster(half)
+        if how == "forced":
+            member.flags["force-new-cluster"] = "true"
+        else:
+            member.wipe()
+            restore(member, snapshot, member)
+        half.start()
+        member.flags.pop("force-new-cluster", None)
+        if size == 2:
+            grow(half, f"{member.name}b")
+        for each in half:
+            each.stop()
+    senior, junior = halves
+    senior.start()
+    for _ in range(20):
+        write(senior[0], "")
+    for member in junior:
+        member.allowed_exits.add(1)
+        member.start()
+    wait_until("one of them stops", lambda: len(junior.running()) < size)
+    assert any("from the same data" in member.log() for member in junior)
+    wait_whole(senior)
+
+
+def test_doctor_finds_clusters_that_cannot_meet(new_cluster: NewCluster) -> None:
+    """A copy runs at another address. It lists the original's, whose cluster is not its concern."""
+    (original,), (copy,) = new_cluster(1).start(), new_cluster(1)
+    original.stop()
+    shutil.copytree(original.data_dir, copy.data_dir)
+    copy.flags["force-new-cluster"] = "true"
+    for member in (copy, original):
         member.start()
         member.wait_healthy()
-    done = eskerctl.run("doctor", "--seconds=0.1", at=f"{first.client_url},{third.client_url}")
+    done = eskerctl.run("doctor", "--seconds=0.1", at=f"{original.client_url},{copy.client_url}")
     assert done.code == 1 and "2 separate clusters" in done.out
-    third.stop()
-    third.flags["initial-cluster"] = usual
-    third.start()
-    assert third.wait_exit() == 1
 
 
 def test_a_forgotten_force_flag_does_not_remove_healthy_members(filled: Cluster) -> None:

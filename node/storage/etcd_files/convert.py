@@ -103,7 +103,7 @@ def _translated(opened: BboltFile, table: str) -> Iterator[Row]:
 
     try:
         yield from FROM_ETCD[table](rows())
-    except (CorruptionError, ValueError, OverflowError, struct.error) as error:
+    except (CorruptionError, ValueError, OverflowError, RecursionError, struct.error) as error:
         reason = f"page {leaf.page}: a row of the bucket {table!r} is damaged: {error}"
         raise DamagedFile(reason) from error
 

@@ -9,6 +9,7 @@
     auth             authEnabled, authRevision  one byte; eight bytes
     authUsers        name                       EtcdUser (protobuf)
     authRoles        name                       EtcdRole (protobuf)
+    members          member ID in hex           EtcdMember (JSON)
     eskerQuotas      prefix                     PrefixQuotaRequest (protobuf)
 
 esker has the same tables, with differently encoded values (`node/apply/schema.py`,
@@ -17,9 +18,9 @@ esker has the same tables, with differently encoded values (`node/apply/schema.p
 etcd ignores the last bucket, but keeps it in its own snapshots. It holds only the limits: etcd may
 change the keys, so esker counts them again.
 
-All other rows describe the membership and the log position. They are dropped, because a restore
-creates a new cluster with a new log. There is no `storageVersion` either, so that etcd 3.4 to 3.7
-all start on the file; 3.6 and later add their own.
+A restore creates a new cluster with a new log. It needs the members only for their addresses, and
+all other rows are dropped. There is no `storageVersion` either, so that etcd 3.4 to 3.7 all start
+on the file; 3.6 and later add their own.
 """
 
 from __future__ import annotations
@@ -41,7 +42,7 @@ from esker.mvcc.schema import (
 )
 from esker.mvcc.state import FIRST_REV
 from esker.node.api.fields import Uint64
-from esker.node.api.messages import ApiMessage, Permission, QuotaAction
+from esker.node.api.messages import ApiMessage, Member, Permission, QuotaAction
 from esker.node.api.quota_messages import PrefixQuotaRequest
 from esker.node.apply.auth_store import AuthRole, AuthState, User
 from esker.node.apply.lessor import LeaseRecord
@@ -53,13 +54,16 @@ from esker.node.apply.schema import (
     AUTH_STATE,
     AUTH_USERS,
     LEASE,
+    MEMBERS,
     PREFIX_QUOTAS,
     alarm_key,
     alarm_of,
+    id_key,
     lease_id_of,
 )
 from esker.node.codec.descriptors import protobuf_class
 from esker.node.codec.protobuf import reader, writer
+from esker.raft.net.sockets import PeerUrl
 
 Row = tuple[bytes, bytes]
 
@@ -102,6 +106,12 @@ class EtcdRole(ApiMessage):
     keyPermission: list[Permission] = []
 
 
+class EtcdMember(msgspec.Struct):
+    id: Uint64
+    peerURLs: list[str] | None = None
+    name: str = ""
+
+
 BUCKETS = {
     ALARM: b"alarm",
     AUTH: b"auth",
@@ -109,11 +119,12 @@ BUCKETS = {
     AUTH_USERS: b"authUsers",
     KEY: b"key",
     LEASE: b"lease",
+    MEMBERS: b"members",
     META: b"meta",
     PREFIX_QUOTAS: b"eskerQuotas",
 }
 """etcd's bucket name for each converted table."""
-EMPTY_BUCKETS = (b"cluster", b"members", b"members_removed")
+EMPTY_BUCKETS = (b"cluster", b"members_removed")
 """Buckets that etcd requires, although a restore empties them."""
 
 _REVISIONS = {
@@ -204,6 +215,22 @@ def _quotas_from_etcd(rows: Iterable[Row]) -> Iterator[Row]:
         yield prefix, _pack(PrefixQuota(prefix, limits.max_bytes, limits.max_keys))
 
 
+def _members_from_etcd(rows: Iterable[Row]) -> Iterator[Row]:
+    members = [msgspec.json.decode(value, type=EtcdMember) for _, value in rows]
+    for number, member in sorted({each.id: each for each in members}.items()):
+        urls = list(filter(_is_peer_url, member.peerURLs or ()))
+        yield id_key(number), _pack(Member(number, member.name, urls))
+
+
+def _is_peer_url(url: str) -> bool:
+    """etcd also accepts Unix sockets."""
+    try:
+        PeerUrl.parse(url)
+    except ValueError:
+        return False
+    return True
+
+
 FROM_ETCD: Mapping[str, Callable[[Iterable[Row]], Iterator[Row]]] = {
     ALARM: _alarms_from_etcd,
     AUTH: _auth_from_etcd,
@@ -211,6 +238,7 @@ FROM_ETCD: Mapping[str, Callable[[Iterable[Row]], Iterator[Row]]] = {
     AUTH_USERS: _users_from_etcd,
     KEY: _keys_from_etcd,
     LEASE: _leases_from_etcd,
+    MEMBERS: _members_from_etcd,
     META: _meta_from_etcd,
     PREFIX_QUOTAS: _quotas_from_etcd,
 }
@@ -289,6 +317,13 @@ def _quotas_to_etcd(rows: Iterable[Row]) -> Iterator[Row]:
         yield prefix, _write_quota(limits)
 
 
+def _members_to_etcd(rows: Iterable[Row]) -> Iterator[Row]:
+    members = [msgspec.msgpack.decode(row, type=Member) for _, row in rows]
+    converted = {b"%x" % each.ID: EtcdMember(each.ID, each.peerURLs, each.name) for each in members}
+    for key in sorted(converted):
+        yield key, msgspec.json.encode(converted[key])
+
+
 TO_ETCD: Mapping[str, Callable[[Iterable[Row]], Iterator[Row]]] = {
     ALARM: _alarms_to_etcd,
     AUTH: _auth_to_etcd,
@@ -296,6 +331,7 @@ TO_ETCD: Mapping[str, Callable[[Iterable[Row]], Iterator[Row]]] = {
     AUTH_USERS: _users_to_etcd,
     KEY: _keys_to_etcd,
     LEASE: _leases_to_etcd,
+    MEMBERS: _members_to_etcd,
     META: _meta_to_etcd,
     PREFIX_QUOTAS: _quotas_to_etcd,
 }

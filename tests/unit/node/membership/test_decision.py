@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from esker.node.api.messages import Member
 from esker.node.config.load import load
 from esker.node.membership.advice import advise
-from esker.node.membership.decision import Action, Decision, Reason, decide
+from esker.node.membership.decision import Action, Decision, Reason, decide, former_peers
 from esker.node.membership.facts import Cluster, Condition, Directory, Flags, Heard, Report
 from esker.node.membership.peers import Description, read_description
 from esker.node.membership.survey import announcement
@@ -184,6 +184,33 @@ def test_of_two_siblings_the_one_with_the_shorter_log_stops(kinship: dict[str, A
         directory = Directory(Condition.INTACT, own, removed=[N2.ID, other.member])
         heard = Heard([Report(other)], inf)
         assert decide(flags_of(name, "all members"), directory, heard).reason is reason
+
+
+def test_of_two_grown_siblings_one_stops_and_never_the_original() -> None:
+    former_urls = [url(name) for name in ("n1", "n2", "n3")]
+    gained = [Member(number, f"n{number}", [url(f"n{number}")]) for number in (4, 5, 6)]
+    original = replace(REAL, members=[N1, N2], has_leader=True)
+    small = replace(original, origin=8, members=[N1, gained[0]], former_urls=former_urls)
+    large = replace(small, origin=9, members=[N3, *gained[1:]], member=N3.ID)
+    for name, own, other, reason in [
+        ("n1", small, large, Reason.SIBLING),
+        ("n3", large, small, Reason.INTACT),
+        ("n1", original, large, Reason.INTACT),
+        ("n3", large, original, Reason.SIBLING),
+        ("n1", replace(small, token="another"), large, Reason.INTACT),
+    ]:
+        directory, heard = Directory(Condition.INTACT, own), Heard([Report(other)], inf)
+        assert decide(flags_of(name, "only itself"), directory, heard).reason is reason
+
+
+def test_only_a_cluster_at_one_of_its_former_addresses_asks_the_others() -> None:
+    forced = replace(REAL, members=[N1], former_urls=[url("n1"), url("n2")])
+    assert former_peers(flags_of("n1", "only itself"), forced) == {url("n2")}
+    elsewhere = flags_of("test", "only itself")
+    assert not former_peers(elsewhere, forced)
+    assert not former_peers(
+        elsewhere, replace(forced, members=[replace(N1, peerURLs=[url("test")])])
+    )
 
 
 def test_a_wiped_member_that_had_been_repaired_is_told_that_it_was_wiped() -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -27,6 +28,10 @@ def no_progress(done: int, left: int) -> None:
 
 def rows(path: Path, bucket: bytes) -> list[tuple[bytes, bytes]]:
     return [row for leaf in BboltFile(path.read_bytes()).leaves(bucket) for row in leaf.rows]
+
+
+def addresses(path: Path) -> dict[bytes, list[str]]:
+    return {key: json.loads(value)["peerURLs"] for key, value in rows(path, b"members")}
 
 
 def hash_kv(path: Path) -> int:
@@ -57,6 +62,7 @@ def test_round_trip(name: str, tmp_path: Path) -> None:
         assert rows(back, bucket) == rows(source, bucket)
     revisions = [row for row in rows(source, b"meta") if row[0].endswith(b"CompactRev")]
     assert rows(back, b"meta") == revisions
+    assert addresses(back) == addresses(source) != {}
     assert sum(done for done, _ in progress) > 0
     assert check_etcd_file(str(back)) is None
 
