@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import builtins
 import hashlib
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from enum import IntEnum
 
 import msgspec
@@ -124,9 +124,12 @@ def first_members(initial_cluster: Mapping[str, Sequence[str]], token: str) -> l
 
 
 def former_urls_row(row: bytes | None, member_rows: Iterable[bytes]) -> bytes:
-    """The row FORMER_URLS, with the peer URLs of these rows of MEMBERS added to it."""
+    """The next row FORMER_URLS: the peer URLs in these rows of MEMBERS, and those in `row` unless
+    the members have left all of them.
+    """
     urls = {url for member in map(_DECODE_MEMBER, member_rows) for url in member.peerURLs}
-    return _ENCODE(sorted(urls.union(_DECODE_URLS(row) if row else ())))
+    earlier = set(_DECODE_URLS(row) if row else ())
+    return _ENCODE(sorted(urls | earlier if urls & earlier else urls))
 
 
 class Members:
@@ -204,9 +207,14 @@ class Members:
             )
         )
 
-    def keep_only(self, number: int) -> None:
-        """Recover from quorum loss: remove every member but `number`, and reset the origin."""
-        row = former_urls_row(self._backend.get(CLUSTER, FORMER_URLS), map(_ENCODE, self.list()))
+    def keep_only(self, number: int, urls: Collection[str]) -> None:
+        """Recover from quorum loss: remove every member but `number`, and reset the origin.
+
+        `urls` is where it runs. Anywhere but at its listed address, it is a copy without a past.
+        """
+        is_in_place = any(url in urls for url in self._members[number].peerURLs)
+        former = self.list() if is_in_place else []
+        row = former_urls_row(self._backend.get(CLUSTER, FORMER_URLS), map(_ENCODE, former))
         self._backend.put(CLUSTER, FORMER_URLS, row)
         self.former_urls = _DECODE_URLS(row)
         for member in self.list():

@@ -340,6 +340,13 @@ class NodeConfig:
         return self.listen_client_urls + self.listen_client_http_urls
 
     @property
+    def own_peer_urls(self) -> tuple[str, ...]:
+        """Where peers reach this member: the advertised URLs, or by default its listed ones."""
+        advertised = self.initial_advertise_peer_urls
+        listed = self.initial_cluster.get(self.name, advertised)
+        return listed if advertised == LOCAL_PEER else advertised
+
+    @property
     def compaction(self) -> tuple[str, int]:
         """The auto-compaction mode and retention: milliseconds, or revisions in revision mode. A
         retention of 0 disables auto-compaction.

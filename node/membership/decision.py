@@ -129,7 +129,7 @@ def decide(flags: Flags, directory: Directory, heard: Heard) -> Decision:
             return _after_removal(flags, directory, heard)
     heard = _without_original(flags, directory.state, heard)
     if flags.force_new_cluster:
-        return _forced(flags, directory.state, heard)
+        return _forced(flags, directory, heard)
     if directory.condition is Condition.RESTORED:
         # The same file and flags give the same IDs. That cluster would overwrite the restore.
         for cluster in clusters_in(heard.reports):
@@ -146,12 +146,8 @@ def decide(flags: Flags, directory: Directory, heard: Heard) -> Decision:
 
 
 def former_peers(flags: Flags, files: Description) -> Urls:
-    """The addresses that this cluster has dropped when it was forced or restored. The same may have
-    been done there. A cluster that runs elsewhere, such as a copy for a test, has none.
-    """
-    current = {url for member in files.members for url in member.peerURLs}
-    is_in_place = not current.isdisjoint(files.former_urls) and not _has_moved(flags, files)
-    return frozenset(files.former_urls if is_in_place else ()) - current
+    """Where to look for a sibling. A copy of the directory that runs elsewhere has none."""
+    return frozenset() if _has_moved(flags, files) else files.dropped_urls
 
 
 # -- Which cluster is its own
@@ -338,8 +334,9 @@ def _without_original(flags: Flags, files: Description, heard: Heard) -> Heard:
     return heard._replace(reports=reports) if _has_moved(flags, files) else heard
 
 
-def _forced(flags: Flags, files: Description, heard: Heard) -> Decision:
-    for cluster in _siblings(files, heard):
+def _forced(flags: Flags, directory: Directory, heard: Heard) -> Decision:
+    files = directory.state
+    for cluster in _siblings(directory, heard):
         return Decision(Action.EXIT, Reason.SIBLING, cluster)
     for cluster in clusters_in(heard.reports):
         # The flag was probably left set, and would remove the members that were added since.
@@ -350,18 +347,37 @@ def _forced(flags: Flags, files: Description, heard: Heard) -> Decision:
     return _OPEN
 
 
-def _siblings(files: Description, heard: Heard) -> list[Cluster]:
-    """The writable clusters that were forced from the same cluster as this member's, or restored
-    from the same file. The cluster that it was forced from is not among them.
+def _siblings(directory: Directory, heard: Heard) -> list[Cluster]:
+    """The writable clusters that come from the same cluster as this member's, by force or restore.
+    The cluster that it was forced from is not among them.
     """
+    files = directory.state
     return [
         cluster
         for cluster in clusters_in(heard.reports)
         if cluster.has_leader and not files.is_same_cluster(cluster.state)
-        if cluster.state.cluster == files.cluster or cluster.state.source == files.source != ""
-        if len(cluster.state.members) == 1 or cluster.get(files.member) is None
-        if not are_different_tokens(files.token, cluster.state.token)
+        if _are_related(files, cluster.state) and not _was_forced_from(directory, cluster)
     ]
+
+
+def _are_related(one: Description, other: Description) -> bool:
+    if are_different_tokens(one.token, other.token):
+        return False
+    if one.cluster == other.cluster or one.source == other.source != "":
+        return True
+    # One shared address proves nothing, because addresses are reused. Each must know the other's.
+    return any(
+        first.dropped_urls & second.urls and first.urls & second.urls.union(second.former_urls)
+        for first, second in ((one, other), (other, one))
+    )
+
+
+def _was_forced_from(directory: Directory, other: Cluster) -> bool:
+    """Whether `other` still lists the member that was forced, beside those that it has removed."""
+    files = directory.state
+    is_removed = other.state.member in directory.removed
+    candidates = [each.ID for each in files.members] if is_removed else [files.member]
+    return len(other.state.members) > 1 and any(map(other.get, candidates))
 
 
 def _with_intact_files(flags: Flags, directory: Directory, heard: Heard) -> Decision:
@@ -380,9 +396,9 @@ def _with_intact_files(flags: Flags, directory: Directory, heard: Heard) -> Deci
     for other in others:
         if _gives_way(flags, directory, other):
             return Decision(Action.EXIT, Reason.TWIN, other, other.seat_of(flags))
-    may_be_sibling = is_alone or (files.has_leader and files.former_urls)
-    for sibling in _siblings(files, heard) if may_be_sibling else ():
-        if _seniority(sibling.state) > _seniority(files):
+    for sibling in _siblings(directory, heard):
+        is_recovery = is_alone or files.dropped_urls or sibling.state.dropped_urls
+        if is_recovery and _seniority(sibling.state) > _seniority(files):
             return Decision(Action.EXIT, Reason.SIBLING, sibling)
     if (is_alone or _is_stranger(flags, files, own)) and not _has_listened(flags, heard):
         return _LISTEN
@@ -448,9 +464,12 @@ def _is_rival(flags: Flags, files: Description, own: Member, other: Cluster) -> 
 
 
 def _seniority(state: Description) -> tuple[int, ...]:
-    """A cluster of several members that was never forced or restored ranks above all that were."""
-    is_original = len(state.members) > 1 and not state.former_urls
-    return is_original, len(state.members), state.index, state.cluster, state.origin
+    """A restore that has not served yet ranks last, so it never stops a running cluster. A recovery
+    that has grown again ranks first, so lost members that return cannot undo it.
+    """
+    has_served = any(member.name for member in state.members)
+    has_recovered = len(state.members) > 1 and not state.urls.isdisjoint(state.former_urls)
+    return has_served, has_recovered, len(state.members), state.index, state.cluster, state.origin
 
 
 def _other_clusters(directory: Directory, heard: Heard) -> list[Cluster]:

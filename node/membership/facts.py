@@ -10,7 +10,7 @@ from urllib.parse import urlsplit
 
 from esker.node.api.messages import Member
 from esker.node.apply.members import first_members, new_cluster_id, new_id
-from esker.node.config.settings import DEFAULT_TOKEN, LOCAL_PEER, NodeConfig
+from esker.node.config.settings import DEFAULT_TOKEN, NodeConfig
 from esker.node.membership.peers import Description
 
 Urls = frozenset[str]
@@ -41,9 +41,8 @@ class Flags(NamedTuple):
     def of(cls, config: NodeConfig) -> Flags:
         """A member that has data may have any `--initial-cluster`, even one without itself."""
         listed, token = config.initial_cluster, config.initial_cluster_token
-        advertised = config.initial_advertise_peer_urls
-        first_urls = listed.get(config.name, advertised)
-        urls = frozenset(first_urls if advertised == LOCAL_PEER else advertised)
+        first_urls = listed.get(config.name, config.initial_advertise_peer_urls)
+        urls = frozenset(config.own_peer_urls)
         others = {name: frozenset(each) for name, each in listed.items() if name != config.name}
         peers = {name: each for name, each in others.items() if urls.isdisjoint(each)}
         # Tests and trials should not pay for the delay. kubeadm's first member lists itself.

@@ -65,6 +65,16 @@ class Description(msgspec.Struct):
     to: int = 0
     former_urls: list[str] = []
 
+    @property
+    def urls(self) -> frozenset[str]:
+        return frozenset(url for member in self.members for url in member.peerURLs)
+
+    @property
+    def dropped_urls(self) -> frozenset[str]:
+        """The former URLs that are no member's now. Empty if the cluster has left all of them."""
+        former, current = frozenset(self.former_urls), self.urls
+        return former - current if former & current else frozenset()
+
     def is_same_cluster(self, other: Description) -> bool:
         """A cluster has no origin until its first member has published its name."""
         has_origins = self.origin and other.origin

@@ -336,7 +336,9 @@ async def _reopen(config: NodeConfig, opener: Opener, directories: Directories) 
                     f" {identity.member_id:x}, which was removed from its cluster or has no copy of"
                     " its data yet. Use the flag on another member, or restore a backup"
                 )
-            state = force_new_cluster(wal, state, backend, members, identity.member_id)
+            state = force_new_cluster(
+                wal, state, backend, members, own=identity.member_id, urls=config.own_peer_urls
+            )
             # `close` commits and syncs the changed rows.
             backend.close()
             backend = opener.backend(directories.backend)

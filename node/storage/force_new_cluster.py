@@ -14,6 +14,7 @@ when they meet (`node.membership.decision`).
 from __future__ import annotations
 
 import logging
+from collections.abc import Sequence
 
 from esker.mvcc.lmdb.backend import LmdbBackend
 from esker.node.apply.members import Members
@@ -25,16 +26,22 @@ log = logging.getLogger("esker.bootstrap")
 
 
 def force_new_cluster(
-    wal: Wal, state: WalState, backend: LmdbBackend, members: Members, own: int
+    wal: Wal,
+    state: WalState,
+    backend: LmdbBackend,
+    members: Members,
+    *,
+    own: int,
+    urls: Sequence[str],
 ) -> WalState:
-    """Make this member the only one in its cluster, and return the new WAL state.
+    """Make this member, at `urls`, the only one in its cluster, and return the new WAL state.
 
     The WAL is durable on return, and the database once the backend is closed. After a crash in
     between, the member still belongs to the old cluster and must be started with the flag again.
     """
     state = _drop_conf_changes(wal, state, backend.applied()[0])
     others = [member.ID for member in members.list() if own != member.ID]
-    members.keep_only(own)
+    members.keep_only(own, urls)
     backend.end_entries(*backend.applied())
     log.warning(
         "forced a new one-member cluster",

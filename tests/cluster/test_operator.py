@@ -239,6 +239,19 @@ def test_a_new_cluster_is_forced_only_once(filled: Cluster) -> None:
     wait_until("it has a copy", lambda: has_writes(second))
 
 
+def recover(member: Member, cluster: Cluster, snapshot: Path | None) -> None:
+    """Restore `member`, or else force it, as the first member of the empty `cluster`."""
+    cluster.members.append(member)
+    member.flags["initial-cluster"] = initial_cluster(cluster)
+    if snapshot:
+        member.wipe()
+        restore(member, snapshot, member)
+    else:
+        member.flags["force-new-cluster"] = "true"
+    cluster.start()
+    member.flags.pop("force-new-cluster", None)
+
+
 @pytest.mark.parametrize("size", [1, 2])
 @pytest.mark.parametrize("how", ["forced", "restored"])
 def test_members_that_were_recovered_apart_find_each_other(
@@ -249,15 +262,7 @@ def test_members_that_were_recovered_apart_find_each_other(
     for member in filled:
         member.kill()
     for member, half in zip(filled, halves, strict=False):
-        half.members.append(member)
-        member.flags["initial-cluster"] = initial_cluster(half)
-        if how == "forced":
-            member.flags["force-new-cluster"] = "true"
-        else:
-            member.wipe()
-            restore(member, snapshot, member)
-        half.start()
-        member.flags.pop("force-new-cluster", None)
+        recover(member, half, snapshot if how == "restored" else None)
         if size == 2:
             grow(half, f"{member.name}b")
         for each in half:
@@ -267,20 +272,44 @@ def test_members_that_were_recovered_apart_find_each_other(
     for _ in range(20):
         write(senior[0], "")
     for member in junior:
-        member.allowed_exits.add(1)
         member.start()
-    wait_until("one of them stops", lambda: len(junior.running()) < size)
-    assert any("from the same data" in member.log() for member in junior)
+    for member in junior:
+        assert member.wait_exit() == 1
+        says(member, "from the same data")
     wait_whole(senior)
 
 
+@pytest.mark.parametrize("how", ["forced", "restored"])
+def test_lost_members_that_return_do_not_undo_a_recovery(
+    filled: Cluster, new_cluster: NewCluster, how: str
+) -> None:
+    """They have a quorum, and the only member that they know in the new cluster is down."""
+    snapshot, (first, *lost) = save(filled[0]), filled
+    for member in filled:
+        member.kill()
+    recovered = new_cluster(0)
+    recover(first, recovered, snapshot if how == "restored" else None)
+    for name in ("n4", "n5"):
+        grow(recovered, name)
+    first.stop()
+    for member in lost:
+        member.start()
+    assert [member.wait_exit() for member in lost] == [1, 1]
+    wait_whole(recovered.start())
+
+
 def test_doctor_finds_clusters_that_cannot_meet(new_cluster: NewCluster) -> None:
-    """A copy runs at another address. It lists the original's, whose cluster is not its concern."""
+    """A copy at another address is a cluster of its own, however often it is forced."""
     (original,), (copy,) = new_cluster(1).start(), new_cluster(1)
     original.stop()
     shutil.copytree(original.data_dir, copy.data_dir)
     copy.flags["force-new-cluster"] = "true"
-    for member in (copy, original):
+    copy.start()
+    copy.wait_healthy()
+    copy.client.call("cluster/member/update", {"ID": copy.id, "peerURLs": [copy.peer_url]})
+    write(copy, "")
+    copy.stop()
+    for member in (original, copy):
         member.start()
         member.wait_healthy()
     done = eskerctl.run("doctor", "--seconds=0.1", at=f"{original.client_url},{copy.client_url}")

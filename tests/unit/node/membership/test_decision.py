@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Sequence
 from math import inf
 from pathlib import Path
 from typing import Any
+from urllib.parse import urlsplit
 
 import msgspec
 import pytest
@@ -186,21 +188,57 @@ def test_of_two_siblings_the_one_with_the_shorter_log_stops(kinship: dict[str, A
         assert decide(flags_of(name, "all members"), directory, heard).reason is reason
 
 
-def test_of_two_grown_siblings_one_stops_and_never_the_original() -> None:
-    former_urls = [url(name) for name in ("n1", "n2", "n3")]
-    gained = [Member(number, f"n{number}", [url(f"n{number}")]) for number in (4, 5, 6)]
-    original = replace(REAL, members=[N1, N2], has_leader=True)
-    small = replace(original, origin=8, members=[N1, gained[0]], former_urls=former_urls)
-    large = replace(small, origin=9, members=[N3, *gained[1:]], member=N3.ID)
-    for name, own, other, reason in [
-        ("n1", small, large, Reason.SIBLING),
-        ("n3", large, small, Reason.INTACT),
-        ("n1", original, large, Reason.INTACT),
-        ("n3", large, original, Reason.SIBLING),
-        ("n1", replace(small, token="another"), large, Reason.INTACT),
-    ]:
-        directory, heard = Directory(Condition.INTACT, own), Heard([Report(other)], inf)
-        assert decide(flags_of(name, "only itself"), directory, heard).reason is reason
+def recovered(*numbers: int, **changes: Any) -> Description:
+    """A cluster of these members that was forced from REAL, as its last member describes it."""
+    known = {each.name: each for each in REAL.members}
+    members = [known.get(f"n{n}") or Member(n, f"n{n}", [url(f"n{n}")]) for n in numbers]
+    state = replace(REAL, members=members, member=members[-1].ID, origin=sum(numbers) + 100)
+    return replace(state, **{"has_leader": True, "former_urls": sorted(REAL.urls)} | changes)
+
+
+ORIGINAL = replace(REAL, member=N2.ID, has_leader=True, index=1000)
+UNUSED = [replace(each, name="") for each in recovered(1, 4, 5, 6, 7).members]
+
+
+@pytest.mark.parametrize(
+    ("senior", "junior"),
+    [
+        pytest.param(recovered(3, 5, 6), recovered(1, 4), id="both have grown"),
+        pytest.param(recovered(1, 4), ORIGINAL, id="lost members return"),
+        pytest.param(recovered(1, 4, cluster=5, source="a"), ORIGINAL, id="after a restore"),
+        pytest.param(recovered(1, index=200), recovered(2, cluster=5), id="forced and restored"),
+        pytest.param(
+            ORIGINAL, recovered(7, members=UNUSED, cluster=5, has_leader=False), id="a drill"
+        ),
+    ],
+)
+def test_of_two_related_clusters_the_junior_stops(senior: Description, junior: Description) -> None:
+    assert meet(senior, junior) is Reason.INTACT
+    assert meet(junior, senior) is meet(replace(junior, has_leader=False), senior) is Reason.SIBLING
+
+
+@pytest.mark.parametrize(
+    "other",
+    [
+        pytest.param(recovered(3, 5, 6, token="another"), id="another token"),
+        pytest.param(recovered(3, 5, 6, cluster=5, former_urls=[url("n3")]), id="reused address"),
+        pytest.param(recovered(1, 5, 6, cluster=5, former_urls=[]), id="lists a dead member"),
+    ],
+)
+def test_unrelated_clusters_leave_each_other_alone(other: Description) -> None:
+    assert meet(recovered(1, 4), other) is meet(other, recovered(1, 4)) is Reason.INTACT
+
+
+def test_a_second_recovery_is_not_undone() -> None:
+    first = recovered(1, 2, index=1000, origin=9)
+    assert meet(recovered(1, 4), first, removed=[N2.ID]) is Reason.INTACT
+
+
+def meet(own: Description, other: Description, removed: Sequence[int] = ()) -> Reason:
+    (seat,) = (each for each in own.members if own.member == each.ID)
+    flags = flags_of(urlsplit(seat.peerURLs[0]).hostname or "", "only itself")
+    directory = Directory(Condition.INTACT, own, removed=removed)
+    return decide(flags, directory, Heard([Report(other)], inf)).reason
 
 
 def test_only_a_cluster_at_one_of_its_former_addresses_asks_the_others() -> None:
