@@ -198,6 +198,10 @@ class Members:
         assert len({member.ID for member in first}) == len(first), "two first members of one id"
         for member in first:
             self._write(member)
+        urls = {url for member in first for url in member.peerURLs}
+        if self.former_urls and urls.isdisjoint(self.former_urls):
+            self.former_urls = []  # It was restored elsewhere, so it is a copy.
+            self._backend.delete(CLUSTER, FORMER_URLS)
         self.cluster_id = new_cluster_id(first, token, source)
         self._backend.put(CLUSTER, CLUSTER_ID, id_key(self.cluster_id))
         self.put_conf_state(

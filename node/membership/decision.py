@@ -361,7 +361,7 @@ def _siblings(directory: Directory, heard: Heard) -> list[Cluster]:
 
 
 def _are_related(one: Description, other: Description) -> bool:
-    if are_different_tokens(one.token, other.token):
+    if one.token and other.token and one.token != other.token:
         return False
     if one.cluster == other.cluster or one.source == other.source != "":
         return True
@@ -394,11 +394,14 @@ def _with_intact_files(flags: Flags, directory: Directory, heard: Heard) -> Deci
     if is_alone and (decision := _as_only_member(flags, directory, heard, own, others)):
         return decision
     for other in others:
-        if _gives_way(flags, directory, other):
+        # A cluster that this one has superseded stops by the next rule, so this one must not.
+        is_superseded = _are_related(files, other.state) and _has_superseded(files, other.state)
+        must_stay = is_superseded and _is_senior(files, other.state)
+        if _gives_way(flags, directory, other) and not must_stay:
             return Decision(Action.EXIT, Reason.TWIN, other, other.seat_of(flags))
     for sibling in _siblings(directory, heard):
         is_recovery = is_alone or files.dropped_urls or sibling.state.dropped_urls
-        if is_recovery and _seniority(sibling.state) > _seniority(files):
+        if is_recovery and _is_senior(sibling.state, files):
             return Decision(Action.EXIT, Reason.SIBLING, sibling)
     if (is_alone or _is_stranger(flags, files, own)) and not _has_listened(flags, heard):
         return _LISTEN
@@ -463,13 +466,20 @@ def _is_rival(flags: Flags, files: Description, own: Member, other: Cluster) -> 
     return seat is not None and _is_named(flags, other, seat) and _has_moved(flags, files)
 
 
-def _seniority(state: Description) -> tuple[int, ...]:
-    """A restore that has not served yet ranks last, so it never stops a running cluster. A recovery
-    that has grown again ranks first, so lost members that return cannot undo it.
-    """
-    has_served = any(member.name for member in state.members)
-    has_recovered = len(state.members) > 1 and not state.urls.isdisjoint(state.former_urls)
-    return has_served, has_recovered, len(state.members), state.index, state.cluster, state.origin
+def _is_senior(one: Description, other: Description) -> bool:
+    """A restore that has never had a leader ranks last, so it does not stop a running cluster."""
+
+    def rank(own: Description, theirs: Description) -> tuple[int, ...]:
+        has_started = any(member.name for member in own.members)
+        size, tiebreak = len(own.members), (own.cluster, own.origin)
+        return has_started, _has_superseded(own, theirs), size, own.index, *tiebreak
+
+    return rank(one, other) > rank(other, one)
+
+
+def _has_superseded(one: Description, other: Description) -> bool:
+    """Whether `one` was recovered without members of `other`, and has several members again."""
+    return len(one.members) > 1 and not one.dropped_urls.isdisjoint(other.urls)
 
 
 def _other_clusters(directory: Directory, heard: Heard) -> list[Cluster]:

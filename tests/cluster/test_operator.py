@@ -5,6 +5,7 @@ Where a member waits or exits, the test follows the advice in its log, and runs 
 
 from __future__ import annotations
 
+import asyncio
 import os
 import re
 import shutil
@@ -16,6 +17,9 @@ from pathlib import Path
 import pytest
 
 from esker.launcher import initial_cluster
+from esker.node.membership.survey import ask
+from esker.raft.net.discovery import Discovery
+from esker.raft.net.sockets import PlainSockets
 from tests.cluster import eskerctl
 from tests.cluster.client import NO_RESPONSE, ApiError
 from tests.cluster.conftest import NewCluster
@@ -296,6 +300,21 @@ def test_lost_members_that_return_do_not_undo_a_recovery(
         member.start()
     assert [member.wait_exit() for member in lost] == [1, 1]
     wait_whole(recovered.start())
+
+
+def test_a_copy_that_was_restored_elsewhere_stays_a_copy(
+    filled: Cluster, new_cluster: NewCluster
+) -> None:
+    """Even if it later takes over an address that the original has retired."""
+    snapshot, copy = save(filled[0]), new_cluster(0)
+    retired = filled.members.pop()
+    number = retired.id
+    retired.kill()
+    eventually(filled[0], "cluster/member/remove", number)
+    recover(Member("copy", retired.directory / "copy"), copy, snapshot)
+    add(copy[0], retired, learner=True)
+    state = asyncio.run(ask(Discovery(PlainSockets()), [copy[0].peer_url]))[0].state
+    assert state.former_urls == []
 
 
 def test_doctor_finds_clusters_that_cannot_meet(new_cluster: NewCluster) -> None:

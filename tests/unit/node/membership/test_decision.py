@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from esker.node.api.messages import Member
 from esker.node.config.load import load
+from esker.node.config.settings import DEFAULT_TOKEN
 from esker.node.membership.advice import advise
 from esker.node.membership.decision import Action, Decision, Reason, decide, former_peers
 from esker.node.membership.facts import Cluster, Condition, Directory, Flags, Heard, Report
@@ -197,6 +198,7 @@ def recovered(*numbers: int, **changes: Any) -> Description:
 
 
 ORIGINAL = replace(REAL, member=N2.ID, has_leader=True, index=1000)
+FIVE = recovered(1, 2, 4, 5, 3, former_urls=[])
 UNUSED = [replace(each, name="") for each in recovered(1, 4, 5, 6, 7).members]
 
 
@@ -206,6 +208,10 @@ UNUSED = [replace(each, name="") for each in recovered(1, 4, 5, 6, 7).members]
         pytest.param(recovered(3, 5, 6), recovered(1, 4), id="both have grown"),
         pytest.param(recovered(1, 4), ORIGINAL, id="lost members return"),
         pytest.param(recovered(1, 4, cluster=5, source="a"), ORIGINAL, id="after a restore"),
+        pytest.param(recovered(1, 2, cluster=5), FIVE, id="a larger cluster resumes"),
+        pytest.param(
+            recovered(1, 4, 5, cluster=5), recovered(1, 2, 3, index=1000), id="a second restore"
+        ),
         pytest.param(recovered(1, index=200), recovered(2, cluster=5), id="forced and restored"),
         pytest.param(
             ORIGINAL, recovered(7, members=UNUSED, cluster=5, has_leader=False), id="a drill"
@@ -221,6 +227,7 @@ def test_of_two_related_clusters_the_junior_stops(senior: Description, junior: D
     "other",
     [
         pytest.param(recovered(3, 5, 6, token="another"), id="another token"),
+        pytest.param(recovered(3, 5, 6, token=DEFAULT_TOKEN), id="the default token"),
         pytest.param(recovered(3, 5, 6, cluster=5, former_urls=[url("n3")]), id="reused address"),
         pytest.param(recovered(1, 5, 6, cluster=5, former_urls=[]), id="lists a dead member"),
     ],
