@@ -12,9 +12,10 @@ import signal
 import ssl
 import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from functools import cache
 from queue import Empty, SimpleQueue
-from typing import Any
+from typing import Any, TypeVar
 
 import h2.exceptions
 from google.protobuf.message import DecodeError
@@ -46,6 +47,10 @@ READ_AHEAD = 16
 _BROKEN = (StreamTerminatedError, h2.exceptions.ProtocolError, OSError, AssertionError)
 """What grpclib raises for a broken call. It reports a truncated message with an assertion."""
 
+_WAKE_SECONDS = 0.5
+
+Item = TypeVar("Item")
+
 _starting = threading.Lock()
 
 
@@ -65,6 +70,16 @@ def _start_loop() -> asyncio.AbstractEventLoop:
 def _loop() -> asyncio.AbstractEventLoop:
     with _starting:
         return _start_loop()
+
+
+def take(queue: SimpleQueue[Item], timeout: float | None) -> Item:
+    """Like `queue.get`, but an endless wait wakes up now and then. Python would not notice a Ctrl-C
+    that arrives just before it blocks.
+    """
+    while timeout is None:
+        with suppress(Empty):
+            return queue.get(timeout=_WAKE_SECONDS)
+    return queue.get(timeout=timeout)
 
 
 class _Bytes(CodecBase):
@@ -264,7 +279,7 @@ class OpenCall:
 
     def _next(self, timeout: float | None) -> bytes | None:
         try:
-            return self._unwrap(self._received.get(timeout=timeout))
+            return self._unwrap(take(self._received, timeout))
         except Empty:
             reason = describe_failure(TimeoutError())
             raise Unreachable([f"{self._connection.endpoint}: {reason}"]) from None
