@@ -73,8 +73,9 @@ async def _lost_file(opened: Opened) -> str:
 def _explain(lost: str, folders: dict[str, int], config: NodeConfig) -> FilesGone:
     """`folders` has a descriptor of each folder, outermost first. A deleted one has no links."""
     for path, descriptor in folders.items():
-        status = os.fstat(descriptor)
-        if status.st_nlink and _identity(path) != (status.st_dev, status.st_ino):
+        # In the other order, a folder that is deleted between the two calls would look moved.
+        found, status = _identity(path), os.fstat(descriptor)
+        if status.st_nlink and found != (status.st_dev, status.st_ino):
             message = f"{path} was moved away while the member was running"
             return FilesGone(message, path, was_moved=True)
     message = f"{lost} was deleted or replaced while the member was running"

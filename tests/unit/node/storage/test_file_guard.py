@@ -56,3 +56,18 @@ async def test_only_a_missing_file_counts_as_lost(
 
     failure = await failure_after(tmp_path, change)
     assert isinstance(failure, OSError) and failure.errno == code
+
+
+async def test_a_folder_that_is_deleted_while_it_is_examined_was_not_moved(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    root, identity = tmp_path / "data", file_guard._identity
+
+    def delete_first(path: str) -> tuple[int, int] | None:
+        if path == str(root):
+            shutil.rmtree(root)
+        return identity(path)
+
+    monkeypatch.setattr(file_guard, "_identity", delete_first)
+    error = await failure_after(root, (root / "member/wal/file").unlink)
+    assert isinstance(error, FilesGone) and not error.was_moved
