@@ -282,11 +282,26 @@ def transfer_leader(raft: Raft, target: int) -> None:
     if target in (raft.id, raft.transferee):
         return
     raft.begin_transfer(target)
-    if progress.match == raft.log.last_index():
+    if _can_take_over(raft, progress):
         _send_timeout_now(raft, target)
     else:
         progress.paused = False
         send_append(raft, target, progress, even_empty=True)
+
+
+def _can_take_over(raft: Raft, progress: Progress) -> bool:
+    """Whether a peer has the whole log, and knows that the last configuration change is committed.
+
+    Otherwise it would lead the old configuration, whose quorum may need this member. And a leader
+    that transfers leadership is usually about to stop.
+    """
+    return progress.match == raft.log.last_index() and progress.commit >= raft.pending_conf_index
+
+
+def _maybe_finish_transfer(raft: Raft, peer: int, progress: Progress) -> None:
+    """Ask again after each response: the peer cannot campaign until it has applied the change."""
+    if peer == raft.transferee and _can_take_over(raft, progress):
+        _send_timeout_now(raft, peer)
 
 
 def _send_timeout_now(raft: Raft, target: int) -> None:
@@ -342,6 +357,7 @@ def on_append_response(raft: Raft, message: Message) -> None:
         _rejected(raft, message, progress)
     else:
         _accepted(raft, message, progress)
+    _maybe_finish_transfer(raft, message.sender, progress)
     maybe_depart(raft)
 
 
@@ -377,8 +393,6 @@ def _accepted(raft: Raft, message: Message, progress: Progress) -> None:
         maybe_commit(raft)
     if progress.next <= raft.log.last_index() or progress.can_bump_commit(raft.log.committed):
         raft.append_due = True
-    if message.sender == raft.transferee and progress.match == raft.log.last_index():
-        _send_timeout_now(raft, message.sender)
 
 
 def on_heartbeat_response(raft: Raft, message: Message) -> None:
@@ -392,6 +406,7 @@ def on_heartbeat_response(raft: Raft, message: Message) -> None:
     if progress.match < raft.log.last_index() or progress.state == ProgressState.PROBE:
         send_append(raft, message.sender, progress, even_empty=True)
     read_index.heartbeat_response(raft, message)
+    _maybe_finish_transfer(raft, message.sender, progress)
     maybe_depart(raft)
 
 

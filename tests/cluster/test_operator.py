@@ -295,7 +295,6 @@ def test_lost_members_that_return_do_not_undo_a_recovery(
     recover(first, recovered, snapshot if how == "restored" else None)
     for name in ("n4", "n5"):
         grow(recovered, name)
-    wait_whole(recovered)  # This reads from each member, so all know of the last promotion.
     first.stop()
     for member in lost:
         member.start()
