@@ -123,13 +123,22 @@ def first_members(initial_cluster: Mapping[str, Sequence[str]], token: str) -> l
     return sorted(members, key=lambda member: member.ID)
 
 
-def former_urls_row(row: bytes | None, member_rows: Iterable[bytes]) -> bytes:
-    """The next row FORMER_URLS: the peer URLs in these rows of MEMBERS, and those in `row` unless
-    the members have left all of them.
+def urls_of(members: Iterable[Member]) -> frozenset[str]:
+    return frozenset(url for member in members for url in member.peerURLs)
+
+
+def past_at(urls: Iterable[str], former_urls: Iterable[str]) -> frozenset[str]:
+    """The former URLs that still concern a cluster at `urls`. If it runs at none of them, it is a
+    copy, or has moved away and others may have those addresses now.
     """
-    urls = {url for member in map(_DECODE_MEMBER, member_rows) for url in member.peerURLs}
-    earlier = set(_DECODE_URLS(row) if row else ())
-    return _ENCODE(sorted(urls | earlier if urls & earlier else urls))
+    former = frozenset(former_urls)
+    return frozenset() if former.isdisjoint(urls) else former
+
+
+def former_urls_row(row: bytes | None, member_rows: Iterable[bytes]) -> bytes:
+    """The row FORMER_URLS for a restore, given the old one and the rows of MEMBERS."""
+    urls = urls_of(map(_DECODE_MEMBER, member_rows))
+    return _ENCODE(sorted(urls | past_at(urls, _DECODE_URLS(row) if row else ())))
 
 
 class Members:
@@ -198,10 +207,8 @@ class Members:
         assert len({member.ID for member in first}) == len(first), "two first members of one id"
         for member in first:
             self._write(member)
-        urls = {url for member in first for url in member.peerURLs}
-        if self.former_urls and urls.isdisjoint(self.former_urls):
-            self.former_urls = []  # It was restored elsewhere, so it is a copy.
-            self._backend.delete(CLUSTER, FORMER_URLS)
+        if self.former_urls:
+            self._put_former_urls(past_at(urls_of(first), self.former_urls))
         self.cluster_id = new_cluster_id(first, token, source)
         self._backend.put(CLUSTER, CLUSTER_ID, id_key(self.cluster_id))
         self.put_conf_state(
@@ -217,10 +224,8 @@ class Members:
         `urls` is where it runs. Anywhere but at its listed address, it is a copy without a past.
         """
         is_in_place = any(url in urls for url in self._members[number].peerURLs)
-        former = self.list() if is_in_place else []
-        row = former_urls_row(self._backend.get(CLUSTER, FORMER_URLS), map(_ENCODE, former))
-        self._backend.put(CLUSTER, FORMER_URLS, row)
-        self.former_urls = _DECODE_URLS(row)
+        former = urls_of(self.list() if is_in_place else ())
+        self._put_former_urls(former | past_at(former, self.former_urls))
         for member in self.list():
             if number != member.ID:
                 self._remove(member.ID)
@@ -369,6 +374,10 @@ class Members:
         if self._repairs.pop(number, None):
             self._backend.delete(CLUSTER, REPAIR + id_key(number))
         self._backend.put(MEMBERS_REMOVED, id_key(number), b"")
+
+    def _put_former_urls(self, urls: Iterable[str]) -> None:
+        self.former_urls = sorted(urls)
+        self._backend.put(CLUSTER, FORMER_URLS, _ENCODE(self.former_urls))
 
     def _write(self, member: Member) -> None:
         self._members[member.ID] = member

@@ -128,8 +128,8 @@ _ADVICE = {
         " {listing}. To keep this directory instead, stop the other cluster, and run `{forget}`"
     ),
     Reason.SIBLING: Advice(
-        "Another member was forced or restored from the same data, and runs as {cluster}. Only one"
-        " of them may serve. To join it, run {move} and {add}, and start this member with the"
+        "A restore or --force-new-cluster has made two clusters from the same data, and {cluster}"
+        " takes precedence. To join it, run {move} and {add}, and start this member with the"
         " printed settings, without --force-new-cluster. To keep this directory instead, stop that"
         " cluster, and run `{forget}`"
     ),

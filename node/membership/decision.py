@@ -361,11 +361,12 @@ def _siblings(directory: Directory, heard: Heard) -> list[Cluster]:
 
 
 def _are_related(one: Description, other: Description) -> bool:
-    if one.token and other.token and one.token != other.token:
-        return False
-    if one.cluster == other.cluster or one.source == other.source != "":
+    is_same_restore = one.source and (one.source, one.token) == (other.source, other.token)
+    has_same_past = one.dropped_urls and one.former_urls == other.former_urls
+    if one.cluster == other.cluster or is_same_restore or has_same_past:
         return True
     # One shared address proves nothing, because addresses are reused. Each must know the other's.
+    # The tokens may differ, because etcd has taught its users to restore with a new one.
     return any(
         first.dropped_urls & second.urls and first.urls & second.urls.union(second.former_urls)
         for first, second in ((one, other), (other, one))

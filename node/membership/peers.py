@@ -20,7 +20,7 @@ import msgspec
 from esker.node.api.errors import ApplyError
 from esker.node.api.messages import Member
 from esker.node.apply.lineage import Lineage, Summary, conflict
-from esker.node.apply.members import Members, listed
+from esker.node.apply.members import Members, listed, past_at, urls_of
 from esker.node.config.peer_urls import check_peer_urls
 from esker.node.replication.replica import Replica
 from esker.node.storage.bootstrap import MemberIdentity
@@ -67,13 +67,12 @@ class Description(msgspec.Struct):
 
     @property
     def urls(self) -> frozenset[str]:
-        return frozenset(url for member in self.members for url in member.peerURLs)
+        return urls_of(self.members)
 
     @property
     def dropped_urls(self) -> frozenset[str]:
         """The former URLs that are no member's now. Empty if the cluster has left all of them."""
-        former, current = frozenset(self.former_urls), self.urls
-        return former - current if former & current else frozenset()
+        return past_at(self.urls, self.former_urls) - self.urls
 
     def is_same_cluster(self, other: Description) -> bool:
         """A cluster has no origin until its first member has published its name."""

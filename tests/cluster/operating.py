@@ -56,7 +56,8 @@ def grow(cluster: Cluster, name: str) -> Member:
 
 def restore(member: Member, snapshot: Path, *listed: Member) -> None:
     identity = f"--name={member.name}", f"--initial-advertise-peer-urls={member.peer_url}"
-    cluster = f"--initial-cluster={initial_cluster(listed)}", "--initial-cluster-token=test"
+    token = member.flags.get("initial-cluster-token", "test")
+    cluster = f"--initial-cluster={initial_cluster(listed)}", f"--initial-cluster-token={token}"
     target = f"--data-dir={member.data_dir}"
     eskerctl.ok("snapshot", "restore", str(snapshot), *identity, *cluster, target, at="")
 

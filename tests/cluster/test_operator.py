@@ -235,7 +235,7 @@ def test_a_new_cluster_is_forced_only_once(filled: Cluster) -> None:
     first.wait_healthy()
     second.start()
     assert second.wait_exit() == 1
-    advice = says(second, "was forced or restored from the same data")
+    advice = says(second, "two clusters from the same data")
     del second.flags["force-new-cluster"]
     follow(advice, "mv")
     use_settings(second, follow(advice, "eskerctl member add", first))
@@ -291,6 +291,7 @@ def test_lost_members_that_return_do_not_undo_a_recovery(
     snapshot, (first, *lost) = save(filled[0]), filled
     for member in filled:
         member.kill()
+    first.flags["initial-cluster-token"] = "after-the-fire"
     recovered = new_cluster(0)
     recover(first, recovered, snapshot if how == "restored" else None)
     for name in ("n4", "n5"):

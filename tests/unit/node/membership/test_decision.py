@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from itertools import combinations, product
 from math import inf
 from pathlib import Path
 from typing import Any
@@ -15,7 +16,6 @@ from msgspec.structs import replace
 
 from esker.node.api.messages import Member
 from esker.node.config.load import load
-from esker.node.config.settings import DEFAULT_TOKEN
 from esker.node.membership.advice import advise
 from esker.node.membership.decision import Action, Decision, Reason, decide, former_peers
 from esker.node.membership.facts import Cluster, Condition, Directory, Flags, Heard, Report
@@ -208,6 +208,7 @@ UNUSED = [replace(each, name="") for each in recovered(1, 4, 5, 6, 7).members]
         pytest.param(recovered(3, 5, 6), recovered(1, 4), id="both have grown"),
         pytest.param(recovered(1, 4), ORIGINAL, id="lost members return"),
         pytest.param(recovered(1, 4, cluster=5, source="a"), ORIGINAL, id="after a restore"),
+        pytest.param(recovered(1, 4, cluster=5, token="new"), ORIGINAL, id="with a new token"),
         pytest.param(recovered(1, 2, cluster=5), FIVE, id="a larger cluster resumes"),
         pytest.param(
             recovered(1, 4, 5, cluster=5), recovered(1, 2, 3, index=1000), id="a second restore"
@@ -226,14 +227,51 @@ def test_of_two_related_clusters_the_junior_stops(senior: Description, junior: D
 @pytest.mark.parametrize(
     "other",
     [
-        pytest.param(recovered(3, 5, 6, token="another"), id="another token"),
-        pytest.param(recovered(3, 5, 6, token=DEFAULT_TOKEN), id="the default token"),
         pytest.param(recovered(3, 5, 6, cluster=5, former_urls=[url("n3")]), id="reused address"),
         pytest.param(recovered(1, 5, 6, cluster=5, former_urls=[]), id="lists a dead member"),
     ],
 )
 def test_unrelated_clusters_leave_each_other_alone(other: Description) -> None:
     assert meet(recovered(1, 4), other) is meet(other, recovered(1, 4)) is Reason.INTACT
+
+
+def test_copies_from_one_snapshot_with_different_tokens_leave_each_other_alone() -> None:
+    one = recovered(5, cluster=5, source="a", former_urls=[])
+    other = recovered(5, 6, 7, cluster=6, source="a", former_urls=[], token="another")
+    assert meet(one, other) is meet(other, one) is Reason.INTACT
+
+
+def recoveries(side: int) -> Iterator[tuple[Description, list[int]]]:
+    """Each way to force or restore a member of REAL and add up to two, with the removed IDs."""
+    for first, size in product(REAL.members, range(3)):
+        free = [f"n{n}" for n in range(1, 6) if f"n{n}" != first.name]
+        for names in combinations(free, size):
+            added = [Member(10 * side + n, name, [url(name)]) for n, name in enumerate(names)]
+            state = recovered(1, members=[first, *added], origin=side, index=side)
+            yield state, [each.ID for each in REAL.members if each != first]
+            yield replace(state, cluster=side, source="a"), []
+
+
+def quorums(state: Description) -> list[set[str]]:
+    names = [each.name for each in state.members]
+    return [set(each) for each in combinations(names, len(names) // 2 + 1)]
+
+
+def test_of_two_recoveries_that_both_have_a_quorum_exactly_one_continues() -> None:
+    def stops(own: Description, removed: list[int], names: set[str], other: Description) -> bool:
+        members = (each for each in own.members if each.name in names)
+        reasons = (meet(replace(own, member=each.ID), other, removed) for each in members)
+        return any(reason is not Reason.INTACT for reason in reasons)
+
+    def told_by(state: Description, names: set[str]) -> Description:
+        return replace(state, member=next(m.ID for m in state.members if m.name in names))
+
+    for (one, removed), (other, their_removed) in product(recoveries(1), recoveries(2)):
+        for ours, theirs in product(quorums(one), quorums(other)):
+            if one.members[0] != other.members[0] and ours.isdisjoint(theirs):
+                we_stop = stops(one, removed, ours, told_by(other, theirs))
+                they_stop = stops(other, their_removed, theirs, told_by(one, ours))
+                assert we_stop != they_stop, (one, ours, other, theirs)
 
 
 def test_a_second_recovery_is_not_undone() -> None:
