@@ -112,6 +112,7 @@ async def test_a_body_of_tiny_chunks_is_spread_over_loop_iterations(
     monkeypatch.setattr(
         StreamReader, "end_http_chunk_receiving", lambda self: chunks.append(end_chunk(self))
     )
+    monkeypatch.setattr("esker.node.server.http.app.LINGER_SECONDS", 3600.0)  # For a busy machine.
     site = LoneMember().client_port.http.clients
     await site.load_app()
     connection, transport = Sniffer(site), FakeTransport()
