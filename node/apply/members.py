@@ -30,6 +30,7 @@ from esker.node.api.log_messages import MemberAttributesRequest
 from esker.node.api.messages import Member, MemberUpdateRequest
 from esker.node.apply.responses import MembersResponse
 from esker.node.apply.schema import (
+    ANCESTOR,
     CLUSTER,
     CLUSTER_ID,
     CONF_STATE,
@@ -123,6 +124,20 @@ def first_members(initial_cluster: Mapping[str, Sequence[str]], token: str) -> l
     return sorted(members, key=lambda member: member.ID)
 
 
+def new_origin(now: float, jitter: Callable[[int], int]) -> int:
+    """A nonzero 63-bit number: the Unix time in seconds, then 31 random bits.
+
+    So the later of two recoveries has the higher origin. `jitter(n)` returns a number below `n`.
+    """
+    return (int(now) % (1 << 32) << 31 | jitter(1 << 31)) or 1
+
+
+def ancestor_row(rows: Mapping[bytes, bytes]) -> bytes | None:
+    """The row ANCESTOR for a cluster that is restored from one with these rows of CLUSTER."""
+    known = (rows.get(ANCESTOR), rows.get(ORIGIN))
+    return next((row for row in known if row and member_id_of(row)), None)
+
+
 def urls_of(members: Iterable[Member]) -> frozenset[str]:
     return frozenset(url for member in members for url in member.peerURLs)
 
@@ -149,7 +164,9 @@ class Members:
     - `origin`: a random number that tells those two clusters apart; members with different origins
       reject each other. Otherwise an old member with a longer log could win an election, and writes
       that the new cluster has acknowledged would be lost. It is 0 until the first member publishes
-      its name.
+      its name. See also `new_origin`.
+    - `ancestor`: if this cluster was forced or restored, the origin of the first one that had its
+      data. It is 0 otherwise, after a restore elsewhere, and if the snapshot does not say.
     - `former_urls`: the peer URLs of the cluster that this one was forced or restored from.
     - `conf_state`: Raft's configuration, which lists exactly the current members.
 
@@ -164,6 +181,7 @@ class Members:
         self._repairs: dict[int, Repair] = {}
         self.cluster_id = 0
         self.origin = 0
+        self.ancestor = 0
         self.former_urls: builtins.list[str] = []
         self.conf_state = ConfState()
         self._observers: list[Callable[[], None]] = []
@@ -188,6 +206,8 @@ class Members:
         self.cluster_id = 0 if row is None else member_id_of(row)
         row = backend.get(CLUSTER, ORIGIN)
         self.origin = 0 if row is None else member_id_of(row)
+        row = backend.get(CLUSTER, ANCESTOR)
+        self.ancestor = 0 if row is None else member_id_of(row)
         row = backend.get(CLUSTER, FORMER_URLS)
         self.former_urls = [] if row is None else _DECODE_URLS(row)
         row = backend.get(CLUSTER, VERSIONS)
@@ -207,8 +227,8 @@ class Members:
         assert len({member.ID for member in first}) == len(first), "two first members of one id"
         for member in first:
             self._write(member)
-        if self.former_urls:
-            self._put_former_urls(past_at(urls_of(first), self.former_urls))
+        if (self.ancestor or self.former_urls) and not past_at(urls_of(first), self.former_urls):
+            self._put_past(0, ())  # It was restored elsewhere, so it is a copy.
         self.cluster_id = new_cluster_id(first, token, source)
         self._backend.put(CLUSTER, CLUSTER_ID, id_key(self.cluster_id))
         self.put_conf_state(
@@ -225,7 +245,7 @@ class Members:
         """
         is_in_place = any(url in urls for url in self._members[number].peerURLs)
         former = urls_of(self.list() if is_in_place else ())
-        self._put_former_urls(former | past_at(former, self.former_urls))
+        self._put_past(self.ancestor or self.origin, former | past_at(former, self.former_urls))
         for member in self.list():
             if number != member.ID:
                 self._remove(member.ID)
@@ -375,8 +395,9 @@ class Members:
             self._backend.delete(CLUSTER, REPAIR + id_key(number))
         self._backend.put(MEMBERS_REMOVED, id_key(number), b"")
 
-    def _put_former_urls(self, urls: Iterable[str]) -> None:
-        self.former_urls = sorted(urls)
+    def _put_past(self, ancestor: int, former_urls: Iterable[str]) -> None:
+        self.ancestor, self.former_urls = ancestor, sorted(former_urls)
+        self._backend.put(CLUSTER, ANCESTOR, id_key(ancestor))
         self._backend.put(CLUSTER, FORMER_URLS, _ENCODE(self.former_urls))
 
     def _write(self, member: Member) -> None:

@@ -9,6 +9,8 @@ This lists every row that apply writes. The backend itself adds the applied inde
     members_removed   member ID               empty; kept forever, since IDs are never reused
     cluster           clusterID               the cluster ID
     cluster           origin                  this cluster's random number; see members.py
+    cluster           ancestor                the origin of the cluster that it was recovered from
+    cluster           formerURLs              that cluster's peer URLs
     cluster           versions                the published protocol versions, by member ID
     cluster           lineage                 the marks of the latest terms; see lineage.py
     cluster           downgrade               the downgrade target, as plain text
@@ -60,6 +62,7 @@ CLUSTER_ID = b"clusterID"
 REPAIR = b"repair/"
 """Followed by a member ID, in CLUSTER: that member's `members.Repair`."""
 ORIGIN = b"origin"
+ANCESTOR = b"ancestor"
 FORMER_URLS = b"formerURLs"
 VERSIONS = b"versions"
 LINEAGE = b"lineage"

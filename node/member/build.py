@@ -19,7 +19,7 @@ from esker.node.apply.applier import Applier
 from esker.node.apply.auth_store import AuthStore
 from esker.node.apply.lessor import Lessor
 from esker.node.apply.lineage import first_entry
-from esker.node.apply.members import Members
+from esker.node.apply.members import Members, new_origin
 from esker.node.apply.schema import TABLES
 from esker.node.config.settings import NodeConfig
 from esker.node.kv.watches import Watches
@@ -204,7 +204,7 @@ class Builder:
             tls=self._tls,
             shutdown=self._shutdown,
             step_down=step_down,
-            jitter=seams.jitter,
+            origin=new_origin(seams.wall_clock(), seams.jitter),
             tasks=(
                 partial(seams.guard_files, config, opened, self._shutdown.fail),
                 partial(seams.record_times, parts.revision_times),

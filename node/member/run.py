@@ -56,10 +56,10 @@ class RunningMember:
         tls: Tls | None,
         shutdown: Shutdown,
         step_down: StepDown,
-        jitter: Callable[[int], int],
+        origin: int,
         tasks: Sequence[Callable[[], Coroutine[Any, Any, None]]],
     ) -> None:
-        """`port` accepts clients, using `tls`. `jitter(n)` returns a random number below `n`.
+        """`port` accepts clients, using `tls`. `origin` is for a cluster that has none yet.
         `tasks` run beside those of the parts.
         """
         self.parts = parts
@@ -70,7 +70,7 @@ class RunningMember:
         self._tls = tls
         self._shutdown = shutdown
         self._step_down = step_down
-        self._jitter = jitter
+        self._origin = origin
         self._tasks = tasks
         self._published = asyncio.Event()
 
@@ -129,7 +129,7 @@ class RunningMember:
         if self.lookout.is_repair:
             # Its name tells the leader to promote it, which should wait until it has its copy.
             await wait_until_true(lambda: members.get(own) is not None, inf)
-        await publish(parts.config, parts.consensus, parts.replica, self._jitter, published)
+        await publish(parts.config, parts.consensus, parts.replica, self._origin, published)
 
     async def _sweep(self) -> None:
         while True:

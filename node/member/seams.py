@@ -7,6 +7,7 @@ without a disk or a network.
 from __future__ import annotations
 
 import random
+import time
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
@@ -47,6 +48,7 @@ class Seams(NamedTuple):
     hit: Callable[[str], None]
     disk: Disk = OsDisk()
     jitter: Callable[[int], int] = random.SystemRandom().randrange
+    wall_clock: Callable[[], float] = time.time
     backend: Callable[..., Any] = LmdbBackend
     wal_thread: Callable[..., Any] = WalThread
     transport: Callable[..., Any] = TcpTransport

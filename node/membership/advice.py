@@ -35,6 +35,10 @@ _NOT_REPLACED = (
     " once with --force-new-cluster."
 )
 _IF_NONE = " Only if no member is intact, start over on one of them, and add the others to it."
+_KEEP = (
+    " To keep this directory instead, stop that cluster and move its data directories away, so that"
+    " it cannot come back. Then run `{forget}`"
+)
 _NEW_ID = Advice(
     "The {cluster} has a seat for this member, but {missing}. So this member has asked the leader"
     " for a new ID, and joins when it has one. If that takes long, start the other members",
@@ -112,7 +116,7 @@ _ADVICE = {
     Reason.RIVAL: Advice(
         "{data_dir} belongs to a different cluster than {cluster}, which has a leader, and has"
         " this member's address or one of its listed peers. To serve this directory, stop that"
-        " cluster. To join it instead, run {join}",
+        " cluster and move its data directories away. To join it instead, run {join}",
         "another cluster to stop",
     ),
     Reason.RESTORED_AGAIN: Advice(
@@ -125,13 +129,12 @@ _ADVICE = {
         "This address belongs to another cluster: {cluster} has a member here. {data_dir} was"
         " probably wiped or restored, and has been a cluster of its own since. This member stays"
         " down, and keeps any writes that it has taken. To rejoin, run {move} and restart it with"
-        " {listing}. To keep this directory instead, stop the other cluster, and run `{forget}`"
+        " {listing}." + _KEEP
     ),
     Reason.SIBLING: Advice(
         "A restore or --force-new-cluster has made two clusters from the same data, and {cluster}"
-        " takes precedence. To join it, run {move} and {add}, and start this member with the"
-        " printed settings, without --force-new-cluster. To keep this directory instead, stop that"
-        " cluster, and run `{forget}`"
+        " takes precedence. To join it, run {join}, and start this member with {settings}, without"
+        " --force-new-cluster." + _KEEP
     ),
     Reason.QUORUM_EXISTS: Advice(
         "--force-new-cluster is set, but {cluster} has a leader, and the flag would remove its"
@@ -174,6 +177,7 @@ def advise(
     add = shlex.join(["eskerctl", "member", "add", flags.name, f"--peer-urls={urls}", "--learner"])
     add = f"`{add}` (one member at a time: promote it once the member list shows it as started)"
     move = f"`{move_away_command(config)}`"
+    listing = _listing(cluster, flags)
     needs_id = decision.action is Action.REPLACE and decision.reason is Reason.MISSING_VOTERS
     advice = _NEW_ID if needs_id else _ADVICE[decision.reason]
     text = advice.text.format(
@@ -189,7 +193,8 @@ def advise(
             _why_missing(*peer, heard, decision.reason, failures) for peer in peers.items()
         ),
         no_repair_flag="--force-new-cluster" if config.force_new_cluster else "--self-repair=false",
-        listing=_listing(cluster, flags),
+        listing=listing,
+        settings=listing if cluster and cluster.seat_of(flags) else "the printed settings",
         move=move,
         move_and="" if directory.is_empty else f"{move} and ",
         add=add,

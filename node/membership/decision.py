@@ -127,7 +127,7 @@ def decide(flags: Flags, directory: Directory, heard: Heard) -> Decision:
             return _with_unusable_files(flags, directory, heard)
         case Condition.REMOVED:
             return _after_removal(flags, directory, heard)
-    heard = _without_original(flags, directory.state, heard)
+    heard = _without_copy(directory.state, _without_original(flags, directory.state, heard))
     if flags.force_new_cluster:
         return _forced(flags, directory, heard)
     if directory.condition is Condition.RESTORED:
@@ -143,6 +143,13 @@ def decide(flags: Flags, directory: Directory, heard: Heard) -> Decision:
         if repair.action is not Action.EXIT and heard.seconds < ELECTION_SECONDS:
             return repair
     return _with_intact_files(flags, directory, heard)
+
+
+def sibling_urls(directory: Directory, heard: Heard) -> Urls:
+    """The other addresses of the siblings that were heard. Their members must all hear of us."""
+    files = directory.state
+    siblings = _siblings(directory, _without_copy(files, heard))
+    return frozenset().union(*(each.state.urls for each in siblings)) - files.urls
 
 
 def former_peers(flags: Flags, files: Description) -> Urls:
@@ -334,6 +341,17 @@ def _without_original(flags: Flags, files: Description, heard: Heard) -> Heard:
     return heard._replace(reports=reports) if _has_moved(flags, files) else heard
 
 
+def _without_copy(files: Description, heard: Heard) -> Heard:
+    """Nor is that copy its original's concern, although the copy's new members dial it."""
+
+    def is_copy(state: Description) -> bool:
+        was_forced_elsewhere = state.ancestor and not state.former_urls
+        is_other = state.cluster == files.cluster and not files.is_same_cluster(state)
+        return bool(was_forced_elsewhere and is_other and Cluster(state).get(files.member))
+
+    return heard._replace(reports=[each for each in heard.reports if not is_copy(each.state)])
+
+
 def _forced(flags: Flags, directory: Directory, heard: Heard) -> Decision:
     files = directory.state
     for cluster in _siblings(directory, heard):
@@ -361,16 +379,21 @@ def _siblings(directory: Directory, heard: Heard) -> list[Cluster]:
 
 
 def _are_related(one: Description, other: Description) -> bool:
+    """The tokens may differ, because etcd has taught its users to restore with a new one."""
     is_same_restore = one.source and (one.source, one.token) == (other.source, other.token)
-    has_same_past = one.dropped_urls and one.former_urls == other.former_urls
-    if one.cluster == other.cluster or is_same_restore or has_same_past:
+    if one.cluster == other.cluster or is_same_restore or _have_one_ancestor(one, other):
         return True
-    # One shared address proves nothing, because addresses are reused. Each must know the other's.
-    # The tokens may differ, because etcd has taught its users to restore with a new one.
+    # A snapshot from etcd names no ancestor. One shared address proves nothing, because addresses
+    # are reused, so each must know the other's.
     return any(
-        first.dropped_urls & second.urls and first.urls & second.urls.union(second.former_urls)
+        (first.dropped_urls & second.urls and first.urls & second.urls.union(second.former_urls))
+        or (first.dropped_urls and first.former_urls == second.former_urls)
         for first, second in ((one, other), (other, one))
     )
+
+
+def _have_one_ancestor(one: Description, other: Description) -> bool:
+    return (one.ancestor or one.origin) == (other.ancestor or other.origin) != 0
 
 
 def _was_forced_from(directory: Directory, other: Cluster) -> bool:
@@ -396,13 +419,15 @@ def _with_intact_files(flags: Flags, directory: Directory, heard: Heard) -> Deci
         return decision
     for other in others:
         # A cluster that this one has superseded stops by the next rule, so this one must not.
-        is_superseded = _are_related(files, other.state) and _has_superseded(files, other.state)
-        must_stay = is_superseded and _is_senior(files, other.state)
-        if _gives_way(flags, directory, other) and not must_stay:
+        is_superseded = _recency(files) > _recency(other.state) and _are_related(files, other.state)
+        if _gives_way(flags, directory, other) and not is_superseded:
             return Decision(Action.EXIT, Reason.TWIN, other, other.seat_of(flags))
     for sibling in _siblings(directory, heard):
-        is_recovery = is_alone or files.dropped_urls or sibling.state.dropped_urls
-        if is_recovery and _is_senior(sibling.state, files):
+        theirs = sibling.state
+        has_past = files.dropped_urls or theirs.dropped_urls or _have_one_ancestor(files, theirs)
+        if (is_alone or has_past) and _is_senior(theirs, files):
+            if not (is_alone or files.has_leader) and sibling.seat_of(flags):
+                return Decision(Action.WAIT, Reason.RIVAL, sibling)  # As in a rolling restore.
             return Decision(Action.EXIT, Reason.SIBLING, sibling)
     if (is_alone or _is_stranger(flags, files, own)) and not _has_listened(flags, heard):
         return _LISTEN
@@ -470,17 +495,20 @@ def _is_rival(flags: Flags, files: Description, own: Member, other: Cluster) -> 
 def _is_senior(one: Description, other: Description) -> bool:
     """A restore that has never had a leader ranks last, so it does not stop a running cluster."""
 
-    def rank(own: Description, theirs: Description) -> tuple[int, ...]:
-        has_started = any(member.name for member in own.members)
-        size, tiebreak = len(own.members), (own.cluster, own.origin)
-        return has_started, _has_superseded(own, theirs), size, own.index, *tiebreak
+    def rank(state: Description) -> tuple[int, ...]:
+        size = _started(state)
+        return size > 0, _recency(state), size, state.index, state.cluster, state.origin
 
-    return rank(one, other) > rank(other, one)
+    return rank(one) > rank(other)
 
 
-def _has_superseded(one: Description, other: Description) -> bool:
-    """Whether `one` was recovered without members of `other`, and has several members again."""
-    return len(one.members) > 1 and not one.dropped_urls.isdisjoint(other.urls)
+def _recency(state: Description) -> int:
+    """0 unless the cluster was recovered and has several members again. Higher is later."""
+    return state.origin if state.former_urls and _started(state) > 1 else 0
+
+
+def _started(state: Description) -> int:
+    return sum(1 for member in state.members if member.name)
 
 
 def _other_clusters(directory: Directory, heard: Heard) -> list[Cluster]:

@@ -6,7 +6,8 @@ two clusters at the same addresses meet. A member without a leader also asks at 
 it finds another process if it is running on a copy of that one's directory.
 
 Other members may have been forced or restored separately. So a cluster keeps asking its former
-peers, and the only member of one also asks the peers in its flags.
+peers, and the only member of one also asks the peers in its flags. Once it has met a member of such
+a sibling, it asks that one's peers too, which may know none of its own addresses.
 """
 
 from __future__ import annotations
@@ -15,8 +16,8 @@ import asyncio
 from collections.abc import Callable, Sequence
 from math import inf
 
-from esker.node.membership.decision import Decision, Reason, decide, former_peers
-from esker.node.membership.facts import Cluster, Directory, Flags, Heard, Report
+from esker.node.membership.decision import Decision, Reason, decide, former_peers, sibling_urls
+from esker.node.membership.facts import Cluster, Directory, Flags, Heard, Report, Urls
 from esker.node.membership.peers import Description, Peers, describe, read_description
 from esker.node.membership.repair import Repairs
 from esker.node.membership.survey import ask
@@ -36,6 +37,7 @@ class Lookout:
 
     - `is_repair`: a repair has added this member.
     - `_probing`: the members that are being asked.
+    - `_siblings`: the URLs of the last sibling that it has heard from.
     - `_with_auth`: the newest description in which authentication was enabled, for each origin.
       Until this member has an origin, it cannot tell which of them is about its own cluster.
     """
@@ -60,6 +62,7 @@ class Lookout:
         self._discovery = discovery
         self._alert = alert
         self._probing: set[int] = set()
+        self._siblings: Urls = frozenset()
         self._with_auth: dict[int, Description] = {}
         own = directory().state
         self.is_repair = any(own.member in report.state.repaired for report in reports)
@@ -88,7 +91,7 @@ class Lookout:
         targets = {member: urls for member, urls in peers.items() if active_since(member) is None}
         state = self.directory().state
         listed = () if peers else self._flags.peers.values()
-        targets[NONE] = list(former_peers(self._flags, state).union(*listed))
+        targets[NONE] = list(former_peers(self._flags, state).union(self._siblings, *listed))
         if peers and not state.has_leader and (own := Cluster(state).get(state.member)):
             targets[own.ID] = own.peerURLs
         return targets
@@ -121,6 +124,7 @@ class Lookout:
         directory = self.directory()
         self._note_auth(directory.state, reports)
         heard = Heard(reports, inf, process=directory.state.process)
+        self._siblings = sibling_urls(directory, heard) or self._siblings
         decision = decide(self._flags, directory, heard)
         if decision.reason is not Reason.INTACT:
             self._alert(directory, decision)

@@ -41,7 +41,7 @@ class Description(msgspec.Struct):
     - `founds`: if its directory is empty, the ID of the cluster that its flags describe.
     - `new_id`, `replaces`: it asks the leader to replace one member ID with the other.
     - `to`: in a probe, the member whose peer URL the sender has dialed.
-    - `former_urls`: the peer URLs of the cluster that its own was forced or restored from.
+    - `former_urls`, `ancestor`: what its cluster was forced or restored from; see `Members`.
     """
 
     index: int
@@ -64,6 +64,7 @@ class Description(msgspec.Struct):
     replaces: int = 0
     to: int = 0
     former_urls: list[str] = []
+    ancestor: int = 0
 
     @property
     def urls(self) -> frozenset[str]:
@@ -100,6 +101,7 @@ def description_of(
         position=Position.furthest(position, identity.floor),
         has_auth=applier.auth.enabled,
         former_urls=members.former_urls,
+        ancestor=members.ancestor,
     )
 
 

@@ -23,15 +23,15 @@ async def publish(
     config: NodeConfig,
     consensus: Consensus,
     replica: Replica,
-    jitter: Callable[[int], int],
+    origin: int,
     published: Callable[[], None],
 ) -> None:
     """Propose this member's attributes whenever the applied ones differ. Never returns.
 
     `published` is called whenever they match. The first member to publish also sets the cluster's
-    random origin. `jitter(n)` returns a random number below `n`.
+    origin, to `origin`.
     """
-    own, urls, origin = consensus.member_id, list(config.advertise_client_urls), jitter(1 << 63) + 1
+    own, urls = consensus.member_id, list(config.advertise_client_urls)
     members, changed = replica.applier.members, asyncio.Event()
     replica.role_observers.append(lambda leads, term: changed.set())
     members.observe(changed.set)

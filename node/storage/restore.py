@@ -38,9 +38,10 @@ from esker.mvcc.schema import (
     encode_int,
 )
 from esker.mvcc.state import FIRST_REV
-from esker.node.apply.members import former_urls_row
+from esker.node.apply.members import ancestor_row, former_urls_row
 from esker.node.apply.schema import (
     ALARM,
+    ANCESTOR,
     CLUSTER,
     CONF_STATE,
     END,
@@ -177,7 +178,7 @@ OPENER = Opener(OsDisk(), open_copy, Wal, check_snapshot_file)
 
 
 def drop_cluster_state(environment: lmdb.Environment, tables: Tables) -> None:
-    """Delete the members, the alarms and the log position. Keep only the members' peer URLs."""
+    """Delete the members, the alarms and the log position. Keep only where the data is from."""
     with environment.begin() as txn:
         old = {
             name: dict(read_rows(name, txn.cursor(tables[name]), FIRST, END, 0))
@@ -188,7 +189,7 @@ def drop_cluster_state(environment: lmdb.Environment, tables: Tables) -> None:
         for name, rows in old.items():
             writes.write(name, dict.fromkeys(rows))
         writes.write(META, dict.fromkeys((CONSISTENT_INDEX, CONF_STATE)))
-        writes.write(CLUSTER, {FORMER_URLS: former_urls})
+        writes.write(CLUSTER, {ANCESTOR: ancestor_row(old[CLUSTER]), FORMER_URLS: former_urls})
 
 
 def _bump_revision(environment: lmdb.Environment, tables: Tables, bump: int) -> None:

@@ -265,7 +265,10 @@ def explain(identity: PeerIdentity, theirs: Hello | HelloReply, verdict: int) ->
             " are too far apart; upgrade the cluster one release at a time"
         )
     if verdict == Verdict.WRONG_CLUSTER:
-        return f"belongs to cluster {theirs.cluster:x}, ours is {identity.cluster:x}"
+        return (
+            f"belongs to cluster {theirs.cluster:x}, ours is {identity.cluster:x}; members must be"
+            " founded or restored with the same list, token and snapshot"
+        )
     texts: dict[int, str]
     if isinstance(theirs, HelloReply):
         texts = {

@@ -271,7 +271,7 @@ def test_members_that_were_recovered_apart_find_each_other(
             grow(half, f"{member.name}b")
         for each in half:
             each.stop()
-    senior, junior = halves
+    junior, senior = halves
     senior.start()
     for _ in range(20):
         write(senior[0], "")
@@ -303,6 +303,72 @@ def test_lost_members_that_return_do_not_undo_a_recovery(
     wait_whole(recovered.start())
 
 
+def restore_all(cluster: Cluster, snapshot: Path, first: Member, *names: str) -> Cluster:
+    """Start the empty `cluster` from `snapshot`, on `first` and on new machines."""
+    cluster.members += [first, *(Member(name, first.directory.parent / name) for name in names)]
+    first.wipe()
+    for member in cluster:
+        member.flags = {"initial-cluster": initial_cluster(cluster)}
+        restore(member, snapshot, *cluster)
+    return cluster.start()
+
+
+def test_members_that_joined_after_the_snapshot_do_not_undo_a_restore(
+    new_cluster: NewCluster,
+) -> None:
+    old = new_cluster(1).start()
+    write(old[0], "")
+    snapshot, lost = save(old[0]), [grow(old, name) for name in ("n2", "n3")]
+    wait_whole(old)
+    for member in old:
+        member.kill()
+    restored = restore_all(new_cluster(0), snapshot, old[0], "n4", "n5")
+    for member in lost:
+        member.start()
+    assert [member.wait_exit() for member in lost] == [1, 1]
+    wait_whole(restored)
+
+
+def test_the_latest_recovery_outlasts_all_earlier_clusters(
+    filled: Cluster, new_cluster: NewCluster
+) -> None:
+    snapshot, first = save(filled[0]), filled[0]
+    for member in filled:
+        member.kill()
+    earlier = restore_all(new_cluster(0), snapshot, first, "n4", "n5")
+    snapshot = save(first)
+    for _ in range(10):
+        write(first, "")
+    for member in earlier:
+        member.kill()
+    latest = restore_all(new_cluster(0), snapshot, first, "n6", "n7")
+    for _, *lost in (filled, earlier):
+        for member in lost:
+            member.start()
+        assert [member.wait_exit() for member in lost] == [1, 1]
+    wait_whole(latest)
+
+
+def test_a_recovered_cluster_can_be_restored_one_member_at_a_time(
+    filled: Cluster, new_cluster: NewCluster
+) -> None:
+    snapshot = save(filled[0])
+    for member in filled:
+        member.kill()
+    cluster = restore_all(new_cluster(0), snapshot, filled[0], "n4", "n5")
+    cluster[0].client.put(b"mistake", b"")
+    for member in cluster:
+        member.stop()
+        member.wipe()
+        member.flags["initial-cluster-token"] = "again"
+        restore(member, snapshot, *cluster)
+        member.start()
+        if member is cluster[0]:
+            says(member, "To serve this directory, stop that cluster")
+    wait_whole(cluster)
+    assert not cluster[0].client.get(b"mistake")
+
+
 def test_a_copy_that_was_restored_elsewhere_stays_a_copy(
     filled: Cluster, new_cluster: NewCluster
 ) -> None:
@@ -315,7 +381,7 @@ def test_a_copy_that_was_restored_elsewhere_stays_a_copy(
     recover(Member("copy", retired.directory / "copy"), copy, snapshot)
     add(copy[0], retired, learner=True)
     state = asyncio.run(ask(Discovery(PlainSockets()), [copy[0].peer_url]))[0].state
-    assert state.former_urls == []
+    assert (state.former_urls, state.ancestor) == ([], 0)
 
 
 def test_doctor_finds_clusters_that_cannot_meet(new_cluster: NewCluster) -> None:

@@ -106,7 +106,7 @@ _OPERATOR = (
         "rule 2: an empty cluster does not stop when it meets the real one",
         (
             "node.membership.decision:_with_intact_files",
-            "if _gives_way(flags, directory, other) and not must_stay:",
+            "if _gives_way(flags, directory, other) and not is_superseded:",
             "if False:",
         ),
     ),

@@ -355,6 +355,7 @@ class SimMember:
             disk=disk,
             wal=cluster.wal_files,
             jitter=random.randrange,
+            wall_clock=lambda: asyncio.get_running_loop().time(),
             backend=backend,
             wal_thread=wal_thread,
             transport=transport,

@@ -10,13 +10,14 @@
     authUsers        name                       EtcdUser (protobuf)
     authRoles        name                       EtcdRole (protobuf)
     members          member ID in hex           EtcdMember (JSON)
+    eskerCluster     ancestor                   eight bytes; see `node.apply.members.Members`
     eskerQuotas      prefix                     PrefixQuotaRequest (protobuf)
 
 esker has the same tables, with differently encoded values (`node/apply/schema.py`,
 `mvcc/record.py`). Revisions and lease IDs are encoded identically.
 
-etcd ignores the last bucket, but keeps it in its own snapshots. It holds only the limits: etcd may
-change the keys, so esker counts them again.
+etcd ignores the last two buckets, but keeps them in its own snapshots. The quotas are only the
+limits: etcd may change the keys, so esker counts them again.
 
 A restore creates a new cluster with a new log. It needs the members only for their addresses, and
 all other rows are dropped. There is no `storageVersion` either, so that etcd 3.4 to 3.7 all start
@@ -46,13 +47,16 @@ from esker.node.api.messages import ApiMessage, Member, Permission, QuotaAction
 from esker.node.api.quota_messages import PrefixQuotaRequest
 from esker.node.apply.auth_store import AuthRole, AuthState, User
 from esker.node.apply.lessor import LeaseRecord
+from esker.node.apply.members import ancestor_row
 from esker.node.apply.prefix_quotas import PrefixQuota
 from esker.node.apply.schema import (
     ALARM,
+    ANCESTOR,
     AUTH,
     AUTH_ROLES,
     AUTH_STATE,
     AUTH_USERS,
+    CLUSTER,
     LEASE,
     MEMBERS,
     PREFIX_QUOTAS,
@@ -117,6 +121,7 @@ BUCKETS = {
     AUTH: b"auth",
     AUTH_ROLES: b"authRoles",
     AUTH_USERS: b"authUsers",
+    CLUSTER: b"eskerCluster",
     KEY: b"key",
     LEASE: b"lease",
     MEMBERS: b"members",
@@ -222,6 +227,12 @@ def _members_from_etcd(rows: Iterable[Row]) -> Iterator[Row]:
         yield id_key(number), _pack(Member(number, member.name, urls))
 
 
+def _ancestor(rows: Iterable[Row]) -> Iterator[Row]:
+    """The row is the same in both formats."""
+    if row := ancestor_row(dict(rows)):
+        yield ANCESTOR, row
+
+
 def _is_peer_url(url: str) -> bool:
     """etcd also accepts Unix sockets."""
     try:
@@ -236,6 +247,7 @@ FROM_ETCD: Mapping[str, Callable[[Iterable[Row]], Iterator[Row]]] = {
     AUTH: _auth_from_etcd,
     AUTH_ROLES: _roles_from_etcd,
     AUTH_USERS: _users_from_etcd,
+    CLUSTER: _ancestor,
     KEY: _keys_from_etcd,
     LEASE: _leases_from_etcd,
     MEMBERS: _members_from_etcd,
@@ -329,6 +341,7 @@ TO_ETCD: Mapping[str, Callable[[Iterable[Row]], Iterator[Row]]] = {
     AUTH: _auth_to_etcd,
     AUTH_ROLES: _roles_to_etcd,
     AUTH_USERS: _users_to_etcd,
+    CLUSTER: _ancestor,
     KEY: _keys_to_etcd,
     LEASE: _leases_to_etcd,
     MEMBERS: _members_to_etcd,

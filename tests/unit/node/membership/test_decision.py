@@ -209,6 +209,11 @@ UNUSED = [replace(each, name="") for each in recovered(1, 4, 5, 6, 7).members]
         pytest.param(recovered(1, 4), ORIGINAL, id="lost members return"),
         pytest.param(recovered(1, 4, cluster=5, source="a"), ORIGINAL, id="after a restore"),
         pytest.param(recovered(1, 4, cluster=5, token="new"), ORIGINAL, id="with a new token"),
+        pytest.param(
+            recovered(1, 4, cluster=5, former_urls=[url("n1")], ancestor=REAL.origin),
+            ORIGINAL,
+            id="from before they joined",
+        ),
         pytest.param(recovered(1, 2, cluster=5), FIVE, id="a larger cluster resumes"),
         pytest.param(
             recovered(1, 4, 5, cluster=5), recovered(1, 2, 3, index=1000), id="a second restore"
@@ -272,6 +277,17 @@ def test_of_two_recoveries_that_both_have_a_quorum_exactly_one_continues() -> No
                 we_stop = stops(one, removed, ours, told_by(other, theirs))
                 they_stop = stops(other, their_removed, theirs, told_by(one, ours))
                 assert we_stop != they_stop, (one, ours, other, theirs)
+
+
+def test_a_learner_that_has_not_started_adds_no_rank() -> None:
+    lone = recovered(1, members=[N1, Member(4, "", [url("n4")], isLearner=True)], cluster=5)
+    assert meet(ORIGINAL, lone) is Reason.INTACT
+
+
+def test_a_forced_copy_that_grows_does_not_stop_its_original() -> None:
+    original = replace(REAL, members=[N1], has_leader=True)
+    copy = recovered(1, 4, former_urls=[], ancestor=REAL.origin, index=1000)
+    assert meet(original, copy) is Reason.INTACT
 
 
 def test_a_second_recovery_is_not_undone() -> None:

@@ -1,4 +1,7 @@
-"""A cluster that is founded anew has its predecessor's ID, and no origin at first."""
+"""A member's contact with the predecessors and siblings of its cluster.
+
+A cluster that is founded anew has its predecessor's ID, and no origin at first.
+"""
 
 from __future__ import annotations
 
@@ -9,10 +12,11 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 from msgspec.structs import replace
 
+from esker.node.api.messages import Member
 from esker.node.membership.facts import Condition, Directory, Report
 from esker.node.membership.lookout import Lookout
 from esker.node.membership.peers import Description, describe
-from tests.unit.node.membership.world import flags_of, real_state
+from tests.unit.node.membership.world import flags_of, real_state, url
 
 OLD = real_state("n1")
 N1, N2, N3 = OLD.members
@@ -61,3 +65,20 @@ async def test_an_offer_holds_only_for_the_cluster_that_it_was_made_to(
     running.cancel()
     await asyncio.wait([running])
     assert repairs.replace.called is is_taken
+
+
+async def test_all_members_of_a_sibling_are_asked_once_one_has_responded() -> None:
+    joined = [Member(n, f"n{n}", [url(f"n{n}")]) for n in (4, 5)]
+    own = replace(OLD, origin=OLD.origin + 1, former_urls=[url("n1")], ancestor=OLD.origin)
+    sibling = replace(OLD, members=[N3, *joined], member=N3.ID, has_leader=True)
+    asked = asyncio.get_running_loop().create_future()
+
+    async def ask(urls: Sequence[str], tell: bytes) -> dict[str, Mock]:
+        if url("n4") in urls:
+            asked.set_result(urls)
+        return {url("n3"): Mock(description=describe(sibling), member=0)}
+
+    running = asyncio.create_task(lookout_of(own, [], discovery=Mock(ask=ask)).run())
+    assert await asked == [url("n4"), url("n5")]
+    running.cancel()
+    await asyncio.wait([running])

@@ -26,6 +26,10 @@ from tests.unit.raft.transport_fixture import Roster
 
 CHALLENGE, RESPONSE = bytes(range(16)), bytes(range(16, 32))
 GOOD = Hello(VERSION, StreamKind.MESSAGES, cluster=0xC, sender=2, receiver=1)
+OTHER_CLUSTER = (
+    "belongs to cluster d, ours is c; members must be founded or restored with the same list, token"
+    " and snapshot"
+)
 
 
 def ours() -> PeerIdentity:
@@ -114,7 +118,7 @@ def test_verdicts(hello: Hello, verdict: Verdict) -> None:
 @pytest.mark.parametrize(
     ("verdict", "words"),
     [
-        (Verdict.WRONG_CLUSTER, "belongs to cluster d, ours is c"),
+        (Verdict.WRONG_CLUSTER, OTHER_CLUSTER),
         (Verdict.WRONG_MEMBER, "is member 7, not the expected one"),
         (
             Verdict.WRONG_VERSION,
@@ -134,7 +138,7 @@ def test_log_lines_of_the_rejected_side(verdict: int, words: str) -> None:
 @pytest.mark.parametrize(
     ("verdict", "words"),
     [
-        (Verdict.WRONG_CLUSTER, "belongs to cluster d, ours is c"),
+        (Verdict.WRONG_CLUSTER, OTHER_CLUSTER),
         (Verdict.WRONG_MEMBER, "wants to reach member 7, but this is 1"),
         (Verdict.UNKNOWN_SENDER, "is member 4, which this member does not know"),
         (Verdict.REMOVED_SENDER, "is member 4, which was removed"),

@@ -260,7 +260,7 @@ def test_bad_urls(url: str) -> None:
 @pytest.mark.parametrize(
     ("change", "line"),
     [
-        ("cluster", "belongs to cluster d, ours is c"),
+        ("cluster", "with the same list, token and snapshot"),
         ("member", "is member 3, not the expected one"),
         ("unknown", "does not know this member (1)"),
         ("removed", "says that this member (1) was removed"),
