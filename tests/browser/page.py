@@ -80,7 +80,8 @@ class Page:
         try:
             wait_until(what, patient, SECONDS)
         except AssertionError as error:
-            raise AssertionError(f"{error}. The page shows:\n{self.text()}") from error
+            seen = "\n".join(["The page shows:", self.text(), "The browser's log:", *self._log()])
+            raise AssertionError(f"{error}. {seen}") from error
 
     # -- acting
 
@@ -117,9 +118,12 @@ class Page:
 
     def errors(self) -> list[str]:
         """The errors in the browser's log, excluding HTTP responses such as 403 or 503."""
+        return [text for text in self._log() if _NETWORK not in text and "WebSocket" not in text]
+
+    def _log(self) -> list[str]:
+        """The browser's messages since the last call."""
         entries = self.driver.get_log("browser")  # type: ignore[no-untyped-call]
-        texts = [f"{entry['level']}: {entry['message']}" for entry in entries]
-        return [text for text in texts if _NETWORK not in text and "WebSocket" not in text]
+        return [f"{entry['level']}: {entry['message']}" for entry in entries]
 
     def close(self) -> None:
         try:
