@@ -41,6 +41,8 @@ from esker.node.apply.schema import (
     MEMBERS_REMOVED,
     ORIGIN,
     REPAIR,
+    RESTORED_URLS,
+    ROOT,
     UINT64_MAX,
     VERSIONS,
     id_key,
@@ -132,10 +134,19 @@ def new_origin(now: float, jitter: Callable[[int], int]) -> int:
     return (int(now) % (1 << 32) << 31 | jitter(1 << 31)) or 1
 
 
-def ancestor_row(rows: Mapping[bytes, bytes]) -> bytes | None:
-    """The row ANCESTOR for a cluster that is restored from one with these rows of CLUSTER."""
-    known = (rows.get(ANCESTOR), rows.get(ORIGIN))
-    return next((row for row in known if row and member_id_of(row)), None)
+def inherited_rows(rows: Mapping[bytes, bytes]) -> dict[bytes, bytes]:
+    """The rows ANCESTOR and ROOT for a cluster that is restored from one with these CLUSTER rows.
+    Both are missing if that one has no origin.
+    """
+    present = rows.keys() & {ORIGIN, ANCESTOR, ROOT}
+    known = {key: rows[key] for key in present if member_id_of(rows[key])}
+    ancestor = known.get(ANCESTOR) or known.get(ORIGIN)
+    return {ANCESTOR: ancestor, ROOT: known.get(ROOT, ancestor)} if ancestor else {}
+
+
+def root_row(member_keys: Iterable[bytes]) -> bytes:
+    """The row ROOT if a snapshot has none, as one from etcd: a hash of the keys of MEMBERS."""
+    return id_key(new_id((key.hex() for key in member_keys), "", "root"))
 
 
 def urls_of(members: Iterable[Member]) -> frozenset[str]:
@@ -165,9 +176,13 @@ class Members:
       reject each other. Otherwise an old member with a longer log could win an election, and writes
       that the new cluster has acknowledged would be lost. It is 0 until the first member publishes
       its name. See also `new_origin`.
-    - `ancestor`: if this cluster was forced or restored, the origin of the first one that had its
-      data. It is 0 otherwise, after a restore elsewhere, and if the snapshot does not say.
-    - `former_urls`: the peer URLs of the cluster that this one was forced or restored from.
+    - `ancestor`: if this cluster was forced or restored, the origin of the one that it continues,
+      through any number of recoveries. It is 0 otherwise, and if the snapshot does not say.
+    - `former_urls`: the peer URLs of the cluster that this one was forced or restored from. A
+      restore at none of them is taken for a copy, and has neither these nor an ancestor.
+    - `root`, `restored_urls`: after any restore, the origin of the first cluster that had the data,
+      and the peer URLs that it was restored at. They reveal a recovery that was taken for a copy,
+      because it runs on members that joined after the snapshot. See also `root_row`.
     - `conf_state`: Raft's configuration, which lists exactly the current members.
 
     A removed member's ID is never reused, and no two members share a URL.
@@ -183,6 +198,8 @@ class Members:
         self.origin = 0
         self.ancestor = 0
         self.former_urls: builtins.list[str] = []
+        self.root = 0
+        self.restored_urls: builtins.list[str] = []
         self.conf_state = ConfState()
         self._observers: list[Callable[[], None]] = []
 
@@ -202,14 +219,12 @@ class Members:
         self._removed = {
             member_id_of(key) for key, _ in backend.range(MEMBERS_REMOVED, FIRST, END, 0)
         }
-        row = backend.get(CLUSTER, CLUSTER_ID)
-        self.cluster_id = 0 if row is None else member_id_of(row)
-        row = backend.get(CLUSTER, ORIGIN)
-        self.origin = 0 if row is None else member_id_of(row)
-        row = backend.get(CLUSTER, ANCESTOR)
-        self.ancestor = 0 if row is None else member_id_of(row)
-        row = backend.get(CLUSTER, FORMER_URLS)
-        self.former_urls = [] if row is None else _DECODE_URLS(row)
+        self.cluster_id = self._read_number(CLUSTER_ID)
+        self.origin = self._read_number(ORIGIN)
+        self.ancestor = self._read_number(ANCESTOR)
+        self.former_urls = self._read_urls(FORMER_URLS)
+        self.root = self._read_number(ROOT)
+        self.restored_urls = self._read_urls(RESTORED_URLS)
         row = backend.get(CLUSTER, VERSIONS)
         self._versions = {} if row is None else _DECODE_VERSIONS(row)
         repairs = {
@@ -229,6 +244,9 @@ class Members:
             self._write(member)
         if (self.ancestor or self.former_urls) and not past_at(urls_of(first), self.former_urls):
             self._put_past(0, ())  # It was restored elsewhere, so it is a copy.
+        if self.root:
+            self.restored_urls = sorted(urls_of(first))
+            self._backend.put(CLUSTER, RESTORED_URLS, _ENCODE(self.restored_urls))
         self.cluster_id = new_cluster_id(first, token, source)
         self._backend.put(CLUSTER, CLUSTER_ID, id_key(self.cluster_id))
         self.put_conf_state(
@@ -394,6 +412,14 @@ class Members:
         if self._repairs.pop(number, None):
             self._backend.delete(CLUSTER, REPAIR + id_key(number))
         self._backend.put(MEMBERS_REMOVED, id_key(number), b"")
+
+    def _read_number(self, key: bytes) -> int:
+        row = self._backend.get(CLUSTER, key)
+        return 0 if row is None else member_id_of(row)
+
+    def _read_urls(self, key: bytes) -> builtins.list[str]:
+        row = self._backend.get(CLUSTER, key)
+        return [] if row is None else _DECODE_URLS(row)
 
     def _put_past(self, ancestor: int, former_urls: Iterable[str]) -> None:
         self.ancestor, self.former_urls = ancestor, sorted(former_urls)

@@ -11,6 +11,8 @@ This lists every row that apply writes. The backend itself adds the applied inde
     cluster           origin                  this cluster's random number; see members.py
     cluster           ancestor                the origin of the cluster that it was recovered from
     cluster           formerURLs              that cluster's peer URLs
+    cluster           root                    the origin of the first cluster that had its data
+    cluster           restoredURLs            the peer URLs at which it was restored
     cluster           versions                the published protocol versions, by member ID
     cluster           lineage                 the marks of the latest terms; see lineage.py
     cluster           downgrade               the downgrade target, as plain text
@@ -64,6 +66,8 @@ REPAIR = b"repair/"
 ORIGIN = b"origin"
 ANCESTOR = b"ancestor"
 FORMER_URLS = b"formerURLs"
+ROOT = b"root"
+RESTORED_URLS = b"restoredURLs"
 VERSIONS = b"versions"
 LINEAGE = b"lineage"
 DOWNGRADE = b"downgrade"

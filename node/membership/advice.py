@@ -116,7 +116,8 @@ _ADVICE = {
     Reason.RIVAL: Advice(
         "{data_dir} belongs to a different cluster than {cluster}, which has a leader, and has"
         " this member's address or one of its listed peers. To serve this directory, stop that"
-        " cluster and move its data directories away. To join it instead, run {join}",
+        " cluster and move its data directories away. To join it instead, run {join}. To run both,"
+        " restore this one at other addresses",
         "another cluster to stop",
     ),
     Reason.RESTORED_AGAIN: Advice(

@@ -24,6 +24,7 @@ from esker.node.membership.facts import (
     are_different_tokens,
     clusters_in,
 )
+from esker.node.membership.kinship import are_related, has_recovered, supersedes, takes_precedence
 from esker.node.membership.peers import Description
 from esker.raft.core.types import Position
 
@@ -374,31 +375,15 @@ def _siblings(directory: Directory, heard: Heard) -> list[Cluster]:
         cluster
         for cluster in clusters_in(heard.reports)
         if cluster.has_leader and not files.is_same_cluster(cluster.state)
-        if _are_related(files, cluster.state) and not _was_forced_from(directory, cluster)
+        if are_related(files, cluster.state) and not _was_forced_from(directory, cluster)
     ]
-
-
-def _are_related(one: Description, other: Description) -> bool:
-    """The tokens may differ, because etcd has taught its users to restore with a new one."""
-    is_same_restore = one.source and (one.source, one.token) == (other.source, other.token)
-    if one.cluster == other.cluster or is_same_restore or _have_one_ancestor(one, other):
-        return True
-    # A snapshot from etcd names no ancestor. One shared address proves nothing, because addresses
-    # are reused, so each must know the other's.
-    return any(
-        (first.dropped_urls & second.urls and first.urls & second.urls.union(second.former_urls))
-        or (first.dropped_urls and first.former_urls == second.former_urls)
-        for first, second in ((one, other), (other, one))
-    )
-
-
-def _have_one_ancestor(one: Description, other: Description) -> bool:
-    return (one.ancestor or one.origin) == (other.ancestor or other.origin) != 0
 
 
 def _was_forced_from(directory: Directory, other: Cluster) -> bool:
     """Whether `other` still lists the member that was forced, beside those that it has removed."""
     files = directory.state
+    if files.cluster != other.state.cluster:
+        return False  # A restore may give a member the ID that it had before.
     is_removed = other.state.member in directory.removed
     candidates = [each.ID for each in files.members] if is_removed else [files.member]
     return len(other.state.members) > 1 and any(map(other.get, candidates))
@@ -419,17 +404,17 @@ def _with_intact_files(flags: Flags, directory: Directory, heard: Heard) -> Deci
         return decision
     for other in others:
         # A cluster that this one has superseded stops by the next rule, so this one must not.
-        is_superseded = _recency(files) > _recency(other.state) and _are_related(files, other.state)
+        is_superseded = supersedes(files, other.state)
         if _gives_way(flags, directory, other) and not is_superseded:
             return Decision(Action.EXIT, Reason.TWIN, other, other.seat_of(flags))
     for sibling in _siblings(directory, heard):
         theirs = sibling.state
-        has_past = files.dropped_urls or theirs.dropped_urls or _have_one_ancestor(files, theirs)
-        if (is_alone or has_past) and _is_senior(theirs, files):
+        if (is_alone or has_recovered(files, theirs)) and takes_precedence(theirs, files):
             if not (is_alone or files.has_leader) and sibling.seat_of(flags):
                 return Decision(Action.WAIT, Reason.RIVAL, sibling)  # As in a rolling restore.
             return Decision(Action.EXIT, Reason.SIBLING, sibling)
-    if (is_alone or _is_stranger(flags, files, own)) and not _has_listened(flags, heard):
+    is_new_here = directory.condition is Condition.RESTORED or _is_stranger(flags, files, own)
+    if (is_alone or is_new_here) and not _has_listened(flags, heard):
         return _LISTEN
     for other in others:
         if other.has_leader and other.seat_of(flags) and not files.has_leader:
@@ -490,25 +475,6 @@ def _is_rival(flags: Flags, files: Description, own: Member, other: Cluster) -> 
     if not own.name or _is_stranger(flags, files, own):  # It has not served here yet.
         return seat is not None or _has_listed_peer(flags, other)
     return seat is not None and _is_named(flags, other, seat) and _has_moved(flags, files)
-
-
-def _is_senior(one: Description, other: Description) -> bool:
-    """A restore that has never had a leader ranks last, so it does not stop a running cluster."""
-
-    def rank(state: Description) -> tuple[int, ...]:
-        size = _started(state)
-        return size > 0, _recency(state), size, state.index, state.cluster, state.origin
-
-    return rank(one) > rank(other)
-
-
-def _recency(state: Description) -> int:
-    """0 unless the cluster was recovered and has several members again. Higher is later."""
-    return state.origin if state.former_urls and _started(state) > 1 else 0
-
-
-def _started(state: Description) -> int:
-    return sum(1 for member in state.members if member.name)
 
 
 def _other_clusters(directory: Directory, heard: Heard) -> list[Cluster]:

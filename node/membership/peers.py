@@ -41,7 +41,7 @@ class Description(msgspec.Struct):
     - `founds`: if its directory is empty, the ID of the cluster that its flags describe.
     - `new_id`, `replaces`: it asks the leader to replace one member ID with the other.
     - `to`: in a probe, the member whose peer URL the sender has dialed.
-    - `former_urls`, `ancestor`: what its cluster was forced or restored from; see `Members`.
+    - `former_urls`, `ancestor`, `root`, `restored_urls`: its cluster's past; see `Members`.
     """
 
     index: int
@@ -65,6 +65,8 @@ class Description(msgspec.Struct):
     to: int = 0
     former_urls: list[str] = []
     ancestor: int = 0
+    root: int = 0
+    restored_urls: list[str] = []
 
     @property
     def urls(self) -> frozenset[str]:
@@ -102,6 +104,8 @@ def description_of(
         has_auth=applier.auth.enabled,
         former_urls=members.former_urls,
         ancestor=members.ancestor,
+        root=members.root,
+        restored_urls=members.restored_urls,
     )
 
 

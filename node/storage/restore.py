@@ -38,10 +38,9 @@ from esker.mvcc.schema import (
     encode_int,
 )
 from esker.mvcc.state import FIRST_REV
-from esker.node.apply.members import ancestor_row, former_urls_row
+from esker.node.apply.members import former_urls_row, inherited_rows, root_row
 from esker.node.apply.schema import (
     ALARM,
-    ANCESTOR,
     CLUSTER,
     CONF_STATE,
     END,
@@ -49,6 +48,7 @@ from esker.node.apply.schema import (
     FORMER_URLS,
     MEMBERS,
     MEMBERS_REMOVED,
+    ROOT,
     TABLES,
 )
 from esker.node.config.load import ConfigError, load
@@ -184,12 +184,15 @@ def drop_cluster_state(environment: lmdb.Environment, tables: Tables) -> None:
             name: dict(read_rows(name, txn.cursor(tables[name]), FIRST, END, 0))
             for name in (ALARM, CLUSTER, MEMBERS, MEMBERS_REMOVED)
         }
-    former_urls = former_urls_row(old[CLUSTER].get(FORMER_URLS), old[MEMBERS].values())
+    past = inherited_rows(old[CLUSTER])
+    past[FORMER_URLS] = former_urls_row(old[CLUSTER].get(FORMER_URLS), old[MEMBERS].values())
+    if old[MEMBERS]:
+        past.setdefault(ROOT, root_row(old[MEMBERS]))
     with tables.transaction() as writes:
         for name, rows in old.items():
             writes.write(name, dict.fromkeys(rows))
         writes.write(META, dict.fromkeys((CONSISTENT_INDEX, CONF_STATE)))
-        writes.write(CLUSTER, {ANCESTOR: ancestor_row(old[CLUSTER]), FORMER_URLS: former_urls})
+        writes.write(CLUSTER, past)
 
 
 def _bump_revision(environment: lmdb.Environment, tables: Tables, bump: int) -> None:

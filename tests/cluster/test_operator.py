@@ -10,7 +10,7 @@ import os
 import re
 import shutil
 import subprocess
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
@@ -256,6 +256,16 @@ def recover(member: Member, cluster: Cluster, snapshot: Path | None) -> None:
     member.flags.pop("force-new-cluster", None)
 
 
+def assert_give_way(returning: Iterable[Member], senior: Cluster) -> None:
+    """Start members of a related cluster. They exit, and `senior` is unharmed."""
+    for member in returning:
+        member.start()
+    for member in returning:
+        assert member.wait_exit() == 1
+        says(member, "from the same data")
+    wait_whole(senior.start())
+
+
 @pytest.mark.parametrize("size", [1, 2])
 @pytest.mark.parametrize("how", ["forced", "restored"])
 def test_members_that_were_recovered_apart_find_each_other(
@@ -275,12 +285,7 @@ def test_members_that_were_recovered_apart_find_each_other(
     senior.start()
     for _ in range(20):
         write(senior[0], "")
-    for member in junior:
-        member.start()
-    for member in junior:
-        assert member.wait_exit() == 1
-        says(member, "from the same data")
-    wait_whole(senior)
+    assert_give_way(junior, senior)
 
 
 @pytest.mark.parametrize("how", ["forced", "restored"])
@@ -297,10 +302,7 @@ def test_lost_members_that_return_do_not_undo_a_recovery(
     for name in ("n4", "n5"):
         grow(recovered, name)
     first.stop()
-    for member in lost:
-        member.start()
-    assert [member.wait_exit() for member in lost] == [1, 1]
-    wait_whole(recovered.start())
+    assert_give_way(lost, recovered)
 
 
 def restore_all(cluster: Cluster, snapshot: Path, first: Member, *names: str) -> Cluster:
@@ -313,20 +315,55 @@ def restore_all(cluster: Cluster, snapshot: Path, first: Member, *names: str) ->
     return cluster.start()
 
 
+def grow_after_a_snapshot(cluster: Cluster) -> Path:
+    """Return a snapshot that lists only the first member, to which two are then added."""
+    write(cluster.start()[0], "")
+    snapshot = save(cluster[0])
+    for name in ("n2", "n3"):
+        grow(cluster, name)
+    wait_whole(cluster)
+    return snapshot
+
+
+@pytest.mark.parametrize("on", ["n1", "n2", "n2, and again from its own snapshot"])
 def test_members_that_joined_after_the_snapshot_do_not_undo_a_restore(
-    new_cluster: NewCluster,
+    new_cluster: NewCluster, on: str
 ) -> None:
-    old = new_cluster(1).start()
-    write(old[0], "")
-    snapshot, lost = save(old[0]), [grow(old, name) for name in ("n2", "n3")]
-    wait_whole(old)
+    old = new_cluster(1)
+    snapshot = grow_after_a_snapshot(old)
     for member in old:
         member.kill()
-    restored = restore_all(new_cluster(0), snapshot, old[0], "n4", "n5")
-    for member in lost:
+    first = old.members.pop(0 if on == "n1" else 1)
+    restored = restore_all(new_cluster(0), snapshot, first, "n4", "n5")
+    if "again" in on:
+        snapshot = save(first)
+        for member in restored:
+            member.kill()
+        restored = restore_all(new_cluster(0), snapshot, first, "n6", "n7")
+    assert_give_way(old, restored)
+
+
+def test_a_drill_at_the_address_of_a_dead_member_does_not_stop_its_cluster(
+    new_cluster: NewCluster,
+) -> None:
+    original, drill = new_cluster(1), new_cluster(2)
+    snapshot, dead = grow_after_a_snapshot(original), original.members.pop()
+    dead.kill()
+    dead.wipe()
+    original.wait_leader()
+    drill.members.append(dead)
+    for member in drill:
+        member.flags = {"initial-cluster": initial_cluster(drill)}
+        restore(member, snapshot, *drill)
+    for member in drill.members[:2]:
         member.start()
-    assert [member.wait_exit() for member in lost] == [1, 1]
-    wait_whole(restored)
+    drill.wait_leader()
+    # Members that advertise the very loopback address that they listen on would not wait.
+    dead.flags["listen-peer-urls"] = dead.peer_url.replace("127.0.0.1", "localhost")
+    dead.start()
+    says(dead, "To serve this directory, stop that cluster")
+    for member in original:
+        write(member, "")
 
 
 def test_the_latest_recovery_outlasts_all_earlier_clusters(
@@ -343,10 +380,7 @@ def test_the_latest_recovery_outlasts_all_earlier_clusters(
         member.kill()
     latest = restore_all(new_cluster(0), snapshot, first, "n6", "n7")
     for _, *lost in (filled, earlier):
-        for member in lost:
-            member.start()
-        assert [member.wait_exit() for member in lost] == [1, 1]
-    wait_whole(latest)
+        assert_give_way(lost, latest)
 
 
 def test_a_recovered_cluster_can_be_restored_one_member_at_a_time(

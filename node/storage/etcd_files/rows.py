@@ -10,7 +10,7 @@
     authUsers        name                       EtcdUser (protobuf)
     authRoles        name                       EtcdRole (protobuf)
     members          member ID in hex           EtcdMember (JSON)
-    eskerCluster     ancestor                   eight bytes; see `node.apply.members.Members`
+    eskerCluster     ancestor, root             eight bytes; see `node.apply.members.Members`
     eskerQuotas      prefix                     PrefixQuotaRequest (protobuf)
 
 esker has the same tables, with differently encoded values (`node/apply/schema.py`,
@@ -47,11 +47,10 @@ from esker.node.api.messages import ApiMessage, Member, Permission, QuotaAction
 from esker.node.api.quota_messages import PrefixQuotaRequest
 from esker.node.apply.auth_store import AuthRole, AuthState, User
 from esker.node.apply.lessor import LeaseRecord
-from esker.node.apply.members import ancestor_row
+from esker.node.apply.members import inherited_rows
 from esker.node.apply.prefix_quotas import PrefixQuota
 from esker.node.apply.schema import (
     ALARM,
-    ANCESTOR,
     AUTH,
     AUTH_ROLES,
     AUTH_STATE,
@@ -227,10 +226,9 @@ def _members_from_etcd(rows: Iterable[Row]) -> Iterator[Row]:
         yield id_key(number), _pack(Member(number, member.name, urls))
 
 
-def _ancestor(rows: Iterable[Row]) -> Iterator[Row]:
-    """The row is the same in both formats."""
-    if row := ancestor_row(dict(rows)):
-        yield ANCESTOR, row
+def _ancestry(rows: Iterable[Row]) -> Iterator[Row]:
+    """The rows are the same in both formats."""
+    yield from sorted(inherited_rows(dict(rows)).items())
 
 
 def _is_peer_url(url: str) -> bool:
@@ -247,7 +245,7 @@ FROM_ETCD: Mapping[str, Callable[[Iterable[Row]], Iterator[Row]]] = {
     AUTH: _auth_from_etcd,
     AUTH_ROLES: _roles_from_etcd,
     AUTH_USERS: _users_from_etcd,
-    CLUSTER: _ancestor,
+    CLUSTER: _ancestry,
     KEY: _keys_from_etcd,
     LEASE: _leases_from_etcd,
     MEMBERS: _members_from_etcd,
@@ -341,7 +339,7 @@ TO_ETCD: Mapping[str, Callable[[Iterable[Row]], Iterator[Row]]] = {
     AUTH: _auth_to_etcd,
     AUTH_ROLES: _roles_to_etcd,
     AUTH_USERS: _users_to_etcd,
-    CLUSTER: _ancestor,
+    CLUSTER: _ancestry,
     KEY: _keys_to_etcd,
     LEASE: _leases_to_etcd,
     MEMBERS: _members_to_etcd,

@@ -202,6 +202,13 @@ FIVE = recovered(1, 2, 4, 5, 3, former_urls=[])
 UNUSED = [replace(each, name="") for each in recovered(1, 4, 5, 6, 7).members]
 
 
+def copied(*numbers: int, **changes: Any) -> Description:
+    """A cluster that was restored at these addresses, from a snapshot of REAL that has none."""
+    urls = [url(f"n{number}") for number in numbers]
+    past = {"former_urls": [], "root": REAL.origin, "restored_urls": urls}
+    return recovered(*numbers, **past | {"cluster": sum(numbers) + 200} | changes)
+
+
 @pytest.mark.parametrize(
     ("senior", "junior"),
     [
@@ -214,6 +221,8 @@ UNUSED = [replace(each, name="") for each in recovered(1, 4, 5, 6, 7).members]
             ORIGINAL,
             id="from before they joined",
         ),
+        pytest.param(copied(4, 5, 3), ORIGINAL, id="on a member that the snapshot lacks"),
+        pytest.param(copied(6, 7, 3), copied(3, 4, 5, index=1000), id="twice on such a member"),
         pytest.param(recovered(1, 2, cluster=5), FIVE, id="a larger cluster resumes"),
         pytest.param(
             recovered(1, 4, 5, cluster=5), recovered(1, 2, 3, index=1000), id="a second restore"
@@ -238,6 +247,25 @@ def test_of_two_related_clusters_the_junior_stops(senior: Description, junior: D
 )
 def test_unrelated_clusters_leave_each_other_alone(other: Description) -> None:
     assert meet(recovered(1, 4), other) is meet(other, recovered(1, 4)) is Reason.INTACT
+
+
+@pytest.mark.parametrize(
+    ("original", "copy"),
+    [
+        pytest.param(ORIGINAL, copied(4, 5, 3, root=99), id="other data"),
+        pytest.param(ORIGINAL, copied(4, 5, 3, restored_urls=[url("n4")]), id="the copy grew"),
+        pytest.param(ORIGINAL, copied(3, 4, 5), id="the original took a dead member's address"),
+        pytest.param(
+            replace(ORIGINAL, members=[N1, N2, replace(N3, name="")]),
+            copied(4, 5, 3),
+            id="a mistaken member add",
+        ),
+    ],
+)
+def test_a_copy_can_share_an_address_with_its_original(
+    original: Description, copy: Description
+) -> None:
+    assert meet(original, copy) is meet(copy, original) is Reason.INTACT
 
 
 def test_copies_from_one_snapshot_with_different_tokens_leave_each_other_alone() -> None:

@@ -72,13 +72,13 @@ def test_a_restored_member_starts(
     start(f"--data-dir={data_dir}", f"--wal-dir={wal_dir}", "--initial-cluster-token=new")
 
 
-def restored(source: Path, data_dir: Path, bump_revision: int = 0) -> tuple[Store, int]:
-    """The store of a member that was restored from `source`, and the id of its cluster."""
+def restored(source: Path, data_dir: Path, bump_revision: int = 0) -> tuple[Store, Members]:
+    """The store and the membership of a member that was restored from `source`."""
     restore_snapshot(
         str(source), data_dir=str(data_dir), wal_dir="", bump_revision=bump_revision, **CLUSTER
     )
 
-    async def run() -> tuple[Store, int]:
+    async def run() -> tuple[Store, Members]:
         backend = open_backend(str(data_dir / "member/backend"))
         store, members = Store(backend), Members(backend)
         for _ in store.restore():
@@ -86,7 +86,7 @@ def restored(source: Path, data_dir: Path, bump_revision: int = 0) -> tuple[Stor
         store.check_invariants()
         members.restore()
         backend.close()
-        return store, members.cluster_id
+        return store, members
 
     return asyncio.run(run())
 
@@ -98,14 +98,22 @@ def test_restoring_an_etcd_snapshot(tmp_path: Path) -> None:
     start(f"--data-dir={tmp_path / 'new'}", "--initial-cluster-token=new")
 
 
+def test_snapshots_from_etcd_have_one_root_if_they_list_the_same_members(tmp_path: Path) -> None:
+    one, same, other = (
+        restored(unpack(name, tmp_path), tmp_path / f"{name}.esker")[1].root
+        for name in ("lock-3.6", "mixed-3.6", "patroni")
+    )
+    assert 0 != one == same != other
+
+
 def test_bump_revision(tmp_path: Path) -> None:
     """All older revisions are compacted. A member that was restored without the higher revision
     belongs to another cluster.
     """
     snapshot = unpack("lock-3.6", tmp_path)
-    same, same_id = restored(snapshot, tmp_path / "same")
-    higher, higher_id = restored(snapshot, tmp_path / "higher", 1000)
+    same, one = restored(snapshot, tmp_path / "same")
+    higher, other = restored(snapshot, tmp_path / "higher", 1000)
     assert (same.current_rev, same.compact_rev) == (3003, NEVER_COMPACTED)
     assert (higher.current_rev, higher.compact_rev) == (4003, 4003)
     assert len(same.index.live) == len(higher.index.live) == 2
-    assert same_id != higher_id
+    assert one.cluster_id != other.cluster_id
