@@ -7,10 +7,11 @@ from esker.node.api.messages import ApiMessage
 
 
 class MemberAttributesRequest(ApiMessage):
-    """Publishes a member's name and client URLs at startup. `origin` is a random number chosen at
-    that start; the cluster keeps the first one it sees.
+    """Publishes a member's name and client URLs at startup. `origin` has the time of that start
+    (`node.apply.members.new_origin`); the first one becomes the cluster's.
 
-    `version` is the member's protocol version.
+    `version` is the member's protocol version. `is_restored`: its directory was restored from a
+    snapshot, rather than filled by a peer.
     """
 
     ID: Uint64 = 0
@@ -18,6 +19,7 @@ class MemberAttributesRequest(ApiMessage):
     clientURLs: list[str] = []
     origin: Uint64 = 0
     version: int = 1
+    is_restored: bool = False
 
 
 class LeaseCheckpoint(ApiMessage, gc=False):

@@ -43,6 +43,7 @@ from esker.node.apply.schema import (
     REPAIR,
     RESTORED_URLS,
     ROOT,
+    STARTED_AT,
     UINT64_MAX,
     VERSIONS,
     id_key,
@@ -144,11 +145,6 @@ def inherited_rows(rows: Mapping[bytes, bytes]) -> dict[bytes, bytes]:
     return {ANCESTOR: ancestor, ROOT: known.get(ROOT, ancestor)} if ancestor else {}
 
 
-def root_row(member_keys: Iterable[bytes]) -> bytes:
-    """The row ROOT if a snapshot has none, as one from etcd: a hash of the keys of MEMBERS."""
-    return id_key(new_id((key.hex() for key in member_keys), "", "root"))
-
-
 def urls_of(members: Iterable[Member]) -> frozenset[str]:
     return frozenset(url for member in members for url in member.peerURLs)
 
@@ -161,10 +157,19 @@ def past_at(urls: Iterable[str], former_urls: Iterable[str]) -> frozenset[str]:
     return frozenset() if former.isdisjoint(urls) else former
 
 
-def former_urls_row(row: bytes | None, member_rows: Iterable[bytes]) -> bytes:
-    """The row FORMER_URLS for a restore, given the old one and the rows of MEMBERS."""
-    urls = urls_of(map(_DECODE_MEMBER, member_rows))
-    return _ENCODE(sorted(urls | past_at(urls, _DECODE_URLS(row) if row else ())))
+def past_rows(rows: Mapping[bytes, bytes], members: Mapping[bytes, bytes]) -> dict[bytes, bytes]:
+    """The rows of CLUSTER that a restore keeps, given those of CLUSTER and MEMBERS in its file.
+
+    A file from etcd names no cluster, so a hash of its member IDs serves as the root.
+    """
+    if FORMER_URLS in rows and ORIGIN not in rows:  # It was recovered, and has not run since.
+        return {key: rows[key] for key in (ANCESTOR, FORMER_URLS, ROOT) if key in rows}
+    past, urls = inherited_rows(rows), urls_of(map(_DECODE_MEMBER, members.values()))
+    earlier = _DECODE_URLS(rows[FORMER_URLS]) if FORMER_URLS in rows else []
+    past[FORMER_URLS] = _ENCODE(sorted(urls | past_at(urls, earlier)))
+    if members:
+        past.setdefault(ROOT, id_key(new_id((key.hex() for key in members), "", "root")))
+    return past
 
 
 class Members:
@@ -180,9 +185,10 @@ class Members:
       through any number of recoveries. It is 0 otherwise, and if the snapshot does not say.
     - `former_urls`: the peer URLs of the cluster that this one was forced or restored from. A
       restore at none of them is taken for a copy, and has neither these nor an ancestor.
-    - `root`, `restored_urls`: after any restore, the origin of the first cluster that had the data,
-      and the peer URLs that it was restored at. They reveal a recovery that was taken for a copy,
-      because it runs on members that joined after the snapshot. See also `root_row`.
+    - `root`: after any restore, the origin of the first cluster that had the data; see `past_rows`.
+    - `restored_urls`: the peer URLs at which restored directories have started.
+    - `started_at`: when the member at each peer URL last published itself, as by `new_origin`.
+      With the previous two, it reveals a recovery on members that joined after the snapshot.
     - `conf_state`: Raft's configuration, which lists exactly the current members.
 
     A removed member's ID is never reused, and no two members share a URL.
@@ -200,6 +206,7 @@ class Members:
         self.former_urls: builtins.list[str] = []
         self.root = 0
         self.restored_urls: builtins.list[str] = []
+        self.started_at: dict[str, int] = {}
         self.conf_state = ConfState()
         self._observers: list[Callable[[], None]] = []
 
@@ -225,6 +232,8 @@ class Members:
         self.former_urls = self._read_urls(FORMER_URLS)
         self.root = self._read_number(ROOT)
         self.restored_urls = self._read_urls(RESTORED_URLS)
+        row = backend.get(CLUSTER, STARTED_AT)
+        self.started_at = {} if row is None else _DECODE_TIMES(row)
         row = backend.get(CLUSTER, VERSIONS)
         self._versions = {} if row is None else _DECODE_VERSIONS(row)
         repairs = {
@@ -244,9 +253,6 @@ class Members:
             self._write(member)
         if (self.ancestor or self.former_urls) and not past_at(urls_of(first), self.former_urls):
             self._put_past(0, ())  # It was restored elsewhere, so it is a copy.
-        if self.root:
-            self.restored_urls = sorted(urls_of(first))
-            self._backend.put(CLUSTER, RESTORED_URLS, _ENCODE(self.restored_urls))
         self.cluster_id = new_cluster_id(first, token, source)
         self._backend.put(CLUSTER, CLUSTER_ID, id_key(self.cluster_id))
         self.put_conf_state(
@@ -374,6 +380,7 @@ class Members:
         versions = {number: known for number, known in self._versions.items() if self.get(number)}
         self._versions = versions | {request.ID: request.version}
         self._backend.put(CLUSTER, VERSIONS, _ENCODE(self._versions))
+        self._put_start(current, request)
         if request.origin and not self.origin:
             self.origin = request.origin
             self._backend.put(CLUSTER, ORIGIN, id_key(self.origin))
@@ -421,6 +428,15 @@ class Members:
         row = self._backend.get(CLUSTER, key)
         return [] if row is None else _DECODE_URLS(row)
 
+    def _put_start(self, member: Member, request: MemberAttributesRequest) -> None:
+        """An older build skips this. That is safe, because a missing time is never evidence."""
+        times = self.started_at | dict.fromkeys(member.peerURLs, request.origin)
+        self.started_at = {url: times[url] for url in sorted(times.keys() & urls_of(self.list()))}
+        self._backend.put(CLUSTER, STARTED_AT, _ENCODE(self.started_at))
+        if request.is_restored and not member.name:
+            self.restored_urls = sorted({*self.restored_urls, *member.peerURLs})
+            self._backend.put(CLUSTER, RESTORED_URLS, _ENCODE(self.restored_urls))
+
     def _put_past(self, ancestor: int, former_urls: Iterable[str]) -> None:
         self.ancestor, self.former_urls = ancestor, sorted(former_urls)
         self._backend.put(CLUSTER, ANCESTOR, id_key(ancestor))
@@ -455,6 +471,7 @@ def _as_listed(members: Members, member: Member) -> Member:
 _ENCODE = msgspec.msgpack.Encoder().encode
 _DECODE_MEMBER = msgspec.msgpack.Decoder(Member).decode
 _DECODE_URLS = msgspec.msgpack.Decoder(list[str]).decode
+_DECODE_TIMES = msgspec.msgpack.Decoder(dict[str, int]).decode
 _DECODE_VERSIONS = msgspec.msgpack.Decoder(dict[int, int]).decode
 _DECODE_REPAIR = msgspec.msgpack.Decoder(Repair).decode
 _DECODE_CHANGE = msgspec.msgpack.Decoder(MemberChange).decode

@@ -12,7 +12,8 @@ This lists every row that apply writes. The backend itself adds the applied inde
     cluster           ancestor                the origin of the cluster that it was recovered from
     cluster           formerURLs              that cluster's peer URLs
     cluster           root                    the origin of the first cluster that had its data
-    cluster           restoredURLs            the peer URLs at which it was restored
+    cluster           restoredURLs            where restored directories have started: peer URLs
+    cluster           startedAt               when a member last published itself, by peer URL
     cluster           versions                the published protocol versions, by member ID
     cluster           lineage                 the marks of the latest terms; see lineage.py
     cluster           downgrade               the downgrade target, as plain text
@@ -68,6 +69,7 @@ ANCESTOR = b"ancestor"
 FORMER_URLS = b"formerURLs"
 ROOT = b"root"
 RESTORED_URLS = b"restoredURLs"
+STARTED_AT = b"startedAt"
 VERSIONS = b"versions"
 LINEAGE = b"lineage"
 DOWNGRADE = b"downgrade"

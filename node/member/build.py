@@ -205,6 +205,7 @@ class Builder:
             shutdown=self._shutdown,
             step_down=step_down,
             origin=new_origin(seams.wall_clock(), seams.jitter),
+            is_restored=opened.identity.is_restored,
             tasks=(
                 partial(seams.guard_files, config, opened, self._shutdown.fail),
                 partial(seams.record_times, parts.revision_times),

@@ -104,7 +104,7 @@ class DataDirectory:
         if self._suspicion:
             return found._replace(condition=Condition.SUSPECT, finding=self._suspicion)
         identity, wal_state = self._loaded.opened.identity, self._loaded.opened.wal_state
-        if identity.source and not identity.peers and is_unused(wal_state):
+        if identity.is_restored and is_unused(wal_state):
             return found._replace(condition=Condition.RESTORED)
         return found
 

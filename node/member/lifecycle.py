@@ -181,6 +181,8 @@ class _Lifecycle:
 
     async def _exit(self, directory: Directory, decision: Decision, heard: Heard) -> Exception:
         advice = self._advise(directory, decision, heard)
+        if not self._config.force_new_cluster:  # The files are not a second cluster yet.
+            self._keep_down(decision, advice.text)
         return BootstrapError(advice.text + await asyncio.to_thread(self._salvage, advice))
 
     def _alert(self, directory: Directory, decision: Decision) -> None:
@@ -194,9 +196,13 @@ class _Lifecycle:
             self._shutdown.fail(Restart("it has learned that these files may not be its own"))
             return
         text = self._advise(directory, decision, Heard()).text
-        if decision.reason is not Reason.DUPLICATE:
-            record_divergence(self._seams.disk, self._config, text)
+        self._keep_down(decision, text)
         self._shutdown.fail(BootstrapError(text))
+
+    def _keep_down(self, decision: Decision, text: str) -> None:
+        """A cluster that has given way must not return when the other one is silent for a while."""
+        if decision.reason in (Reason.TWIN, Reason.SIBLING):
+            record_divergence(self._seams.disk, self._config, text)
 
     async def after_error(self, member: RunningMember, error: Exception) -> None:
         """Raise Restart if that can repair what has stopped the member, or advice if it cannot."""

@@ -57,9 +57,10 @@ class RunningMember:
         shutdown: Shutdown,
         step_down: StepDown,
         origin: int,
+        is_restored: bool,
         tasks: Sequence[Callable[[], Coroutine[Any, Any, None]]],
     ) -> None:
-        """`port` accepts clients, using `tls`. `origin` is for a cluster that has none yet.
+        """`port` accepts clients, using `tls`. `origin` and `is_restored` are for `publish`.
         `tasks` run beside those of the parts.
         """
         self.parts = parts
@@ -71,6 +72,7 @@ class RunningMember:
         self._shutdown = shutdown
         self._step_down = step_down
         self._origin = origin
+        self._is_restored = is_restored
         self._tasks = tasks
         self._published = asyncio.Event()
 
@@ -129,7 +131,14 @@ class RunningMember:
         if self.lookout.is_repair:
             # Its name tells the leader to promote it, which should wait until it has its copy.
             await wait_until_true(lambda: members.get(own) is not None, inf)
-        await publish(parts.config, parts.consensus, parts.replica, self._origin, published)
+        await publish(
+            parts.config,
+            parts.consensus,
+            parts.replica,
+            self._origin,
+            published,
+            is_restored=self._is_restored,
+        )
 
     async def _sweep(self) -> None:
         while True:

@@ -36,9 +36,11 @@ _NOT_REPLACED = (
 )
 _IF_NONE = " Only if no member is intact, start over on one of them, and add the others to it."
 _KEEP = (
-    " To keep this directory instead, stop that cluster and move its data directories away, so that"
-    " it cannot come back. Then run `{forget}`"
+    " To keep this directory instead, and give up the writes that only that cluster has, stop it"
+    " and move its data directories away, so that it cannot come back. Then run `{forget}`, and"
+    " start this member and its peers"
 )
+_PRINTED = "the printed settings in place of its --initial-cluster flags"
 _NEW_ID = Advice(
     "The {cluster} has a seat for this member, but {missing}. So this member has asked the leader"
     " for a new ID, and joins when it has one. If that takes long, start the other members",
@@ -77,7 +79,7 @@ _ADVICE = {
     Reason.NO_REPAIR: Advice(
         "{finding}. {check} It is not repaired, because {no_repair_flag} is set. If the other"
         " members have a quorum, remove that flag, or run {move_and}`eskerctl member replace"
-        " {name}` and start this member with the printed settings." + _IF_NONE,
+        " {name}` and start this member with {printed}." + _IF_NONE,
         salvage=True,
     ),
     Reason.MISSING_PEERS: Advice(
@@ -92,7 +94,7 @@ _ADVICE = {
         " have run before and been wiped, and the only copy of some writes may be there. Start the"
         " other members, and check that their volumes are mounted. If their data is lost, restart"
         " the member with the most recent data once with --force-new-cluster, which removes all"
-        " others. To add this one again, run {add}, and restart it with the printed settings",
+        " others. To add this one again, run {add}, and restart it with {printed}",
         "the other members",
     ),
     Reason.NOT_A_MEMBER: Advice(
@@ -102,7 +104,8 @@ _ADVICE = {
     ),
     Reason.NO_RESPONSE: Advice(
         "--initial-cluster-state is existing, but no member responds at {peer_urls}. Start them, or"
-        " correct --initial-cluster. To start a new, empty cluster, set the state to new",
+        " correct --initial-cluster; that flag overrides the variable which member add prints. Only"
+        " if you want a new, EMPTY cluster, set the state to new",
         "its cluster",
     ),
     Reason.UNKNOWN_PEER: Advice(
@@ -116,8 +119,8 @@ _ADVICE = {
     Reason.RIVAL: Advice(
         "{data_dir} belongs to a different cluster than {cluster}, which has a leader, and has"
         " this member's address or one of its listed peers. To serve this directory, stop that"
-        " cluster and move its data directories away. To join it instead, run {join}. To run both,"
-        " restore this one at other addresses",
+        " cluster and move its data directories away. To join it instead, stop this member, run"
+        " {join}, and start it with {settings}. To run both, remove this address from one of them",
         "another cluster to stop",
     ),
     Reason.RESTORED_AGAIN: Advice(
@@ -134,8 +137,8 @@ _ADVICE = {
     ),
     Reason.SIBLING: Advice(
         "A restore or --force-new-cluster has made two clusters from the same data, and {cluster}"
-        " takes precedence. To join it, run {join}, and start this member with {settings}, without"
-        " --force-new-cluster." + _KEEP
+        " takes precedence. To join it, and give up the writes that only this directory has, run"
+        " {join}, and start this member with {settings}{without_force}." + _KEEP
     ),
     Reason.QUORUM_EXISTS: Advice(
         "--force-new-cluster is set, but {cluster} has a leader, and the flag would remove its"
@@ -145,7 +148,7 @@ _ADVICE = {
     Reason.DUPLICATE: Advice(
         "{data_dir} is a copy of the directory of {seat}, which another process is running. To make"
         " this a member of its own, give it its own name and URLs, run {move} and {add}, and start"
-        " it with the printed settings"
+        " it with {printed}"
     ),
     Reason.FOREIGN: Advice(
         "{data_dir} belongs to {seat} of a cluster that has none of the members in"
@@ -154,7 +157,7 @@ _ADVICE = {
     ),
     Reason.REMOVED: Advice(
         "This member was removed from the cluster. To add it again, run {move} and {add}, and start"
-        " it with the printed settings"
+        " it with {printed}"
     ),
     Reason.REMOVED_BY_OTHER: Advice(
         "This member was removed from the cluster by {cluster}, which was forced or founded"
@@ -176,7 +179,8 @@ def advise(
     peers = decision.peers or heard.peers(flags)
     urls = ",".join(config.initial_advertise_peer_urls)
     add = shlex.join(["eskerctl", "member", "add", flags.name, f"--peer-urls={urls}", "--learner"])
-    add = f"`{add}` (one member at a time: promote it once the member list shows it as started)"
+    endpoints = _endpoints(cluster, flags)
+    add = f"`{add}{endpoints}` (one at a time; once it runs, let it vote with member promote)"
     move = f"`{move_away_command(config)}`"
     listing = _listing(cluster, flags)
     needs_id = decision.action is Action.REPLACE and decision.reason is Reason.MISSING_VOTERS
@@ -195,12 +199,14 @@ def advise(
         ),
         no_repair_flag="--force-new-cluster" if config.force_new_cluster else "--self-repair=false",
         listing=listing,
-        settings=listing if cluster and cluster.seat_of(flags) else "the printed settings",
+        settings=listing if cluster and cluster.seat_of(flags) else _PRINTED,
+        printed=_PRINTED,
+        without_force=", and without --force-new-cluster" if config.force_new_cluster else "",
         move=move,
         move_and="" if directory.is_empty else f"{move} and ",
         add=add,
         join=" and ".join(_steps_to_join(flags, directory, decision, add=add, move=move)),
-        remove=f"`eskerctl{_endpoints(cluster, flags)} member remove {seat.ID:x}`" if seat else "",
+        remove=f"`eskerctl{endpoints} member remove {seat.ID:x}`" if seat else "",
         recreate=shlex.join(["mkdir", "-p", config.data_dir]),
         give_up=shlex.join(["rm", "-r", os.path.join(config.data_dir, BUILDING)]),
         forget=shlex.join(["rm", "-f", Directories.of(config).divergence_marker]),
@@ -264,13 +270,13 @@ def _describe_cluster(cluster: Cluster | None) -> str:
     if cluster is None:
         return ""
     urls = ", ".join(member.peerURLs[0] for member in cluster.state.members)
-    return f"cluster {cluster.state.cluster:x} (at {urls})"
+    return f"cluster {cluster.state.cluster:x} (with the peer URLs {urls})"
 
 
 def _endpoints(cluster: Cluster | None, flags: Flags) -> str:
     members = cluster.state.members if cluster else []
     urls = [url for m in members if flags.urls.isdisjoint(m.peerURLs) for url in m.clientURLs]
-    return f" --endpoints={','.join(urls)}" if urls else ""
+    return " " + shlex.quote(f"--endpoints={','.join(urls)}") if urls else ""
 
 
 def _why_missing(

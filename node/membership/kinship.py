@@ -8,8 +8,9 @@ docs/self-repair.md.
 
 from __future__ import annotations
 
+from math import inf
+
 from esker.node.apply.members import urls_of
-from esker.node.membership.facts import Cluster
 from esker.node.membership.peers import Description
 
 
@@ -49,19 +50,16 @@ def _share_a_past(one: Description, other: Description) -> bool:
 
 
 def _was_restored_over(new: Description, old: Description) -> bool:
-    """Whether the member that `new` is from runs where it was restored, from `old`'s data, and in
-    the place of a member of `old`. The snapshot need not have listed that member.
+    """Whether `new` was restored from `old`'s data, at the address of a member that `old` had at
+    that time. The snapshot need not have listed that member.
 
-    An address that `new` has added later proves nothing, because addresses are reused. Neither
-    does one at which `old` has never had a running member.
+    An address that either cluster has taken later proves nothing, because addresses are reused.
     """
-    member = Cluster(new).get(new.member)
-    if member is None or not new.root or new.root != (old.root or old.ancestor or old.origin):
+    if not new.root or new.root != (old.root or old.ancestor or old.origin):
         return False
-    if old.restored_urls and 0 < new.origin < old.origin:
-        return False  # `old` is the later restore.
-    used = urls_of(each for each in old.members if each.name)
-    return bool(used.intersection(member.peerURLs, new.restored_urls))
+    restored_at = new.origin or inf  # It has no origin until it has had a leader.
+    taken = urls_of(each for each in old.members if each.name).intersection(new.restored_urls)
+    return any(old.started_at.get(url, inf) < restored_at for url in taken)
 
 
 def _has_left(new: Description, old: Description) -> bool:

@@ -41,7 +41,8 @@ class Description(msgspec.Struct):
     - `founds`: if its directory is empty, the ID of the cluster that its flags describe.
     - `new_id`, `replaces`: it asks the leader to replace one member ID with the other.
     - `to`: in a probe, the member whose peer URL the sender has dialed.
-    - `former_urls`, `ancestor`, `root`, `restored_urls`: its cluster's past; see `Members`.
+    - `former_urls` and the fields after it: its cluster's past; see `Members`. A restored member
+      counts its own URLs among `restored_urls` before it has published itself.
     """
 
     index: int
@@ -67,6 +68,7 @@ class Description(msgspec.Struct):
     ancestor: int = 0
     root: int = 0
     restored_urls: list[str] = []
+    started_at: dict[str, int] = {}
 
     @property
     def urls(self) -> frozenset[str]:
@@ -87,6 +89,8 @@ def description_of(
     replica: Replica, identity: MemberIdentity, process: int, position: Position
 ) -> Description:
     applier, members = replica.applier, replica.applier.members
+    own = members.get(identity.member_id)
+    arriving = own.peerURLs if own and not own.name and identity.is_restored else []
     return Description(
         replica.applied_index,
         listed(members),
@@ -105,7 +109,8 @@ def description_of(
         former_urls=members.former_urls,
         ancestor=members.ancestor,
         root=members.root,
-        restored_urls=members.restored_urls,
+        restored_urls=members.restored_urls + arriving,
+        started_at=members.started_at,
     )
 
 

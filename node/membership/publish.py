@@ -25,11 +25,13 @@ async def publish(
     replica: Replica,
     origin: int,
     published: Callable[[], None],
+    *,
+    is_restored: bool,
 ) -> None:
     """Propose this member's attributes whenever the applied ones differ. Never returns.
 
     `published` is called whenever they match. The first member to publish also sets the cluster's
-    origin, to `origin`.
+    origin, to `origin`. `is_restored` is that of `MemberIdentity`.
     """
     own, urls = consensus.member_id, list(config.advertise_client_urls)
     members, changed = replica.applier.members, asyncio.Event()
@@ -48,7 +50,9 @@ async def publish(
         if is_known():
             published()
         elif consensus.leader != NONE:
-            request = MemberAttributesRequest(own, config.name, urls, origin, PROTOCOL_VERSION)
+            request = MemberAttributesRequest(
+                own, config.name, urls, origin, PROTOCOL_VERSION, is_restored
+            )
             try:
                 await consensus.ask(request)
             except errors.ApplyError as error:

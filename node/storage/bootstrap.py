@@ -75,6 +75,11 @@ class MemberIdentity(NamedTuple):
     source: str = ""
     floor: Position = Position()
 
+    @property
+    def is_restored(self) -> bool:
+        """Whether a restore wrote this directory. Members that join inherit only the `source`."""
+        return bool(self.source) and not self.peers
+
     def pack(self) -> bytes:
         return bytes(msgpack.packb(self._asdict()))
 

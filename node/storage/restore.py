@@ -38,17 +38,15 @@ from esker.mvcc.schema import (
     encode_int,
 )
 from esker.mvcc.state import FIRST_REV
-from esker.node.apply.members import former_urls_row, inherited_rows, root_row
+from esker.node.apply.members import past_rows
 from esker.node.apply.schema import (
     ALARM,
     CLUSTER,
     CONF_STATE,
     END,
     FIRST,
-    FORMER_URLS,
     MEMBERS,
     MEMBERS_REMOVED,
-    ROOT,
     TABLES,
 )
 from esker.node.config.load import ConfigError, load
@@ -184,15 +182,11 @@ def drop_cluster_state(environment: lmdb.Environment, tables: Tables) -> None:
             name: dict(read_rows(name, txn.cursor(tables[name]), FIRST, END, 0))
             for name in (ALARM, CLUSTER, MEMBERS, MEMBERS_REMOVED)
         }
-    past = inherited_rows(old[CLUSTER])
-    past[FORMER_URLS] = former_urls_row(old[CLUSTER].get(FORMER_URLS), old[MEMBERS].values())
-    if old[MEMBERS]:
-        past.setdefault(ROOT, root_row(old[MEMBERS]))
     with tables.transaction() as writes:
         for name, rows in old.items():
             writes.write(name, dict.fromkeys(rows))
         writes.write(META, dict.fromkeys((CONSISTENT_INDEX, CONF_STATE)))
-        writes.write(CLUSTER, past)
+        writes.write(CLUSTER, past_rows(old[CLUSTER], old[MEMBERS]))
 
 
 def _bump_revision(environment: lmdb.Environment, tables: Tables, bump: int) -> None:

@@ -209,7 +209,7 @@ def test_new_members_do_not_found_beside_a_running_one(new_cluster: NewCluster) 
         member.start()
     assert [member.wait_exit() for member in new] == [1, 1]
     assert not any(member.data_dir.exists() for member in new)
-    use_settings(new[0], follow(says(new[0], "add it first"), "eskerctl member add", first))
+    use_settings(new[0], follow(says(new[0], "add it first"), "eskerctl member add"))
     new[0].start()
     wait_until("it has a copy", lambda: has_writes(new[0]))
 
@@ -238,7 +238,7 @@ def test_a_new_cluster_is_forced_only_once(filled: Cluster) -> None:
     advice = says(second, "two clusters from the same data")
     del second.flags["force-new-cluster"]
     follow(advice, "mv")
-    use_settings(second, follow(advice, "eskerctl member add", first))
+    use_settings(second, follow(advice, "eskerctl member add"))
     second.start()
     wait_until("it has a copy", lambda: has_writes(second))
 
@@ -341,6 +341,8 @@ def test_members_that_joined_after_the_snapshot_do_not_undo_a_restore(
             member.kill()
         restored = restore_all(new_cluster(0), snapshot, first, "n6", "n7")
     assert_give_way(old, restored)
+    first.stop()  # They know no other member of the new cluster.
+    assert_give_way(old, restored)
 
 
 def test_a_drill_at_the_address_of_a_dead_member_does_not_stop_its_cluster(
@@ -361,8 +363,38 @@ def test_a_drill_at_the_address_of_a_dead_member_does_not_stop_its_cluster(
     # Members that advertise the very loopback address that they listen on would not wait.
     dead.flags["listen-peer-urls"] = dead.peer_url.replace("127.0.0.1", "localhost")
     dead.start()
-    says(dead, "To serve this directory, stop that cluster")
+    assert dead.wait_exit() == 1
     for member in original:
+        member.stop()
+    dead.start()
+    assert dead.wait_exit() == 1
+    advice = says(dead, "from the same data")
+    follow(advice, "mv")
+    dead.flags["initial-cluster"] = re.findall(r"--initial-cluster=(\S+)\. ", advice)[0]
+    original.members.append(dead)
+    wait_whole(original.start())
+
+
+def test_a_copy_can_lend_an_address_to_its_original(
+    filled: Cluster, new_cluster: NewCluster
+) -> None:
+    snapshot, copy = save(filled[0]), new_cluster()
+    for member in copy:
+        restore(member, snapshot, *copy)
+    lender = copy.start()[2]
+    lender.stop()
+    borrower = Member("n4", filled[0].directory.parent / "n4")
+    borrower.peer_url = lender.peer_url
+    add(filled[0], borrower, learner=True)
+    filled.members.append(borrower)
+    borrower.flags = {"initial-cluster": initial_cluster(filled)}
+    borrower.start()
+    wait_until("it has a copy", lambda: has_writes(borrower))
+    filled.members.pop().stop()
+    wait_whole(copy.start())
+    for member in filled:  # A starting member asks all its peers.
+        member.stop()
+        filled.start()
         write(member, "")
 
 
@@ -539,7 +571,7 @@ def test_a_new_voter_waits_for_both_others(filled: Cluster, then: str) -> None:
     survivor.flags["force-new-cluster"] = "true"
     survivor.start()
     survivor.wait_healthy()
-    use_settings(new, follow(advice, "eskerctl member add", survivor))
+    use_settings(new, follow(advice, "eskerctl member add"))
     new.stop()
     new.start()
     wait_until("it has a copy", lambda: has_writes(new))

@@ -77,7 +77,7 @@ def test_two_wiped_members_do_not_found_a_cluster(cluster: Cluster) -> None:
     third.flags["force-new-cluster"] = "true"
     third.start()
     third.wait_healthy()
-    follow(says(waiting, "add it first"), "eskerctl member add", third)
+    follow(says(waiting, "add it first"), "eskerctl member add")
     wait_until("it has a copy", lambda: bool(waiting.client.get(b"k", serializable=True)), 60)
 
 

@@ -197,7 +197,9 @@ def recovered(*numbers: int, **changes: Any) -> Description:
     return replace(state, **{"has_leader": True, "former_urls": sorted(REAL.urls)} | changes)
 
 
-ORIGINAL = replace(REAL, member=N2.ID, has_leader=True, index=1000)
+ORIGINAL = replace(
+    REAL, member=N2.ID, has_leader=True, index=1000, started_at=dict.fromkeys(REAL.urls, 1)
+)
 FIVE = recovered(1, 2, 4, 5, 3, former_urls=[])
 UNUSED = [replace(each, name="") for each in recovered(1, 4, 5, 6, 7).members]
 
@@ -206,7 +208,8 @@ def copied(*numbers: int, **changes: Any) -> Description:
     """A cluster that was restored at these addresses, from a snapshot of REAL that has none."""
     urls = [url(f"n{number}") for number in numbers]
     past = {"former_urls": [], "root": REAL.origin, "restored_urls": urls}
-    return recovered(*numbers, **past | {"cluster": sum(numbers) + 200} | changes)
+    state = recovered(*numbers, **past | {"cluster": sum(numbers) + 200} | changes)
+    return replace(state, started_at=dict.fromkeys(urls, state.origin))
 
 
 @pytest.mark.parametrize(
@@ -222,6 +225,9 @@ def copied(*numbers: int, **changes: Any) -> Description:
             id="from before they joined",
         ),
         pytest.param(copied(4, 5, 3), ORIGINAL, id="on a member that the snapshot lacks"),
+        pytest.param(
+            copied(3, 1, restored_urls=[url("n3")]), ORIGINAL, id="and grown onto another"
+        ),
         pytest.param(copied(6, 7, 3), copied(3, 4, 5, index=1000), id="twice on such a member"),
         pytest.param(recovered(1, 2, cluster=5), FIVE, id="a larger cluster resumes"),
         pytest.param(
@@ -254,7 +260,9 @@ def test_unrelated_clusters_leave_each_other_alone(other: Description) -> None:
     [
         pytest.param(ORIGINAL, copied(4, 5, 3, root=99), id="other data"),
         pytest.param(ORIGINAL, copied(4, 5, 3, restored_urls=[url("n4")]), id="the copy grew"),
-        pytest.param(ORIGINAL, copied(3, 4, 5), id="the original took a dead member's address"),
+        pytest.param(
+            replace(ORIGINAL, started_at={url("n3"): 999}), copied(4, 5, 3), id="the original grew"
+        ),
         pytest.param(
             replace(ORIGINAL, members=[N1, N2, replace(N3, name="")]),
             copied(4, 5, 3),

@@ -106,6 +106,13 @@ def test_snapshots_from_etcd_have_one_root_if_they_list_the_same_members(tmp_pat
     assert 0 != one == same != other
 
 
+def test_a_directory_that_has_not_run_passes_its_past_on(tmp_path: Path) -> None:
+    """As `backup replay` needs, which restores the directory once more."""
+    _, first = restored(unpack("lock-3.6", tmp_path), tmp_path / "first")
+    _, again = restored(tmp_path / "first/member/backend/00000001/data.mdb", tmp_path / "again")
+    assert (again.root, again.former_urls) == (first.root, first.former_urls)
+
+
 def test_bump_revision(tmp_path: Path) -> None:
     """All older revisions are compacted. A member that was restored without the higher revision
     belongs to another cluster.
