@@ -7,7 +7,7 @@ from esker.node.api.messages import ApiMessage
 
 
 class MemberAttributesRequest(ApiMessage):
-    """Publishes a member's name and client URLs at startup. `origin` has the time of that start
+    """Publishes a member's name and client URLs. `origin` has the time of the request
     (`node.apply.members.new_origin`); the first one becomes the cluster's.
 
     `version` is the member's protocol version. `is_restored`: its directory was restored from a

@@ -13,6 +13,7 @@ import builtins
 import hashlib
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from enum import IntEnum
+from typing import TypeVar
 
 import msgspec
 
@@ -50,6 +51,11 @@ from esker.node.apply.schema import (
     member_id_of,
 )
 from esker.raft.core.types import ConfState
+
+T = TypeVar("T")
+
+NOT_STARTED = UINT64_MAX
+"""In place of a time, as by `new_origin`, for something that has not started yet."""
 
 
 class ChangeKind(IntEnum):
@@ -187,8 +193,9 @@ class Members:
       restore at none of them is taken for a copy, and has neither these nor an ancestor.
     - `root`: after any restore, the origin of the first cluster that had the data; see `past_rows`.
     - `restored_urls`: the peer URLs at which restored directories have started.
-    - `started_at`: when the member at each peer URL last published itself, as by `new_origin`.
-      With the previous two, it reveals a recovery on members that joined after the snapshot.
+    - `started_at`: when the member at each peer URL last published itself, as by `new_origin`, or
+      NOT_STARTED if it has been moved there since. An older build records nothing. With the
+      previous two, it reveals a recovery on members that joined after the snapshot.
     - `conf_state`: Raft's configuration, which lists exactly the current members.
 
     A removed member's ID is never reused, and no two members share a URL.
@@ -226,16 +233,14 @@ class Members:
         self._removed = {
             member_id_of(key) for key, _ in backend.range(MEMBERS_REMOVED, FIRST, END, 0)
         }
-        self.cluster_id = self._read_number(CLUSTER_ID)
-        self.origin = self._read_number(ORIGIN)
-        self.ancestor = self._read_number(ANCESTOR)
-        self.former_urls = self._read_urls(FORMER_URLS)
-        self.root = self._read_number(ROOT)
-        self.restored_urls = self._read_urls(RESTORED_URLS)
-        row = backend.get(CLUSTER, STARTED_AT)
-        self.started_at = {} if row is None else _DECODE_TIMES(row)
-        row = backend.get(CLUSTER, VERSIONS)
-        self._versions = {} if row is None else _DECODE_VERSIONS(row)
+        self.cluster_id = self._read(CLUSTER_ID, member_id_of, 0)
+        self.origin = self._read(ORIGIN, member_id_of, 0)
+        self.ancestor = self._read(ANCESTOR, member_id_of, 0)
+        self.former_urls = self._read(FORMER_URLS, _DECODE_URLS, [])
+        self.root = self._read(ROOT, member_id_of, 0)
+        self.restored_urls = self._read(RESTORED_URLS, _DECODE_URLS, [])
+        self.started_at = self._read(STARTED_AT, _DECODE_TIMES, {})
+        self._versions = self._read(VERSIONS, _DECODE_VERSIONS, {})
         repairs = {
             number: backend.get(CLUSTER, REPAIR + id_key(number)) for number in self._members
         }
@@ -313,6 +318,10 @@ class Members:
         member = self._members.get(number)
         return member is not None and not member.isLearner
 
+    def has_moved(self, member: Member) -> bool:
+        """Whether `member` has been given a peer URL since it last published itself."""
+        return any(self.started_at.get(url) == NOT_STARTED for url in member.peerURLs)
+
     def repair_of(self, number: int) -> Repair:
         return self._repairs.get(number) or Repair()
 
@@ -368,6 +377,7 @@ class Members:
         current = self._require(request.ID)
         self._check_urls(request.ID, request.peerURLs)
         self._write(msgspec.structs.replace(current, peerURLs=request.peerURLs))
+        self._put_start(set(request.peerURLs) - set(current.peerURLs), NOT_STARTED)
         self._changed()
         return MembersResponse(listed(self))
 
@@ -380,7 +390,10 @@ class Members:
         versions = {number: known for number, known in self._versions.items() if self.get(number)}
         self._versions = versions | {request.ID: request.version}
         self._backend.put(CLUSTER, VERSIONS, _ENCODE(self._versions))
-        self._put_start(current, request)
+        self._put_start(current.peerURLs, request.origin)
+        if request.is_restored and not current.name:
+            self.restored_urls = sorted({*self.restored_urls, *current.peerURLs})
+            self._backend.put(CLUSTER, RESTORED_URLS, _ENCODE(self.restored_urls))
         if request.origin and not self.origin:
             self.origin = request.origin
             self._backend.put(CLUSTER, ORIGIN, id_key(self.origin))
@@ -420,22 +433,14 @@ class Members:
             self._backend.delete(CLUSTER, REPAIR + id_key(number))
         self._backend.put(MEMBERS_REMOVED, id_key(number), b"")
 
-    def _read_number(self, key: bytes) -> int:
+    def _read(self, key: bytes, decode: Callable[[bytes], T], default: T) -> T:
         row = self._backend.get(CLUSTER, key)
-        return 0 if row is None else member_id_of(row)
+        return default if row is None else decode(row)
 
-    def _read_urls(self, key: bytes) -> builtins.list[str]:
-        row = self._backend.get(CLUSTER, key)
-        return [] if row is None else _DECODE_URLS(row)
-
-    def _put_start(self, member: Member, request: MemberAttributesRequest) -> None:
-        """An older build skips this. That is safe, because a missing time is never evidence."""
-        times = self.started_at | dict.fromkeys(member.peerURLs, request.origin)
+    def _put_start(self, urls: Iterable[str], time: int) -> None:
+        times = self.started_at | dict.fromkeys(urls, time)
         self.started_at = {url: times[url] for url in sorted(times.keys() & urls_of(self.list()))}
         self._backend.put(CLUSTER, STARTED_AT, _ENCODE(self.started_at))
-        if request.is_restored and not member.name:
-            self.restored_urls = sorted({*self.restored_urls, *member.peerURLs})
-            self._backend.put(CLUSTER, RESTORED_URLS, _ENCODE(self.restored_urls))
 
     def _put_past(self, ancestor: int, former_urls: Iterable[str]) -> None:
         self.ancestor, self.former_urls = ancestor, sorted(former_urls)

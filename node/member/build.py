@@ -33,6 +33,7 @@ from esker.node.membership.decision import Decision
 from esker.node.membership.facts import Condition, Directory, Flags, Heard
 from esker.node.membership.lookout import Lookout
 from esker.node.membership.peers import Peers, description_of
+from esker.node.membership.publish import publish
 from esker.node.membership.repair import Repairs
 from esker.node.net.peer_rpc import PeerRpc
 from esker.node.net.peer_sockets import TlsSockets, peer_sockets
@@ -204,8 +205,14 @@ class Builder:
             tls=self._tls,
             shutdown=self._shutdown,
             step_down=step_down,
-            origin=new_origin(seams.wall_clock(), seams.jitter),
-            is_restored=opened.identity.is_restored,
+            publish=partial(
+                publish,
+                config,
+                parts.consensus,
+                replica,
+                new_origin=lambda: new_origin(seams.wall_clock(), seams.jitter),
+                is_restored=opened.identity.is_restored,
+            ),
             tasks=(
                 partial(seams.guard_files, config, opened, self._shutdown.fail),
                 partial(seams.record_times, parts.revision_times),

@@ -181,7 +181,7 @@ class _Lifecycle:
 
     async def _exit(self, directory: Directory, decision: Decision, heard: Heard) -> Exception:
         advice = self._advise(directory, decision, heard)
-        if not self._config.force_new_cluster:  # The files are not a second cluster yet.
+        if not self._config.force_new_cluster:  # With the flag, it exits before it forces anything.
             self._keep_down(decision, advice.text)
         return BootstrapError(advice.text + await asyncio.to_thread(self._salvage, advice))
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from math import inf
 from typing import Any
 
@@ -23,7 +23,6 @@ from esker.node.member.shutdown import Shutdown
 from esker.node.member.step_down import StepDown
 from esker.node.member.waiting import Waiting
 from esker.node.membership.lookout import Lookout
-from esker.node.membership.publish import publish
 from esker.node.net.tls import Tls
 from esker.node.runtime.callbacks import wait_until_true
 from esker.raft.wal.thread import WalThread
@@ -56,12 +55,11 @@ class RunningMember:
         tls: Tls | None,
         shutdown: Shutdown,
         step_down: StepDown,
-        origin: int,
-        is_restored: bool,
+        publish: Callable[[Callable[[], None]], Awaitable[None]],
         tasks: Sequence[Callable[[], Coroutine[Any, Any, None]]],
     ) -> None:
-        """`port` accepts clients, using `tls`. `origin` and `is_restored` are for `publish`.
-        `tasks` run beside those of the parts.
+        """`port` accepts clients, using `tls`. For `publish(published)`, see
+        `node.membership.publish`. `tasks` run beside those of the parts.
         """
         self.parts = parts
         self._wal = wal
@@ -71,8 +69,7 @@ class RunningMember:
         self._tls = tls
         self._shutdown = shutdown
         self._step_down = step_down
-        self._origin = origin
-        self._is_restored = is_restored
+        self._publish = publish
         self._tasks = tasks
         self._published = asyncio.Event()
 
@@ -120,25 +117,17 @@ class RunningMember:
             parts.certificates.run(),
             self.lookout.run(),
             *(task() for task in self._tasks),
-            self._publish(),
+            self._stay_published(),
             self._serve_clients(serving),
             self._sweep(),
         )
 
-    async def _publish(self) -> None:
-        parts, published = self.parts, self._published.set
-        members, own = parts.replica.applier.members, parts.consensus.member_id
+    async def _stay_published(self) -> None:
+        members, own = self.parts.replica.applier.members, self.parts.consensus.member_id
         if self.lookout.is_repair:
             # Its name tells the leader to promote it, which should wait until it has its copy.
             await wait_until_true(lambda: members.get(own) is not None, inf)
-        await publish(
-            parts.config,
-            parts.consensus,
-            parts.replica,
-            self._origin,
-            published,
-            is_restored=self._is_restored,
-        )
+        await self._publish(self._published.set)
 
     async def _sweep(self) -> None:
         while True:

@@ -8,9 +8,7 @@ docs/self-repair.md.
 
 from __future__ import annotations
 
-from math import inf
-
-from esker.node.apply.members import urls_of
+from esker.node.apply.members import NOT_STARTED, urls_of
 from esker.node.membership.peers import Description
 
 
@@ -54,12 +52,13 @@ def _was_restored_over(new: Description, old: Description) -> bool:
     that time. The snapshot need not have listed that member.
 
     An address that either cluster has taken later proves nothing, because addresses are reused.
+    One without a time was taken before an upgrade, so it counts as earlier than any restore.
     """
     if not new.root or new.root != (old.root or old.ancestor or old.origin):
         return False
-    restored_at = new.origin or inf  # It has no origin until it has had a leader.
+    restored_at = new.origin or NOT_STARTED  # It has no origin until it has had a leader.
     taken = urls_of(each for each in old.members if each.name).intersection(new.restored_urls)
-    return any(old.started_at.get(url, inf) < restored_at for url in taken)
+    return any(old.started_at.get(url, 0) < restored_at for url in taken)
 
 
 def _has_left(new: Description, old: Description) -> bool:

@@ -23,15 +23,16 @@ async def publish(
     config: NodeConfig,
     consensus: Consensus,
     replica: Replica,
-    origin: int,
     published: Callable[[], None],
     *,
+    new_origin: Callable[[], int],
     is_restored: bool,
 ) -> None:
-    """Propose this member's attributes whenever the applied ones differ. Never returns.
+    """Propose this member's attributes whenever the applied ones differ, and after its peer URLs
+    have changed. Never returns.
 
-    `published` is called whenever they match. The first member to publish also sets the cluster's
-    origin, to `origin`. `is_restored` is that of `MemberIdentity`.
+    `published` is called whenever they match. `new_origin()` stamps each proposal with its time,
+    and the first stamp becomes the cluster's origin. `is_restored` is that of `MemberIdentity`.
     """
     own, urls = consensus.member_id, list(config.advertise_client_urls)
     members, changed = replica.applier.members, asyncio.Event()
@@ -40,7 +41,7 @@ async def publish(
 
     def is_known() -> bool:
         member = members.get(own)
-        if member is None or not members.origin:
+        if member is None or not members.origin or members.has_moved(member):
             return False
         version = members.versions().get(own, PROTOCOL_VERSION)
         return (member.name, member.clientURLs, version) == (config.name, urls, PROTOCOL_VERSION)
@@ -51,7 +52,7 @@ async def publish(
             published()
         elif consensus.leader != NONE:
             request = MemberAttributesRequest(
-                own, config.name, urls, origin, PROTOCOL_VERSION, is_restored
+                own, config.name, urls, new_origin(), PROTOCOL_VERSION, is_restored
             )
             try:
                 await consensus.ask(request)

@@ -36,7 +36,7 @@ from tests.cluster.operating import (
 )
 from tests.cluster.storage_faults import FAULTS, WRITES, database, read, write
 from tests.cluster.test_auth import CHEAP, switch_on
-from tests.cluster.test_members import add, eventually, newcomer
+from tests.cluster.test_members import add, eventually, move, newcomer
 
 pytestmark = pytest.mark.timeout(180)
 
@@ -325,12 +325,17 @@ def grow_after_a_snapshot(cluster: Cluster) -> Path:
     return snapshot
 
 
-@pytest.mark.parametrize("on", ["n1", "n2", "n2, and again from its own snapshot"])
+@pytest.mark.parametrize(
+    "on", ["n1", "n2", "n2, which has moved", "n2, and again from its own snapshot"]
+)
 def test_members_that_joined_after_the_snapshot_do_not_undo_a_restore(
     new_cluster: NewCluster, on: str
 ) -> None:
     old = new_cluster(1)
     snapshot = grow_after_a_snapshot(old)
+    if "moved" in on:
+        move(old[1], via=old[0])
+        wait_whole(old)
     for member in old:
         member.kill()
     first = old.members.pop(0 if on == "n1" else 1)
@@ -342,6 +347,25 @@ def test_members_that_joined_after_the_snapshot_do_not_undo_a_restore(
         restored = restore_all(new_cluster(0), snapshot, first, "n6", "n7")
     assert_give_way(old, restored)
     first.stop()  # They know no other member of the new cluster.
+    assert_give_way(old, restored)
+
+
+@pytest.mark.parametrize("on", [0, 1], ids=["n1", "n2"])
+def test_a_restore_that_has_grown_outlasts_a_power_failure(
+    new_cluster: NewCluster, on: int
+) -> None:
+    """Old and new members start together, and the snapshot lists only the first."""
+    old, restored = new_cluster(1), new_cluster(0)
+    snapshot = grow_after_a_snapshot(old)
+    for member in old:
+        member.kill()
+    recover(old.members.pop(on), restored, snapshot)
+    for name in ("n4", "n5"):
+        grow(restored, name)
+    for member in restored:
+        member.kill()
+    for member in restored:
+        member.start()
     assert_give_way(old, restored)
 
 

@@ -10,6 +10,7 @@ from esker.node.api import errors
 from esker.node.api.log_messages import MemberAttributesRequest
 from esker.node.api.messages import Member, MemberUpdateRequest
 from esker.node.apply.members import (
+    NOT_STARTED,
     ChangeKind,
     MemberChange,
     Members,
@@ -224,6 +225,18 @@ def test_changes_and_back() -> None:
 def test_bytes_that_are_no_change(context: bytes) -> None:
     with pytest.raises(ValueError, match="malformed membership change"):
         decode_change(context)
+
+
+def test_a_member_has_moved_until_it_publishes_itself_again(members: Members) -> None:
+    number, (old,), new = A_LEARNER.ID, A_LEARNER.peerURLs, "http://new:1"
+    moved = Member(number, peerURLs=[old, new])
+    members.publish(MemberAttributesRequest(number, "l", origin=5))
+    members.update(MemberUpdateRequest(number, moved.peerURLs))
+    assert members.started_at == {old: 5, new: NOT_STARTED}
+    assert members.has_moved(moved)
+    members.publish(MemberAttributesRequest(number, "l", origin=7))
+    assert members.started_at == {old: 7, new: 7}
+    assert not members.has_moved(moved)
 
 
 def test_the_version_is_the_lowest_of_the_started_members(

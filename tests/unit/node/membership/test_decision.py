@@ -15,6 +15,7 @@ import pytest
 from msgspec.structs import replace
 
 from esker.node.api.messages import Member
+from esker.node.apply.members import NOT_STARTED
 from esker.node.config.load import load
 from esker.node.membership.advice import advise
 from esker.node.membership.decision import Action, Decision, Reason, decide, former_peers
@@ -225,6 +226,7 @@ def copied(*numbers: int, **changes: Any) -> Description:
             id="from before they joined",
         ),
         pytest.param(copied(4, 5, 3), ORIGINAL, id="on a member that the snapshot lacks"),
+        pytest.param(copied(4, 5, 3), replace(ORIGINAL, started_at={}), id="after an upgrade"),
         pytest.param(
             copied(3, 1, restored_urls=[url("n3")]), ORIGINAL, id="and grown onto another"
         ),
@@ -262,6 +264,11 @@ def test_unrelated_clusters_leave_each_other_alone(other: Description) -> None:
         pytest.param(ORIGINAL, copied(4, 5, 3, restored_urls=[url("n4")]), id="the copy grew"),
         pytest.param(
             replace(ORIGINAL, started_at={url("n3"): 999}), copied(4, 5, 3), id="the original grew"
+        ),
+        pytest.param(
+            replace(ORIGINAL, started_at={url("n3"): NOT_STARTED}),
+            copied(4, 5, 3),
+            id="a mistaken member update",
         ),
         pytest.param(
             replace(ORIGINAL, members=[N1, N2, replace(N3, name="")]),
