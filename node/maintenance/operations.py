@@ -17,7 +17,7 @@ from esker.mvcc.hash_kv import HashKV
 from esker.mvcc.lmdb.backend import LmdbBackend
 from esker.mvcc.lmdb.view import View
 from esker.node.api import errors
-from esker.node.apply.schema import TABLES
+from esker.node.apply.schema import CLUSTER, STARTED_AT, TABLES, VERSIONS
 from esker.node.maintenance.snapshots import Snapshots
 from esker.node.replication.replica import Replica
 from esker.node.runtime.callbacks import wait_for_callback, wait_for_result
@@ -27,9 +27,9 @@ log = logging.getLogger("esker.maintenance")
 HASHES_MAX = 2
 """Maximum concurrent hashes; further requests wait. Each needs one of LMDB's few reader slots."""
 _HASH_ROWS = 1000
-_OWN_META = (b"consistentIndex", b"confState")
-"""Rows that record this member's position in the log. They can differ between members with equal
-data, so the whole-database hash skips them.
+_OWN_ROWS = {META: (b"consistentIndex", b"confState"), CLUSTER: (STARTED_AT, VERSIONS)}
+"""Rows that record this member's position in the log, or that it may have missed under an older
+build. They can differ between members with equal data, so the whole-database hash skips them.
 """
 
 
@@ -146,7 +146,7 @@ def _hash_tables(view: View) -> int:
         crc = zlib.crc32(table.encode(), crc)
         while rows := view.range(table, start, b"\xff" * 32, _HASH_ROWS):
             for key, value in rows:
-                if table != META or key not in _OWN_META:
+                if key not in _OWN_ROWS.get(table, ()):
                     crc = zlib.crc32(value, zlib.crc32(key, crc))
             start = rows[-1][0] + b"\x00"
     return crc

@@ -20,7 +20,7 @@ from esker.mvcc.lmdb.view import VIEWS_MAX
 from esker.mvcc.store import Store
 from esker.node.api.errors import CopyFailed
 from esker.node.api.status import UNKNOWN, ErrorStatus, status_of
-from esker.node.apply.schema import TABLES
+from esker.node.apply.schema import CLUSTER, ORIGIN, STARTED_AT, TABLES, VERSIONS
 from esker.node.maintenance.operations import MaintenanceOperations
 from esker.node.runtime.histograms import Histograms
 from esker.node.storage.compactor import Compactor
@@ -85,6 +85,16 @@ async def test_defragmentation_frees_the_rows_of_a_running_compaction(bench: Ben
     bench.backend.end_entries(1001, 1)
     await bench.work.defragment()
     assert bench.work.size().size < before / 5
+
+
+async def test_hash_skips_rows_that_an_older_build_does_not_write(bench: Bench) -> None:
+    hashes = []
+    for index, key in enumerate((ORIGIN, STARTED_AT, VERSIONS, b"another"), 1):
+        bench.backend.put(CLUSTER, key, b"row")
+        bench.backend.end_entries(index, 1)
+        await bench.commit()
+        hashes.append(await bench.work.hash())
+    assert hashes[0] == hashes[1] == hashes[2] != hashes[3]
 
 
 async def test_abandoned_hash_leaves_the_commit_to_others(bench: Bench) -> None:
