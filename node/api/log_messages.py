@@ -10,8 +10,7 @@ class MemberAttributesRequest(ApiMessage):
     """Publishes a member's name and client URLs. `origin` has the time of the request
     (`node.apply.members.new_origin`); the first one becomes the cluster's.
 
-    `version` is the member's protocol version. `is_restored`: its directory was restored from a
-    snapshot, rather than filled by a peer.
+    `version` is the member's protocol version.
     """
 
     ID: Uint64 = 0
@@ -19,7 +18,6 @@ class MemberAttributesRequest(ApiMessage):
     clientURLs: list[str] = []
     origin: Uint64 = 0
     version: int = 1
-    is_restored: bool = False
 
 
 class LeaseCheckpoint(ApiMessage, gc=False):

@@ -42,7 +42,7 @@ from esker.node.apply.schema import (
     MEMBERS_REMOVED,
     ORIGIN,
     REPAIR,
-    RESTORED_URLS,
+    RESTORED_AT,
     ROOT,
     STARTED_AT,
     UINT64_MAX,
@@ -192,7 +192,8 @@ class Members:
     - `former_urls`: the peer URLs of the cluster that this one was forced or restored from. A
       restore at none of them is taken for a copy, and has neither these nor an ancestor.
     - `root`: after any restore, the origin of the first cluster that had the data; see `past_rows`.
-    - `restored_urls`: the peer URLs at which restored directories have started.
+    - `restored_at`: after any restore, the peer URLs that it listed. Each has NOT_STARTED until a
+      member publishes itself there, and from then on the origin that the cluster had at that time.
     - `started_at`: when the member at each peer URL last published itself, as by `new_origin`, or
       NOT_STARTED if it has been moved there since. An older build records nothing. With the
       previous two, it reveals a recovery on members that joined after the snapshot.
@@ -212,7 +213,7 @@ class Members:
         self.ancestor = 0
         self.former_urls: builtins.list[str] = []
         self.root = 0
-        self.restored_urls: builtins.list[str] = []
+        self.restored_at: dict[str, int] = {}
         self.started_at: dict[str, int] = {}
         self.conf_state = ConfState()
         self._observers: list[Callable[[], None]] = []
@@ -238,7 +239,7 @@ class Members:
         self.ancestor = self._read(ANCESTOR, member_id_of, 0)
         self.former_urls = self._read(FORMER_URLS, _DECODE_URLS, [])
         self.root = self._read(ROOT, member_id_of, 0)
-        self.restored_urls = self._read(RESTORED_URLS, _DECODE_URLS, [])
+        self.restored_at = self._read(RESTORED_AT, _DECODE_TIMES, {})
         self.started_at = self._read(STARTED_AT, _DECODE_TIMES, {})
         self._versions = self._read(VERSIONS, _DECODE_VERSIONS, {})
         repairs = {
@@ -258,6 +259,8 @@ class Members:
             self._write(member)
         if (self.ancestor or self.former_urls) and not past_at(urls_of(first), self.former_urls):
             self._put_past(0, ())  # It was restored elsewhere, so it is a copy.
+        if source:
+            self._put_restore(urls_of(first), NOT_STARTED)
         self.cluster_id = new_cluster_id(first, token, source)
         self._backend.put(CLUSTER, CLUSTER_ID, id_key(self.cluster_id))
         self.put_conf_state(
@@ -391,12 +394,11 @@ class Members:
         self._versions = versions | {request.ID: request.version}
         self._backend.put(CLUSTER, VERSIONS, _ENCODE(self._versions))
         self._put_start(current.peerURLs, request.origin)
-        if request.is_restored and not current.name:
-            self.restored_urls = sorted({*self.restored_urls, *current.peerURLs})
-            self._backend.put(CLUSTER, RESTORED_URLS, _ENCODE(self.restored_urls))
         if request.origin and not self.origin:
             self.origin = request.origin
             self._backend.put(CLUSTER, ORIGIN, id_key(self.origin))
+        if first := [url for url in current.peerURLs if self.restored_at.get(url) == NOT_STARTED]:
+            self._put_restore(first, self.origin)
         self._changed()
         return MembersResponse(listed(self))
 
@@ -441,6 +443,10 @@ class Members:
         times = self.started_at | dict.fromkeys(urls, time)
         self.started_at = {url: times[url] for url in sorted(times.keys() & urls_of(self.list()))}
         self._backend.put(CLUSTER, STARTED_AT, _ENCODE(self.started_at))
+
+    def _put_restore(self, urls: Iterable[str], time: int) -> None:
+        self.restored_at = self.restored_at | dict.fromkeys(sorted(urls), time)
+        self._backend.put(CLUSTER, RESTORED_AT, _ENCODE(self.restored_at))
 
     def _put_past(self, ancestor: int, former_urls: Iterable[str]) -> None:
         self.ancestor, self.former_urls = ancestor, sorted(former_urls)

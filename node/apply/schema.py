@@ -12,7 +12,7 @@ This lists every row that apply writes. The backend itself adds the applied inde
     cluster           ancestor                the origin of the cluster that it was recovered from
     cluster           formerURLs              that cluster's peer URLs
     cluster           root                    the origin of the first cluster that had its data
-    cluster           restoredURLs            where restored directories have started: peer URLs
+    cluster           restoredAt              when it was restored, by the peer URLs of the restore
     cluster           startedAt               when a member last published itself, by peer URL
     cluster           versions                the published protocol versions, by member ID
     cluster           lineage                 the marks of the latest terms; see lineage.py
@@ -68,7 +68,7 @@ ORIGIN = b"origin"
 ANCESTOR = b"ancestor"
 FORMER_URLS = b"formerURLs"
 ROOT = b"root"
-RESTORED_URLS = b"restoredURLs"
+RESTORED_AT = b"restoredAt"
 STARTED_AT = b"startedAt"
 VERSIONS = b"versions"
 LINEAGE = b"lineage"

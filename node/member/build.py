@@ -211,7 +211,6 @@ class Builder:
                 parts.consensus,
                 replica,
                 new_origin=lambda: new_origin(seams.wall_clock(), seams.jitter),
-                is_restored=opened.identity.is_restored,
             ),
             tasks=(
                 partial(seams.guard_files, config, opened, self._shutdown.fail),

@@ -8,7 +8,7 @@ docs/self-repair.md.
 
 from __future__ import annotations
 
-from esker.node.apply.members import NOT_STARTED, urls_of
+from esker.node.apply.members import urls_of
 from esker.node.membership.peers import Description
 
 
@@ -56,9 +56,8 @@ def _was_restored_over(new: Description, old: Description) -> bool:
     """
     if not new.root or new.root != (old.root or old.ancestor or old.origin):
         return False
-    restored_at = new.origin or NOT_STARTED  # It has no origin until it has had a leader.
-    taken = urls_of(each for each in old.members if each.name).intersection(new.restored_urls)
-    return any(old.started_at.get(url, 0) < restored_at for url in taken)
+    taken = urls_of(each for each in old.members if each.name).intersection(new.restored_at)
+    return any(old.started_at.get(url, 0) < new.restored_at[url] for url in taken)
 
 
 def _has_left(new: Description, old: Description) -> bool:

@@ -20,7 +20,7 @@ import msgspec
 from esker.node.api.errors import ApplyError
 from esker.node.api.messages import Member
 from esker.node.apply.lineage import Lineage, Summary, conflict
-from esker.node.apply.members import Members, listed, past_at, urls_of
+from esker.node.apply.members import NOT_STARTED, Members, listed, past_at, urls_of
 from esker.node.config.peer_urls import check_peer_urls
 from esker.node.replication.replica import Replica
 from esker.node.storage.bootstrap import MemberIdentity
@@ -41,8 +41,8 @@ class Description(msgspec.Struct):
     - `founds`: if its directory is empty, the ID of the cluster that its flags describe.
     - `new_id`, `replaces`: it asks the leader to replace one member ID with the other.
     - `to`: in a probe, the member whose peer URL the sender has dialed.
-    - `former_urls` and the fields after it: its cluster's past; see `Members`. A restored member
-      counts its own URLs among `restored_urls` before it has published itself.
+    - `former_urls` and the fields after it: its cluster's past; see `Members`. `restored_at` has
+      only the URLs at which a member has started, which includes the sender's own.
     """
 
     index: int
@@ -67,7 +67,7 @@ class Description(msgspec.Struct):
     former_urls: list[str] = []
     ancestor: int = 0
     root: int = 0
-    restored_urls: list[str] = []
+    restored_at: dict[str, int] = {}
     started_at: dict[str, int] = {}
 
     @property
@@ -90,7 +90,11 @@ def description_of(
 ) -> Description:
     applier, members = replica.applier, replica.applier.members
     own = members.get(identity.member_id)
-    arriving = own.peerURLs if own and not own.name and identity.is_restored else []
+    restored_at = {
+        url: min(time, members.origin or NOT_STARTED)
+        for url, time in members.restored_at.items()
+        if time != NOT_STARTED or (own is not None and url in own.peerURLs)
+    }
     return Description(
         replica.applied_index,
         listed(members),
@@ -109,7 +113,7 @@ def description_of(
         former_urls=members.former_urls,
         ancestor=members.ancestor,
         root=members.root,
-        restored_urls=members.restored_urls + arriving,
+        restored_at=restored_at,
         started_at=members.started_at,
     )
 

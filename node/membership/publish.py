@@ -26,13 +26,12 @@ async def publish(
     published: Callable[[], None],
     *,
     new_origin: Callable[[], int],
-    is_restored: bool,
 ) -> None:
     """Propose this member's attributes whenever the applied ones differ, and after its peer URLs
     have changed. Never returns.
 
     `published` is called whenever they match. `new_origin()` stamps each proposal with its time,
-    and the first stamp becomes the cluster's origin. `is_restored` is that of `MemberIdentity`.
+    and the first stamp becomes the cluster's origin.
     """
     own, urls = consensus.member_id, list(config.advertise_client_urls)
     members, changed = replica.applier.members, asyncio.Event()
@@ -52,7 +51,7 @@ async def publish(
             published()
         elif consensus.leader != NONE:
             request = MemberAttributesRequest(
-                own, config.name, urls, new_origin(), PROTOCOL_VERSION, is_restored
+                own, config.name, urls, new_origin(), PROTOCOL_VERSION
             )
             try:
                 await consensus.ask(request)

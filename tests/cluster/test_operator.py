@@ -350,6 +350,24 @@ def test_members_that_joined_after_the_snapshot_do_not_undo_a_restore(
     assert_give_way(old, restored)
 
 
+def test_a_restore_is_a_recovery_if_an_empty_member_takes_the_old_address(
+    new_cluster: NewCluster,
+) -> None:
+    old, restored = new_cluster(1), new_cluster(2)
+    snapshot = grow_after_a_snapshot(old)
+    for member in old:
+        member.kill()
+    empty = old.members.pop()
+    empty.wipe()
+    restored.members.append(empty)
+    for member in restored:
+        member.flags = {"initial-cluster": initial_cluster(restored)}
+    for member in restored.members[:2]:
+        restore(member, snapshot, *restored)
+    wait_whole(restored.start())
+    assert_give_way(old, restored)
+
+
 @pytest.mark.parametrize("on", [0, 1], ids=["n1", "n2"])
 def test_a_restore_that_has_grown_outlasts_a_power_failure(
     new_cluster: NewCluster, on: int
@@ -399,8 +417,9 @@ def test_a_drill_at_the_address_of_a_dead_member_does_not_stop_its_cluster(
     wait_whole(original.start())
 
 
+@pytest.mark.parametrize("then", ["restarted", "forced"])
 def test_a_copy_can_lend_an_address_to_its_original(
-    filled: Cluster, new_cluster: NewCluster
+    filled: Cluster, new_cluster: NewCluster, then: str
 ) -> None:
     snapshot, copy = save(filled[0]), new_cluster()
     for member in copy:
@@ -410,16 +429,26 @@ def test_a_copy_can_lend_an_address_to_its_original(
     borrower = Member("n4", filled[0].directory.parent / "n4")
     borrower.peer_url = lender.peer_url
     add(filled[0], borrower, learner=True)
-    filled.members.append(borrower)
-    borrower.flags = {"initial-cluster": initial_cluster(filled)}
+    new_cluster(0).members.append(borrower)  # A learner is never healthy, so it is kept apart.
+    borrower.flags = {"initial-cluster": initial_cluster([*filled, borrower])}
     borrower.start()
     wait_until("it has a copy", lambda: has_writes(borrower))
-    filled.members.pop().stop()
+    borrower.stop()
+    if then == "forced":
+        for member in copy:
+            member.stop()
+        survivor, copy = copy.members.pop(0), new_cluster(0)
+        recover(survivor, copy, None)
+        grow(copy, "n5")
+        borrower.start()
+        wait_until("it is back", lambda: has_writes(borrower))
     wait_whole(copy.start())
-    for member in filled:  # A starting member asks all its peers.
+    for member in [*copy, *filled]:  # A starting member asks all its peers, and the former ones.
         member.stop()
+        copy.start()
         filled.start()
         write(member, "")
+    assert all(member.running for member in [*copy, *filled])
 
 
 def test_the_latest_recovery_outlasts_all_earlier_clusters(

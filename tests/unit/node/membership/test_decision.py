@@ -205,12 +205,15 @@ FIVE = recovered(1, 2, 4, 5, 3, former_urls=[])
 UNUSED = [replace(each, name="") for each in recovered(1, 4, 5, 6, 7).members]
 
 
-def copied(*numbers: int, **changes: Any) -> Description:
-    """A cluster that was restored at these addresses, from a snapshot of REAL that has none."""
+def copied(*numbers: int, grown_by: int = 0, **changes: Any) -> Description:
+    """A cluster that was restored at these addresses, from a snapshot of REAL that has none.
+    The last `grown_by` of them were added later.
+    """
     urls = [url(f"n{number}") for number in numbers]
-    past = {"former_urls": [], "root": REAL.origin, "restored_urls": urls}
+    past = {"former_urls": [], "root": REAL.origin}
     state = recovered(*numbers, **past | {"cluster": sum(numbers) + 200} | changes)
-    return replace(state, started_at=dict.fromkeys(urls, state.origin))
+    restored_at = dict.fromkeys(urls[: len(urls) - grown_by], state.origin)
+    return replace(state, started_at=dict.fromkeys(urls, state.origin), restored_at=restored_at)
 
 
 @pytest.mark.parametrize(
@@ -227,9 +230,7 @@ def copied(*numbers: int, **changes: Any) -> Description:
         ),
         pytest.param(copied(4, 5, 3), ORIGINAL, id="on a member that the snapshot lacks"),
         pytest.param(copied(4, 5, 3), replace(ORIGINAL, started_at={}), id="after an upgrade"),
-        pytest.param(
-            copied(3, 1, restored_urls=[url("n3")]), ORIGINAL, id="and grown onto another"
-        ),
+        pytest.param(copied(3, 1, grown_by=1), ORIGINAL, id="and grown onto another"),
         pytest.param(copied(6, 7, 3), copied(3, 4, 5, index=1000), id="twice on such a member"),
         pytest.param(recovered(1, 2, cluster=5), FIVE, id="a larger cluster resumes"),
         pytest.param(
@@ -261,9 +262,14 @@ def test_unrelated_clusters_leave_each_other_alone(other: Description) -> None:
     ("original", "copy"),
     [
         pytest.param(ORIGINAL, copied(4, 5, 3, root=99), id="other data"),
-        pytest.param(ORIGINAL, copied(4, 5, 3, restored_urls=[url("n4")]), id="the copy grew"),
+        pytest.param(ORIGINAL, copied(4, 5, 3, grown_by=2), id="the copy grew"),
         pytest.param(
             replace(ORIGINAL, started_at={url("n3"): 999}), copied(4, 5, 3), id="the original grew"
+        ),
+        pytest.param(
+            replace(ORIGINAL, started_at={url("n3"): 999}),
+            replace(copied(4, 5, 3), origin=2000),
+            id="and the copy was forced",
         ),
         pytest.param(
             replace(ORIGINAL, started_at={url("n3"): NOT_STARTED}),
