@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from esker.node.api.fields import Header, Json
-from esker.node.api.messages import ApiMessage
+from esker.node.api.messages import ApiMessage, Response
 
 
 class DescribeRequest(ApiMessage):
@@ -26,14 +26,14 @@ class DescribeResponse(ApiMessage):
     description: Json = b""
 
 
-class TopResponse(ApiMessage):
+class TopResponse(Response):
     """`report` is a `node.activity.report.Report`. The header has no revision."""
 
     revision: Header = 0
     report: Json = b""
 
 
-class TimesResponse(ApiMessage):
+class TimesResponse(Response):
     """`times` has `now`, the member's clock, and `samples` (see `timeline.py`), in Unix seconds."""
 
     revision: Header = 0

@@ -79,6 +79,8 @@ def fields_of(message: Any) -> tuple[Field, ...]:
     names = message._fields if issubclass(message, tuple) else message.__struct_fields__
     fields: list[Field] = []
     for name in names:
+        if name == "header":  # On the wire, `Response.header` and `revision` are one field.
+            continue
         number = fields[-1].number + 1 if fields else 1
         fields.append(_field(name, number, hints[name]))
     return tuple(fields)

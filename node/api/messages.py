@@ -31,14 +31,23 @@ class EmptyMessage(ApiMessage):
     """A request or a response without fields."""
 
 
-class ResponseHeader(ApiMessage):
+class ResponseHeader(msgspec.Struct, omit_defaults=True, frozen=True, gc=False):
     cluster_id: Uint64 = 0
     member_id: Uint64 = 0
     revision: int = 0
     raft_term: Uint64 = 0
 
 
-class RevisionResponse(ApiMessage, gc=False):
+class Response(ApiMessage, kw_only=True):
+    """The base class of responses that have a header.
+
+    Only the client sets `header`, to the one that it received. A member sets just `revision`.
+    """
+
+    header: ResponseHeader = ResponseHeader()
+
+
+class RevisionResponse(Response, gc=False):
     """A response that has only a header."""
 
     revision: Header
@@ -63,7 +72,7 @@ class RangeRequest(ApiMessage, gc=False):
     max_create_revision: int = 0
 
 
-class RangeResponse(ApiMessage):
+class RangeResponse(Response):
     revision: Header
     kvs: Sequence[KeyValue] = []
     more: bool = False
@@ -87,7 +96,7 @@ class PutRequest(ApiMessage, gc=False):
     ignore_lease: bool = False
 
 
-class PutResponse(ApiMessage, gc=False):
+class PutResponse(Response, gc=False):
     revision: Header
     prev_kv: KeyValue | None = None
 
@@ -98,7 +107,7 @@ class DeleteRangeRequest(ApiMessage, gc=False):
     prev_kv: bool = False
 
 
-class DeleteRangeResponse(ApiMessage):
+class DeleteRangeResponse(Response):
     revision: Header
     deleted: int = 0
     prev_kvs: list[KeyValue] = []
@@ -161,7 +170,7 @@ class ResponseOp(ApiMessage):
     response_txn: OneOf[TxnResponse | None] = None
 
 
-class TxnResponse(ApiMessage):
+class TxnResponse(Response):
     """`responses` has one entry per executed operation, with the revision that it saw."""
 
     revision: Header
@@ -213,7 +222,7 @@ class WatchRequest(ApiMessage):
     progress_request: OneOf[EmptyMessage | None] = None
 
 
-class WatchResponse(ApiMessage):
+class WatchResponse(Response):
     revision: Header
     watch_id: int = 0
     created: bool = False
@@ -236,7 +245,7 @@ class LeaseGrantRequest(ApiMessage, gc=False):
     ID: int = 0
 
 
-class LeaseGrantResponse(ApiMessage):
+class LeaseGrantResponse(Response):
     revision: Header
     ID: int
     TTL: int
@@ -254,7 +263,7 @@ class LeaseKeepAliveRequest(ApiMessage):
     ID: int = 0
 
 
-class LeaseKeepAliveResponse(ApiMessage):
+class LeaseKeepAliveResponse(Response):
     """`TTL` is 0 if the lease does not exist or has expired."""
 
     revision: Header
@@ -267,7 +276,7 @@ class LeaseTimeToLiveRequest(ApiMessage):
     keys: bool = False
 
 
-class LeaseTimeToLiveResponse(ApiMessage):
+class LeaseTimeToLiveResponse(Response):
     """`TTL` is -1 when the lease does not exist. `keys` are in no particular order."""
 
     revision: Header
@@ -281,7 +290,7 @@ class LeaseStatus(ApiMessage, gc=False):
     ID: int
 
 
-class LeaseLeasesResponse(ApiMessage):
+class LeaseLeasesResponse(Response):
     """All lease IDs, in order of expiry."""
 
     revision: Header
@@ -305,7 +314,7 @@ class MemberListRequest(ApiMessage):
     linearizable: bool = False
 
 
-class MemberListResponse(ApiMessage):
+class MemberListResponse(Response):
     """All members, ordered by ID. Headers of the Cluster service have no revision."""
 
     revision: Header = 0
@@ -317,7 +326,7 @@ class MemberAddRequest(ApiMessage):
     isLearner: bool = False
 
 
-class MemberAddResponse(ApiMessage):
+class MemberAddResponse(Response):
     """`member` is the new member, and `members` is the full list."""
 
     revision: Header = 0
@@ -370,7 +379,7 @@ class AlarmMember(msgspec.Struct, omit_defaults=True, frozen=True, order=True):
     alarm: Annotated[int, AlarmType]
 
 
-class AlarmResponse(ApiMessage):
+class AlarmResponse(Response):
     revision: Header
     alarms: list[AlarmMember] = []
 
@@ -380,8 +389,11 @@ class DowngradeInfo(msgspec.Struct, omit_defaults=True, frozen=True):
     targetVersion: str = ""
 
 
-class StatusResponse(ApiMessage):
-    """Sizes are in bytes. `leader` is 0 if the member has no leader."""
+class StatusResponse(Response):
+    """Sizes are in bytes. `leader` is 0 if the member has no leader.
+
+    Before 3.6, etcd sends no `storageVersion`, `dbSizeQuota` or `downgradeInfo`.
+    """
 
     revision: Header
     version: str
@@ -395,7 +407,7 @@ class StatusResponse(ApiMessage):
     isLearner: bool
     storageVersion: str
     dbSizeQuota: int
-    downgradeInfo: DowngradeInfo = DowngradeInfo()
+    downgradeInfo: DowngradeInfo | None = None
 
 
 class MemberRequest(ApiMessage):
@@ -404,7 +416,7 @@ class MemberRequest(ApiMessage):
     ID: Uint64 = 0
 
 
-class HashResponse(ApiMessage):
+class HashResponse(Response):
     revision: Header
     hash: Uint32
 
@@ -413,7 +425,7 @@ class HashKVRequest(ApiMessage):
     revision: int = 0
 
 
-class HashKVResponse(ApiMessage):
+class HashKVResponse(Response):
     revision: Header
     hash: Uint32
     compact_revision: int
@@ -437,7 +449,7 @@ class DowngradeRequest(ApiMessage, gc=False):
     version: str = ""
 
 
-class DowngradeResponse(ApiMessage):
+class DowngradeResponse(Response):
     """`version` is the cluster version, filled in by the responding member."""
 
     revision: Header
@@ -467,7 +479,7 @@ class QuotaRequest(ApiMessage, gc=False):
     quota: int = 0
 
 
-class QuotaResponse(ApiMessage):
+class QuotaResponse(Response):
     """The responding member's quota, in bytes. `replicated` means that it was set cluster-wide."""
 
     revision: Header
@@ -488,7 +500,7 @@ class SpaceRequest(ApiMessage, gc=False):
     fresh: bool = False
 
 
-class SpaceResponse(ApiMessage):
+class SpaceResponse(Response):
     """`report` is the JSON that `eskerctl space -w json` prints. While the analysis runs it is
     empty, and `percent` shows the progress.
     """
@@ -515,7 +527,7 @@ class AuthenticateRequest(_WithPassword):
     pass
 
 
-class AuthenticateResponse(ApiMessage):
+class AuthenticateResponse(Response):
     revision: Header
     token: str
 
@@ -528,7 +540,7 @@ class AuthDisableRequest(ApiMessage, gc=False):
     pass
 
 
-class AuthStatusResponse(ApiMessage):
+class AuthStatusResponse(Response):
     revision: Header
     enabled: bool
     authRevision: Uint64
@@ -551,12 +563,12 @@ class AuthUserGetRequest(ApiMessage):
     name: str = ""
 
 
-class AuthUserGetResponse(ApiMessage):
+class AuthUserGetResponse(Response):
     revision: Header
     roles: list[str] = []
 
 
-class AuthUserListResponse(ApiMessage):
+class AuthUserListResponse(Response):
     revision: Header
     users: list[str] = []
 
@@ -599,12 +611,12 @@ class AuthRoleGetRequest(ApiMessage):
     role: str = ""
 
 
-class AuthRoleGetResponse(ApiMessage):
+class AuthRoleGetResponse(Response):
     revision: Header
     perm: list[Permission] = []
 
 
-class AuthRoleListResponse(ApiMessage):
+class AuthRoleListResponse(Response):
     revision: Header
     roles: list[str] = []
 
@@ -632,7 +644,7 @@ class LockRequest(ApiMessage):
     lease: int = 0
 
 
-class LockResponse(ApiMessage):
+class LockResponse(Response):
     revision: Header
     key: bytes
 
@@ -656,7 +668,7 @@ class CampaignRequest(ApiMessage):
     value: bytes = b""
 
 
-class CampaignResponse(ApiMessage):
+class CampaignResponse(Response):
     revision: Header
     leader: LeaderKey
 
@@ -676,7 +688,7 @@ class LeaderRequest(ApiMessage):
     name: bytes = b""
 
 
-class LeaderResponse(ApiMessage):
+class LeaderResponse(Response):
     revision: Header
     kv: KeyValue
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Annotated
 
 from esker.node.api.fields import Header
-from esker.node.api.messages import ApiMessage, QuotaAction
+from esker.node.api.messages import ApiMessage, QuotaAction, Response
 
 
 class PrefixQuotaRequest(ApiMessage, gc=False):
@@ -30,7 +30,7 @@ class PrefixUsage(ApiMessage, gc=False):
     counting: bool = False
 
 
-class PrefixQuotaResponse(ApiMessage):
+class PrefixQuotaResponse(Response):
     """All prefix quotas, sorted by prefix."""
 
     revision: Header

@@ -204,7 +204,7 @@ def test_names_numbers_and_types_match_etcd() -> None:
         for module in (messages, console_messages, quota_messages)
         for name, cls in vars(module).items()
         if inspect.isclass(cls) and issubclass(cls, messages.msgspec.Struct | Event)
-        if not name.startswith("_") and name != "ApiMessage"
+        if not name.startswith("_") and name not in ("ApiMessage", "Response")
     }
     assert {KeyValue, Event} <= set(defined.values())
     assert {name: set(map(described, fields_of(cls))) for name, cls in defined.items()} == rows(
