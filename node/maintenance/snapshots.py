@@ -18,7 +18,6 @@ import os
 import shutil
 import sys
 import tempfile
-from asyncio.subprocess import DEVNULL, PIPE
 from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from typing import BinaryIO
@@ -27,7 +26,7 @@ from esker.mvcc.errors import BackendFailed, CorruptionError
 from esker.mvcc.lmdb.backend import LmdbBackend
 from esker.node.api.errors import CopyFailed, TooManyRequests
 from esker.node.runtime.callbacks import wait_for_callback
-from esker.node.runtime.interpreter import environment
+from esker.node.runtime.children import run_child
 from esker.node.runtime.sizes import human_bytes
 
 log = logging.getLogger("esker.maintenance")
@@ -40,7 +39,6 @@ DAMAGED = 3
 """The converter's exit status if the copy is damaged."""
 
 _CONVERTER = (sys.executable, "-P", "-m", "esker.node.maintenance.converter")
-_REASON_MAX = 500
 
 
 class Snapshots:
@@ -107,27 +105,12 @@ class Snapshots:
 
     async def _convert(self, copy: BinaryIO, file: BinaryIO) -> None:
         descriptors = copy.fileno(), file.fileno()
-        process = await asyncio.create_subprocess_exec(
-            *_CONVERTER,
-            *map(str, (os.getpid(), *descriptors)),
-            env=environment(),
-            pass_fds=descriptors,
-            stdin=DEVNULL,
-            stdout=DEVNULL,
-            stderr=PIPE,
-        )
-        try:
-            _, stderr = await process.communicate()
-        finally:
-            if process.returncode is None:
-                process.kill()
-                await process.wait()
-        reason = stderr.decode(errors="replace").strip()[-_REASON_MAX:]
-        if process.returncode == DAMAGED:
-            raise self._backend.damaged(f"in a copy of it, {reason}")
-        if process.returncode:
-            reason = reason or f"exit status {process.returncode}"
-            raise OSError(f"cannot convert the snapshot: {reason}")
+        command = *_CONVERTER, *map(str, (os.getpid(), *descriptors))
+        ended = await run_child(command, pass_fds=descriptors)
+        if ended.status == DAMAGED:
+            raise self._backend.damaged(f"in a copy of it, {ended.reason}")
+        if ended.status:
+            raise OSError(f"cannot convert the snapshot: {ended.reason}")
 
 
 async def _in_thread(work: Callable[[], None]) -> None:

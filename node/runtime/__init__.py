@@ -3,6 +3,7 @@
 scheduler, callbacks   share the event loop, and bridge callbacks to coroutines
 logs, log_rotation     log formats and log files
 process, interpreter   resource limits, and GC and GIL tuning
+children               child processes for CPU-bound work
 failpoint              crash and delay injection for tests
 systemd                readiness notification
 """

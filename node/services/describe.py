@@ -9,14 +9,13 @@ from __future__ import annotations
 
 import asyncio
 import sys
-from asyncio.subprocess import PIPE
 
 import msgspec
 
 from esker.node.api.console_messages import DescribeRequest, DescribeResponse
 from esker.node.api.errors import AnalysisFailed, InvalidArgument, TooManyRequests
 from esker.node.apply.requests import Caller
-from esker.node.runtime.interpreter import environment
+from esker.node.runtime.children import run_child
 
 COMMAND = (sys.executable, "-P", "-m", "esker.objects")
 VALUES_MAX = 32
@@ -24,7 +23,6 @@ VALUES_MAX = 32
 CALLS_MAX = 8
 """Calls that may be running or waiting."""
 DECODE_SECONDS = 20.0
-_REASON_MAX = 500
 
 
 class DescribeService:
@@ -53,16 +51,8 @@ class DescribeService:
 
 
 async def _decode(request: DescribeRequest) -> bytes:
-    process = await asyncio.create_subprocess_exec(
-        *COMMAND, env=environment(), stdin=PIPE, stdout=PIPE, stderr=PIPE
-    )
-    try:
-        arguments = msgspec.msgpack.encode((request.key, request.values, request.reveal))
-        output, errors = await process.communicate(arguments)
-    finally:
-        if process.returncode is None:
-            process.kill()
-            await process.wait()
-    if process.returncode:
-        raise AnalysisFailed(f"decoding failed: {errors[-_REASON_MAX:].decode(errors='replace')}")
-    return output
+    arguments = msgspec.msgpack.encode((request.key, request.values, request.reveal))
+    ended = await run_child(COMMAND, stdin=arguments)
+    if ended.status:
+        raise AnalysisFailed(f"decoding failed: {ended.reason}")
+    return ended.stdout

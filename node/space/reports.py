@@ -13,15 +13,15 @@ from __future__ import annotations
 import asyncio
 import json
 import os
+import re
 import sys
-from asyncio.subprocess import DEVNULL, PIPE, Process
 from collections.abc import Callable, Mapping
 
 from esker.mvcc.lmdb.backend import LmdbBackend
 from esker.mvcc.store import Store
 from esker.node.api.errors import AnalysisFailed, TooManyRequests
 from esker.node.runtime.callbacks import wait_for_callback
-from esker.node.runtime.interpreter import environment
+from esker.node.runtime.children import run_child
 
 CACHE_SECONDS = 30.0
 """How long a report is cached. Each analysis uses a core for seconds, and several people may be
@@ -31,9 +31,6 @@ WAITING_MAX = 8
 """Maximum queued analyses. They run one at a time."""
 PROGRESS_SECONDS = 1.0
 """A client that asks for progress gets a response within this time."""
-
-_READ_BYTES = 1 << 16
-_REASON_MAX = 500
 
 
 class Analysis:
@@ -51,6 +48,11 @@ class Analysis:
         self.ended = asyncio.Event()
         self.ended_at: float | None = None
         self.cleanups = (0, 0)
+
+    def read_progress(self, output: bytes) -> None:
+        """Take a chunk of the analyzer's output: lines with a percentage, and then the report."""
+        if found := re.search(rb"^(\d+)\n\Z", output, re.MULTILINE):
+            self.percent = int(found[1])
 
 
 class SpaceReports:
@@ -131,34 +133,11 @@ class SpaceReports:
     async def _analyze(self, prefix: bytes, analysis: Analysis) -> bytes | AnalysisFailed:
         command = (sys.executable, "-P", "-m", "esker.analyzer", self._data_dir, prefix.hex())
         try:
-            process = await asyncio.create_subprocess_exec(
-                *command,
-                json.dumps(self._settings()),
-                env=environment(),
-                stdin=DEVNULL,
-                stdout=PIPE,
-                stderr=PIPE,
+            ended = await run_child(
+                (*command, json.dumps(self._settings())), on_output=analysis.read_progress
             )
         except OSError as error:
             return AnalysisFailed(f"cannot start the analyzer: {error.strerror}")
-        try:
-            return await _output(process, analysis)
-        finally:
-            if process.returncode is None:
-                process.kill()
-                await process.wait()
-
-
-async def _output(process: Process, analysis: Analysis) -> bytes | AnalysisFailed:
-    """Read the progress and the report."""
-    assert process.stdout is not None and process.stderr is not None
-    output = b""
-    while data := await process.stdout.read(_READ_BYTES):
-        output += data
-        numbers, report, _ = output.partition(b"{")
-        if numbers and not report:
-            analysis.percent = int(numbers.split()[-1])
-    stderr = (await process.stderr.read()).decode(errors="replace").strip()
-    if await process.wait():
-        return AnalysisFailed(f"database analysis failed: {stderr[-_REASON_MAX:]}")
-    return output[output.index(b"{") :].rstrip()
+        if ended.status:
+            return AnalysisFailed(f"database analysis failed: {ended.reason}")
+        return ended.stdout[ended.stdout.index(b"{") :].rstrip()

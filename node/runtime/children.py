@@ -1,0 +1,62 @@
+"""Runs work that takes seconds of CPU time in a child process.
+
+In a thread, pure Python would compete with the event loop, and so with Raft, for the GIL.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from asyncio.subprocess import PIPE
+from collections.abc import Callable, Sequence
+from typing import NamedTuple
+
+from esker.node.runtime.interpreter import environment
+
+_READ_BYTES = 1 << 16
+_REASON_MAX = 500
+
+
+class Exit(NamedTuple):
+    """How a child ended. `reason` is the end of its stderr, or its status if it wrote nothing."""
+
+    status: int
+    stdout: bytes
+    reason: str
+
+
+async def run_child(
+    command: Sequence[str],
+    *,
+    stdin: bytes = b"",
+    pass_fds: Sequence[int] = (),
+    on_output: Callable[[bytes], None] = lambda chunk: None,
+) -> Exit:
+    """Run `command` to its end, or kill it if the task is canceled. `on_output` gets each chunk of
+    stdout as it arrives. Raises OSError if the child cannot be started.
+    """
+    process = await asyncio.create_subprocess_exec(
+        *command, env=environment(), pass_fds=pass_fds, stdin=PIPE, stdout=PIPE, stderr=PIPE
+    )
+    assert process.stdin and process.stdout and process.stderr
+    try:
+        if not process.stdin.is_closing():  # uvloop raises if the child has already exited.
+            process.stdin.write(stdin)
+        process.stdin.close()
+        stdout, stderr = await asyncio.gather(
+            _read_all(process.stdout, on_output), process.stderr.read()
+        )
+        status = await process.wait()
+    finally:
+        if process.returncode is None:
+            process.kill()
+            await process.wait()
+    reason = stderr.decode(errors="replace").strip()[-_REASON_MAX:]
+    return Exit(status, stdout, reason or f"exit status {status}")
+
+
+async def _read_all(stream: asyncio.StreamReader, on_chunk: Callable[[bytes], None]) -> bytes:
+    chunks = []
+    while chunk := await stream.read(_READ_BYTES):
+        on_chunk(chunk)
+        chunks.append(chunk)
+    return b"".join(chunks)
