@@ -19,7 +19,6 @@ from esker.analyzer.findings import (
     FileFacts,
     Finding,
     counted,
-    duration,
 )
 from esker.analyzer.groups import Group, Habit, combined, find_groups, objects_in, shape
 from esker.analyzer.kubernetes import HELM, ObjectFacts, pile_remedy, plural
@@ -27,6 +26,7 @@ from esker.analyzer.prefixes import Keys
 from esker.analyzer.rewrites import Flapping, Rewrites
 from esker.analyzer.samples import Samples
 from esker.analyzer.wording import application_hint, origins, subject
+from esker.node.runtime.durations import human_duration
 from esker.node.runtime.sizes import human_bytes
 from esker.objects.changes import listed
 
@@ -194,7 +194,7 @@ class Judge:
             return None
         return Finding(
             Cause.LEASED,
-            f"{subject(group)} are kept alive by leases with a TTL of {duration(median)}.",
+            f"{subject(group)} are kept alive by leases with a TTL of {human_duration(median)}.",
             "Grant leases with a TTL of seconds or minutes, and have the client keep them alive.",
             [self._live(group)],
         )

@@ -8,6 +8,8 @@ from typing import NamedTuple
 
 import msgspec
 
+from esker.node.runtime.durations import human_duration
+
 NEAR_QUOTA_SHARE = 0.8
 NO_ACTION = "No action is needed."
 DELETE_OR_RAISE = "Delete what is not needed, or raise the quota."
@@ -119,11 +121,4 @@ def counted(number: int, noun: str, plural: str = "") -> str:
     return f"{number:,} {noun if number == 1 else plural or noun + 's'}"
 
 
-def duration(seconds: int) -> str:
-    """
-    >>> duration(90), duration(30_000), duration(31_536_000)
-    ('90 seconds', '8 hours', '365 days')
-    """
-    units = ("day", 86_400), ("hour", 3_600), ("minute", 60)
-    unit, size = next((each for each in units if seconds >= 2 * each[1]), ("second", 1))
-    return counted(round(seconds / size), unit)
+duration = human_duration

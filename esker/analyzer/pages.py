@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from esker.analyzer.findings import NO_ACTION, Cause, FileFacts, Finding, duration
+from esker.analyzer.findings import NO_ACTION, Cause, FileFacts, Finding
 from esker.analyzer.groups import SHARE_MIN
+from esker.node.runtime.durations import human_duration
 from esker.node.runtime.sizes import human_bytes
 
 UNUSED_LEASES_MIN = 100
@@ -41,8 +42,8 @@ def _unused_leases(ttls: list[int]) -> Finding:
     remedy = "Have the client reuse or revoke its leases"
     if ttl >= 1000 and ttl % 100 == 0:
         evidence.append(
-            f"That is {duration(ttl)}, so the client may have meant {duration(ttl // 1000)} and"
-            " given it in milliseconds."
+            f"That is {human_duration(ttl)}, so the client may have meant"
+            f" {human_duration(ttl // 1000)} and given it in milliseconds."
         )
         remedy = "Have the client give TTLs in seconds, and reuse or revoke its leases"
     remedy += (

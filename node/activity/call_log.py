@@ -17,6 +17,7 @@ from esker.node.api.errors import NoSpace, TooManyRequests
 from esker.node.api.fields import FieldKind, fields_of
 from esker.node.api.status import status_of
 from esker.node.config.settings import NodeConfig
+from esker.node.runtime.durations import human_duration
 from esker.node.runtime.memory import Account
 
 log = logging.getLogger("esker.calls")
@@ -135,7 +136,8 @@ class CallLog:
         if milestones or (call.method.startswith("KV/") and not isinstance(result, Abandoned)):
             disk = self._disk_seconds(dequeued, executing)
             phases |= {"raft": executing - dequeued - disk, "disk": disk, "apply": now - executing}
-        log.warning(SLOW, extra=line | {name: _duration(each) for name, each in phases.items()})
+        line |= {name: human_duration(each, exact=True) for name, each in phases.items()}
+        log.warning(SLOW, extra=line)
 
     def _admit(self, kind: str, method: str, outcome: str, now: float) -> bool:
         self.sweep(now)
@@ -164,16 +166,13 @@ def _line(call: Call, result: object, fields: Fields, now: float) -> Fields:
     elif isinstance(result, Exception):
         # The decoder's message may quote the request.
         error = "invalid request" if call.request is None else printable(status_of(result).text)
-    everything = line | fields | {"error": error, "took": _duration(now - call.arrived)}
+    took = human_duration(now - call.arrived, exact=True)
+    everything = line | fields | {"error": error, "took": took}
     return {name: value for name, value in everything.items() if value != ""}
 
 
 def _outcome(result: object) -> str:
     return "failed" if isinstance(result, Exception) else "succeeded"
-
-
-def _duration(seconds: float) -> str:
-    return f"{max(0.0, seconds) * 1e3:.0f}ms"
 
 
 def _key_range(request: object) -> Fields:

@@ -13,6 +13,7 @@ from typing import Any
 from esker.node.config import values
 from esker.node.config.etcd_flags import ONLY_ESKER, OTHER_DEFAULTS, UNUSED
 from esker.node.config.settings import NodeConfig
+from esker.node.runtime.durations import human_duration
 from esker.node.runtime.log_rotation import Rotation
 
 _USAGE = """\
@@ -126,8 +127,8 @@ def _in_etcd(name: str) -> str:
 def _default(item: Field[Any]) -> str:
     """Return the default as an operator would write it."""
     default: Any = item.default if item.name != "initial_cluster" else ""
-    if item.metadata["read"] is values.duration_ms:
-        return values.duration_text(default)
+    if item.metadata["read"] is values.duration_ms and default:
+        return human_duration(default / 1e3, exact=True)
     if isinstance(default, Rotation):
         return json.dumps(default._asdict())
     if isinstance(default, tuple):

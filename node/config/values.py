@@ -94,15 +94,6 @@ def exact_duration_ms(value: str) -> float:
     return total
 
 
-def duration_text(milliseconds: int) -> str:
-    """The inverse of `duration_ms`, in the largest unit that needs no fraction."""
-    for unit in ("h", "m", "s"):
-        count, rest = divmod(milliseconds, round(_UNIT_MS[unit]))
-        if count and not rest:
-            return f"{count}{unit}"
-    return f"{milliseconds}ms" if milliseconds else "0"
-
-
 def words(value: str) -> tuple[str, ...]:
     """A comma-separated list."""
     return tuple(word.strip() for word in value.split(",") if word.strip())

@@ -5,5 +5,6 @@ logs, log_rotation     log formats and log files
 process, interpreter   resource limits, and GC and GIL tuning
 children               child processes for CPU-bound work
 failpoint              crash and delay injection for tests
+sizes, durations       bytes and seconds, formatted for people
 systemd                readiness notification
 """
