@@ -100,7 +100,7 @@ class Judge:
             place = group.objects[0].resource
         else:  # Without fields to compare, only neighbors are taken to be related.
             place = key[: key.find(b"/", 1) + 1] if fields else shape(key) or key
-        return place, self._rewritten(group).cause, *fields, None, *writers
+        return place, self._explain_rewrites(group).cause, *fields, None, *writers
 
     def _is_rewritten(self, group: Group) -> bool:
         total = group.total
@@ -110,70 +110,75 @@ class Judge:
         )
 
     def _judge(self, group: Group) -> Finding:
+        """Return the finding of the first rule that applies. The last one always does."""
+        rules = (
+            self._long_leases,
+            self._pile,
+            self._heartbeat,
+            self._rewritten,
+            self._loop,
+            self._deleted,
+            self._uncompacted,
+            self._live,
+        )
+        return next(finding for rule in rules if (finding := rule(group)))
+
+    def _is_notable(self, group: Group) -> bool:
+        """Return whether the group has enough history to be a culprit."""
         total = group.total
         old_revisions = total.revisions - (total.keys if total.live_size else 0)
-        is_notable = old_revisions >= OLD_REVISIONS_MIN or total.old_size >= OLD_BYTES_MIN
-        is_notable = is_notable or self._file.is_full
-        if group.habit is Habit.QUIET and (pile := self._pile(group)):
-            return pile._replace(remedy=pile.remedy + self._quota_advice(group))
-        if self._is_heartbeat(group):
-            text = f"{subject(group)}: renewed {counted(total.puts, 'time')}. That is normal."
-            return Finding(Cause.HEARTBEAT, text, self._compact(), normal=True)
-        if is_notable and self._is_rewritten(group):
-            return self._rewritten(group)
-        is_lock = group.habit is Habit.GONE and total.lease and _IS_LOCK_KEY(next(group.names()))
-        if is_notable and (group.habit is Habit.LOOPING or is_lock):
-            return self._loop(group)
-        if group.habit is Habit.GONE:
-            creator = group.usual(lambda facts: facts.creator)
-            return Finding(
-                Cause.DELETED,
-                f"{subject(group)}: deleted, but the old revisions are still stored.",
-                f"A delete frees no space until the next compaction. {self._compact()}",
-                [*origins(group), *([f"{creator} created them."] if creator else [])],
-                normal=not is_notable or total.size < DELETED_SHARE * self._total.size,
+        is_large = old_revisions >= OLD_REVISIONS_MIN or total.old_size >= OLD_BYTES_MIN
+        return is_large or self._file.is_full
+
+    # Live data
+
+    def _long_leases(self, group: Group) -> Finding | None:
+        if group.habit is not Habit.QUIET or group.total.keys < PILE_KEYS or group.objects:
+            return None
+        ttls = sorted(self._file.leases.get(history.lease, 0) for _, history in group.keys)
+        median = ttls[len(ttls) // 2]
+        if median <= LONG_SECONDS:
+            return None
+        return Finding(
+            Cause.LEASED,
+            f"{subject(group)} are kept alive by leases with a TTL of {human_duration(median)}.",
+            "Grant leases with a TTL of seconds or minutes, and have the client keep them alive."
+            + self._quota_advice(group),
+            [self._live_share(group)],
+        )
+
+    def _pile(self, group: Group) -> Finding | None:
+        """Return a finding if keys are created and never deleted."""
+        if group.habit is not Habit.QUIET:
+            return None
+        total = group.total
+        is_large = total.live_size >= DOMINANT_SHARE * self._total.size and (
+            self._file.is_full or total.live_size >= PILE_BYTES or total.keys >= MANY_KEYS
+        )
+        if group.objects:
+            example = _typical(group)
+            if not _objects_pile_up(group, example, is_large=is_large):
+                return None
+            text, remedy = _pile_text(group, example), pile_remedy(example)
+        elif is_large and total.keys >= PILE_KEYS:
+            text = f"{subject(group)} pile up: {self._each(group)}."
+            fix = "use shorter leases" if total.lease else "clean up or attach its keys to a lease"
+            remedy = (
+                application_hint(group.prefix)
+                or f"Delete those that are not needed, and have the client {fix}."
             )
-        if 2 * total.old_size > total.size:
-            text = f"{subject(group)}: {counted(total.puts, 'write')}, with no unusual pattern."
-            return Finding(Cause.NOT_COMPACTED, text, self._compact(), normal=True)
+        else:
+            return None
+        evidence = [*origins(group), self._live_share(group)]
+        return Finding(Cause.PILE, text, remedy + self._quota_advice(group), evidence)
+
+    def _live(self, group: Group) -> Finding:
+        total = group.total
         text = f"{subject(group)}: live data, {self._each(group)}."
         is_huge = total.live_size >= max(PILE_BYTES, 4 * LARGE_BYTES * total.keys)
         if (is_huge or self._file.is_full) and total.size >= DOMINANT_SHARE * self._total.size:
             return Finding(Cause.LIVE, text, DELETE_OR_RAISE, list(origins(group)))
         return Finding(Cause.LIVE, text, NO_ACTION, normal=True)
-
-    def _is_heartbeat(self, group: Group) -> bool:
-        if group.habit is Habit.GONE or group.total.puts < 2 * group.total.keys:
-            return False
-        if group.usual(lambda facts: facts.kind) == "Node":
-            rewrites = self._rewrites(group)
-            is_periodic = all(each.endswith("lastHeartbeatTime") for each in rewrites.fields()[0])
-            return is_periodic and rewrites.writers in ([], ["kubelet"])
-        return bool(group.usual(lambda facts: facts.is_heartbeat))
-
-    # Live data
-
-    def _pile(self, group: Group) -> Finding | None:
-        """Return a finding if keys are created and never deleted."""
-        total = group.total
-        if leased := self._long_leases(group):
-            return leased
-        is_large = total.live_size >= DOMINANT_SHARE * self._total.size and (
-            self._file.is_full or total.live_size >= PILE_BYTES or total.keys >= MANY_KEYS
-        )
-        evidence = [*origins(group), self._live(group)]
-        if group.objects:
-            example = _typical(group)
-            if not _objects_pile_up(group, example, is_large=is_large):
-                return None
-            return Finding(Cause.PILE, _pile_text(group, example), pile_remedy(example), evidence)
-        if not is_large or total.keys < PILE_KEYS:
-            return None
-        remedy = "Delete those that are not needed, and have the client " + (
-            "use shorter leases." if total.lease else "clean up or attach its keys to a lease."
-        )
-        text = f"{subject(group)} pile up: {self._each(group)}."
-        return Finding(Cause.PILE, text, application_hint(group.prefix) or remedy, evidence)
 
     def _quota_advice(self, group: Group) -> str:
         """Return a sentence with the command that stops a pile from growing, if there is one."""
@@ -187,19 +192,7 @@ class Judge:
         command = f"eskerctl quota set {shlex.quote(prefix)} {live // 10**6 + 1}MB"
         return f" To stop them from growing further: `{command}`."
 
-    def _long_leases(self, group: Group) -> Finding | None:
-        ttls = sorted(self._file.leases.get(history.lease, 0) for _, history in group.keys)
-        median = ttls[len(ttls) // 2]
-        if median <= LONG_SECONDS or group.total.keys < PILE_KEYS or group.objects:
-            return None
-        return Finding(
-            Cause.LEASED,
-            f"{subject(group)} are kept alive by leases with a TTL of {human_duration(median)}.",
-            "Grant leases with a TTL of seconds or minutes, and have the client keep them alive.",
-            [self._live(group)],
-        )
-
-    def _live(self, group: Group) -> str:
+    def _live_share(self, group: Group) -> str:
         total = group.total
         if 10 * total.old_size < total.size:
             return "This is live data."
@@ -211,7 +204,27 @@ class Judge:
 
     # History
 
-    def _rewritten(self, group: Group) -> Finding:
+    def _heartbeat(self, group: Group) -> Finding | None:
+        if not self._is_heartbeat(group):
+            return None
+        text = f"{subject(group)}: renewed {counted(group.total.puts, 'time')}. That is normal."
+        return Finding(Cause.HEARTBEAT, text, self._compact(), normal=True)
+
+    def _is_heartbeat(self, group: Group) -> bool:
+        if group.habit is Habit.GONE or group.total.puts < 2 * group.total.keys:
+            return False
+        if group.usual(lambda facts: facts.kind) == "Node":
+            rewrites = self._rewrites(group)
+            is_periodic = all(each.endswith("lastHeartbeatTime") for each in rewrites.fields()[0])
+            return is_periodic and rewrites.writers in ([], ["kubelet"])
+        return bool(group.usual(lambda facts: facts.is_heartbeat))
+
+    def _rewritten(self, group: Group) -> Finding | None:
+        if self._is_notable(group) and self._is_rewritten(group):
+            return self._explain_rewrites(group)
+        return None
+
+    def _explain_rewrites(self, group: Group) -> Finding:
         rewrites, total = self._rewrites(group), group.total
         evidence = [self._rate(group)]
         if rewrites.growth > 8 * rewrites.compared:
@@ -232,8 +245,11 @@ class Judge:
             text = f"{subject(group)}: written {times}; {what}."
         return Finding(cause, text, application_hint(group.prefix) or remedy, evidence)
 
-    def _loop(self, group: Group) -> Finding:
+    def _loop(self, group: Group) -> Finding | None:
         total = group.total
+        is_lock = group.habit is Habit.GONE and total.lease and _IS_LOCK_KEY(next(group.names()))
+        if not (self._is_notable(group) and (group.habit is Habit.LOOPING or is_lock)):
+            return None
         created = total.deletes + sum(each.keys for _, each in group.keys if each.live_size)
         text = f"{subject(group)}: created {counted(created, 'time')}"
         text += f" and deleted {counted(total.deletes, 'time')}."
@@ -252,6 +268,28 @@ class Judge:
         evidence.append(f"The writer used lease {total.lease:x} ({state}).")
         remedy = "If this is a lock, have waiters watch it instead of retrying in a loop."
         return Finding(Cause.LOOP, text, remedy, evidence)
+
+    def _deleted(self, group: Group) -> Finding | None:
+        if group.habit is not Habit.GONE:
+            return None
+        evidence = list(origins(group))
+        if creator := group.usual(lambda facts: facts.creator):
+            evidence.append(f"{creator} created them.")
+        is_turnover = group.total.size < DELETED_SHARE * self._total.size
+        return Finding(
+            Cause.DELETED,
+            f"{subject(group)}: deleted, but the old revisions are still stored.",
+            f"A delete frees no space until the next compaction. {self._compact()}",
+            evidence,
+            normal=is_turnover or not self._is_notable(group),
+        )
+
+    def _uncompacted(self, group: Group) -> Finding | None:
+        total = group.total
+        if 2 * total.old_size <= total.size:
+            return None
+        text = f"{subject(group)}: {counted(total.puts, 'write')}, with no unusual pattern."
+        return Finding(Cause.NOT_COMPACTED, text, self._compact(), normal=True)
 
     def _rate(self, group: Group) -> str:
         """Rows have no timestamps, so the rate is a fraction of all revisions."""
@@ -339,11 +377,12 @@ def _fight(group: Group, flapping: Flapping) -> Finding:
     writes = round((group.total.puts - group.total.keys) * flapping.share)
     details = [" <-> ".join(flapping.values)] if flapping.values else []
     details.append(("" if flapping.share == 1 else "about ") + counted(writes, "write"))
+    others = "all but one" if len(flapping.writers) > 2 else "one of the two"
     return Finding(
         Cause.FIGHT,
         f"{listed(flapping.writers)} are fighting over {flapping.field} of {subject(group)}"
         f" ({', '.join(details)}).",
-        "Remove the field from " + ("all but one." if flapping.writers[2:] else "one of the two."),
+        f"Remove the field from {others}.",
     )
 
 
@@ -363,7 +402,8 @@ def _change(group: Group, rewrites: Rewrites, flapping: Flapping | None) -> tupl
         remedy = "Look for clients that overwrite each other, or for a flapping state."
         return Cause.ALTERNATING, f"{flapping.field or 'it'} alternates between {values}", remedy
     if fields:
-        what = f"{'only' if is_complete and not fields[3:] else 'mostly'} {listed(fields)} changed"
+        how = "only" if is_complete and len(fields) <= 3 else "mostly"
+        what = f"{how} {listed(fields)} changed"
         remedy = f"Have {who} write less often, or keep what changes in a small value of its own."
     elif rewrites.formats["encrypted"]:
         what = "the values are encrypted, so the fields and the writer are unknown"

@@ -184,7 +184,9 @@ def _restore(config: NodeConfig, *source: str) -> str:
         f"--initial-cluster={','.join(f'{config.name}={url}' for url in urls)}",
         f"--initial-advertise-peer-urls={','.join(urls)}",
     ]
-    target = "--data-dir NEW_DIRECTORY" + " --wal-dir NEW_WAL_DIRECTORY" * bool(config.wal_dir)
+    target = "--data-dir NEW_DIRECTORY"
+    if config.wal_dir:
+        target += " --wal-dir NEW_WAL_DIRECTORY"
     return (
         f"`eskerctl snapshot restore {shlex.join([*source, *identity])} {target}`, then start this"
         f" member with {target}"
