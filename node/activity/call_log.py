@@ -51,6 +51,7 @@ class Call(Protocol):
     - `user`: the authenticated user, or else the name in the client's certificate, or "".
     - `request`: None if it could not be decoded. `size` is its length as it was sent.
     - `arrived`, `began`: when the member received it, and when its handler was called.
+    - `proposed`, `executing`: see `node.runtime.callbacks.TimedDone`.
     """
 
     method: str
@@ -60,6 +61,8 @@ class Call(Protocol):
     size: int
     arrived: float
     began: float
+    proposed: float | None
+    executing: float | None
 
 
 class Abandoned(Exception):
@@ -74,19 +77,12 @@ class CallLog:
     - `_lines`: how many lines of each kind were due in this period, which ends at `_until`.
     """
 
-    def __init__(
-        self,
-        config: NodeConfig,
-        *,
-        milestones: Callable[[], tuple[float | None, float] | None],
-        disk_seconds: Callable[[float, float], float],
-    ) -> None:
-        """`milestones` is `Consensus.milestones`, and `disk_seconds` is `WalQueue.longest_wait`."""
+    def __init__(self, config: NodeConfig, disk_seconds: Callable[[float, float], float]) -> None:
+        """`disk_seconds` is `WalQueue.longest_wait`."""
         self._unary_seconds = config.warning_unary_request_duration / 1e3
         self._apply_seconds = config.warning_apply_duration / 1e3
         self.seconds_min = min(self._unary_seconds, self._apply_seconds)
         self.audited = set(_DELETING)
-        self._milestones = milestones
         self._disk_seconds = disk_seconds
         self._lines: Counter[tuple[str, str, str]] = Counter()
         self._until = 0.0
@@ -120,9 +116,7 @@ class CallLog:
                 log.info(RANGE_DELETE, extra=_line(call, result, fields, now))
 
     def _maybe_slow(self, call: Call, result: object, sent_bytes: int, now: float) -> None:
-        milestones = self._milestones()
-        rejected = isinstance(result, NoSpace | TooManyRequests)  # After a delay, but before Raft.
-        proposed, executing = milestones or (now if rejected else None, now)
+        executing = now if call.executing is None else call.executing
         if now - call.arrived <= self._unary_seconds and now - executing <= self._apply_seconds:
             return
         if not self._admit(SLOW, call.method, _outcome(result), now):
@@ -131,9 +125,15 @@ class CallLog:
         operation = main_operation(request) if type(request) is m.TxnRequest else request
         fields = _key_range(operation) | {"request_bytes": call.size, "response_bytes": sent_bytes}
         line = _line(call, result, fields, now)
-        dequeued = call.began if proposed is None else max(call.began, proposed)
+        if call.proposed is not None:
+            dequeued = call.proposed
+        elif isinstance(result, NoSpace | TooManyRequests):  # After a delay, but before Raft.
+            dequeued = now
+        else:
+            dequeued = call.began
         phases = {"queue": dequeued - call.arrived}
-        if milestones or (call.method.startswith("KV/") and not isinstance(result, Abandoned)):
+        was_executed = call.executing is not None
+        if was_executed or (call.method.startswith("KV/") and not isinstance(result, Abandoned)):
             disk = self._disk_seconds(dequeued, executing)
             phases |= {"raft": executing - dequeued - disk, "disk": disk, "apply": now - executing}
         line |= {name: human_duration(each, exact=True) for name, each in phases.items()}

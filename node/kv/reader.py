@@ -39,7 +39,7 @@ from esker.node.auth.access import AccessControl
 from esker.node.replication.admission import Admission
 from esker.node.replication.consensus import Consensus
 from esker.node.replication.replica import Replica
-from esker.node.runtime.callbacks import Cancel, Done
+from esker.node.runtime.callbacks import Cancel, Done, TimedDone
 from esker.node.runtime.histograms import Durations
 from esker.node.runtime.memory import SMALL_BYTES, Hold
 from esker.node.runtime.scheduler import Scheduler
@@ -231,7 +231,7 @@ class _Read:
         self._finish(Stopped() if isinstance(error, CorruptionError) else error)
 
     def _finish(self, result: object) -> None:
-        scan, done, replica = self._scan, self._done, self._reader.replica
+        scan, done = self._scan, self._done
         if self._began:
             failed = isinstance(result, Exception)
             self._reader.range_seconds.observe(failed, perf_counter() - self._began)
@@ -239,9 +239,9 @@ class _Read:
         if scan is None:
             done(result)
         else:
-            outer, replica.answering = replica.answering, (None, scan.began)
+            if isinstance(done, TimedDone):
+                done.executing = scan.began
             scan.done(result)
-            replica.answering = outer
 
     def cancel(self) -> None:
         self._request = self._scan = None

@@ -54,11 +54,7 @@ GRPC_OVERHEAD_BYTES = 512 << 10
 
 
 def new_observer(parts: Parts) -> Observer:
-    log = CallLog(
-        parts.config,
-        milestones=lambda: parts.consensus.milestones,
-        disk_seconds=parts.driver.wal.longest_wait,
-    )
+    log = CallLog(parts.config, parts.driver.wal.longest_wait)
     return Observer(log, parts.scheduler, parts.histograms.requests)
 
 

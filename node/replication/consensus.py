@@ -25,7 +25,7 @@ from esker.node.config.settings import NodeConfig
 from esker.node.replication.admission import Admission
 from esker.node.replication.read_index import LinearizableReads
 from esker.node.replication.replica import Replica
-from esker.node.runtime.callbacks import Cancel, Done, wait_for_result, wait_until_true
+from esker.node.runtime.callbacks import Cancel, Done, TimedDone, wait_for_result, wait_until_true
 from esker.raft.core.conf_change import ConfChange
 from esker.raft.core.errors import ProposalDropped
 from esker.raft.core.types import NONE
@@ -120,16 +120,6 @@ class Consensus:
     def applied_index(self) -> int:
         return self._replica.applied_index
 
-    @property
-    def milestones(self) -> tuple[float | None, float] | None:
-        """When the request whose callback is running was proposed (None for a read), and when its
-        execution began. None if it was not executed, or only read a single key.
-        """
-        if self._replica.answering is None:
-            return None
-        deadline, began = self._replica.answering
-        return deadline and deadline - self.request_timeout, began
-
     # -- proposals and reads
 
     def propose(
@@ -156,9 +146,13 @@ class Consensus:
         if len(data) > self._request_bytes_max:
             done(errors.RequestTooLarge(len(data), self._request_bytes_max))
             return None
+        now, call = self._loop.time(), None
+        if isinstance(done, TimedDone):
+            call = done
+            call.proposed, call.executing = now, None
         if caller is not None and caller.user:
             done = self._retry_on_auth_change(request, done, caller)
-        self._register(request_id, request, done)
+        self._proposals.register(request_id, request, done, now + self.request_timeout, call)
         if self._proposals.holding:
             # Keep the order: a stale lease checkpoint must not follow the renewal that clears it.
             self._proposals.hold(request_id, data)
@@ -264,7 +258,7 @@ class Consensus:
             self._driver.propose_conf_change(change(request_id))
         except ProposalDropped as error:
             raise errors.NotLeader from error
-        self._register(request_id, None, done)
+        self._proposals.register(request_id, None, done, self._loop.time() + self.request_timeout)
 
     async def transfer_leadership(self, target: int) -> None:
         """Transfer leadership to the voter `target`, and wait until it is the leader.
@@ -290,10 +284,6 @@ class Consensus:
         ):
             return errors.TooManyRequests()
         return None
-
-    def _register(self, request_id: int, request: Request | None, done: Done) -> None:
-        deadline = self._loop.time() + self.request_timeout
-        self._proposals.register(request_id, request, done, deadline)
 
     def _retry_on_auth_change(self, request: Request, done: Done, caller: Identity) -> Done:
         """Wrap `done` so that the request is proposed again, with the user's current auth revision,

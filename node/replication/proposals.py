@@ -6,10 +6,21 @@ from collections.abc import Iterable
 from itertools import count, takewhile
 from typing import Any
 
+import msgspec
+
 from esker.node.api import errors
-from esker.node.runtime.callbacks import Done
+from esker.node.runtime.callbacks import Done, TimedDone
 
 COUNTER_BITS = 48
+
+
+class Proposal(msgspec.Struct):
+    """A request that waits to be applied. `call` is the client's call that made it, if any."""
+
+    request: Any
+    done: Done
+    deadline: float
+    call: TimedDone | None
 
 
 class Proposals:
@@ -30,7 +41,7 @@ class Proposals:
 
     def __init__(self, member_id: int, *, first_id: int) -> None:
         self._ids = count((member_id & 0xFFFF) << COUNTER_BITS | first_id)
-        self._waiting: dict[int, tuple[Any, Done, float]] = {}
+        self._waiting: dict[int, Proposal] = {}
         self._held: dict[int, bytes] = {}
         self._forwarded: list[int] = []
         self.failed_total = 0
@@ -41,10 +52,17 @@ class Proposals:
     def next_id(self) -> int:
         return next(self._ids)
 
-    def register(self, request_id: int, request: Any, done: Done, deadline: float) -> None:
+    def register(
+        self,
+        request_id: int,
+        request: Any,
+        done: Done,
+        deadline: float,
+        call: TimedDone | None = None,
+    ) -> None:
         """Add a proposal. Deadlines must not decrease: `expire` stops at the first future one."""
         assert request_id not in self._waiting, f"request id {request_id:x} registered twice"
-        self._waiting[request_id] = (request, done, deadline)
+        self._waiting[request_id] = Proposal(request, done, deadline, call)
 
     def hold(self, request_id: int, data: bytes) -> None:
         """Keep a proposal that Raft has dropped, if it is still waiting."""
@@ -69,10 +87,10 @@ class Proposals:
     def request(self, request_id: int) -> Any:
         """The request of a waiting proposal, or None."""
         waiting = self._waiting.get(request_id)
-        return None if waiting is None else waiting[0]
+        return None if waiting is None else waiting.request
 
-    def take(self, request_id: int) -> tuple[Any, Done, float] | None:
-        """Remove a proposal and return (request, done, deadline), or None if it is not waiting."""
+    def take(self, request_id: int) -> Proposal | None:
+        """Remove a proposal and return it, or None if it is not waiting."""
         return self._waiting.pop(request_id, None)
 
     def fail(self, ids: Iterable[int], error: type[errors.ApplyError]) -> None:
@@ -82,11 +100,11 @@ class Proposals:
             if waiting is not None:
                 self.failed_total += 1
                 self._held.pop(request_id, None)
-                waiting[1](error())
+                waiting.done(error())
 
     def expire(self, now: float) -> None:
         """Fail the proposals whose deadline has passed. They may still be applied."""
-        due = takewhile(lambda request_id: self._waiting[request_id][2] <= now, self._waiting)
+        due = takewhile(lambda request_id: self._waiting[request_id].deadline <= now, self._waiting)
         self.fail(list(due), errors.RequestTimedOut)
 
     def leader_gone(self) -> None:
@@ -105,9 +123,9 @@ class Proposals:
     def take_all(self) -> list[Done]:
         """Remove all proposals, and return their callbacks."""
         waiting, self._waiting, self._held = self._waiting, {}, {}
-        return [done for _, done, _ in waiting.values()]
+        return [proposal.done for proposal in waiting.values()]
 
     def check_invariants(self) -> None:
-        deadlines = [deadline for _, _, deadline in self._waiting.values()]
+        deadlines = [proposal.deadline for proposal in self._waiting.values()]
         assert deadlines == sorted(deadlines), f"deadlines out of order: {deadlines}"
         assert self._held.keys() <= self._waiting.keys(), "a held proposal does not wait"

@@ -52,8 +52,7 @@ class Replica:
     - `read_observers`: (token, index), the responses to the driver's `read_index`.
     - `store_observers`: (store), when a snapshot has replaced the store.
 
-    While a request's callback runs, `answering` has its deadline (None for a read) and the time at
-    which its execution began. `_resumed` is that time for an entry that needs more slices.
+    `_resumed` is the time at which an entry that needs more slices began to execute.
 
     `apply_seconds` has the execution times of entries, by (type of request, whether it failed).
     They are too short for the loop's clock, which counts milliseconds. `_spent` is the time of the
@@ -92,7 +91,6 @@ class Replica:
         self.apply_seconds = Durations(0.0001, 20)
         self._spent = 0.0
         self.installing = False
-        self.answering: tuple[float | None, float] | None = None
         self._resumed: float | None = None
         self._copy_state = copy_state
         self._hit = hit
@@ -159,11 +157,11 @@ class Replica:
                 return done
             if not opens_term:  # A leader's first entry is a no-op; see `lineage.first_entry`.
                 self.apply_seconds.observe((type_of(data), isinstance(result, Exception)), seconds)
-            waiting = proposals.take(request_id) if needs_result else None
-            if waiting is not None:
-                self.answering = waiting[2], began
-                waiting[1](result)
-                self.answering = None
+            proposal = proposals.take(request_id) if needs_result else None
+            if proposal is not None:
+                if proposal.call is not None:
+                    proposal.call.executing = began
+                proposal.done(result)
             if (began := now()) >= until:
                 return done + 1
         return len(entries)
@@ -252,11 +250,11 @@ class Replica:
         except ConfChangeRejected as error:
             result = errors.InvalidArgument(str(error))
         self.backend.end_entries(entry.index, entry.term)
-        waiting = self.proposals.take(change.request_id)
-        if waiting is not None:
+        proposal = self.proposals.take(change.request_id)
+        if proposal is not None:
             # Respond in the next loop iteration. Until then Raft does not know that this change is
             # applied, and would reject the client's next one.
-            self._loop.call_soon(waiting[1], result)
+            self._loop.call_soon(proposal.done, result)
         self._applied(entry)
 
     def check_invariants(self) -> None:

@@ -22,6 +22,22 @@ error, or not at all.
 _POLL_SECONDS = 0.01
 
 
+class TimedDone:
+    """A `Done` that is also the call that it completes, and carries that call's timestamps. The
+    code that it is passed to sets them, on the loop's clock. A wrapper around it hides them.
+
+    - `proposed`: when the request was handed to Raft. None for a read.
+    - `executing`: when its execution began. None if it was not executed, or read a single key.
+    """
+
+    __slots__ = ("executing", "proposed")
+    proposed: float | None
+    executing: float | None
+
+    def __call__(self, result: object) -> None:
+        raise NotImplementedError
+
+
 async def wait_for_result(start: Callable[[Done], object]) -> Any:
     """Call `start(done)` and return what `done` receives, or raise it if it is an exception."""
     future: asyncio.Future[Any] = asyncio.get_running_loop().create_future()

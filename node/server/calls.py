@@ -16,6 +16,7 @@ from esker.node.activity.observer import Observer
 from esker.node.api.errors import RequestError
 from esker.node.api.fields import wire_size
 from esker.node.api.status import LeaderNeeded, MalformedMessage, MessageTooLarge
+from esker.node.runtime.callbacks import Cancel, TimedDone
 from esker.node.runtime.memory import Account, Hold
 from esker.node.server.connections import Exchange
 from esker.node.server.counters import ApiCounters
@@ -24,7 +25,6 @@ from esker.node.services.gate import Gate
 from esker.node.services.methods import Credentials, Sink
 
 if TYPE_CHECKING:
-    from esker.node.runtime.callbacks import Cancel
     from esker.node.runtime.scheduler import Scheduler
     from esker.node.services.request_tasks import Spawn
 
@@ -97,7 +97,7 @@ class Calls:
                 raise MessageTooLarge(size, limit)
 
 
-class UnaryCall(Exchange):
+class UnaryCall(Exchange, TimedDone):
     """One unary RPC. `reply` is called once with the response or an error, unless the call is
     abandoned first. It returns the size of what it sends.
 
@@ -109,7 +109,7 @@ class UnaryCall(Exchange):
     """
 
     __slots__ = (
-        *("_calls", "_cancel", "_credentials", "_hold", "_overhead", "_reply"),
+        *("_calls", "_cancel", "_credentials", "_hold", "_overhead", "_reply", "_seconds"),
         *("account", "arrived", "began", "method", "request", "size", "user"),
     )
 
@@ -118,6 +118,7 @@ class UnaryCall(Exchange):
     ) -> None:
         self.account = account
         self.arrived = arrived
+        self.proposed = self.executing = None
         self.request: Any = None
         self._credentials = credentials
         self._reply: Reply | None = reply
@@ -135,6 +136,7 @@ class UnaryCall(Exchange):
             return
         self._calls, self.began = calls, calls.loop.time()
         self.method, self.user = route.method.name, credentials.common_name
+        self._seconds = route.method.seconds
         self.size = size = len(body)
         if size > _INCLUDED_BYTES:
             hold.resize(size)
@@ -155,18 +157,19 @@ class UnaryCall(Exchange):
                 raise
             if caller is not None:
                 self.user = caller.user
-            cancel = route.method.handler(request, caller, self._done)
+            cancel = route.method.handler(request, caller, self)
         except Exception as error:
             if self._reply is None:
                 raise  # The response has been sent, so there is no way to report this error.
-            self._done(error)
+            self(error)
             return
         finally:
             hold.account.starting = None
         if self._reply is not None:
             self._cancel = cancel
 
-    def _done(self, result: object) -> None:
+    def __call__(self, result: object) -> None:
+        """Respond. The call itself is the `done` that its handler gets."""
         reply = self._reply
         assert reply is not None, "a request got two responses"
         self._release()
@@ -177,7 +180,10 @@ class UnaryCall(Exchange):
     def _observe(self, result: object, sent_bytes: int) -> None:
         calls = self._calls
         if calls is not None:
-            calls.observer.ended(self, result, sent_bytes, calls.loop.time())
+            now = calls.loop.time()
+            calls.observer.ended(self, result, sent_bytes, now)
+            if self._seconds is not None:
+                self._seconds.observe(now - self.began)
             self._calls = self.request = None
 
     def _release(self) -> None:

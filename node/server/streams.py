@@ -56,6 +56,8 @@ class _Observed:
     user: str = ""
     request: Any = field(default_factory=EmptyMessage)
     size: int = 0
+    proposed: float | None = None
+    executing: float | None = None
 
 
 class Stream(Exchange, ABC):

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
@@ -21,12 +20,10 @@ from esker.node.api.errors import NoSpace, UnsupportedForLearner
 from esker.node.api.messages import RangeStreamResponse
 from esker.node.api.quota_messages import PrefixQuotaRequest, PrefixQuotaResponse
 from esker.node.api.status import ErrorInfo, ErrorStatus, opaque_status
-from esker.node.apply.requests import Caller
 from esker.node.replication.consensus import Consensus
 from esker.node.replication.validate import check
 from esker.node.replication.validate_txn import check_txn
-from esker.node.runtime.callbacks import Cancel, Done
-from esker.node.runtime.histograms import Histogram, call_seconds
+from esker.node.runtime.histograms import call_seconds
 from esker.node.services.auth import AuthService
 from esker.node.services.cluster import ClusterService
 from esker.node.services.describe import DescribeService
@@ -80,7 +77,6 @@ def completed(
         handler = _voters_only(consensus, handler)
     if timed and isinstance(method, Unary):
         seconds = call_seconds()
-        handler = _timed(seconds, handler)
     status_of = _explained(method.status_of, facts)
     return replace(method, handler=handler, status_of=status_of, seconds=seconds)
 
@@ -97,22 +93,6 @@ def _explained(
         return found
 
     return explained
-
-
-def _timed(seconds: Histogram, handler: Callable[..., Any]) -> Callable[..., Any]:
-    """Wrap a unary handler to record each call's latency."""
-
-    def handle(request: Any, caller: Caller, done: Done) -> Cancel | None:
-        started = time.monotonic()
-
-        def ended(result: object) -> None:
-            seconds.observe(time.monotonic() - started)
-            done(result)
-
-        result: Cancel | None = handler(request, caller, ended)
-        return result
-
-    return handle
 
 
 def _voters_only(consensus: Consensus, handler: Callable[..., Any]) -> Callable[..., Any]:

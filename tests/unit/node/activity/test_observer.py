@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 from esker.mvcc.kv import WatchOptions
+from esker.mvcc.steps import LongWork
 from esker.node.activity import call_log
 from esker.node.activity.traffic import Traffic
 from esker.node.api import messages as m
@@ -116,6 +117,20 @@ async def test_slow_execution_has_its_own_threshold(
 
     monkeypatch.setattr(applier, "apply_normal", slowly)
     await member.ask("/kv/put", PUT)
+    assert [(line["raft"], line["apply"]) for line in lines("slow request")] == [("0ms", "150ms")]
+
+
+async def test_a_slow_list_reports_its_execution(
+    member: LoneMember, clock: Clock, lines: Lines, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    do_slice = LongWork.do_slice
+
+    def slowly(work: LongWork[Any]) -> bool:
+        clock.now += 0.15
+        return do_slice(work)
+
+    monkeypatch.setattr(LongWork, "do_slice", slowly)
+    await member.ask("/kv/range", RANGE)
     assert [(line["raft"], line["apply"]) for line in lines("slow request")] == [("0ms", "150ms")]
 
 

@@ -9,10 +9,9 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from esker.node.api.errors import LearnerNotReady
 from esker.node.api.log_messages import LeaseExpireRequest
-from esker.node.api.messages import LeaseRevokeRequest, Member, PutRequest
+from esker.node.api.messages import LeaseRevokeRequest, Member
 from esker.node.apply.members import ChangeKind, MemberChange
 from esker.node.member.metrics import render
-from esker.node.runtime.callbacks import wait_for_result
 from esker.node.server.counters import VERSION_LENGTH_MAX, VERSIONS_MAX
 from esker.raft.net.transport import PeerCounters
 from tests.unit.node.lone_member import MEMBER, LoneMember
@@ -234,9 +233,9 @@ def test_a_client_cannot_add_long_or_duplicate_labels(member: LoneMember) -> Non
 
 async def test_durations_of_calls_are_measured_on_request(member: LoneMember) -> None:
     timed = LoneMember(metrics="extensive")
-    await wait_for_result(
-        lambda done: timed.methods["KV/Put"].handler(PutRequest(b"a"), None, done)
-    )
+    await timed.start()
+    await timed.ask("/kv/put", {"key": "YQ=="})
+    await timed.stop()
     labels = (("grpc_method", "Put"), ("grpc_service", "etcdserverpb.KV"), ("grpc_type", "unary"))
     assert samples(timed)["grpc_server_handling_seconds_count", labels] == 1
     assert "grpc_server_handling_seconds_count" not in {name for name, _ in samples(member)}

@@ -21,7 +21,7 @@ def test_take_gives_the_decoded_request_once() -> None:
     proposals.register(9, request, [].append, 1.0)
     taken = proposals.take(9)
     assert taken is not None
-    assert taken[0] is request
+    assert taken.request is request
     assert proposals.take(9) is None
 
 
