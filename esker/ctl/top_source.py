@@ -13,7 +13,7 @@ from esker.ctl.client import CallError, Client, Unreachable, b64, unb64
 from esker.ctl.errors import UNIMPLEMENTED
 from esker.node.activity.keys import prefix_of
 from esker.node.activity.report import WINDOW_SECONDS, Report
-from esker.node.activity.traffic import Traffic
+from esker.node.activity.traffic import Cell, Traffic
 
 _ALL_KEYS = {"key": b64(b"\0"), "range_end": b64(b"\0")}
 
@@ -42,9 +42,9 @@ def _measure_writes(client: Client) -> Report:
             key, value = unb64(event["kv"]["key"]), unb64(event["kv"].get("value", ""))
             prefix, size = prefix_of(key), len(key) + len(value)
             cell = traffic.cell(None, "", prefix)
-            cell[0] += 1
-            cell[1] += size
-            traffic.sample(prefix, value, (1, size, 0, 0))
+            cell.calls += 1
+            cell.written += size
+            traffic.sample(prefix, value, Cell(calls=1, written=size))
             seen = int(event["kv"]["mod_revision"])
     probe = {"key": b64(b"\0"), "serializable": True, "count_only": True}
     last = int(client.call("kv/range", probe)["header"]["revision"])

@@ -13,7 +13,7 @@ from esker.mvcc.watch.watch_stream import WatchStream
 from esker.node.activity.call_log import Call, CallLog
 from esker.node.activity.keys import main_operation, prefix_of, range_prefix
 from esker.node.activity.report import WINDOW_SECONDS, Report
-from esker.node.activity.traffic import Subject, Traffic
+from esker.node.activity.traffic import Cell, Subject, Traffic
 from esker.node.api import messages as m
 from esker.node.apply.txn import is_read_only
 from esker.node.runtime.histograms import Durations
@@ -77,7 +77,7 @@ class Observer:
         """Count a request on a stream."""
         if self.traffic is not None:
             subject = _subject(request) or stream.method
-            self.traffic.cell(stream.account, stream.user, subject)[0] += 1
+            self.traffic.cell(stream.account, stream.user, subject).calls += 1
 
     def sent(self, stream: Call, responses: Sequence[Any], size: int) -> None:
         """Count `size` bytes of responses. A batch of events counts under its first key."""
@@ -87,16 +87,16 @@ class Observer:
             if type(response) is WatchMessage and (notice := response.notice) and notice.events:
                 share = size if len(responses) == 1 else min(size, notice.size)
                 prefix = prefix_of(notice.events[0].kv.key)
-                self.traffic.cell(stream.account, stream.user, prefix)[2] += share
+                self.traffic.cell(stream.account, stream.user, prefix).read += share
                 size -= share
         if size:
-            self.traffic.cell(stream.account, stream.user, stream.method)[2] += size
+            self.traffic.cell(stream.account, stream.user, stream.method).read += size
 
     def stream_ended(self, stream: Call, error: Exception | None, now: float) -> None:
         if stream.method in self.log.audited:
             self.log.consider(stream, error, 0, now)
         if self.traffic is not None and error is not None:
-            self.traffic.cell(stream.account, stream.user, stream.method)[3] += 1
+            self.traffic.cell(stream.account, stream.user, stream.method).errors += 1
 
     # -- measuring
 
@@ -138,15 +138,17 @@ def _count(traffic: Traffic, call: Call, result: object, sent_bytes: int, weight
     if type(request) is m.PutRequest:
         prefix = prefix_of(request.key)
         cell = traffic.cell(call.account, call.user, prefix)
-        cell[1] += weight * call.size
-        traffic.sample(prefix, request.value, (weight, weight * call.size, 0, weight * failed))
+        cell.written += weight * call.size
+        put = Cell(calls=weight, written=weight * call.size, errors=weight if failed else 0)
+        traffic.sample(prefix, request.value, put)
     else:
         cell = traffic.cell(call.account, call.user, _subject(request) or call.method)
         if type(request) is m.DeleteRangeRequest:
-            cell[1] += weight * call.size
-    cell[0] += weight
-    cell[2] += weight * sent_bytes
-    cell[3] += weight * failed
+            cell.written += weight * call.size
+    cell.calls += weight
+    cell.read += weight * sent_bytes
+    if failed:
+        cell.errors += weight
 
 
 def _subject(request: Any) -> Subject:

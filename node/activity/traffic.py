@@ -14,6 +14,9 @@ from operator import add
 from random import Random
 from typing import Protocol
 
+import msgspec
+from msgspec.structs import astuple
+
 from esker.node.activity.heavy_hitters import HeavyHitters
 from esker.node.activity.keys import printable
 from esker.node.activity.report import RATES, Report, Row, largest, load_of
@@ -38,6 +41,15 @@ class Connection(Protocol):
 
     peer: str
     closed: bool
+
+
+class Cell(msgspec.Struct, gc=False):
+    """Counts of calls and bytes, with the names and in the order of `RATES`."""
+
+    calls: int = 0
+    written: int = 0
+    read: int = 0
+    errors: int = 0
 
 
 class _Table:
@@ -80,37 +92,35 @@ class Traffic:
     """Counts calls and watchers until `report` is called. The connection is None if it is unknown.
 
     - `exact_calls_left`: how many more calls to count before the observer starts to sample them.
-    - `_cells`: the counts, in the order of `RATES`, that are not in the tables yet.
+    - `_cells`: the counts that are not in the tables yet.
     - `_objects`: how many Kubernetes objects have been put.
     """
 
     def __init__(self) -> None:
-        self._cells: dict[tuple[Connection | None, str, Subject], list[int]] = {}
+        self._cells: dict[tuple[Connection | None, str, Subject], Cell] = {}
         self._total, self._clients, self._prefixes = _Table(), _Table(), _Table()
         self._writers = _Table()
         self._objects = 0
         self.exact_calls_left = EXACT_CALLS
         self.random = Random(0).random
 
-    def cell(self, connection: Connection | None, user: str, subject: Subject) -> list[int]:
-        """Return the counters to add to, in the order of `RATES`. They are valid until the next
-        call of this method.
-        """
+    def cell(self, connection: Connection | None, user: str, subject: Subject) -> Cell:
+        """Return the counters to add to. They are valid until the next call of this method."""
         cell = self._cells.get((connection, user, subject))
         if cell is None:
             if len(self._cells) >= CELLS_MAX:
                 self._fold()
-            cell = self._cells[connection, user, subject] = [0, 0, 0, 0]
+            cell = self._cells[connection, user, subject] = Cell()
         return cell
 
-    def sample(self, prefix: bytes, value: bytes, amounts: Sequence[int]) -> None:
-        """Add a put's `amounts` to its writer, if the value is a Kubernetes object."""
+    def sample(self, prefix: bytes, value: bytes, put: Cell) -> None:
+        """Add a put's counts to its writer, if the value is a Kubernetes object."""
         if not value.startswith(OBJECT_STARTS):
             return
         self._objects += 1
         weight = max(1.0, self._objects / DECODED_IN_FULL)
         if self.random() * weight < 1 and (writer := writer_of(value)):
-            scaled = [weight * amount for amount in amounts]
+            scaled = [weight * amount for amount in astuple(put)]
             self._writers.add((printable(writer), ""), scaled, _subject_name(prefix))
 
     def add_watcher(self, connection: Connection, user: str, prefix: bytes, lag: int) -> None:
@@ -120,8 +130,8 @@ class Traffic:
 
     def _fold(self) -> None:
         pairs: dict[tuple[_Name, Subject], Sequence[int]] = {}
-        for (connection, user, subject), counts in self._cells.items():
-            pair = _client_name(connection, user), subject
+        for (connection, user, subject), cell in self._cells.items():
+            pair, counts = (_client_name(connection, user), subject), astuple(cell)
             pairs[pair] = list(map(add, pairs[pair], counts)) if pair in pairs else counts
         self._cells = {}
         for (client, subject), amounts in pairs.items():

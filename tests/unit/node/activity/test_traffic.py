@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from esker.node.activity.heavy_hitters import HeavyHitters
 from esker.node.activity.keys import prefix_of, printable
 from esker.node.activity.report import Report, Row, combined
-from esker.node.activity.traffic import Traffic
+from esker.node.activity.traffic import Cell, Traffic
 
 
 @dataclass(eq=False)
@@ -84,11 +84,11 @@ def test_any_key_has_a_short_printable_prefix(part: bytes, times: int) -> None:
 def test_the_noisy_ones_stand_out_among_thousands() -> None:
     traffic, steady, large = Traffic(), Connection("10.0.0.1:1"), Connection("10.0.0.2:1")
     for number in range(4000):
-        traffic.cell(Connection(f"10.1.0.1:{number}"), "", b"/quiet/%d/" % number)[0] += 1
+        traffic.cell(Connection(f"10.1.0.1:{number}"), "", b"/quiet/%d/" % number).calls += 1
         if number % 20 == 0:
-            traffic.cell(steady, "app", b"/steady/")[0] += 1
-            traffic.cell(Connection(f"10.0.0.3:{number}", closed=True), "", b"/cron/")[0] += 2
-    traffic.cell(large, "", b"/large/")[1] += 1_000_000
+            traffic.cell(steady, "app", b"/steady/").calls += 1
+            traffic.cell(Connection(f"10.0.0.3:{number}", closed=True), "", b"/cron/").calls += 2
+    traffic.cell(large, "", b"/large/").written += 1_000_000
     report = traffic.report(2)
     assert [(row.name, row.address, row.busiest, row.calls) for row in report.clients[:3]] == [
         ("", "10.0.0.2:1", "/large/", 0),
@@ -105,7 +105,7 @@ def test_writers_are_estimated_from_a_sample() -> None:
     for number in range(10_000):
         entries = [{"manager": "flood" if number % 10 else "kubelet"}]
         value = json.dumps({"kind": "Widget", "metadata": {"managedFields": entries}}).encode()
-        traffic.sample(b"/registry/widgets/", value, (1, 100, 0, 0))
+        traffic.sample(b"/registry/widgets/", value, Cell(calls=1, written=100))
     flood, kubelet = traffic.report(1).writers
     assert (flood.name, kubelet.name) == ("flood", "kubelet")
     assert flood.calls == pytest.approx(9000, rel=0.25)
