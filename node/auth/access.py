@@ -13,14 +13,18 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterator
 from typing import TYPE_CHECKING
+
+from prometheus_client import Metric
+from prometheus_client.core import GaugeMetricFamily
 
 from esker.node.api import errors
 from esker.node.api.messages import LeaseRevokeRequest, RangeRequest, TxnRequest
 from esker.node.apply.auth_store import AuthStore
 from esker.node.apply.requests import Caller, Identity
 from esker.node.auth.tokens import SimpleTokens
+from esker.node.runtime.feature import Feature
 
 log = logging.getLogger("esker.auth")
 
@@ -30,7 +34,7 @@ if TYPE_CHECKING:
     from esker.node.runtime.callbacks import Done
 
 
-class AccessControl:
+class AccessControl(Feature):
     """Identifies this member's clients and checks their permissions.
 
     `signed` issues and verifies JWTs, and is None unless --auth-token selects them.
@@ -58,6 +62,11 @@ class AccessControl:
     def sweep(self) -> None:
         """Delete expired tokens. Call periodically."""
         self._simple.sweep()
+
+    def metrics(self) -> Iterator[Metric]:
+        yield GaugeMetricFamily(
+            "etcd_debugging_auth_revision", "Current auth revision.", self.revision
+        )
 
     # -- identification
 

@@ -15,6 +15,9 @@ from collections.abc import AsyncGenerator, Callable, Iterator
 from contextlib import aclosing
 from typing import Protocol
 
+from prometheus_client import Metric
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
+
 from esker.mvcc.errors import Compacted
 from esker.mvcc.kv import Notice, WatchMessage, WatchOptions
 from esker.mvcc.store import Store
@@ -23,6 +26,7 @@ from esker.mvcc.watch.watchable_store import WatchableStore
 from esker.mvcc.watch.watcher import Limits
 from esker.node.api.errors import StoppedWaiting
 from esker.node.replication.replica import Replica
+from esker.node.runtime.feature import Feature
 from esker.node.runtime.memory import Account, Hold
 from esker.node.runtime.scheduler import Scheduler
 
@@ -99,7 +103,7 @@ class Subscription:
             self._watches.remove(self)
 
 
-class Watches:
+class Watches(Feature):
     """The watch streams of one member.
 
     - `_marked`: the subscriptions that have something to send, oldest first.
@@ -160,12 +164,13 @@ class Watches:
             self._scheduled = True
             self.scheduler.later(None, self._flush)
 
-    def sweep(self, auth_state: object) -> None:
-        """Flush every stream if `auth_state` has changed since the last call, so that idle streams
-        recheck their permissions too.
+    def sweep(self) -> None:
+        """Flush every stream if users or roles have changed since the last call, so that idle
+        streams recheck their permissions too.
         """
-        if auth_state != self._auth_state:
-            self._auth_state = auth_state
+        auth = self._replica.applier.auth
+        if (auth.enabled, auth.revision) != self._auth_state:
+            self._auth_state = auth.enabled, auth.revision
             for subscription in self._open:
                 self.mark(subscription)
 
@@ -191,6 +196,22 @@ class Watches:
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._catch_up())
             tasks.create_task(self._notify_progress())
+
+    def metrics(self) -> Iterator[Metric]:
+        name, watches = "etcd_debugging_mvcc_", self.store.status()
+        yield GaugeMetricFamily(name + "watcher_total", "Number of watchers.", watches.watchers)
+        yield GaugeMetricFamily(
+            name + "watch_stream_total", "Number of watch streams.", watches.streams
+        )
+        yield GaugeMetricFamily(
+            name + "slow_watcher_total", "Lagging watchers.", watches.slow_watchers
+        )
+        yield CounterMetricFamily(
+            name + "events_total", "Events sent to watchers.", watches.events_total
+        )
+        yield GaugeMetricFamily(
+            name + "pending_events_total", "Events waiting to be sent.", watches.pending_events
+        )
 
     async def _catch_up(self) -> None:
         while True:

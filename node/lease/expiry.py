@@ -18,7 +18,10 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+
+from prometheus_client import Metric
+from prometheus_client.core import CounterMetricFamily
 
 from esker.mvcc.steps import LongWork
 from esker.node.api import errors
@@ -30,6 +33,7 @@ from esker.node.config.settings import NodeConfig
 from esker.node.replication.consensus import Consensus
 from esker.node.replication.replica import Replica
 from esker.node.runtime.callbacks import run_in_slices, wait_for_result
+from esker.node.runtime.feature import Feature
 
 log = logging.getLogger("esker.leases")
 
@@ -92,7 +96,7 @@ class RunningTime:
         self._beat_at -= ms
 
 
-class LeaseClock:
+class LeaseClock(Feature):
     """Tracks the time of all leases while this member is the leader.
 
     - `term`: the term in which this member leads, or 0.
@@ -203,6 +207,23 @@ class LeaseClock:
         while True:
             await asyncio.sleep(_BEAT_SECONDS)
             self.beat()
+
+    def metrics(self) -> Iterator[Metric]:
+        name, lessor = "etcd_debugging_", self._lessor
+        yield CounterMetricFamily(
+            name + "lease_granted_total", "Granted leases.", lessor.granted_total
+        )
+        yield CounterMetricFamily(
+            name + "lease_revoked_total", "Revoked leases.", lessor.revoked_total
+        )
+        yield CounterMetricFamily(
+            name + "lease_renewed_total", "Leases renewed as the leader.", self.renewed_total
+        )
+        yield CounterMetricFamily(
+            name + "server_lease_expired_total",
+            "Leases that expired while this member was the leader.",
+            self.expired_total,
+        )
 
     def beat(self) -> None:
         """Revoke expired leases, and propose any checkpoints that are due."""

@@ -38,6 +38,7 @@ from esker.node.net.peer_rpc import PeerMethod, PeerRpc
 from esker.node.replication.consensus import Consensus
 from esker.node.replication.replica import Replica
 from esker.node.runtime.callbacks import wait_for_result
+from esker.node.runtime.feature import Feature
 from esker.node.storage.bootstrap import BootstrapError
 from esker.raft.core.types import NONE
 from esker.raft.net.transport import CallFailed, PeerUnavailable
@@ -93,7 +94,7 @@ class Comparison(NamedTuple):
     complete: bool
 
 
-class CorruptionCheck:
+class CorruptionCheck(Feature):
     """Runs this member's checks, and serves its peers' hash requests.
 
     - `_checked_to`: the revision of the last compaction whose hashes were compared.

@@ -8,9 +8,14 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Iterator
+
+from prometheus_client import Metric
+from prometheus_client.core import GaugeMetricFamily
 
 from esker.mvcc.lmdb.backend import LmdbBackend
 from esker.node.runtime.callbacks import wait_for_result
+from esker.node.runtime.feature import Feature
 
 log = logging.getLogger("esker.scrub")
 
@@ -18,7 +23,7 @@ _PAUSES_MIN = 100
 _PAUSE_SECONDS_MAX = 5.0
 
 
-class Scrubber:
+class Scrubber(Feature):
     """Spreads each pass evenly over `interval_ms`; 0 disables it.
 
     - `progress`: the share of the rows that the current pass has verified.
@@ -45,3 +50,15 @@ class Scrubber:
             self.passes += 1
             log.info("verified the whole database")
             await asyncio.sleep(started + self._seconds - now())
+
+    def metrics(self) -> Iterator[Metric]:
+        yield GaugeMetricFamily(
+            "esker_scrub_progress_ratio",
+            "Share of the database's rows that the current scrub has verified.",
+            self.progress,
+        )
+        yield GaugeMetricFamily(
+            "esker_scrubs_total",
+            "Complete scrubs of the database, without damage.",
+            self.passes,
+        )

@@ -183,7 +183,7 @@ class Builder:
         )
         parts, wal = self._join_raft(opened, replica, transport)
         roles = self._tls, *(sockets.roles if isinstance(sockets, TlsSockets) else ())
-        parts = parts._replace(certificates=CertificateExpiry([r.expiry for r in roles if r]))
+        certificates = CertificateExpiry([role.expiry for role in roles if role])
         repairs = Repairs(parts.consensus, replica.applier.members, parts.member_changes)
         lookout = Lookout(
             flags,
@@ -195,6 +195,7 @@ class Builder:
             discovery=self.discovery,
             alert=alert,
         )
+        parts.features.extend((certificates, lookout, repairs))
         seams.settle()
         return RunningMember(
             parts,
@@ -215,7 +216,6 @@ class Builder:
             tasks=(
                 partial(seams.guard_files, config, opened, self._shutdown.fail),
                 partial(seams.record_times, parts.revision_times),
-                repairs.run,
             ),
         )
 

@@ -1,7 +1,8 @@
 """The /metrics page. Metrics have etcd's names, so etcd's dashboards and alerts work unchanged.
 
-Components count in plain attributes, which keeps the hot path cheap, and this module reads them on
-each scrape. As in etcd, some metrics whose names end in `_total` are gauges.
+Components count in plain attributes, which keeps the hot path cheap, and are read on each scrape.
+This module reads Raft, the store, the peers and the API; a feature has its own `Feature.metrics`.
+As in etcd, some metrics whose names end in `_total` are gauges.
 """
 
 from __future__ import annotations
@@ -17,9 +18,8 @@ from prometheus_client import Metric, ProcessCollector, generate_latest
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 from prometheus_client.registry import Collector
 
-from esker.node.api.status import CODE_NAMES, status_of
+from esker.node.api.status import CODE_NAMES
 from esker.node.api.version import API_VERSION, CLUSTER_VERSION
-from esker.node.apply.members import is_under_repair
 from esker.node.member.parts import Parts
 from esker.node.runtime.histograms import Durations
 from esker.node.server.counters import ApiCounters
@@ -50,9 +50,10 @@ class _MemberCollector(Collector):
         self._api = api
 
     def collect(self) -> Iterator[Metric]:
-        for section in (_raft, _member, _store, _prefix_quotas, _operations, _certificates, _peers):
+        for section in (_raft, _member, _store, _operations, _peers, _durations):
             yield from section(self._parts)
-        yield from _durations(self._parts)
+        for feature in self._parts.features:
+            yield from feature.metrics()
         yield from _api(self._api)
         yield from _process()
         for histogram in (*self._parts.histograms.collect(), _rpc_latency(self._api)):
@@ -117,18 +118,8 @@ def _raft(parts: Parts) -> Iterator[Metric]:
     )
 
 
-def _repairs(parts: Parts) -> Iterator[Metric]:
-    members = parts.replica.applier.members
-    repairs = CounterMetricFamily(
-        "esker_member_repairs", "Times that a damaged member was replaced.", labels=["peer"]
-    )
-    repairing = GaugeMetricFamily(
-        "esker_member_repairing", "1 while a replaced member catches up.", labels=["peer"]
-    )
-    for member in members.list():
-        repairs.add_metric(member.peerURLs[:1], members.repair_of(member.ID).count)
-        repairing.add_metric(member.peerURLs[:1], is_under_repair(members, member))
-    yield from (repairs, repairing)
+def _member(parts: Parts) -> Iterator[Metric]:
+    members, name = parts.replica.applier.members, "etcd_server_"
     yield _gauge(
         "esker_member_waiting",
         "1 while this member waits for its cluster and serves no clients.",
@@ -140,22 +131,6 @@ def _repairs(parts: Parts) -> Iterator[Metric]:
         "origin",
         f"{members.origin:x}",
     )
-
-
-def _member(parts: Parts) -> Iterator[Metric]:
-    changes, name = parts.member_changes, "etcd_server_"
-    yield _counter(
-        name + "learner_promote_successes",
-        "Learners promoted while this member was the leader.",
-        changes.promoted_total,
-    )
-    rejected = CounterMetricFamily(
-        name + "learner_promote_failures", "Rejected promotions, by reason.", labels=["Reason"]
-    )
-    for error, count in changes.promotions_rejected.items():
-        rejected.add_metric([status_of(error()).text], count)
-    yield rejected
-    yield from _repairs(parts)
     yield _gauge(name + "quota_backend_bytes", "Database quota in bytes.", parts.quota.bytes)
     budget = parts.budget
     yield _gauge("esker_client_memory_bytes", "Memory held for clients.", budget.used)
@@ -188,7 +163,7 @@ def _member(parts: Parts) -> Iterator[Metric]:
     yield _gauge(
         "esker_cluster_protocol_version",
         "The lowest protocol version of all members; newer features wait for it.",
-        parts.replica.applier.members.version,
+        members.version,
     )
     yield _gauge(
         "etcd_server_snapshot_apply_in_progress_total",
@@ -212,59 +187,16 @@ def _store(parts: Parts) -> Iterator[Metric]:
         "1 while the database is being defragmented.",
         info.rebuilding == "defrag",
     )
-    yield _gauge(
-        "esker_scrub_progress_ratio",
-        "Share of the database's rows that the current scrub has verified.",
-        parts.scrubber.progress,
-    )
-    yield _gauge(
-        "esker_scrubs_total",
-        "Complete scrubs of the database, without damage.",
-        parts.scrubber.passes,
-    )
     yield _gauge("etcd_disk_wal_write_bytes_total", "Bytes written to the WAL.", parts.log_bytes())
     name = "etcd_debugging_mvcc_"
     yield _gauge(name + "keys_total", "Number of keys.", store.keys)
     yield _gauge(name + "current_revision", "Current revision.", store.current_rev)
     yield _gauge(name + "compact_revision", "Last compacted revision, or -1.", store.compact_rev)
-    watches = parts.watches.store.status()
-    yield _gauge(name + "watcher_total", "Number of watchers.", watches.watchers)
-    yield _gauge(name + "watch_stream_total", "Number of watch streams.", watches.streams)
-    yield _gauge(name + "slow_watcher_total", "Lagging watchers.", watches.slow_watchers)
-    yield _counter(name + "events_total", "Events sent to watchers.", watches.events_total)
-    yield _gauge(
-        name + "pending_events_total", "Events waiting to be sent.", watches.pending_events
-    )
-
-
-def _prefix_quotas(parts: Parts) -> Iterator[Metric]:
-    def gauge(name: str, description: str) -> GaugeMetricFamily:
-        return GaugeMetricFamily("esker_prefix_quota_" + name, description, labels=["prefix"])
-
-    max_bytes = gauge("max_bytes", "A prefix's limit on live bytes.")
-    used_bytes = gauge("used_bytes", "Size of the live keys and values under a prefix.")
-    max_keys = gauge("max_keys", "A prefix's limit on live keys, if it has one.")
-    used_keys = gauge("used_keys", "Number of live keys under a prefix.")
-    rejected = CounterMetricFamily(
-        "esker_prefix_quota_rejected_total",
-        "Writes that a prefix's quota rejected, through any member.",
-        labels=["prefix"],
-    )
-    for quota in parts.prefix_quotas.quotas.all():
-        label = [quota.prefix.decode()]
-        max_bytes.add_metric(label, quota.max_bytes)
-        used_bytes.add_metric(label, quota.used_bytes)
-        if quota.max_keys:
-            max_keys.add_metric(label, quota.max_keys)
-        used_keys.add_metric(label, quota.used_keys)
-        rejected.add_metric(label, parts.prefix_quotas.rejected[quota.prefix])
-    yield from (max_bytes, used_bytes, max_keys, used_keys, rejected)
 
 
 def _operations(parts: Parts) -> Iterator[Metric]:
     """Yield operation counts. Some also appear under the name that older etcd releases use."""
-    replica, clock = parts.replica, parts.leases.clock
-    counts, lessor = replica.store.counts, replica.applier.lessor
+    counts = parts.replica.store.counts
     for kind, value in (
         ("put", counts.puts),
         ("delete", counts.deletes),
@@ -273,39 +205,11 @@ def _operations(parts: Parts) -> Iterator[Metric]:
     ):
         for name in ("etcd_mvcc_", "etcd_debugging_mvcc_"):
             yield _counter(f"{name}{kind}_total", f"Number of {kind} operations.", value)
-    name = "etcd_debugging_"
     yield _gauge(
-        name + "mvcc_total_put_size_in_bytes",
+        "etcd_debugging_mvcc_total_put_size_in_bytes",
         "Total size of keys and values put.",
         counts.put_bytes,
     )
-    yield _counter(
-        name + "mvcc_db_compaction_keys_total",
-        "Revisions deleted by compaction.",
-        replica.compactor.rows_deleted,
-    )
-    yield _gauge(name + "auth_revision", "Current auth revision.", parts.access.revision)
-    yield _counter(name + "lease_granted_total", "Granted leases.", lessor.granted_total)
-    yield _counter(name + "lease_revoked_total", "Revoked leases.", lessor.revoked_total)
-    yield _counter(
-        name + "lease_renewed_total", "Leases renewed as the leader.", clock.renewed_total
-    )
-    yield _counter(
-        name + "server_lease_expired_total",
-        "Leases that expired while this member was the leader.",
-        clock.expired_total,
-    )
-
-
-def _certificates(parts: Parts) -> Iterator[Metric]:
-    expiry = GaugeMetricFamily(
-        "esker_certificate_expiry_timestamp_seconds",
-        "When a certificate in use expires, in Unix time, by the flag that names its file.",
-        labels=["flag"],
-    )
-    for flag, end in parts.certificates.by_flag().items():
-        expiry.add_metric([flag], end)
-    yield expiry
 
 
 def _peers(parts: Parts) -> Iterator[Metric]:

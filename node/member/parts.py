@@ -27,11 +27,11 @@ from esker.node.maintenance.scrubber import Scrubber
 from esker.node.membership.forward import MemberForwarder
 from esker.node.membership.reconfigure import MemberChanges
 from esker.node.net.peer_rpc import PeerRpc
-from esker.node.net.tls_expiry import CertificateExpiry
 from esker.node.replication.admission import Admission
 from esker.node.replication.consensus import Consensus
 from esker.node.replication.quota import Quota
 from esker.node.replication.replica import Replica
+from esker.node.runtime.feature import Feature
 from esker.node.runtime.histograms import Histograms
 from esker.node.runtime.memory import MemoryBudget
 from esker.node.runtime.scheduler import Scheduler
@@ -50,7 +50,9 @@ from esker.raft.net.tcp_transport import TcpTransport
 class Parts(NamedTuple):
     """The objects that the API, /metrics and the health checks use.
 
-    `log_bytes()` returns the bytes that this process has written to the WAL.
+    - `log_bytes()`: the bytes that this process has written to the WAL.
+    - `features`: everything that has a task, a sweep or metrics. A feature needs a field of its own
+      only if other code calls it.
     """
 
     config: NodeConfig
@@ -61,7 +63,6 @@ class Parts(NamedTuple):
     driver: RaftDriver
     transport: TcpTransport
     quota: Quota
-    prefix_quotas: PrefixQuotaMonitor
     consensus: Consensus
     access: AccessControl
     scheduler: Scheduler
@@ -73,23 +74,11 @@ class Parts(NamedTuple):
     member_changes: MemberChanges
     database: MaintenanceOperations
     corruption_check: CorruptionCheck
-    scrubber: Scrubber
     revision_times: RevisionTimes
-    auto_compactor: AutoCompactor
-    auto_defrag: AutoDefrag
-    space_alarm: SpaceAlarm
     other_members: MemberForwarder
     space_reports: SpaceReports
     space_diagnosis: SpaceDiagnosis
-    certificates: CertificateExpiry = CertificateExpiry()
-
-    def sweep(self) -> None:
-        """Expire everything whose deadline has passed. Call every 50 ms."""
-        self.consensus.sweep()
-        self.access.sweep()
-        self.prefix_quotas.sweep()
-        self.watches.sweep((self.access.enabled, self.access.revision))
-        self.replica.backend.poll()
+    features: list[Feature]
 
     def stop(self) -> None:
         """Reject new requests, and fail the pending ones."""
@@ -125,6 +114,26 @@ def compose(
     changes = MemberChanges(
         config, consensus, members, access, driver=driver, transport=transport, peer_rpc=peer_rpc
     )
+    leases = Leases(config, consensus, replica, peer_rpc, seconds=loop.time)
+    corruption_check = CorruptionCheck(config, consensus, replica, database, peer_rpc)
+    diagnosis = SpaceDiagnosis(quota, replica, database, reports, access)
+    features = [
+        consensus,
+        access,
+        changes,
+        PrefixQuotaMonitor(applier.prefix_quotas, consensus),
+        replica.compactor,
+        AutoCompactor(_policy(config, replica, quota), consensus, replica),
+        AutoDefrag(config, consensus, database),
+        SpaceAlarm(quota, consensus, applier.alarms, admission, peer_rpc),
+        reports,
+        diagnosis,
+        watches,
+        leases.clock,
+        corruption_check,
+        Scrubber(replica.backend, config.scrub_interval),
+        replica,
+    ]
     return Parts(
         config=config,
         cluster_id=identity.cluster_id,
@@ -134,7 +143,6 @@ def compose(
         driver=driver,
         transport=transport,
         quota=quota,
-        prefix_quotas=PrefixQuotaMonitor(applier.prefix_quotas, consensus),
         consensus=consensus,
         access=access,
         scheduler=scheduler,
@@ -149,19 +157,16 @@ def compose(
             fail=driver.fail,
         ),
         watches=watches,
-        leases=Leases(config, consensus, replica, peer_rpc, seconds=loop.time),
+        leases=leases,
         passwords=Passwords(config.bcrypt_cost),
         member_changes=changes,
         database=database,
-        corruption_check=CorruptionCheck(config, consensus, replica, database, peer_rpc),
-        scrubber=Scrubber(replica.backend, config.scrub_interval),
+        corruption_check=corruption_check,
         revision_times=_revision_times(config, identity, consensus, replica),
-        auto_compactor=AutoCompactor(_policy(config, replica, quota), consensus, replica),
-        auto_defrag=AutoDefrag(config, consensus, database),
-        space_alarm=SpaceAlarm(quota, consensus, applier.alarms, admission, peer_rpc),
         other_members=MemberForwarder(members, peer_rpc),
         space_reports=reports,
-        space_diagnosis=SpaceDiagnosis(quota, replica, database, reports, access),
+        space_diagnosis=diagnosis,
+        features=features,
     )
 
 

@@ -59,7 +59,7 @@ class RunningMember:
         tasks: Sequence[Callable[[], Coroutine[Any, Any, None]]],
     ) -> None:
         """`port` accepts clients, using `tls`. For `publish(published)`, see
-        `node.membership.publish`. `tasks` run beside those of the parts.
+        `node.membership.publish`. `tasks` run beside those of the features.
         """
         self.parts = parts
         self._wal = wal
@@ -102,20 +102,8 @@ class RunningMember:
             raise shutdown.error
 
     def _work(self, serving: Callable[[], None]) -> Sequence[Coroutine[Any, Any, None]]:
-        parts = self.parts
         return (
-            parts.replica.compactor.run(),
-            parts.auto_compactor.run(),
-            parts.auto_defrag.run(),
-            parts.space_alarm.run(),
-            parts.space_reports.run(),
-            parts.space_diagnosis.run(),
-            parts.watches.run(),
-            parts.leases.clock.run(),
-            parts.corruption_check.run(),
-            parts.scrubber.run(),
-            parts.certificates.run(),
-            self.lookout.run(),
+            *(feature.run() for feature in self.parts.features),
             *(task() for task in self._tasks),
             self._stay_published(),
             self._serve_clients(serving),
@@ -132,7 +120,8 @@ class RunningMember:
     async def _sweep(self) -> None:
         while True:
             await asyncio.sleep(_SWEEP_SECONDS)
-            self.parts.sweep()
+            for feature in self.parts.features:
+                feature.sweep()
             self._port.sweep()
 
     async def _serve_clients(self, serving: Callable[[], None]) -> None:

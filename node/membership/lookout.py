@@ -21,6 +21,7 @@ from esker.node.membership.facts import Cluster, Directory, Flags, Heard, Report
 from esker.node.membership.peers import Description, Peers, describe, read_description
 from esker.node.membership.repair import Repairs
 from esker.node.membership.survey import ask
+from esker.node.runtime.feature import Feature
 from esker.raft.core.types import NONE
 from esker.raft.net.discovery import Discovery
 from esker.raft.net.transport import Transport
@@ -30,7 +31,7 @@ FORMER_PEERS_SECONDS = 5.0
 """How often a cluster that has grown again asks its former peers, which are probably gone."""
 
 
-class Lookout:
+class Lookout(Feature):
     """Calls `alert(directory, decision)` if what it hears means that something is wrong.
 
     `directory()` returns the member's present state. `reports` is what it has heard while starting.

@@ -13,14 +13,17 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
 import msgspec
+from prometheus_client import Metric
+from prometheus_client.core import CounterMetricFamily
 
 from esker.node.api import errors
 from esker.node.api.messages import Member, MemberUpdateRequest
+from esker.node.api.status import status_of
 from esker.node.apply.members import (
     ChangeKind,
     MemberChange,
@@ -37,6 +40,7 @@ from esker.node.config.settings import NodeConfig
 from esker.node.net.peer_rpc import PeerMethod, PeerRpc
 from esker.node.replication.consensus import Consensus
 from esker.node.runtime.callbacks import wait_for_result, wait_until_true
+from esker.node.runtime.feature import Feature
 from esker.raft.core.conf_change import ConfChange, ConfChangeType
 from esker.raft.core.types import NONE
 from esker.raft.driver.driver import RaftDriver
@@ -95,7 +99,7 @@ class ChangeReply(msgspec.Struct, omit_defaults=True):
     why: str = ""
 
 
-class MemberChanges:
+class MemberChanges(Feature):
     """Adds, removes, promotes and updates members.
 
     Each call returns once this member has applied the change, and may raise NoLeader, Stopped or
@@ -126,6 +130,20 @@ class MemberChanges:
         self.promoted_total = 0
         self.promotions_rejected: Counter[type[errors.ApplyError]] = Counter()
         peer_rpc.register(PeerMethod.CHANGE_MEMBERS, ChangeRequest, self._handle_change)
+
+    def metrics(self) -> Iterator[Metric]:
+        name = "etcd_server_"
+        yield CounterMetricFamily(
+            name + "learner_promote_successes",
+            "Learners promoted while this member was the leader.",
+            self.promoted_total,
+        )
+        rejected = CounterMetricFamily(
+            name + "learner_promote_failures", "Rejected promotions, by reason.", labels=["Reason"]
+        )
+        for error, count in self.promotions_rejected.items():
+            rejected.add_metric([status_of(error()).text], count)
+        yield rejected
 
     async def add(
         self, peer_urls: Sequence[str], caller: Caller, *, is_learner: bool

@@ -13,15 +13,20 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Iterator
 from contextlib import suppress
 from typing import NamedTuple
 
+from prometheus_client import Metric
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
+
 from esker.node.api import errors
 from esker.node.api.messages import Member
-from esker.node.apply.members import Members
+from esker.node.apply.members import Members, is_under_repair
 from esker.node.apply.requests import CLUSTER
 from esker.node.membership.reconfigure import MemberChanges
 from esker.node.replication.consensus import Consensus
+from esker.node.runtime.feature import Feature
 
 log = logging.getLogger("esker.repair")
 
@@ -39,7 +44,7 @@ class _Streak(NamedTuple):
     last: float
 
 
-class Repairs:
+class Repairs(Feature):
     """The leader's side of self-repair.
 
     `_streaks` is keyed by peer URL. Every member keeps it, so that a new leader backs off too.
@@ -61,6 +66,19 @@ class Repairs:
                 if member.isLearner and self._members.repair_of(member.ID).was_voter:
                     await self._promote(member)
             await asyncio.sleep(CHECK_SECONDS)
+
+    def metrics(self) -> Iterator[Metric]:
+        members = self._members
+        repairs = CounterMetricFamily(
+            "esker_member_repairs", "Times that a damaged member was replaced.", labels=["peer"]
+        )
+        repairing = GaugeMetricFamily(
+            "esker_member_repairing", "1 while a replaced member catches up.", labels=["peer"]
+        )
+        for member in members.list():
+            repairs.add_metric(member.peerURLs[:1], members.repair_of(member.ID).count)
+            repairing.add_metric(member.peerURLs[:1], is_under_repair(members, member))
+        yield from (repairs, repairing)
 
     async def _promote(self, member: Member) -> None:
         if self._consensus.is_leader and member.name:

@@ -5,13 +5,16 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from esker.node.runtime.feature import Feature
+
 if TYPE_CHECKING:
     from cryptography import x509
+    from prometheus_client import Metric
 
 log = logging.getLogger("esker.tls")
 
@@ -57,10 +60,10 @@ def format_time(seconds: float) -> str:
     return f"{datetime.fromtimestamp(seconds, UTC):%Y-%m-%d %H:%M} UTC"
 
 
-class CertificateExpiry:
+class CertificateExpiry(Feature):
     """Follows a member's certificates. Each source returns expiry times by flag name."""
 
-    def __init__(self, sources: Sequence[Callable[[], Mapping[str, float]]] = ()) -> None:
+    def __init__(self, sources: Sequence[Callable[[], Mapping[str, float]]]) -> None:
         self._sources = sources
         self._days_left: dict[str, float] = {}
 
@@ -76,6 +79,18 @@ class CertificateExpiry:
         while self._sources:
             self.check(time.time())
             await asyncio.sleep(CHECK_SECONDS)
+
+    def metrics(self) -> Iterator[Metric]:
+        from prometheus_client.core import GaugeMetricFamily  # Clients import this module too.
+
+        expiry = GaugeMetricFamily(
+            "esker_certificate_expiry_timestamp_seconds",
+            "When a certificate in use expires, in Unix time, by the flag that names its file.",
+            labels=["flag"],
+        )
+        for flag, end in self.by_flag().items():
+            expiry.add_metric([flag], end)
+        yield expiry
 
     def check(self, now: float) -> None:
         """Log each certificate that expires soon once a day, and again when it does expire."""

@@ -26,6 +26,7 @@ from esker.node.replication.admission import Admission
 from esker.node.replication.read_index import LinearizableReads
 from esker.node.replication.replica import Replica
 from esker.node.runtime.callbacks import Cancel, Done, TimedDone, wait_for_result, wait_until_true
+from esker.node.runtime.feature import Feature
 from esker.raft.core.conf_change import ConfChange
 from esker.raft.core.errors import ProposalDropped
 from esker.raft.core.types import NONE
@@ -39,7 +40,7 @@ _SILENT_ELECTIONS = 3
 """`leaderless` becomes true after this many election timeouts without a leader."""
 
 
-class Consensus:
+class Consensus(Feature):
     """Proposals, linearizable reads and the current leader, for one member's services.
 
     - `request_timeout`: in seconds.

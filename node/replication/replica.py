@@ -21,6 +21,7 @@ from esker.node.apply.members import decode_change
 from esker.node.apply.requests import decode, request_id_of, type_of
 from esker.node.replication.proposals import Proposals
 from esker.node.runtime.callbacks import run_in_slices, wait_for_result
+from esker.node.runtime.feature import Feature
 from esker.node.runtime.histograms import Durations
 from esker.node.storage.compactor import Compactor
 from esker.raft.core.errors import ConfChangeRejected
@@ -38,7 +39,7 @@ SLOW_APPLY_SECONDS = 0.1
 """Batches that take longer than this, stalling every local client, are counted in /metrics."""
 
 
-class Replica:
+class Replica(Feature):
     """A member's state as of its applied index.
 
     Installing a snapshot replaces `store`. While `installing` is set, no entry is applied and no
@@ -184,6 +185,9 @@ class Replica:
         """
         self._lost_term = term
         self.proposals.leader_gone()
+
+    def sweep(self) -> None:
+        self.backend.poll()
 
     def blocked(self, resume: Callable[[], None]) -> bool:
         return self.backend.blocked(resume)

@@ -3,6 +3,7 @@
 scheduler, callbacks   share the event loop, and bridge callbacks to coroutines
 logs, log_rotation     log formats and log files
 process, interpreter   resource limits, and GC and GIL tuning
+feature                a part's background task, sweep and metrics
 children               child processes for CPU-bound work
 failpoint              crash and delay injection for tests
 sizes, durations       bytes and seconds, formatted for people

@@ -21,6 +21,7 @@ from esker.node.net.peer_rpc import PeerMethod, PeerRpc
 from esker.node.replication.admission import Admission
 from esker.node.replication.consensus import Consensus
 from esker.node.replication.quota import Quota
+from esker.node.runtime.feature import Feature
 from esker.raft.net.transport import CallFailed, PeerUnavailable
 
 log = logging.getLogger("esker.alarm")
@@ -34,7 +35,7 @@ alarm would flap with every write. Without the second, one oversized write would
 """
 
 
-class SpaceAlarm:
+class SpaceAlarm(Feature):
     """Proposes raising and clearing alarms.
 
     - `_proposed`: a proposal is in flight.

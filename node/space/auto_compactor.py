@@ -26,6 +26,7 @@ from esker.node.api.errors import ApplyError
 from esker.node.api.messages import CompactionRequest
 from esker.node.replication.consensus import Consensus
 from esker.node.replication.replica import Replica
+from esker.node.runtime.feature import Feature
 
 log = logging.getLogger("esker.compaction")
 
@@ -143,7 +144,7 @@ def new_policy(mode: str, retention: int, now_ms: float, revision: int) -> Polic
     return ByRevision(retention)
 
 
-class AutoCompactor:
+class AutoCompactor(Feature):
     """Proposes the compactions that a policy asks for. Does nothing without a policy."""
 
     def __init__(self, policy: Policy | None, consensus: Consensus, replica: Replica) -> None:

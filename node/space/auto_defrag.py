@@ -16,6 +16,7 @@ from esker.node.api.errors import ApplyError
 from esker.node.config.settings import NodeConfig
 from esker.node.maintenance.operations import MaintenanceOperations
 from esker.node.replication.consensus import Consensus
+from esker.node.runtime.feature import Feature
 
 log = logging.getLogger("esker.space")
 
@@ -28,7 +29,7 @@ QUIET_ENTRIES = 50
 """A member is quiet after QUIET_CHECKS consecutive intervals with fewer entries than this."""
 
 
-class AutoDefrag:
+class AutoDefrag(Feature):
     """The periodic space check.
 
     - `_enabled`: whether to defragment automatically.

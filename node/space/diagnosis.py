@@ -18,6 +18,7 @@ from esker.node.auth.access import AccessControl
 from esker.node.maintenance.operations import MaintenanceOperations
 from esker.node.replication.quota import Quota
 from esker.node.replication.replica import Replica
+from esker.node.runtime.feature import Feature
 from esker.node.runtime.sizes import human_bytes
 from esker.node.space.reports import SpaceReports
 
@@ -31,7 +32,7 @@ MAIN_SHARE = 0.5
 PREFIX_LENGTH_MAX = 200
 
 
-class SpaceDiagnosis:
+class SpaceDiagnosis(Feature):
     """Explains the current NOSPACE alarm.
 
     - `_found`: the last analysis's findings. They hold while the store's compact revision is

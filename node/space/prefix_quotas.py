@@ -9,18 +9,23 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import Counter
+from collections.abc import Iterator
+
+from prometheus_client import Metric
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 
 from esker.node.api.errors import PrefixQuotaExceeded
 from esker.node.api.log_messages import PrefixCountRequest
 from esker.node.apply.prefix_quotas import PrefixQuotas
 from esker.node.apply.requests import CLUSTER
 from esker.node.replication.consensus import Consensus
+from esker.node.runtime.feature import Feature
 from esker.raft.net.throttle import ThrottledWarnings
 
 log = logging.getLogger("esker.quota")
 
 
-class PrefixQuotaMonitor:
+class PrefixQuotaMonitor(Feature):
     """Drives unfinished counts, and reports rejected writes.
 
     `rejected`: how many writes each prefix's quota has rejected since this process started.
@@ -42,6 +47,29 @@ class PrefixQuotaMonitor:
         if self._consensus.is_leader and not self._proposed and (quota := self.quotas.uncounted()):
             self._proposed = True
             self._consensus.propose(PrefixCountRequest(quota.prefix), self._counted, CLUSTER)
+
+    def metrics(self) -> Iterator[Metric]:
+        def gauge(name: str, description: str) -> GaugeMetricFamily:
+            return GaugeMetricFamily("esker_prefix_quota_" + name, description, labels=["prefix"])
+
+        max_bytes = gauge("max_bytes", "A prefix's limit on live bytes.")
+        used_bytes = gauge("used_bytes", "Size of the live keys and values under a prefix.")
+        max_keys = gauge("max_keys", "A prefix's limit on live keys, if it has one.")
+        used_keys = gauge("used_keys", "Number of live keys under a prefix.")
+        rejected = CounterMetricFamily(
+            "esker_prefix_quota_rejected_total",
+            "Writes that a prefix's quota rejected, through any member.",
+            labels=["prefix"],
+        )
+        for quota in self.quotas.all():
+            label = [quota.prefix.decode()]
+            max_bytes.add_metric(label, quota.max_bytes)
+            used_bytes.add_metric(label, quota.used_bytes)
+            if quota.max_keys:
+                max_keys.add_metric(label, quota.max_keys)
+            used_keys.add_metric(label, quota.used_keys)
+            rejected.add_metric(label, self.rejected[quota.prefix])
+        yield from (max_bytes, used_bytes, max_keys, used_keys, rejected)
 
     def _counted(self, result: object) -> None:
         self._proposed = False

@@ -22,6 +22,7 @@ from esker.mvcc.store import Store
 from esker.node.api.errors import AnalysisFailed, TooManyRequests
 from esker.node.runtime.callbacks import wait_for_callback
 from esker.node.runtime.children import run_child
+from esker.node.runtime.feature import Feature
 
 CACHE_SECONDS = 30.0
 """How long a report is cached. Each analysis uses a core for seconds, and several people may be
@@ -55,7 +56,7 @@ class Analysis:
             self.percent = int(found[1])
 
 
-class SpaceReports:
+class SpaceReports(Feature):
     """Runs one analysis at a time. `store()` returns the current store, which changes when a
     snapshot is installed. `settings()` returns the analyzer's `Settings` as a dict.
 

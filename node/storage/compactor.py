@@ -13,11 +13,15 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple
+
+from prometheus_client import Metric
+from prometheus_client.core import CounterMetricFamily
 
 from esker.mvcc.backend import Backend
 from esker.node.runtime.callbacks import wait_for_callback
+from esker.node.runtime.feature import Feature
 from esker.node.runtime.histograms import Histograms
 
 log = logging.getLogger("esker.compaction")
@@ -46,7 +50,7 @@ class _Item(NamedTuple):
     done: Callable[[], None] | None
 
 
-class Compactor:
+class Compactor(Feature):
     """Runs compaction jobs in the order they were applied.
 
     - `rows_deleted`: the total since startup.
@@ -113,6 +117,13 @@ class Compactor:
             self._running = None
             if item.done is not None:
                 item.done()
+
+    def metrics(self) -> Iterator[Metric]:
+        yield CounterMetricFamily(
+            "etcd_debugging_mvcc_db_compaction_keys_total",
+            "Revisions deleted by compaction.",
+            self.rows_deleted,
+        )
 
     async def _compact(self, job: Any, generation: int) -> None:
         loop = asyncio.get_running_loop()

@@ -75,7 +75,7 @@ _PERMISSIONS = (
         "a watch without events does not end when its user's permissions change",
         (
             "node.kv.watches:Watches.sweep",
-            "if auth_state != self._auth_state:",
+            "if (auth.enabled, auth.revision) != self._auth_state:",
             "if False:",
         ),
     ),

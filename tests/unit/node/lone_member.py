@@ -14,7 +14,7 @@ from contextlib import asynccontextmanager
 from importlib import import_module
 from pathlib import Path
 from types import SimpleNamespace
-from typing import Any, BinaryIO
+from typing import Any, BinaryIO, TypeVar
 
 from esker.mvcc.backend import BackendSize
 from esker.node.api.errors import MemberNotFound, NotLeader
@@ -29,6 +29,7 @@ from esker.node.member.parts import compose
 from esker.node.net.peer_rpc import PeerRpc
 from esker.node.replication.proposals import Proposals
 from esker.node.replication.replica import Replica
+from esker.node.runtime.feature import Feature
 from esker.node.runtime.histograms import Histograms
 from esker.node.runtime.scheduler import Scheduler
 from esker.node.storage.bootstrap import MemberIdentity
@@ -43,6 +44,8 @@ import_module("esker.node.server.http.app")
 
 MEMBER = 5
 TERM = 2
+
+F = TypeVar("F", bound=Feature)
 
 
 class LoneDriver:
@@ -146,6 +149,9 @@ class LoneMember:
         self.methods = {method.name: method for method in self.client_port.counters.methods}
         self.address = ("", 0)
 
+    def feature(self, kind: type[F]) -> F:
+        return next(each for each in self.parts.features if isinstance(each, kind))
+
     def set_members(self, *members: Member) -> None:
         """Give the cluster a member list. Without this, it is empty."""
         self.parts.replica.applier.members.bootstrap(members, "token")
@@ -216,9 +222,6 @@ class _Elsewhere:
     """Replaces the work on files and members, which a lone member does not have. Each call
     fails, except the query for the database size.
     """
-
-    def __init__(self) -> None:
-        self.promoted_total, self.promotions_rejected = 0, {}
 
     def size(self) -> BackendSize:
         return BackendSize(4096, 4096)

@@ -92,6 +92,7 @@ class WatchBench:
             pass
         replica: Any = SimpleNamespace(store=self.store, store_observers=[], installing=False)
         self.auth = FakeAuth()
+        replica.applier = SimpleNamespace(auth=self.auth)
         self.watches = Watches(
             replica, scheduler=Scheduler(self.loop.call_soon, self._now), limits=limits
         )
@@ -103,7 +104,7 @@ class WatchBench:
         return self.time
 
     def sweep(self) -> None:
-        self.watches.sweep((self.auth.enabled, self.auth.revision))
+        self.watches.sweep()
 
     def put(self, *keys: bytes, value: bytes = b"v") -> int:
         txn = self.store.write()

@@ -12,6 +12,7 @@ from esker.node.api.log_messages import LeaseExpireRequest
 from esker.node.api.messages import LeaseRevokeRequest, Member
 from esker.node.apply.members import ChangeKind, MemberChange
 from esker.node.member.metrics import render
+from esker.node.membership.reconfigure import MemberChanges
 from esker.node.server.counters import VERSION_LENGTH_MAX, VERSIONS_MAX
 from esker.raft.net.transport import PeerCounters
 from tests.unit.node.lone_member import MEMBER, LoneMember
@@ -189,8 +190,8 @@ def test_buckets_are_those_that_the_dashboards_expect(member: LoneMember) -> Non
 
 
 def test_promotions_and_snapshots(member: LoneMember) -> None:
-    member.parts.member_changes.promoted_total = 2
-    member.parts.member_changes.promotions_rejected = {LearnerNotReady: 3}
+    changes = member.feature(MemberChanges)
+    changes.promoted_total, changes.promotions_rejected[LearnerNotReady] = 2, 3
     member.parts.histograms.observe_snapshot(0.5, 2.0)
     member.parts.histograms.marker_fsync.observe(0.25)
     shown = samples(member)

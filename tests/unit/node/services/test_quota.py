@@ -10,6 +10,7 @@ import pytest
 
 from esker.mvcc.backend import BackendSize
 from esker.node.replication.quota import Quota
+from esker.node.space.alarm import SpaceAlarm
 from tests.unit.node.lone_member import LoneMember
 
 MIB, GIB = 1 << 20, 1 << 30
@@ -54,7 +55,7 @@ async def test_a_larger_quota_makes_a_full_member_writable(
     alarms = member.parts.replica.applier.alarms
     await until(lambda: alarms.nospace)
     await quota(member, action="SET", quota=str(MIB))
-    await member.parts.space_alarm.check()
+    await member.feature(SpaceAlarm).check()
     await until(lambda: not alarms.nospace)
     status, _ = await member.ask("/kv/put", PUT)
     assert status == 200

@@ -11,6 +11,7 @@ from esker.mvcc.backend import BackendSize
 from esker.node.api.errors import NoSpace, TooManyRequests
 from esker.node.api.messages import AlarmAction, AlarmRequest, AlarmType, PutRequest
 from esker.node.runtime.callbacks import wait_until_true
+from esker.node.space.alarm import SpaceAlarm
 from tests.unit.node.lone_member import MEMBER, LoneMember
 
 QUOTA = 1_000_000
@@ -28,7 +29,7 @@ class Rig:
 
     async def is_raised_with(self, free: int) -> bool:
         self.free = free
-        await self.parts.space_alarm.check()
+        await self.member.feature(SpaceAlarm).check()
         await asyncio.sleep(0.001)
         return self.alarms.nospace
 
