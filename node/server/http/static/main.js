@@ -17,7 +17,9 @@ import { SpaceView } from "./views/space.js";
 import { TopView } from "./views/top.js";
 
 // A file has no members, and nothing happens in it.
-const VIEWS = source.kind === "file" ? { space: SpaceView, data: DataView } : { cluster: ClusterView, space: SpaceView, data: DataView, now: NowView, top: TopView };
+const VIEWS = source.kind === "file"
+  ? { space: SpaceView, data: DataView }
+  : { cluster: ClusterView, space: SpaceView, data: DataView, now: NowView, top: TopView };
 const [HOME] = Object.keys(VIEWS);
 const THEMES = ["system", "light", "dark"];
 
@@ -30,7 +32,11 @@ let crash = "";
 function parse() {
   const [place, query = ""] = location.hash.slice(1).split("?");
   const [name, ...path] = place.split("/");
-  return { name: name in VIEWS ? name : HOME, path: path.join("/"), query: new URLSearchParams(query) };
+  return {
+    name: name in VIEWS ? name : HOME,
+    path: path.join("/"),
+    query: new URLSearchParams(query),
+  };
 }
 
 function show({ fresh = false } = {}) {
@@ -56,7 +62,10 @@ function nextTheme() {
 }
 
 function user() {
-  if (!login.token) return source.user && h("span", { title: "The user that eskerctl has logged in as" }, source.user);
+  if (!login.token) {
+    return source.user &&
+      h("span", { title: "The user that eskerctl has logged in as" }, source.user);
+  }
   const leave = () => {
     login.logOut();
     location.reload();
@@ -70,7 +79,10 @@ function state() {
   if (!cluster.updated) return ["", "connecting"];
   if (cluster.leader === "0") return ["bad", "no leader"];
   const away = cluster.members.some(({ status }) => !status);
-  return [away || cluster.alarms.length ? "warn" : "good", `${source.kind === "etcd" ? "etcd " : ""}${nameOf(cluster.own)}`];
+  return [
+    away || cluster.alarms.length ? "warn" : "good",
+    `${source.kind === "etcd" ? "etcd " : ""}${nameOf(cluster.own)}`,
+  ];
 }
 
 // Reasons why the page may be wrong or stale.
@@ -103,9 +115,13 @@ function showTop() {
   const tabs = Object.keys(VIEWS).map((name, at) =>
     h(
       "a",
-      { href: `#${name}`, "aria-current": name === shown.name && "page", title: `Shortcut: ${at + 1}` },
+      {
+        href: `#${name}`,
+        "aria-current": name === shown.name && "page",
+        title: `Shortcut: ${at + 1}`,
+      },
       name[0].toUpperCase() + name.slice(1),
-    ),
+    )
   );
   render(
     top,
@@ -114,7 +130,8 @@ function showTop() {
     h(
       "div",
       { class: "where" },
-      cluster.updated && h("span", { class: "revision", title: "Current revision" }, count(cluster.revision)),
+      cluster.updated &&
+        h("span", { class: "revision", title: "Current revision" }, count(cluster.revision)),
       h("span", { class: `state ${kind}`, title: "Where the data comes from" }, text),
       user(),
       h("button", { class: "quiet theme", title: "Change the theme", onclick: nextTheme }, theme()),
@@ -123,7 +140,11 @@ function showTop() {
 }
 
 const ridge = () =>
-  h("svg", { viewBox: "0 0 32 32", "aria-hidden": "true" }, h("path", { d: "M3 24c5 0 5-6 10-6s4-9 9-9 4 5 7 5" }));
+  h(
+    "svg",
+    { viewBox: "0 0 32 32", "aria-hidden": "true" },
+    h("path", { d: "M3 24c5 0 5-6 10-6s4-9 9-9 4 5 7 5" }),
+  );
 
 function pressed(event) {
   const typing = event.target.closest?.("input, textarea, select, dialog");

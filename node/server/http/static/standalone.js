@@ -10,7 +10,11 @@ const links = { map: (prefix) => `#${toAddress(toBytes(prefix))}` };
 
 function show(pointed = 0) {
   const prefix = textOf(fromAddress(location.hash.slice(1))) ?? "";
-  render(root, overview(embedded), details(embedded, { width: widthOf(root), prefix, links, pointed, point: show }));
+  render(
+    root,
+    overview(embedded),
+    details(embedded, { width: widthOf(root), prefix, links, pointed, point: show }),
+  );
 }
 
 addEventListener("hashchange", () => show());

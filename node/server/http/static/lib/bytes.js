@@ -36,9 +36,7 @@ export function visible(text, kept = "") {
   return text.replace(HIDDEN, (mark) => {
     if (kept.includes(mark)) return mark;
     const code = mark.codePointAt(0);
-    return code < 256
-      ? `\\x${code.toString(16).padStart(2, "0")}`
-      : `\\u{${code.toString(16)}}`;
+    return code < 256 ? `\\x${code.toString(16).padStart(2, "0")}` : `\\u{${code.toString(16)}}`;
   });
 }
 
@@ -46,8 +44,12 @@ export function visible(text, kept = "") {
 export function keyText(bytes) {
   const text = textOf(bytes);
   if (text !== null) return visible(text);
-  return Array.from(bytes, (byte) =>
-    byte >= 32 && byte < 127 ? String.fromCharCode(byte) : `\\x${byte.toString(16).padStart(2, "0")}`,
+  return Array.from(
+    bytes,
+    (byte) =>
+      byte >= 32 && byte < 127
+        ? String.fromCharCode(byte)
+        : `\\x${byte.toString(16).padStart(2, "0")}`,
   ).join("");
 }
 

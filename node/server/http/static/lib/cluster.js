@@ -67,7 +67,10 @@ function note(text, kind = "") {
 
 async function withStatus(member) {
   try {
-    return { ...member, status: await call("maintenance/member/status", { ID: member.ID }, { seconds: 4 }) };
+    return {
+      ...member,
+      status: await call("maintenance/member/status", { ID: member.ID }, { seconds: 4 }),
+    };
   } catch (error) {
     if (!(error instanceof ApiError)) throw error;
     return { ...member, error };
@@ -83,11 +86,17 @@ function compare(before, after) {
     else if (old.repairing && !member.repairing) note(`${name} is repaired`, "good");
     else if (member.repairing) continue;
     else if (old.status && !member.status) note(`${name} is unreachable`, "bad");
-    else if (!old.status && member.status) note(`${name} ${old.name ? "is reachable again" : "has started"}`, "good");
+    else if (!old.status && member.status) {
+      note(`${name} ${old.name ? "is reachable again" : "has started"}`, "good");
+    }
   }
   for (const old of before) {
-    const isReplaced = after.some(({ repairs, peerURLs }) => repairs && peerURLs[0] === old.peerURLs[0]);
-    if (!isReplaced && !after.some(({ ID }) => ID === old.ID)) note(`${label(old)} has left the cluster`);
+    const isReplaced = after.some(({ repairs, peerURLs }) =>
+      repairs && peerURLs[0] === old.peerURLs[0]
+    );
+    if (!isReplaced && !after.some(({ ID }) => ID === old.ID)) {
+      note(`${label(old)} has left the cluster`);
+    }
   }
 }
 
@@ -98,7 +107,12 @@ function sample({ dbSize, dbSizeInUse }) {
   if (sampled && now.time < sampled.time + SAMPLE_SECONDS) return;
   if (sampled) {
     const revisions = Math.max(0, now.revision - sampled.revision) / (now.time - sampled.time);
-    cluster.samples.push({ time: now.time, revisions, in_use: Number(dbSizeInUse), file: Number(dbSize) });
+    cluster.samples.push({
+      time: now.time,
+      revisions,
+      in_use: Number(dbSizeInUse),
+      file: Number(dbSize),
+    });
     if (cluster.samples.length > 3600 / SAMPLE_SECONDS) cluster.samples.shift();
   }
   sampled = now;
@@ -126,7 +140,9 @@ function update({ header, members }) {
   if (!own) throw new ApiError("this member is not in the cluster");
   if (own.error) throw own.error;
   if (cluster.updated) compare(cluster.members, members);
-  cluster.members = members.sort((one, other) => !one.name - !other.name || label(one).localeCompare(label(other)));
+  cluster.members = members.sort((one, other) =>
+    !one.name - !other.name || label(one).localeCompare(label(other))
+  );
   cluster.own = own.ID;
   cluster.term = Number(header.raft_term);
   const leader = own.status.leader ?? "0";

@@ -18,7 +18,11 @@ export function diff(before, after) {
     after.slice(start, after.length - end).slice(0, LINES),
   );
   const same = (line) => ({ kind: "same", line });
-  const all = [...before.slice(0, start).map(same), ...middle, ...before.slice(before.length - end).map(same)];
+  const all = [
+    ...before.slice(0, start).map(same),
+    ...middle,
+    ...before.slice(before.length - end).map(same),
+  ];
   return shortened(all);
 }
 
@@ -28,10 +32,9 @@ function changed(before, after) {
   const longest = new Uint16Array((before.length + 1) * width);
   for (let i = before.length - 1; i >= 0; i--) {
     for (let j = after.length - 1; j >= 0; j--) {
-      longest[i * width + j] =
-        before[i] === after[j]
-          ? longest[(i + 1) * width + j + 1] + 1
-          : Math.max(longest[(i + 1) * width + j], longest[i * width + j + 1]);
+      longest[i * width + j] = before[i] === after[j]
+        ? longest[(i + 1) * width + j + 1] + 1
+        : Math.max(longest[(i + 1) * width + j], longest[i * width + j + 1]);
     }
   }
   const steps = [];

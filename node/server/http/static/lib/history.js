@@ -10,6 +10,9 @@ export const hasHistory = source.kind === "member" || source.kind === "esker";
 export async function readHistory() {
   const { now, columns, hour, day } = await debugHistory();
   const offset = Date.now() / 1000 - now;
-  const named = (values) => ({ ...Object.fromEntries(columns.map((name, at) => [name, values[at]])), time: values[0] + offset });
+  const named = (values) => ({
+    ...Object.fromEntries(columns.map((name, at) => [name, values[at]])),
+    time: values[0] + offset,
+  });
   return { hour: hour.map(named), day: day.map(named) };
 }

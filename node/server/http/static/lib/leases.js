@@ -10,7 +10,9 @@ const NAMES = 100;
 
 // Fetch the details of these leases, one request each. Expired leases are skipped.
 async function details(leases) {
-  const responses = await Promise.all(leases.map(({ ID }) => call("lease/timetolive", { ID, keys: true })));
+  const responses = await Promise.all(
+    leases.map(({ ID }) => call("lease/timetolive", { ID, keys: true })),
+  );
   return responses
     .map(({ ID, TTL, grantedTTL, keys = [] }) => ({
       id: ID,
@@ -25,7 +27,11 @@ async function details(leases) {
 // in seconds. `complete` is true if there are no other leases.
 export async function readLeases() {
   const { leases = [] } = await call("lease/leases");
-  return { total: leases.length, complete: leases.length <= SHOWN, shown: await details(leases.slice(0, SHOWN)) };
+  return {
+    total: leases.length,
+    complete: leases.length <= SHOWN,
+    shown: await details(leases.slice(0, SHOWN)),
+  };
 }
 
 // Yield all leases in batches.
@@ -39,7 +45,9 @@ export async function* allLeases() {
 export const namesOf = (leases) =>
   leases.flatMap(({ id, keys }) => {
     const end = `/${hex(id)}`;
-    return keys.map(keyText).flatMap((key) => (key.endsWith(end) && !key.includes("\\") ? key.slice(0, -end.length) : []));
+    return keys.map(keyText).flatMap((
+      key,
+    ) => (key.endsWith(end) && !key.includes("\\") ? key.slice(0, -end.length) : []));
   });
 
 // The queues of the first NAMES entries of `names`. The oldest key in a queue holds the lock. Names

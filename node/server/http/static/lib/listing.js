@@ -53,7 +53,11 @@ export async function countFolders(rows, signal) {
   for (let at = 0; at < folders.length; at += COUNTED) {
     const part = folders.slice(at, at + COUNTED);
     const success = part.map(({ folder }) => ({
-      request_range: { key: toBase64(folder), range_end: toBase64(prefixEnd(folder)), count_only: true },
+      request_range: {
+        key: toBase64(folder),
+        range_end: toBase64(prefixEnd(folder)),
+        count_only: true,
+      },
     }));
     const { responses } = await call("kv/txn", { success }, { signal });
     part.forEach((row, index) => {
@@ -78,7 +82,9 @@ export async function search(prefix, text, { start = prefix, rev, signal, progre
       const key = fromBase64(kv.key);
       next = key;
       seen++;
-      if (keyText(key.subarray(prefix.length)).toLowerCase().includes(wanted)) rows.push({ key, kv });
+      if (keyText(key.subarray(prefix.length)).toLowerCase().includes(wanted)) {
+        rows.push({ key, kv });
+      }
       if (rows.length === FOUND) break;
     }
     const more = response.more || rows.length === FOUND;

@@ -33,18 +33,47 @@ export function nodeOf(finding, tree) {
 // `page` is described in report.js.
 export function mapView(report, page, width, height) {
   const { tree, findings } = report;
-  if (!tree.size && !page.prefix) return h("section", { class: "map" }, h("h2", {}, "Where"), h("p", { class: "empty" }, "The database has no keys."));
+  if (!tree.size && !page.prefix) {
+    return h(
+      "section",
+      { class: "map" },
+      h("h2", {}, "Where"),
+      h("p", { class: "empty" }, "The database has no keys."),
+    );
+  }
   const node = page.prefix ? find(tree, page.prefix) : begin(tree);
-  const marks = findings.map((finding, at) => ({ number: at + 1, normal: finding.normal, node: nodeOf(finding, tree) }));
+  const marks = findings.map((finding, at) => ({
+    number: at + 1,
+    normal: finding.normal,
+    node: nodeOf(finding, tree),
+  }));
   const context = { ...page, top: node, marks: marks.filter((mark) => mark.node) };
   const whole = { x: 0, y: 0, width, height };
-  const legend = [["live", "live data"], ["history", "history and deleted keys"]].map(([name, text]) => h("span", { class: name }, text));
+  const legend = [["live", "live data"], ["history", "history and deleted keys"]].map((
+    [name, text],
+  ) => h("span", { class: name }, text));
   return h(
     "section",
     { class: "map" },
     h("h2", {}, "Where", h("span", { class: "crumbs" }, crumbs(tree, node, page))),
-    h("div", { class: "tiles", style: { height: `${height}px` } }, node.size > 0 && (node.prefix ? tile({ node, ...node, name: node.prefix }, whole, context) : tilesOf(node, whole, context))),
-    h("p", { class: "scale" }, h("span", {}, `${size(node.size)}, ${plural(node.keys, "key")}, ${plural(node.revisions, "revision")}`), h("span", { class: "legend" }, legend)),
+    h(
+      "div",
+      { class: "tiles", style: { height: `${height}px` } },
+      node.size > 0 &&
+        (node.prefix
+          ? tile({ node, ...node, name: node.prefix }, whole, context)
+          : tilesOf(node, whole, context)),
+    ),
+    h(
+      "p",
+      { class: "scale" },
+      h(
+        "span",
+        {},
+        `${size(node.size)}, ${plural(node.keys, "key")}, ${plural(node.revisions, "revision")}`,
+      ),
+      h("span", { class: "legend" }, legend),
+    ),
   );
 }
 
@@ -56,56 +85,108 @@ function begin(node) {
 
 function crumbs(tree, node, { links }) {
   const above = [];
-  for (let part = tree; part && part !== node; part = part.parts.find((each) => contains(each, node))) above.push(part);
+  for (
+    let part = tree;
+    part && part !== node;
+    part = part.parts.find((each) => contains(each, node))
+  ) above.push(part);
   const name = (part, parent) => (parent ? part.prefix.slice(parent.prefix.length) : "all keys");
-  const ancestors = above.map((part, at) => h("a", { href: links.map(at ? part.prefix : "") }, name(part, above[at - 1])));
-  return [ancestors, h("span", {}, name(node, above.at(-1))), links.keys && node.prefix && h("a", { class: "keys", href: links.keys(node) }, "show the keys")];
+  const ancestors = above.map((part, at) =>
+    h("a", { href: links.map(at ? part.prefix : "") }, name(part, above[at - 1]))
+  );
+  return [
+    ancestors,
+    h("span", {}, name(node, above.at(-1))),
+    links.keys && node.prefix && h("a", { class: "keys", href: links.keys(node) }, "show the keys"),
+  ];
 }
 
-const contains = (node, other) => node === other || node.parts.some((part) => contains(part, other));
+const contains = (node, other) =>
+  node === other || node.parts.some((part) => contains(part, other));
 
 // A node's children that are large enough to see, plus one entry for all its other keys.
 function partsOf(node, area) {
   const parts = node.parts
     .filter((part) => (part.size / node.size) * area >= AREA_MIN)
-    .map((part) => ({ node: part, ...part, name: part.prefix.slice(node.prefix.length) || part.prefix }));
+    .map((part) => ({
+      node: part,
+      ...part,
+      name: part.prefix.slice(node.prefix.length) || part.prefix,
+    }));
   const left = (name) => node[name] - parts.reduce((sum, part) => sum + part[name], 0);
   const name = plural(left("keys"), parts.length ? "other key" : "key");
-  const rest = { name, size: left("size"), old_size: left("old_size"), keys: left("keys"), revisions: left("revisions"), parts: [] };
+  const rest = {
+    name,
+    size: left("size"),
+    old_size: left("old_size"),
+    keys: left("keys"),
+    revisions: left("revisions"),
+    parts: [],
+  };
   // Parts of nearly the same size are easier to read in the order of their names.
   const rounded = (part) => Number(part.size.toPrecision(2));
-  const order = (one, other) => rounded(other) - rounded(one) || one.name.localeCompare(other.name, "en", { numeric: true });
+  const order = (one, other) =>
+    rounded(other) - rounded(one) || one.name.localeCompare(other.name, "en", { numeric: true });
   return [...parts, ...(rest.size > 0 ? [rest] : [])].sort(order);
 }
 
 function tilesOf(node, { x, y, width, height }, context) {
   const parts = partsOf(node, width * height);
   const places = tiles(parts.map((part) => part.size), width, height);
-  return parts.map((part, at) => tile(part, { ...places[at], x: x + places[at].x, y: y + places[at].y }, context));
+  return parts.map((part, at) =>
+    tile(part, { ...places[at], x: x + places[at].x, y: y + places[at].y }, context)
+  );
 }
 
 // A tile, with nested tiles if there is room. `part.node` is missing for the tile of "other keys".
 function tile(part, { x, y, width, height }, context) {
   const { node } = part;
   const inner = { x: EDGE - 1, y: HEAD - 1, width: width - 2 * EDGE, height: height - HEAD - EDGE };
-  const nested = inner.width > 70 && inner.height > 40 && opens(node, inner.width * inner.height, context);
-  const marks = context.marks.filter((mark) => node && (nested ? mark.node === node : contains(node, mark.node)));
+  const nested = inner.width > 70 && inner.height > 40 &&
+    opens(node, inner.width * inner.height, context);
+  const marks = context.marks.filter((mark) =>
+    node && (nested ? mark.node === node : contains(node, mark.node))
+  );
   const lit = marks.some(({ number }) => number === context.pointed);
   const history = percent(part.old_size, part.size);
-  const amount = part.is_key ? plural(part.revisions, "revision") : node ? plural(part.keys, "key") : `${count(part.revisions)} revisions`;
+  const amount = part.is_key
+    ? plural(part.revisions, "revision")
+    : node
+    ? plural(part.keys, "key")
+    : `${count(part.revisions)} revisions`;
   const label = `${node?.prefix ?? part.name}: ${size(part.size)}, ${amount}, ${history} history`;
   const href = node && (part.is_key ? context.links.keys?.(node) : context.links.map(part.prefix));
   const link = { title: label, "aria-label": label, href };
   const box = {
-    class: `tile ${nested ? "group" : ""} ${lit ? "lit" : ""} ${!nested && width > 240 && height > 130 ? "large" : ""}`,
-    style: { left: `${x}px`, top: `${y}px`, width: `${width}px`, height: `${height}px`, "--old": `${(100 * part.old_size) / part.size}%` },
+    class: `tile ${nested ? "group" : ""} ${lit ? "lit" : ""} ${
+      !nested && width > 240 && height > 130 ? "large" : ""
+    }`,
+    style: {
+      left: `${x}px`,
+      top: `${y}px`,
+      width: `${width}px`,
+      height: `${height}px`,
+      "--old": `${(100 * part.old_size) / part.size}%`,
+    },
     onmouseenter: marks.length ? () => context.point(marks[0].number) : null,
     onmouseleave: marks.length ? () => context.point(0) : null,
   };
   const title = [marks.map(badge), h("b", {}, shortened(part, width - 16 - 24 * marks.length))];
-  if (nested) return h("div", box, h("a", { class: "head", ...link }, title, h("small", {}, size(part.size))), tilesOf(node, inner, context));
+  if (nested) {
+    return h(
+      "div",
+      box,
+      h("a", { class: "head", ...link }, title, h("small", {}, size(part.size))),
+      tilesOf(node, inner, context),
+    );
+  }
   const roomy = width > 170 && height > 70;
-  const text = width > 38 && height > 22 && [h("span", { class: "head" }, title), height >= 42 && width > 46 && h("small", { class: "size" }, size(part.size)), roomy && h("small", {}, `${amount}, ${history} history`)];
+  const text = width > 38 && height > 22 &&
+    [
+      h("span", { class: "head" }, title),
+      height >= 42 && width > 46 && h("small", { class: "size" }, size(part.size)),
+      roomy && h("small", {}, `${amount}, ${history} history`),
+    ];
   return h("a", { ...box, ...link }, text);
 }
 
@@ -113,7 +194,8 @@ function tile(part, { x, y, width, height }, context) {
 function opens(node, area, { top, marks }) {
   const drawn = node ? partsOf(node, area).filter((part) => part.node) : [];
   const marked = drawn.some((part) => marks.some((mark) => contains(part.node, mark.node)));
-  return drawn.length > 0 && (node === top || marked || drawn.reduce((sum, part) => sum + part.size, 0) > node.size / 3);
+  return drawn.length > 0 &&
+    (node === top || marked || drawn.reduce((sum, part) => sum + part.size, 0) > node.size / 3);
 }
 
 // Drop the middle of a name that does not fit: its end is what tells it from its neighbors.
@@ -121,7 +203,10 @@ function shortened({ node, name, keys }, width) {
   const room = Math.floor(width / CHARACTER);
   if (name.length <= room) return name;
   if (!node) return `+${count(keys)}`;
-  return room < 16 ? name : `${name.slice(0, Math.floor(room / 3))}…${name.slice(Math.floor(room / 3) + 1 - room)}`;
+  return room < 16
+    ? name
+    : `${name.slice(0, Math.floor(room / 3))}…${name.slice(Math.floor(room / 3) + 1 - room)}`;
 }
 
-export const badge = ({ number, normal }) => h("span", { class: normal ? "badge normal" : "badge" }, String(number));
+export const badge = ({ number, normal }) =>
+  h("span", { class: normal ? "badge normal" : "badge" }, String(number));

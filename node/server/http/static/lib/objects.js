@@ -14,14 +14,16 @@ const lenient = new TextDecoder();
 const REQUEST_CHARACTERS = 2e6;
 
 // This must match at least what esker/objects/secrets.py hides. An escape could spell any word.
-const SUSPECT = /pass|pwd|secret|token|credential|(api|private|access|signing|encryption)[-_ ]?key|:\/\/[^\s/@]{1,400}@|\\u00[2-7]/iu;
+const SUSPECT =
+  /pass|pwd|secret|token|credential|(api|private|access|signing|encryption)[-_ ]?key|:\/\/[^\s/@]{1,400}@|\\u00[2-7]/iu;
 
 function needs(kv) {
   const bytes = fromBase64(kv.value);
   if (startsWith(bytes, PROTOBUF) || startsWith(bytes, ENCRYPTED)) return true;
   const text = lenient.decode(bytes);
   const has = (...words) => words.every((word) => text.includes(word));
-  return SUSPECT.test(`${keyText(fromBase64(kv.key))} ${text}`) || has('"kind"', '"apiVersion"') || has("auth", '"key"');
+  return SUSPECT.test(`${keyText(fromBase64(kv.key))} ${text}`) || has('"kind"', '"apiVersion"') ||
+    has("auth", '"key"');
 }
 
 const verdicts = new WeakMap();
@@ -33,7 +35,11 @@ export function needsServer(kv) {
 }
 
 const describe = async (kvs, reveal) =>
-  (await call("maintenance/describe", { key: kvs[0].key, values: kvs.map(({ value = "" }) => value), reveal }, { seconds: 60 })).description;
+  (await call("maintenance/describe", {
+    key: kvs[0].key,
+    values: kvs.map(({ value = "" }) => value),
+    reveal,
+  }, { seconds: 60 })).description;
 
 // {secret, plain, text} of one revision.
 export const describeValue = async (kv, reveal) => (await describe([kv], reveal))[0];
@@ -44,7 +50,9 @@ export async function describeChanges(kvs, reveal) {
   const found = [];
   while (found.length < kvs.length - 1) {
     let characters = 0;
-    const batch = kvs.slice(found.length).filter(({ value = "" }, at) => (characters += value.length) < REQUEST_CHARACTERS || at < 2);
+    const batch = kvs.slice(found.length).filter(({ value = "" }, at) =>
+      (characters += value.length) < REQUEST_CHARACTERS || at < 2
+    );
     found.push(...(await describe(batch, reveal)));
   }
   return found;
@@ -56,7 +64,12 @@ export function highlightedYaml(text) {
   return text.split("\n").flatMap((line) => {
     const [, indent, name, rest] = YAML_LINE.exec(line);
     const literal = /^ ?(-?[\d.]+|true|false|null)$/.test(rest);
-    return [indent, name && [h("span", { class: "name" }, name), ":"], literal ? h("span", { class: "number" }, rest) : rest, "\n"];
+    return [
+      indent,
+      name && [h("span", { class: "name" }, name), ":"],
+      literal ? h("span", { class: "number" }, rest) : rest,
+      "\n",
+    ];
   });
 }
 
@@ -66,14 +79,29 @@ export function overallView(comparisons) {
   for (const { summary } of comparisons) counts.set(summary, (counts.get(summary) ?? 0) + 1);
   if (counts.size === comparisons.length) return null;
   const frequent = [...counts].sort(([, one], [, other]) => other - one).slice(0, SUMMARIES);
-  const lines = frequent.map(([summary, times]) => h("li", {}, `${visible(summary)} `, h("small", {}, plural(times, "time"))));
-  return h("div", { class: "card overall" }, h("small", {}, `In the last ${plural(comparisons.length, "update")}`), h("ul", {}, lines));
+  const lines = frequent.map(([summary, times]) =>
+    h("li", {}, `${visible(summary)} `, h("small", {}, plural(times, "time")))
+  );
+  return h(
+    "div",
+    { class: "card overall" },
+    h("small", {}, `In the last ${plural(comparisons.length, "update")}`),
+    h("ul", {}, lines),
+  );
 }
 
 // A summary, and below it the old and new value of each field that changed.
 export function changesView({ summary, changes }) {
-  const side = (kind, mark, value) => value && h("div", { class: kind }, mark, visible(value, "\n"));
-  const field = ([path, old, now]) => h("div", { class: "change" }, h("b", {}, visible(path)), side("minus", "− ", old), side("plus", "+ ", now));
+  const side = (kind, mark, value) =>
+    value && h("div", { class: kind }, mark, visible(value, "\n"));
+  const field = ([path, old, now]) =>
+    h(
+      "div",
+      { class: "change" },
+      h("b", {}, visible(path)),
+      side("minus", "− ", old),
+      side("plus", "+ ", now),
+    );
   return [
     h("p", { class: "summary" }, visible(summary)),
     changes.length > 0 && h("div", { class: "diff fields" }, changes.map(field)),

@@ -63,7 +63,9 @@ function rangeOf({ permType = "READ", key, range_end: end }) {
 }
 
 async function load() {
-  if (source.kind === "file") return new Permissions(false, [{ actions: ["read"], start: new Uint8Array(), end: OPEN }]);
+  if (source.kind === "file") {
+    return new Permissions(false, [{ actions: ["read"], start: new Uint8Array(), end: OPEN }]);
+  }
   if (!login.name) return new Permissions(true, []);
   const { roles = [] } = await call("auth/user/get", { name: login.name });
   if (roles.includes("root")) return new Permissions(true, []);

@@ -25,7 +25,9 @@ export class PrefixQuotas {
       this.quotas = (await call(PATH, {})).prefixes ?? [];
       this.problem = "";
     } catch (error) {
-      this.problem = error.message === "permission denied" ? "Only root can see them." : `They cannot be read: ${error.message}.`;
+      this.problem = error.message === "permission denied"
+        ? "Only root can see them."
+        : `They cannot be read: ${error.message}.`;
     }
     this.loading = false;
     this.changed();
@@ -33,13 +35,30 @@ export class PrefixQuotas {
 
   // `prefix` is proposed for a new quota.
   section(prefix) {
-    const heads = ["Prefix", "Live data", "Keys", ""].map((text) => h("th", { scope: "col" }, text));
-    const table = h("table", { class: "members" }, h("thead", {}, h("tr", {}, heads)), h("tbody", {}, this.quotas.map((quota) => this.row(quota))));
+    const heads = ["Prefix", "Live data", "Keys", ""].map((text) =>
+      h("th", { scope: "col" }, text)
+    );
+    const table = h(
+      "table",
+      { class: "members" },
+      h("thead", {}, h("tr", {}, heads)),
+      h("tbody", {}, this.quotas.map((quota) => this.row(quota))),
+    );
     return h(
       "section",
       { class: "prefix-quotas" },
-      h("header", {}, h("h2", {}, "Quotas for prefixes"), !this.problem && h("button", { onclick: () => this.askSet(prefix) }, "Limit a prefix")),
-      !this.problem && this.quotas.length ? table : h("p", { class: "empty" }, this.problem || "None. A quota stops one client from filling the database for all others."),
+      h(
+        "header",
+        {},
+        h("h2", {}, "Quotas for prefixes"),
+        !this.problem && h("button", { onclick: () => this.askSet(prefix) }, "Limit a prefix"),
+      ),
+      !this.problem && this.quotas.length ? table : h(
+        "p",
+        { class: "empty" },
+        this.problem ||
+          "None. A quota stops one client from filling the database for all others.",
+      ),
     );
   }
 
@@ -49,22 +68,55 @@ export class PrefixQuotas {
     return h(
       "tr",
       {},
-      h("th", { scope: "row" }, h("a", { href: `#space/${toAddress(bytes)}` }, prefix), quota.counting && h("small", {}, "still counting")),
+      h(
+        "th",
+        { scope: "row" },
+        h("a", { href: `#space/${toAddress(bytes)}` }, prefix),
+        quota.counting && h("small", {}, "still counting"),
+      ),
       h("td", {}, meter(quota.used_bytes, quota.max_bytes, size)),
-      h("td", {}, quota.max_keys ? meter(quota.used_keys, quota.max_keys, count) : count(quota.used_keys)),
-      h("td", {}, h("button", { onclick: () => this.askSet(prefix, quota) }, "Change"), " ", h("button", { onclick: () => this.askRemove(prefix, quota) }, "Remove")),
+      h(
+        "td",
+        {},
+        quota.max_keys ? meter(quota.used_keys, quota.max_keys, count) : count(quota.used_keys),
+      ),
+      h(
+        "td",
+        {},
+        h("button", { onclick: () => this.askSet(prefix, quota) }, "Change"),
+        " ",
+        h("button", { onclick: () => this.askRemove(prefix, quota) }, "Remove"),
+      ),
     );
   }
 
   askSet(prefix, quota) {
-    const name = h("input", { name: "prefix", required: true, value: prefix, disabled: Boolean(quota) });
-    const megabytes = h("input", { name: "size", type: "number", min: 1 / MB, max: 34359, step: "any", required: true, value: quota ? String(quota.max_bytes / MB) : "" });
+    const name = h("input", {
+      name: "prefix",
+      required: true,
+      value: prefix,
+      disabled: Boolean(quota),
+    });
+    const megabytes = h("input", {
+      name: "size",
+      type: "number",
+      min: 1 / MB,
+      max: 34359,
+      step: "any",
+      required: true,
+      value: quota ? String(quota.max_bytes / MB) : "",
+    });
     const keys = h("input", { name: "keys", type: "number", min: 1, value: quota?.max_keys ?? "" });
     return confirm({
       title: "Limit the live data under a prefix?",
-      text: "Writes that would exceed the limit are rejected. Deletes and all other keys are unaffected.",
+      text:
+        "Writes that would exceed the limit are rejected. Deletes and all other keys are unaffected.",
       action: "Set the quota",
-      fields: [field("Prefix", name), field("Quota in MB", megabytes), field("Maximum number of keys (optional)", keys)],
+      fields: [
+        field("Prefix", name),
+        field("Quota in MB", megabytes),
+        field("Maximum number of keys (optional)", keys),
+      ],
       work: () =>
         this.change({
           action: "SET",
@@ -98,7 +150,20 @@ function meter(usedText, limitText, format) {
   return h(
     "span",
     { class: "meter" },
-    h("span", { class: "track" }, h("span", { class: used > limit * NEARLY_USED ? "fill bad" : "fill", style: { width } })),
-    h("span", {}, format(used), h("small", {}, ` ${used > limit ? "over the quota" : percent(used, limit)} of ${format(limit)}`)),
+    h(
+      "span",
+      { class: "track" },
+      h("span", { class: used > limit * NEARLY_USED ? "fill bad" : "fill", style: { width } }),
+    ),
+    h(
+      "span",
+      {},
+      format(used),
+      h(
+        "small",
+        {},
+        ` ${used > limit ? "over the quota" : percent(used, limit)} of ${format(limit)}`,
+      ),
+    ),
   );
 }

@@ -29,10 +29,10 @@ async function deleted() {
   const inUse = () =>
     Promise.all(
       members.map(async ({ ID }) =>
-        Number((await call("maintenance/member/status", { ID })).dbSizeInUse),
+        Number((await call("maintenance/member/status", { ID })).dbSizeInUse)
       ),
     );
-  for (let before = await inUse(), now; ; before = now) {
+  for (let before = await inUse(), now;; before = now) {
     await new Promise((done) => setTimeout(done, SETTLED));
     now = await inUse();
     if (now.every((bytes, number) => bytes >= before[number])) return;

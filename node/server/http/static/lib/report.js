@@ -25,13 +25,18 @@ const WIDE = 1000;
 const COLUMN = 460;
 const GUTTER = 32;
 
-export const widthOf = (root) => root.clientWidth - 2 * parseFloat(getComputedStyle(root).paddingLeft);
+export const widthOf = (root) =>
+  root.clientWidth - 2 * parseFloat(getComputedStyle(root).paddingLeft);
 
 // The headline and the bar for a report that stands alone, without a running member's status.
 export function overview(report) {
   const { file, keys, revisions, status = [], alarms = [], quota } = report;
-  const compacted = report.compact_revision ? `was last compacted at revision ${count(report.compact_revision)}` : "was never compacted";
-  const frees = `It ${compacted}. A compaction would free ${report.compaction_frees ? size(report.compaction_frees) : "nothing"}.`;
+  const compacted = report.compact_revision
+    ? `was last compacted at revision ${count(report.compact_revision)}`
+    : "was never compacted";
+  const frees = `It ${compacted}. A compaction would free ${
+    report.compaction_frees ? size(report.compaction_frees) : "nothing"
+  }.`;
   return [
     h(
       "section",
@@ -53,14 +58,22 @@ export function bar(sums, file, quota, limit) {
     { class: "space-bar" },
     h(
       "div",
-      { class: "bar", role: "img", "aria-label": shown.map(([name, text]) => `${text}: ${size(sums[name])}`).join(", ") },
-      shown.map(([name]) => h("span", { class: `part ${name}`, style: { width: width(sums[name]) } })),
+      {
+        class: "bar",
+        role: "img",
+        "aria-label": shown.map(([name, text]) => `${text}: ${size(sums[name])}`).join(", "),
+      },
+      shown.map(([name]) =>
+        h("span", { class: `part ${name}`, style: { width: width(sums[name]) } })
+      ),
       quota > 0 && whole > quota && h("span", { class: "quota", style: { left: width(quota) } }),
     ),
     h(
       "dl",
       {},
-      shown.map(([name, text, meaning]) => h("div", { title: meaning }, h("dt", { class: name }, text), h("dd", {}, size(sums[name])))),
+      shown.map(([name, text, meaning]) =>
+        h("div", { title: meaning }, h("dt", { class: name }, text), h("dd", {}, size(sums[name])))
+      ),
       quota > 0 && h("div", { class: "limit" }, h("dt", {}, "quota"), h("dd", {}, limit)),
     ),
   );
@@ -69,13 +82,23 @@ export function bar(sums, file, quota, limit) {
 // The findings, the map and the largest keys. `actions` are buttons that go above the findings.
 export function details(report, page, actions) {
   const wide = page.width >= WIDE;
-  const calm = report.findings.every(({ normal }) => normal) && h("p", { class: "empty" }, "Nothing unusual found.");
+  const calm = report.findings.every(({ normal }) => normal) &&
+    h("p", { class: "empty" }, "Nothing unusual found.");
   const cards = report.findings.map((finding, at) => findingView(finding, at + 1, report, page));
   return [
     h(
       "div",
-      { class: wide ? "details wide" : "details", style: { "--column": `${COLUMN}px`, "--gutter": `${GUTTER}px` } },
-      h("section", { class: "causes" }, h("h2", {}, "Why", h("span", { class: "actions" }, actions)), calm, h("div", { class: "cards" }, cards)),
+      {
+        class: wide ? "details wide" : "details",
+        style: { "--column": `${COLUMN}px`, "--gutter": `${GUTTER}px` },
+      },
+      h(
+        "section",
+        { class: "causes" },
+        h("h2", {}, "Why", h("span", { class: "actions" }, actions)),
+        calm,
+        h("div", { class: "cards" }, cards),
+      ),
       mapView(report, page, wide ? page.width - COLUMN - GUTTER : page.width, wide ? 560 : 420),
     ),
     largest(report, page),
@@ -86,11 +109,24 @@ function findingView(finding, number, { tree }, { links, pointed, point }) {
   const { text, remedy, share, normal, evidence = [] } = finding;
   const node = nodeOf(finding, tree);
   const href = node && (node.is_key ? links.keys?.(node) : links.map(node.prefix));
-  const helps = finding.compaction_helps ? h("span", { class: "helps" }, "compaction helps") : !normal && h("span", { class: "helps not" }, "compaction will not help");
+  const helps = finding.compaction_helps
+    ? h("span", { class: "helps" }, "compaction helps")
+    : !normal && h("span", { class: "helps not" }, "compaction will not help");
   return h(
     "article",
-    { class: `card finding ${normal ? "normal" : ""} ${number === pointed ? "lit" : ""}`, onmouseenter: () => point(number), onmouseleave: () => point(0) },
-    h("header", {}, badge({ number, normal }), h("b", {}, percent(share, 1)), h("small", {}, `of the file, ${size(finding.size)}`), helps),
+    {
+      class: `card finding ${normal ? "normal" : ""} ${number === pointed ? "lit" : ""}`,
+      onmouseenter: () => point(number),
+      onmouseleave: () => point(0),
+    },
+    h(
+      "header",
+      {},
+      badge({ number, normal }),
+      h("b", {}, percent(share, 1)),
+      h("small", {}, `of the file, ${size(finding.size)}`),
+      helps,
+    ),
     h("h3", {}, text),
     finding.since && h("p", { class: "evidence pace" }, pace(finding)),
     evidence.length > 0 && h("p", { class: "evidence" }, evidence.join(" ")),
@@ -102,17 +138,44 @@ function findingView(finding, number, { tree }, { links, pointed, point }) {
 // How fast a finding's keys were written, and when.
 function pace({ writes, since, until }) {
   const seconds = Math.max(1, until - since);
-  const [unit, length] = RATE_UNITS.find(([, each]) => writes * each >= 2 * seconds) ?? ["day", 86400];
+  const [unit, length] = RATE_UNITS.find(([, each]) => writes * each >= 2 * seconds) ??
+    ["day", 86400];
   const rate = `${count(Math.round((writes * length) / seconds))} per ${unit}`;
-  return `${plural(writes, "write")} in ${duration(seconds)} (${rate}), between ${moment(since)} and ${moment(Math.ceil(until))}.`;
+  return `${plural(writes, "write")} in ${duration(seconds)} (${rate}), between ${
+    moment(since)
+  } and ${moment(Math.ceil(until))}.`;
 }
 
 // Set flags, and commands in backticks, as code.
-const withCode = (text) => text.split(/(`[^`]+`|--[\w=-]+)/).map((words, at) => (at % 2 ? h("code", {}, words.replaceAll("`", "")) : words));
+const withCode = (text) =>
+  text.split(/(`[^`]+`|--[\w=-]+)/).map((
+    words,
+    at,
+  ) => (at % 2 ? h("code", {}, words.replaceAll("`", "")) : words));
 
 function largest({ top_keys: keys }, { links }) {
   const row = ({ key, size: bytes, revisions }) =>
-    h("tr", {}, h("th", { scope: "row" }, h("a", { class: "key", href: links.keys?.({ prefix: key, is_key: true }) }, key)), h("td", {}, count(revisions)), h("td", {}, size(bytes)));
-  const head = h("tr", {}, ["Key", "Revisions", "Size"].map((text) => h("th", { scope: "col" }, text)));
-  return keys.length > 0 && h("section", { class: "largest" }, h("h2", {}, "The largest histories"), h("table", {}, h("thead", {}, head), h("tbody", {}, keys.map(row))));
+    h(
+      "tr",
+      {},
+      h(
+        "th",
+        { scope: "row" },
+        h("a", { class: "key", href: links.keys?.({ prefix: key, is_key: true }) }, key),
+      ),
+      h("td", {}, count(revisions)),
+      h("td", {}, size(bytes)),
+    );
+  const head = h(
+    "tr",
+    {},
+    ["Key", "Revisions", "Size"].map((text) => h("th", { scope: "col" }, text)),
+  );
+  return keys.length > 0 &&
+    h(
+      "section",
+      { class: "largest" },
+      h("h2", {}, "The largest histories"),
+      h("table", {}, h("thead", {}, head), h("tbody", {}, keys.map(row))),
+    );
 }

@@ -12,7 +12,12 @@ export async function readTimes() {
   try {
     return { samples: (await call("maintenance/times", {})).times.samples, problem: "" };
   } catch (error) {
-    return { samples: [], problem: error.code === UNIMPLEMENTED ? "" : `Cannot read the times of revisions: ${error.message}.` };
+    return {
+      samples: [],
+      problem: error.code === UNIMPLEMENTED
+        ? ""
+        : `Cannot read the times of revisions: ${error.message}.`,
+    };
   }
 }
 
@@ -31,7 +36,10 @@ export function writtenText(samples, revision) {
 // Add `since` and `until` to a space report and its findings, as esker/ctl/space_source.py does.
 export function addTimes(report, samples) {
   for (const part of [report, ...report.findings]) {
-    const [first, last] = [written(samples, part.first_revision), written(samples, part.last_revision)];
+    const [first, last] = [
+      written(samples, part.first_revision),
+      written(samples, part.last_revision),
+    ];
     if (first && last) Object.assign(part, { since: first[0], until: last[1] });
   }
 }

@@ -42,7 +42,11 @@ function fieldsOf(bytes) {
 export function kindOf(bytes) {
   try {
     const protobuf = KUBERNETES.every((byte, at) => bytes[at] === byte);
-    return visible(protobuf ? textOf(fieldsOf(fieldsOf(bytes.subarray(4))[1])[2]) : JSON.parse(textOf(bytes)).kind) || null;
+    return visible(
+      protobuf
+        ? textOf(fieldsOf(fieldsOf(bytes.subarray(4))[1])[2])
+        : JSON.parse(textOf(bytes)).kind,
+    ) || null;
   } catch {
     return null;
   }
@@ -104,7 +108,8 @@ function dump(bytes) {
   for (let at = 0; at < bytes.length; at += 16) {
     const row = Array.from(bytes.subarray(at, at + 16));
     const codes = row.map((byte) => byte.toString(16).padStart(2, "0")).join(" ");
-    const marks = row.map((byte) => (byte > 31 && byte < 127 ? String.fromCharCode(byte) : "·")).join("");
+    const marks = row.map((byte) => (byte > 31 && byte < 127 ? String.fromCharCode(byte) : "·"))
+      .join("");
     lines.push(`${at.toString(16).padStart(6, "0")}  ${codes.padEnd(48)} ${marks}`);
   }
   return lines.join("\n");
@@ -124,12 +129,15 @@ export function valueView(bytes, { all, showAll }) {
   }
   return [
     h("pre", { class: text === undefined ? "value hex" : "value", tabindex: 0 }, body),
-    cut && h("p", { class: "cut" }, h("button", { onclick: showAll }, `Show all ${size(bytes.length)}`)),
+    cut &&
+    h("p", { class: "cut" }, h("button", { onclick: showAll }, `Show all ${size(bytes.length)}`)),
   ];
 }
 
 // The lines used to diff two revisions of a value.
 export function linesOf(bytes) {
   const { text } = read(bytes);
-  return (text === undefined ? dump(bytes.subarray(0, SHOWN)) : text.slice(0, 4 * SHOWN)).split("\n");
+  return (text === undefined ? dump(bytes.subarray(0, SHOWN)) : text.slice(0, 4 * SHOWN)).split(
+    "\n",
+  );
 }

@@ -41,23 +41,41 @@ function memberCharts() {
 }
 
 const etcdCharts = () => [
-  { title: "Writes", series: [{ key: "revisions", name: "revisions", color: "green", area: true }], ...RATES },
+  {
+    title: "Writes",
+    series: [{ key: "revisions", name: "revisions", color: "green", area: true }],
+    ...RATES,
+  },
   sizeChart(),
 ];
 
 function sizeChart() {
-  const quota = Number(cluster.members.find(({ ID }) => ID === cluster.own)?.status?.dbSizeQuota ?? 0);
+  const quota = Number(
+    cluster.members.find(({ ID }) => ID === cluster.own)?.status?.dbSizeQuota ?? 0,
+  );
   const series = [
     { key: "in_use", name: "in use", color: "green", area: true },
     { key: "file", name: "file", color: "gray" },
   ];
-  return { title: "Database size", series, format: size, least: 1e5, limit: { name: "quota", value: quota } };
+  return {
+    title: "Database size",
+    series,
+    format: size,
+    least: 1e5,
+    limit: { name: "quota", value: quota },
+  };
 }
 
 // Calls `changed()` whenever `section()` would return something new.
 export class Charts {
   constructor(changed) {
-    Object.assign(this, { changed, history: { hour: [], day: [] }, problem: "", span: null, pointer: null });
+    Object.assign(this, {
+      changed,
+      history: { hour: [], day: [] },
+      problem: "",
+      span: null,
+      pointer: null,
+    });
     if (!hasHistory) return;
     this.timer = setInterval(() => document.hidden || this.load(), PAUSE);
     this.load();
@@ -87,23 +105,46 @@ export class Charts {
     const age = end - Math.min(day[0]?.time ?? end, hour[0]?.time ?? end);
     // Until the user chooses, show the shortest span that holds everything, up to six hours.
     const span = this.span ?? [600, HOUR].find((seconds) => seconds >= age) ?? 6 * HOUR;
-    const points = (span > HOUR && day.length ? day : hour).filter((point) => point.time >= end - span);
-    const frame = { points, start: end - span, end, pointer: this.pointer, point: (pointer) => this.set({ pointer }) };
+    const points = (span > HOUR && day.length ? day : hour).filter((point) =>
+      point.time >= end - span
+    );
+    const frame = {
+      points,
+      start: end - span,
+      end,
+      pointer: this.pointer,
+      point: (pointer) => this.set({ pointer }),
+    };
     const spans = Object.entries(SPANS).filter(([, seconds]) => hasHistory || seconds <= HOUR);
     const buttons = spans.map(([name, seconds]) =>
-      h("button", { type: "button", "aria-pressed": String(seconds === span), onclick: () => this.set({ span: seconds }) }, name),
+      h("button", {
+        type: "button",
+        "aria-pressed": String(seconds === span),
+        onclick: () => this.set({ span: seconds }),
+      }, name)
     );
-    const about = hasHistory ? "Kept in memory since it started, for up to a day." : "etcd keeps no history, so this starts when the page is opened.";
+    const about = hasHistory
+      ? "Kept in memory since it started, for up to a day."
+      : "etcd keeps no history, so this starts when the page is opened.";
     return h(
       "section",
       { class: "trends" },
       h(
         "header",
         {},
-        h("div", {}, h("h2", {}, `History of ${nameOf(cluster.own)}`), h("small", { class: this.problem && "failed" }, this.problem || about)),
+        h(
+          "div",
+          {},
+          h("h2", {}, `History of ${nameOf(cluster.own)}`),
+          h("small", { class: this.problem && "failed" }, this.problem || about),
+        ),
         h("div", { class: "spans", role: "group", "aria-label": "Time span" }, buttons),
       ),
-      h("div", { class: "charts" }, (hasHistory ? memberCharts() : etcdCharts()).map((each) => chart(each, frame))),
+      h(
+        "div",
+        { class: "charts" },
+        (hasHistory ? memberCharts() : etcdCharts()).map((each) => chart(each, frame)),
+      ),
     );
   }
 }

@@ -18,7 +18,9 @@ import { undo } from "./undo.js";
 export function address(prefix, query = {}) {
   const parts = Object.entries(query)
     .filter(([, value]) => value)
-    .map(([name, value]) => `${name}=${value instanceof Uint8Array ? toAddress(value) : encodeURIComponent(value)}`);
+    .map(([name, value]) =>
+      `${name}=${value instanceof Uint8Array ? toAddress(value) : encodeURIComponent(value)}`
+    );
   return `#data/${toAddress(prefix)}${parts.length ? `?${parts.join("&")}` : ""}`;
 }
 
@@ -65,7 +67,13 @@ export class DataView {
 
   // This view's URL with some parameters changed.
   link(changes, prefix = this.prefix) {
-    return address(prefix, { find: this.find, rev: this.rev, key: this.key, tab: this.tab, ...changes });
+    return address(prefix, {
+      find: this.find,
+      rev: this.rev,
+      key: this.key,
+      tab: this.tab,
+      ...changes,
+    });
   }
 
   go(path, query) {
@@ -146,7 +154,9 @@ export class DataView {
   tools() {
     const newer = (event) => this.travel(Number(event.target.value));
     const newest = cluster.revision || 1;
-    const mayWrite = !this.rev && source.kind !== "file" && (!this.permissions || this.permissions.all || this.permissions.ranges.some(({ actions }) => actions.includes("write")));
+    const mayWrite = !this.rev && source.kind !== "file" &&
+      (!this.permissions || this.permissions.all ||
+        this.permissions.ranges.some(({ actions }) => actions.includes("write")));
     return h(
       "div",
       { class: "tools" },
@@ -154,19 +164,60 @@ export class DataView {
       h(
         "form",
         { class: "line", onsubmit: (event) => this.searched(event) },
-        h("input", { type: "search", name: "find", placeholder: "Find keys here", "aria-label": "Find keys under this prefix", title: "Shortcut: /", value: this.find, autocomplete: "off", spellcheck: "false", onsearch: (event) => event.target.value || !this.find || this.searched(event) }),
+        h("input", {
+          type: "search",
+          name: "find",
+          placeholder: "Find keys here",
+          "aria-label": "Find keys under this prefix",
+          title: "Shortcut: /",
+          value: this.find,
+          autocomplete: "off",
+          spellcheck: "false",
+          onsearch: (event) => event.target.value || !this.find || this.searched(event),
+        }),
         mayWrite && h("button", { type: "button", onclick: () => this.create() }, "New key"),
       ),
       h(
         "div",
         { class: `past ${this.rev ? "back" : ""}` },
-        h("label", { for: "revision" }, this.rev ? "The store at revision" : source.kind === "file" ? "Last revision" : "Now, revision"),
-        h("input", { id: "revision", type: "number", min: 1, max: newest, value: String(this.rev || newest), onchange: newer }),
-        h("input", { type: "range", "aria-label": "Revision", min: Math.min(this.oldest, newest), max: newest, value: String(this.rev || newest), onpointerdown: () => this.findOldest(), onchange: newer }),
+        h(
+          "label",
+          { for: "revision" },
+          this.rev
+            ? "The store at revision"
+            : source.kind === "file"
+            ? "Last revision"
+            : "Now, revision",
+        ),
+        h("input", {
+          id: "revision",
+          type: "number",
+          min: 1,
+          max: newest,
+          value: String(this.rev || newest),
+          onchange: newer,
+        }),
+        h("input", {
+          type: "range",
+          "aria-label": "Revision",
+          min: Math.min(this.oldest, newest),
+          max: newest,
+          value: String(this.rev || newest),
+          onpointerdown: () => this.findOldest(),
+          onchange: newer,
+        }),
         this.written && h("span", {}, this.written),
-        this.rev ? h("a", { href: this.link({ rev: 0 }) }, source.kind === "file" ? "Back to the last" : "Back to now") : null,
-        this.rev > 0 && this.permissions?.mayPrefix("write", this.prefix) && h("button", { onclick: () => this.undo() }, "Undo this prefix to here"),
-        !this.rev && this.listedAt > 0 && this.listedAt < cluster.revision && h("span", {}, `Listed at revision ${count(this.listedAt)}. `, this.reloadButton()),
+        this.rev
+          ? h(
+            "a",
+            { href: this.link({ rev: 0 }) },
+            source.kind === "file" ? "Back to the last" : "Back to now",
+          )
+          : null,
+        this.rev > 0 && this.permissions?.mayPrefix("write", this.prefix) &&
+          h("button", { onclick: () => this.undo() }, "Undo this prefix to here"),
+        !this.rev && this.listedAt > 0 && this.listedAt < cluster.revision &&
+          h("span", {}, `Listed at revision ${count(this.listedAt)}. `, this.reloadButton()),
       ),
     );
   }
@@ -214,7 +265,10 @@ export class DataView {
       const folder = folderOf(this.prefix, done) ?? this.prefix;
       const text = keyText(folder.subarray(done.length));
       const here = folder.length === this.prefix.length;
-      parts.push(" ", here ? h("span", {}, text) : h("a", { href: address(folder, { rev: this.rev }) }, text));
+      parts.push(
+        " ",
+        here ? h("span", {}, text) : h("a", { href: address(folder, { rev: this.rev }) }, text),
+      );
       done = folder;
     }
     return parts;
@@ -223,9 +277,25 @@ export class DataView {
   list() {
     const said = (text) => h("li", { class: "said" }, text);
     const rows = (this.rows ?? []).map((row) => h("li", {}, this.row(row)));
-    if (this.problem) rows.unshift(h("li", { class: "said bad" }, `Cannot update this list: ${this.problem}. `, this.reloadButton()));
-    else if (this.reading) rows.push(said(`${count(this.reading)} keys searched`));
-    else if (this.rows && !this.busy && !rows.length) rows.push(said(this.find ? `No key here contains “${visible(this.find)}”.` : login.name && !this.permissions.all ? "You do not have permission to read any keys here." : "There are no keys here."));
+    if (this.problem) {
+      rows.unshift(
+        h(
+          "li",
+          { class: "said bad" },
+          `Cannot update this list: ${this.problem}. `,
+          this.reloadButton(),
+        ),
+      );
+    } else if (this.reading) rows.push(said(`${count(this.reading)} keys searched`));
+    else if (this.rows && !this.busy && !rows.length) {
+      rows.push(said(
+        this.find
+          ? `No key here contains “${visible(this.find)}”.`
+          : login.name && !this.permissions.all
+          ? "You do not have permission to read any keys here."
+          : "There are no keys here.",
+      ));
+    }
     if (this.next && !this.busy) {
       const text = this.find ? `Continue searching (${plural(this.seen, "key")} so far)` : "More";
       rows.push(h("li", {}, h("button", { class: "more", onclick: () => this.load(true) }, text)));
@@ -235,10 +305,25 @@ export class DataView {
 
   row({ folder, key, kv, count: keys }) {
     if (folder) {
-      return h("a", { class: "folder", href: address(folder, { rev: this.rev }) }, h("span", { class: "key" }, keyText(folder.subarray(this.prefix.length)) || keyText(folder)), keys !== undefined && h("small", {}, count(keys)));
+      return h(
+        "a",
+        { class: "folder", href: address(folder, { rev: this.rev }) },
+        h(
+          "span",
+          { class: "key" },
+          keyText(folder.subarray(this.prefix.length)) || keyText(folder),
+        ),
+        keys !== undefined && h("small", {}, count(keys)),
+      );
     }
     const chosen = this.key && equal(key, this.key);
     const lease = kv?.lease ? h("small", { title: `Lease ${hex(kv.lease)}` }, "lease") : null;
-    return h("a", { href: this.link({ key }), "aria-current": chosen && "true" }, h("span", { class: "key" }, keyText(key.subarray(this.prefix.length)) || keyText(key)), lease, kv && h("small", { title: "Revision of the last change" }, count(kv.mod_revision)));
+    return h(
+      "a",
+      { href: this.link({ key }), "aria-current": chosen && "true" },
+      h("span", { class: "key" }, keyText(key.subarray(this.prefix.length)) || keyText(key)),
+      lease,
+      kv && h("small", { title: "Revision of the last change" }, count(kv.mod_revision)),
+    );
   }
 }

@@ -5,7 +5,14 @@ import { equal, fromBase64, keyText, textOf, toBase64, visible } from "../lib/by
 import { diff } from "../lib/diff.js";
 import { h, render } from "../lib/dom.js";
 import { count, hex, size } from "../lib/format.js";
-import { changesView, describeChanges, describeValue, highlightedYaml, needsServer, overallView } from "../lib/objects.js";
+import {
+  changesView,
+  describeChanges,
+  describeValue,
+  highlightedYaml,
+  needsServer,
+  overallView,
+} from "../lib/objects.js";
 import { source } from "../lib/source.js";
 import { readTimes, writtenText } from "../lib/times.js";
 import { kindOf, linesOf, read, valueView } from "../lib/values.js";
@@ -47,8 +54,23 @@ export class Entry {
       return;
     }
     this.end();
-    Object.assign(this, { key, rev, kv: undefined, problem: "", reveal: false, described: null, end: () => {} });
-    render(this.root, h("p", { class: "empty" }, key ? "Loading the key" : "Select a key to see its value and history."));
+    Object.assign(this, {
+      key,
+      rev,
+      kv: undefined,
+      problem: "",
+      reveal: false,
+      described: null,
+      end: () => {},
+    });
+    render(
+      this.root,
+      h(
+        "p",
+        { class: "empty" },
+        key ? "Loading the key" : "Select a key to see its value and history.",
+      ),
+    );
     if (key) this.load();
   }
 
@@ -57,7 +79,14 @@ export class Entry {
     try {
       const response = await range(key, null, rev ? { revision: rev } : {});
       if (key !== this.key || rev !== this.rev) return;
-      Object.assign(this, { kv: response.kvs?.[0] ?? null, steps: null, all: false, rest: false, problem: "", outdated: false });
+      Object.assign(this, {
+        kv: response.kvs?.[0] ?? null,
+        steps: null,
+        all: false,
+        rest: false,
+        problem: "",
+        outdated: false,
+      });
       if (!rev && source.kind !== "file") this.follow(Number(response.header.revision) + 1);
       if (this.tab === "history") this.older();
       else await this.describe();
@@ -72,7 +101,11 @@ export class Entry {
   fail(reason, retry) {
     this.end();
     const timer = retry && setTimeout(() => this.load(), PAUSE);
-    Object.assign(this, { kv: null, problem: `Cannot read this key: ${reason}.`, end: () => clearTimeout(timer) });
+    Object.assign(this, {
+      kv: null,
+      problem: `Cannot read this key: ${reason}.`,
+      end: () => clearTimeout(timer),
+    });
     this.show();
   }
 
@@ -87,7 +120,11 @@ export class Entry {
         this.show();
       } else timer ||= setTimeout(() => this.load(), PAUSE);
     };
-    const close = watch({ key: toBase64(this.key), start_revision: revision }, changed, (reason) => this.fail(reason, true));
+    const close = watch(
+      { key: toBase64(this.key), start_revision: revision },
+      changed,
+      (reason) => this.fail(reason, true),
+    );
     this.end = () => {
       clearTimeout(timer);
       close();
@@ -127,12 +164,17 @@ export class Entry {
   async describe() {
     const { kv, steps, reveal } = this;
     const current = () => kv === this.kv && reveal === this.reveal;
-    const lacking = this.tab === "history" ? (steps ?? []).filter((step) => step.before && !step.changes && isComparedByServer(step)) : [];
+    const lacking = this.tab === "history"
+      ? (steps ?? []).filter((step) => step.before && !step.changes && isComparedByServer(step))
+      : [];
     try {
       if (lacking.length) {
         const first = steps.indexOf(lacking[0]);
         const span = steps.slice(first, steps.indexOf(lacking.at(-1)) + 1);
-        const found = await describeChanges([span[0].kv, ...span.map(({ before }) => before)], reveal);
+        const found = await describeChanges(
+          [span[0].kv, ...span.map(({ before }) => before)],
+          reveal,
+        );
         if (current()) span.forEach((step, at) => (step.changes = found[at]));
       } else if (this.tab !== "history" && kv && needsServer(kv) && this.described?.kv !== kv) {
         const found = await describeValue(kv, reveal);
@@ -147,7 +189,10 @@ export class Entry {
 
   // Whether something on this tab is a secret. They are hidden again when another key is selected.
   get secret() {
-    return this.reveal || (this.tab === "history" ? this.steps?.some(({ changes }) => changes?.secret) : this.described?.secret);
+    return this.reveal ||
+      (this.tab === "history"
+        ? this.steps?.some(({ changes }) => changes?.secret)
+        : this.described?.secret);
   }
 
   toggleSecrets() {
@@ -158,12 +203,16 @@ export class Entry {
   }
 
   flip() {
-    if (this.key) location.hash = this.view.link({ tab: this.tab === "history" ? null : "history" });
+    if (this.key) {
+      location.hash = this.view.link({ tab: this.tab === "history" ? null : "history" });
+    }
   }
 
   get editable() {
     // The editor shows the stored text, so a value must be known not to hold a secret.
-    const shown = this.kv && (!needsServer(this.kv) || this.reveal || (this.described?.kv === this.kv && !this.described.secret));
+    const shown = this.kv &&
+      (!needsServer(this.kv) || this.reveal ||
+        (this.described?.kv === this.kv && !this.described.secret));
     const allowed = shown && !this.rev && this.view.permissions?.mayKey("write", this.key);
     const bytes = allowed && fromBase64(this.kv.value);
     const text = allowed && bytes.length <= EDITED ? textOf(bytes) : null;
@@ -190,15 +239,42 @@ export class Entry {
 
   show() {
     if (!this.key || this.kv === undefined) return;
-    const back = h("p", { class: "back" }, h("a", { href: this.view.link({ key: null, tab: null }) }, "← Keys"));
+    const back = h(
+      "p",
+      { class: "back" },
+      h("a", { href: this.view.link({ key: null, tab: null }) }, "← Keys"),
+    );
     const name = h("h1", {}, keyText(this.key));
     const old = this.rev ? ` at revision ${count(this.rev)}` : "";
     if (!this.kv) {
-      render(this.root, back, name, h("p", { class: this.problem ? "facts said bad" : "facts" }, this.problem || `This key does not exist${old}.`));
+      render(
+        this.root,
+        back,
+        name,
+        h(
+          "p",
+          { class: this.problem ? "facts said bad" : "facts" },
+          this.problem || `This key does not exist${old}.`,
+        ),
+      );
       return;
     }
-    const outdated = this.outdated && h("p", { class: "facts" }, "This key has changed. ", h("button", { onclick: () => this.load() }, "Reload"));
-    render(this.root, back, name, outdated, this.facts(), this.acts(), this.tab === "history" ? this.history() : this.value());
+    const outdated = this.outdated &&
+      h(
+        "p",
+        { class: "facts" },
+        "This key has changed. ",
+        h("button", { onclick: () => this.load() }, "Reload"),
+      );
+    render(
+      this.root,
+      back,
+      name,
+      outdated,
+      this.facts(),
+      this.acts(),
+      this.tab === "history" ? this.history() : this.value(),
+    );
   }
 
   facts() {
@@ -208,7 +284,11 @@ export class Entry {
     return h(
       "p",
       { class: "facts" },
-      h("b", {}, `${(needsServer(kv) && kindOf(bytes)) || read(bytes).kind}, ${size(bytes.length)}`),
+      h(
+        "b",
+        {},
+        `${(needsServer(kv) && kindOf(bytes)) || read(bytes).kind}, ${size(bytes.length)}`,
+      ),
       fact("changed at", count(kv.mod_revision)),
       fact("created at", count(kv.create_revision)),
       fact("version", count(kv.version)),
@@ -218,14 +298,27 @@ export class Entry {
 
   acts() {
     const choice = (text, tab) =>
-      h("button", { "aria-pressed": String((this.tab ?? null) === tab), onclick: () => (location.hash = this.view.link({ tab })) }, text);
+      h("button", {
+        "aria-pressed": String((this.tab ?? null) === tab),
+        onclick: () => (location.hash = this.view.link({ tab })),
+      }, text);
     const mayDelete = !this.rev && this.view.permissions?.mayKey("write", this.key);
     return h(
       "div",
       { class: "acts" },
-      h("div", { class: "chosen", role: "group", title: "Shortcut: h" }, choice("Value", null), choice("History", "history")),
+      h(
+        "div",
+        { class: "chosen", role: "group", title: "Shortcut: h" },
+        choice("Value", null),
+        choice("History", "history"),
+      ),
       h("span", { class: "spring" }),
-      this.secret && h("button", { onclick: () => this.toggleSecrets() }, this.reveal ? "Hide secrets" : "Show secrets"),
+      this.secret &&
+        h(
+          "button",
+          { onclick: () => this.toggleSecrets() },
+          this.reveal ? "Hide secrets" : "Show secrets",
+        ),
       this.editable && h("button", { onclick: () => this.edit(), title: "Shortcut: e" }, "Edit"),
       this.rev > 0 && this.undoButton("Undo this key to here", this.rev),
       mayDelete && h("button", { onclick: () => this.delete() }, "Delete"),
@@ -241,7 +334,11 @@ export class Entry {
       // While a new revision is being decoded, the previous one stays, so the page does not flicker.
       if (!this.described || this.undecoded) return this.decoding();
       const text = visible(this.described.text.trimEnd(), "\n\t");
-      return h("pre", { class: "value", tabindex: 0 }, text.startsWith("apiVersion:") && text.length < HIGHLIGHTED ? highlightedYaml(text) : text);
+      return h(
+        "pre",
+        { class: "value", tabindex: 0 },
+        text.startsWith("apiVersion:") && text.length < HIGHLIGHTED ? highlightedYaml(text) : text,
+      );
     }
     const showAll = () => {
       this.all = true;
@@ -253,7 +350,9 @@ export class Entry {
   history() {
     if (!this.steps) return h("p", { class: "empty" }, "Loading the history");
     const more = this.rest && this.reading !== this.kv;
-    const compared = this.steps.filter(({ before }) => before).map(({ kv, before, changes }) => (kv.value === before.value ? UNCHANGED : changes));
+    const compared = this.steps.filter(({ before }) => before).map((
+      { kv, before, changes },
+    ) => (kv.value === before.value ? UNCHANGED : changes));
     return [
       this.times.problem && h("p", { class: "said bad" }, this.times.problem),
       compared.every(Boolean) && overallView(compared),
@@ -266,22 +365,41 @@ export class Entry {
     const title = h(
       "h3",
       {},
-      h("a", { href: this.view.link({ rev: at ? kv.mod_revision : this.rev, tab: null }) }, `Revision ${count(kv.mod_revision)}`),
-      h("small", {}, [`version ${count(kv.version)}`, size(fromBase64(kv.value).length), writtenText(this.times.samples, kv.mod_revision)].filter(Boolean).join(", ")),
+      h(
+        "a",
+        { href: this.view.link({ rev: at ? kv.mod_revision : this.rev, tab: null }) },
+        `Revision ${count(kv.mod_revision)}`,
+      ),
+      h(
+        "small",
+        {},
+        [
+          `version ${count(kv.version)}`,
+          size(fromBase64(kv.value).length),
+          writtenText(this.times.samples, kv.mod_revision),
+        ].filter(Boolean).join(", "),
+      ),
       at > 0 && this.undoButton("Undo to here", kv.mod_revision),
     );
-    if (before && isComparedByServer({ kv, before }) && !changes?.plain) return h("li", {}, title, changes ? changesView(changes) : this.decoding());
+    if (before && isComparedByServer({ kv, before }) && !changes?.plain) {
+      return h("li", {}, title, changes ? changesView(changes) : this.decoding());
+    }
     if (before) return h("li", {}, title, difference(before, kv));
     if (gone) return h("li", {}, title, h("small", {}, gone));
     return h("li", {}, title, kv.version === "1" && h("small", {}, "The key was created."));
   }
 }
 
-const isComparedByServer = ({ kv, before }) => kv.value !== before.value && (needsServer(kv) || needsServer(before));
+const isComparedByServer = ({ kv, before }) =>
+  kv.value !== before.value && (needsServer(kv) || needsServer(before));
 
 function difference(before, after) {
   if (before.value === after.value) return h("small", {}, "The same value was written again.");
   const steps = diff(linesOf(fromBase64(before.value)), linesOf(fromBase64(after.value)));
   const marks = { plus: "+ ", minus: "− ", same: "  ", gap: "" };
-  return h("div", { class: "diff" }, steps.map(({ kind, line }) => h("div", { class: kind }, marks[kind], line)));
+  return h(
+    "div",
+    { class: "diff" },
+    steps.map(({ kind, line }) => h("div", { class: kind }, marks[kind], line)),
+  );
 }

@@ -3,7 +3,17 @@
 // URL: #now/PREFIX
 
 import { watch } from "../lib/api.js";
-import { fromAddress, fromBase64, keyText, prefixEnd, textOf, toAddress, toBase64, toBytes, visible } from "../lib/bytes.js";
+import {
+  fromAddress,
+  fromBase64,
+  keyText,
+  prefixEnd,
+  textOf,
+  toAddress,
+  toBase64,
+  toBytes,
+  visible,
+} from "../lib/bytes.js";
 import { h, render } from "../lib/dom.js";
 import { clock, count, duration, hex, plural, size } from "../lib/format.js";
 import { folderOf } from "../lib/listing.js";
@@ -29,7 +39,10 @@ export class NowView {
     this.leases = null;
     this.names = new Set();
     this.claims = [];
-    this.timers = [setInterval(() => this.draw(), DRAW_PAUSE), setInterval(() => this.readLeases(), LEASES_PAUSE)];
+    this.timers = [
+      setInterval(() => this.draw(), DRAW_PAUSE),
+      setInterval(() => this.readLeases(), LEASES_PAUSE),
+    ];
     this.go(path);
     this.readLeases();
   }
@@ -41,7 +54,11 @@ export class NowView {
   }
 
   get keys() {
-    return { p: () => this.pause(), " ": () => this.pause(), "/": () => this.stream.querySelector("input").focus() };
+    return {
+      p: () => this.pause(),
+      " ": () => this.pause(),
+      "/": () => this.stream.querySelector("input").focus(),
+    };
   }
 
   async go(path) {
@@ -75,12 +92,16 @@ export class NowView {
   seen({ header, events = [] }) {
     const time = new Date();
     // While a watch catches up, the header's revision is ahead of the events delivered so far.
-    this.next = events.length ? Number(events.at(-1).kv.mod_revision) + 1 : this.next || Number(header.revision) + 1;
+    this.next = events.length
+      ? Number(events.at(-1).kv.mod_revision) + 1
+      : this.next || Number(header.revision) + 1;
     this.problem = "";
     this.changed = true;
     if (!events.length) return;
     this.recent.push([time.getTime(), events.length]);
-    for (const { type, kv } of events.slice(-ROWS)) this.events.unshift({ time, type: type ?? "PUT", kv });
+    for (const { type, kv } of events.slice(-ROWS)) {
+      this.events.unshift({ time, type: type ?? "PUT", kv });
+    }
     this.events.length = Math.min(this.events.length, ROWS);
   }
 
@@ -90,7 +111,9 @@ export class NowView {
     this.problem = reason;
     this.changed = true;
     if (reason.includes("compacted")) this.next = 0;
-    if (!reason.includes("permission")) setTimeout(() => this.closed || this.paused || this.follow(), 1000);
+    if (!reason.includes("permission")) {
+      setTimeout(() => this.closed || this.paused || this.follow(), 1000);
+    }
   }
 
   pause() {
@@ -120,12 +143,27 @@ export class NowView {
       h(
         "form",
         { class: "tools line", onsubmit: filter },
-        h("input", { type: "search", name: "prefix", placeholder: "Key prefix", "aria-label": "Prefix", title: "Shortcut: /", value: textOf(this.prefix) ?? "", autocomplete: "off", spellcheck: "false" }),
+        h("input", {
+          type: "search",
+          name: "prefix",
+          placeholder: "Key prefix",
+          "aria-label": "Prefix",
+          title: "Shortcut: /",
+          value: textOf(this.prefix) ?? "",
+          autocomplete: "off",
+          spellcheck: "false",
+        }),
         h("span", { class: "rate" }, rate),
-        h("button", { type: "button", title: "Shortcut: p", "aria-pressed": String(this.paused), onclick: () => this.pause() }, this.paused ? "Resume" : "Pause"),
+        h("button", {
+          type: "button",
+          title: "Shortcut: p",
+          "aria-pressed": String(this.paused),
+          onclick: () => this.pause(),
+        }, this.paused ? "Resume" : "Pause"),
       ),
       this.problem && h("p", { class: "said bad" }, `Not receiving events: ${this.problem}.`),
-      !this.events.length && !this.problem && h("p", { class: "said" }, "No events yet. New writes will appear here."),
+      !this.events.length && !this.problem &&
+        h("p", { class: "said" }, "No events yet. New writes will appear here."),
       h("ol", { class: "log" }, this.events.map(line)),
     );
   }
@@ -174,15 +212,33 @@ export class NowView {
       more > 0 && h("p", { class: "empty" }, `Not shown: ${plural(more, "lock")}.`),
       complete && !this.names.size && h("p", { class: "empty" }, "No locks are held."),
       !complete && [
-        h("p", { class: "empty" }, `This view tracks ${shown.length} of ${count(total)} leases. The other leases may hold locks. `, this.searched),
-        h("p", { class: "empty" }, h("button", { disabled: this.searching, onclick: () => this.search() }, "Search all leases")),
+        h(
+          "p",
+          { class: "empty" },
+          `This view tracks ${shown.length} of ${
+            count(total)
+          } leases. The other leases may hold locks. `,
+          this.searched,
+        ),
+        h(
+          "p",
+          { class: "empty" },
+          h(
+            "button",
+            { disabled: this.searching, onclick: () => this.search() },
+            "Search all leases",
+          ),
+        ),
       ],
     ];
   }
 
   drawSide() {
     if (this.trouble) {
-      render(this.side, h("p", { class: "said bad" }, `The leases and locks cannot be read: ${this.trouble}.`));
+      render(
+        this.side,
+        h("p", { class: "said bad" }, `The leases and locks cannot be read: ${this.trouble}.`),
+      );
       return;
     }
     const { total, shown } = this.leases;
@@ -190,8 +246,21 @@ export class NowView {
       this.side,
       h("h2", {}, "Locks and elections"),
       this.locks(),
-      h("h2", {}, "Leases", h("small", {}, total > shown.length ? ` the next ${shown.length} of ${count(total)} to expire` : ` ${count(total)}`)),
-      shown.length ? h("ul", { class: "leases" }, shown.map(lease)) : h("p", { class: "empty" }, "There are no leases."),
+      h(
+        "h2",
+        {},
+        "Leases",
+        h(
+          "small",
+          {},
+          total > shown.length
+            ? ` the next ${shown.length} of ${count(total)} to expire`
+            : ` ${count(total)}`,
+        ),
+      ),
+      shown.length
+        ? h("ul", { class: "leases" }, shown.map(lease))
+        : h("p", { class: "empty" }, "There are no leases."),
     );
   }
 }
@@ -201,10 +270,16 @@ function preview(kv) {
   const bytes = fromBase64(kv.value);
   if (needsServer(kv)) return `${kindOf(bytes) ?? "may hold a secret"}, ${size(bytes.length)}`;
   const text = textOf(bytes.subarray(0, 200)) ?? textOf(bytes.subarray(0, 197));
-  return text === null ? plural(bytes.length, "byte") : visible(text.replace(/\s+/g, " ").slice(0, 160));
+  return text === null
+    ? plural(bytes.length, "byte")
+    : visible(text.replace(/\s+/g, " ").slice(0, 160));
 }
 
-const keyAddress = (key, query) => address(folderOf(key, new Uint8Array()) ? key.slice(0, key.lastIndexOf(47) + 1) : new Uint8Array(), { key, ...query });
+const keyAddress = (key, query) =>
+  address(
+    folderOf(key, new Uint8Array()) ? key.slice(0, key.lastIndexOf(47) + 1) : new Uint8Array(),
+    { key, ...query },
+  );
 
 function line({ time, type, kv }) {
   const key = fromBase64(kv.key);
@@ -214,7 +289,11 @@ function line({ time, type, kv }) {
     { class: deleted && "deleted" },
     h("time", {}, clock(time)),
     h("small", {}, count(kv.mod_revision)),
-    h("a", { class: "key", href: keyAddress(key, deleted ? { rev: kv.mod_revision - 1 } : {}) }, keyText(key)),
+    h(
+      "a",
+      { class: "key", href: keyAddress(key, deleted ? { rev: kv.mod_revision - 1 } : {}) },
+      keyText(key),
+    ),
     h("span", { class: "said-value" }, deleted ? "deleted" : preview(kv)),
   );
 }
@@ -224,7 +303,14 @@ function lease({ id, ttl, granted, keys }) {
   return h(
     "li",
     { "data-id": id },
-    h("div", {}, h("code", {}, hex(id)), h("span", { class: "track" }, h("span", { class: "fill", style: { width } })), h("b", {}, duration(ttl)), h("small", {}, ` of ${duration(granted)}`)),
+    h(
+      "div",
+      {},
+      h("code", {}, hex(id)),
+      h("span", { class: "track" }, h("span", { class: "fill", style: { width } })),
+      h("b", {}, duration(ttl)),
+      h("small", {}, ` of ${duration(granted)}`),
+    ),
     keys.slice(0, 3).map((key) => h("a", { class: "key", href: keyAddress(key) }, keyText(key))),
     keys.length > 3 && h("small", {}, `and ${plural(keys.length - 3, "more key")}`),
     !keys.length && h("small", {}, "no keys"),

@@ -25,7 +25,12 @@ const BLOCKS = "etcd blocks all requests to a member while that member defragmen
 const LINKS = {
   map: (prefix) => `#space/${toAddress(toBytes(prefix))}`,
   keys: ({ prefix, is_key: isKey }) =>
-    isKey ? address(toBytes(prefix.slice(0, prefix.lastIndexOf("/") + 1)), { key: toBytes(prefix), tab: "history" }) : address(toBytes(prefix)),
+    isKey
+      ? address(toBytes(prefix.slice(0, prefix.lastIndexOf("/") + 1)), {
+        key: toBytes(prefix),
+        tab: "history",
+      })
+      : address(toBytes(prefix)),
 };
 
 export class SpaceView {
@@ -33,7 +38,9 @@ export class SpaceView {
     this.root = root;
     this.samples = [];
     this.loading = 0;
-    this.quotas = source.kind === "member" || source.kind === "esker" ? new PrefixQuotas(() => this.show()) : null;
+    this.quotas = source.kind === "member" || source.kind === "esker"
+      ? new PrefixQuotas(() => this.show())
+      : null;
     this.quotas?.load();
     this.timer = setInterval(() => this.readSamples(), SAMPLES_PAUSE);
     this.end = observe(() => this.follow());
@@ -58,8 +65,12 @@ export class SpaceView {
   go(path) {
     this.prefix = textOf(fromAddress(path)) ?? "";
     // A report on one prefix lacks the others, and a report on all keys lacks the details.
-    const known = this.report && this.prefix.startsWith(this.analyzed) && find(this.report.tree, this.prefix);
-    if (known && (this.prefix === this.analyzed || (known.prefix === this.prefix && known.parts.length))) this.show();
+    const known = this.report && this.prefix.startsWith(this.analyzed) &&
+      find(this.report.tree, this.prefix);
+    if (
+      known &&
+      (this.prefix === this.analyzed || (known.prefix === this.prefix && known.parts.length))
+    ) this.show();
     else this.load();
   }
 
@@ -86,8 +97,12 @@ export class SpaceView {
     this.loading++;
     this.show();
     try {
-      for (let fresh = again && source.kind === "etcd"; ; fresh = false) {
-        const body = { progress: true, fresh, ...(prefix && { prefix: toBase64(toBytes(prefix)) }) };
+      for (let fresh = again && source.kind === "etcd";; fresh = false) {
+        const body = {
+          progress: true,
+          fresh,
+          ...(prefix && { prefix: toBase64(toBytes(prefix)) }),
+        };
         const { report, percent: done } = await call("maintenance/space", body);
         const times = report && (await readTimes());
         if (this.closed || prefix !== this.prefix) return;
@@ -101,7 +116,9 @@ export class SpaceView {
         if (report) return;
       }
     } catch (error) {
-      this.problem = error.message === "permission denied" ? "Only root can analyze the database." : `The database cannot be analyzed: ${error.message}.`;
+      this.problem = error.message === "permission denied"
+        ? "Only root can analyze the database."
+        : `The database cannot be analyzed: ${error.message}.`;
       this.show();
     } finally {
       this.loading--;
@@ -112,7 +129,9 @@ export class SpaceView {
   async readSamples() {
     if (!hasHistory) return;
     try {
-      this.samples = (await readHistory()).day.map((point) => [Date.now() / 1000 - point.time, point.in_use]);
+      this.samples = (await readHistory()).day.map((
+        point,
+      ) => [Date.now() / 1000 - point.time, point.in_use]);
       this.samplesProblem = "";
     } catch (error) {
       this.samplesProblem = `Cannot read the growth rate: ${error.message}.`;
@@ -126,12 +145,26 @@ export class SpaceView {
       this.pointed = number;
       this.show();
     };
-    const page = { width: widthOf(this.root), prefix: this.prefix, links: LINKS, pointed: this.pointed, point };
+    const page = {
+      width: widthOf(this.root),
+      prefix: this.prefix,
+      links: LINKS,
+      pointed: this.pointed,
+      point,
+    };
     const live = source.kind !== "file";
     // Existing quotas come before the details; the offer to set one comes last.
     const quotas = this.quotas?.section(this.prefix);
     const isLimited = this.quotas?.quotas.length > 0;
-    render(this.root, live ? this.status(ownStatus()) : report && overview(report), isLimited && quotas, report && this.problem && this.outdated(), this.timesProblem && h("p", { class: "said bad" }, this.timesProblem), report ? details(report, page, live && this.actions()) : this.waiting(), !isLimited && quotas);
+    render(
+      this.root,
+      live ? this.status(ownStatus()) : report && overview(report),
+      isLimited && quotas,
+      report && this.problem && this.outdated(),
+      this.timesProblem && h("p", { class: "said bad" }, this.timesProblem),
+      report ? details(report, page, live && this.actions()) : this.waiting(),
+      !isLimited && quotas,
+    );
   }
 
   // What the member's status shows, without an analysis.
@@ -139,10 +172,26 @@ export class SpaceView {
     const used = Number(own.dbSizeInUse);
     const quota = Number(own.dbSizeQuota);
     const full = cluster.alarms.some(({ type }) => type === "NOSPACE");
-    const head = full ? "The database is full." : `${size(used)}${quota ? ` of ${size(quota)}` : ""} is in use.`;
-    const limit = source.kind === "etcd" ? size(quota) : h("button", { class: "quiet", title: "Change the quota", onclick: () => askQuota(quota) }, size(quota));
+    const head = full
+      ? "The database is full."
+      : `${size(used)}${quota ? ` of ${size(quota)}` : ""} is in use.`;
+    const limit = source.kind === "etcd" ? size(quota) : h("button", {
+      class: "quiet",
+      title: "Change the quota",
+      onclick: () => askQuota(quota),
+    }, size(quota));
     return [
-      h("section", { class: `verdict ${full ? "bad" : ""}` }, h("h1", {}, head), h("p", {}, full ? "Writes are rejected. Reads and deletes still work." : this.trend(quota), this.origin())),
+      h(
+        "section",
+        { class: `verdict ${full ? "bad" : ""}` },
+        h("h1", {}, head),
+        h(
+          "p",
+          {},
+          full ? "Writes are rejected. Reads and deletes still work." : this.trend(quota),
+          this.origin(),
+        ),
+      ),
       bar(sumsOf(own, this.report), Number(own.dbSize), quota, limit),
       h("div", { class: "causes urgent" }, full && this.alarm(), this.freePages(own)),
     ];
@@ -153,39 +202,68 @@ export class SpaceView {
   }
 
   origin() {
-    return source.kind === "etcd" && this.report ? ` The details are from a snapshot at revision ${count(this.report.last_revision)}.` : "";
+    return source.kind === "etcd" && this.report
+      ? ` The details are from a snapshot at revision ${count(this.report.last_revision)}.`
+      : "";
   }
 
   alarm() {
     const frees = this.report?.compaction_frees;
-    const remedy =
-      frees === 0
-        ? "There is no history to compact. Unless defragmenting frees enough, remove the cause below or raise the quota."
-        : `Compacting the history takes a few seconds${frees ? ` and frees ${size(frees)}` : ""}.`;
-    return card("The cluster is rejecting writes because a member has reached its quota.", remedy, "alarm NOSPACE", [button("Make it writable", askRecover, this), button("Disarm the alarm", askDisarm, this)]);
+    const remedy = frees === 0
+      ? "There is no history to compact. Unless defragmenting frees enough, remove the cause below or raise the quota."
+      : `Compacting the history takes a few seconds${frees ? ` and frees ${size(frees)}` : ""}.`;
+    return card(
+      "The cluster is rejecting writes because a member has reached its quota.",
+      remedy,
+      "alarm NOSPACE",
+      [button("Make it writable", askRecover, this), button("Disarm the alarm", askDisarm, this)],
+    );
   }
 
   freePages({ dbSize, dbSizeInUse }) {
     const free = dbSize - dbSizeInUse;
-    return free > MB && free > dbSize / 4 && card(`${size(free)} of the file is free pages.`, "New data will reuse them. Defragmenting returns them to the file system.", `${percent(free, dbSize)} of the file`, button("Defragment", askDefragment, this));
+    return free > MB && free > dbSize / 4 &&
+      card(
+        `${size(free)} of the file is free pages.`,
+        "New data will reuse them. Defragmenting returns them to the file system.",
+        `${percent(free, dbSize)} of the file`,
+        button("Defragment", askDefragment, this),
+      );
   }
 
   actions() {
     const { compaction_frees: frees, findings } = this.report;
-    const worthwhile = frees > MB || findings.some(({ compaction_helps: helps, normal }) => helps && !normal);
+    const worthwhile = frees > MB ||
+      findings.some(({ compaction_helps: helps, normal }) => helps && !normal);
     return [
-      worthwhile && [h("small", {}, `${size(frees)} is history`), button("Compact", askCompact, this)],
-      source.kind === "etcd" && h("button", { title: "Take a new snapshot. Shortcut: r", disabled: this.loading > 0, onclick: () => this.load(true) }, "Analyze again"),
+      worthwhile &&
+      [h("small", {}, `${size(frees)} is history`), button("Compact", askCompact, this)],
+      source.kind === "etcd" &&
+      h("button", {
+        title: "Take a new snapshot. Shortcut: r",
+        disabled: this.loading > 0,
+        onclick: () => this.load(true),
+      }, "Analyze again"),
     ];
   }
 
   outdated() {
-    return h("p", { class: "said bad", role: "alert" }, `${this.problem} The details below are from an earlier analysis.`);
+    return h(
+      "p",
+      { class: "said bad", role: "alert" },
+      `${this.problem} The details below are from an earlier analysis.`,
+    );
   }
 
   waiting() {
-    const step = source.kind === "etcd" && !this.done ? "Taking a snapshot" : "Reading the history of all keys";
-    return h("p", { class: "empty waiting", role: "status" }, this.problem || `${step}${this.done ? `: ${this.done} %` : ""}`);
+    const step = source.kind === "etcd" && !this.done
+      ? "Taking a snapshot"
+      : "Reading the history of all keys";
+    return h(
+      "p",
+      { class: "empty waiting", role: "status" },
+      this.problem || `${step}${this.done ? `: ${this.done} %` : ""}`,
+    );
   }
 }
 
@@ -203,7 +281,14 @@ function sumsOf(status, report) {
 }
 
 const card = (text, remedy, evidence, act) =>
-  h("article", { class: "card" }, h("small", {}, evidence), h("h3", {}, text), h("p", {}, remedy), h("footer", {}, act));
+  h(
+    "article",
+    { class: "card" },
+    h("small", {}, evidence),
+    h("h3", {}, text),
+    h("p", {}, remedy),
+    h("footer", {}, act),
+  );
 
 // A button that opens a dialog. Refresh even if a step fails: earlier steps changed the sizes.
 function button(text, ask, view) {
@@ -217,7 +302,13 @@ function button(text, ask, view) {
 
 // The cluster-wide quota, in MB. The API accepts 1 MiB to 32 GiB.
 function askQuota(current) {
-  const input = h("input", { type: "number", min: 2, max: 34359, required: true, value: String(Math.round(current / MB)) });
+  const input = h("input", {
+    type: "number",
+    min: 2,
+    max: 34359,
+    required: true,
+    value: String(Math.round(current / MB)),
+  });
   return confirm({
     title: "Change the quota of all members?",
     text: "This is how much clients can store. Each member needs up to twice as much disk space.",
@@ -241,7 +332,9 @@ const askCompact = () =>
 const askDefragment = () =>
   run({
     title: "Defragment all members?",
-    text: source.kind === "etcd" ? BLOCKS : "Each member copies its data to a new file while it continues to serve clients.",
+    text: source.kind === "etcd"
+      ? BLOCKS
+      : "Each member copies its data to a new file while it continues to serve clients.",
     action: "Defragment",
     steps: defragment(),
   });
@@ -249,7 +342,8 @@ const askDefragment = () =>
 const askDisarm = () =>
   run({
     title: "Disarm the alarm?",
-    text: "This frees no space. If a member is still at its quota, the next write raises the alarm again.",
+    text:
+      "This frees no space. If a member is still at its quota, the next write raises the alarm again.",
     action: "Disarm",
     steps: [disarm()],
   });
@@ -257,7 +351,9 @@ const askDisarm = () =>
 const askRecover = () =>
   run({
     title: "Make the cluster writable?",
-    text: `Clients can no longer read older revisions. All keys keep their current values. ${source.kind === "etcd" ? BLOCKS : ""}`,
+    text: `Clients can no longer read older revisions. All keys keep their current values. ${
+      source.kind === "etcd" ? BLOCKS : ""
+    }`,
     action: "Start",
     steps: recover(),
   });
@@ -265,12 +361,18 @@ const askRecover = () =>
 // Describe the growth rate. A sample is [seconds ago, bytes].
 function growth(samples, quota) {
   const span = samples.length ? samples[0][0] - samples.at(-1)[0] : 0;
-  if (span < 600) return "The growth rate is available once the member has been up for a quarter of an hour.";
+  if (span < 600) {
+    return "The growth rate is available once the member has been up for a quarter of an hour.";
+  }
   const perHour = 3600 * slope(samples);
   const past = duration(span);
   if (perHour * 24 < quota / 1000) return `Usage has not grown in the last ${past}.`;
   const left = ((quota - samples.at(-1)[1]) / perHour) * 3600;
-  return `In the last ${past} usage grew by ${size(perHour)} per hour. At this rate it will reach the quota in ${duration(left)}, unless the history is compacted.`;
+  return `In the last ${past} usage grew by ${
+    size(perHour)
+  } per hour. At this rate it will reach the quota in ${
+    duration(left)
+  }, unless the history is compacted.`;
 }
 
 // Bytes per second, as the median slope over all pairs of samples (Theil-Sen). A single jump, such
@@ -279,7 +381,7 @@ function slope(samples) {
   const step = Math.ceil(samples.length / 100);
   const points = samples.filter((_, at) => at % step === 0);
   const slopes = points.flatMap(([ago, bytes], at) =>
-    points.slice(at + 1).map(([later, more]) => (more - bytes) / Math.max(1, ago - later)),
+    points.slice(at + 1).map(([later, more]) => (more - bytes) / Math.max(1, ago - later))
   );
   return slopes.sort((one, other) => one - other)[slopes.length >> 1];
 }

@@ -75,7 +75,8 @@ export class TopView {
   draw() {
     const { report, problem } = this;
     const age = report ? ` These figures are from ${clock(this.updated)}.` : "";
-    const trouble = problem && h("p", { class: "bad" }, `The load cannot be measured: ${problem}.${age}`);
+    const trouble = problem &&
+      h("p", { class: "bad" }, `The load cannot be measured: ${problem}.${age}`);
     if (!report) {
       render(this.root, trouble || h("p", { class: "empty" }, "Measuring…"));
       return;
@@ -85,15 +86,31 @@ export class TopView {
     const tables = [
       this.table(report.writers, ["Kubernetes writer", "Busiest prefix"], columns, writes),
       this.table(report.clients, ["Client", "Busiest prefix"], columns, columns),
-      this.table(report.prefixes, ["Prefix", report.clients.length ? "Busiest client" : ""], columns, columns),
+      this.table(
+        report.prefixes,
+        ["Prefix", report.clients.length ? "Busiest client" : ""],
+        columns,
+        columns,
+      ),
     ].filter(Boolean);
-    const pause = { title: "Shortcut: p", "aria-pressed": String(Boolean(this.paused)), onclick: () => this.pause() };
+    const pause = {
+      title: "Shortcut: p",
+      "aria-pressed": String(Boolean(this.paused)),
+      onclick: () => this.pause(),
+    };
     render(
       this.root,
-      h("header", {}, h("div", { class: "verdict" }, summary(report)), h("button", pause, this.paused ? "Resume" : "Pause")),
+      h(
+        "header",
+        {},
+        h("div", { class: "verdict" }, summary(report)),
+        h("button", pause, this.paused ? "Resume" : "Pause"),
+      ),
       trouble,
       notes(report).map((text) => h("p", { class: "warn" }, text)),
-      tables.length ? h("div", { class: "tables" }, tables) : h("p", { class: "empty" }, "Nothing happened during the last measurement."),
+      tables.length
+        ? h("div", { class: "tables" }, tables)
+        : h("p", { class: "empty" }, "Nothing happened during the last measurement."),
     );
   }
 
@@ -104,9 +121,17 @@ export class TopView {
     if (!active.length) return null;
     const shown = active.sort((a, b) => b[this.sort] - a[this.sort]).slice(0, ROWS);
     const title = (column, text) =>
-      h("th", { class: column, scope: "col", "aria-sort": column === this.sort && "descending" }, h("a", { href: `#top?sort=${column}`, title: HINTS[column] }, text));
+      h(
+        "th",
+        { class: column, scope: "col", "aria-sort": column === this.sort && "descending" },
+        h("a", { href: `#top?sort=${column}`, title: HINTS[column] }, text),
+      );
     const cell = (row, column) =>
-      h("td", { class: `${column} ${row[column] ? "" : "zero"}` }, known.includes(column) && (row[column] ? COLUMNS[column][1](row[column]) : "–"));
+      h(
+        "td",
+        { class: `${column} ${row[column] ? "" : "zero"}` },
+        known.includes(column) && (row[column] ? COLUMNS[column][1](row[column]) : "–"),
+      );
     const line = (row) => {
       const name = [row.name, row.address].filter(Boolean).join("@");
       const width = `${(100 * share(row.load, this.report.total.load)).toFixed(0)}%`;
@@ -114,16 +139,37 @@ export class TopView {
         "tr",
         {},
         h("th", { class: "key", scope: "row" }, name),
-        h("td", { class: "load" }, h("div", { class: "track", title: `${width} of the load` }, h("span", { class: "fill", style: { width } }))),
+        h(
+          "td",
+          { class: "load" },
+          h(
+            "div",
+            { class: "track", title: `${width} of the load` },
+            h("span", { class: "fill", style: { width } }),
+          ),
+        ),
         columns.map((column) => cell(row, column)),
         h("td", { class: "key" }, row.busiest),
       );
     };
-    const titles = columns.map((column) => (known.includes(column) ? title(column, COLUMNS[column][0]) : h("td", { class: column })));
+    const titles = columns.map((
+      column,
+    ) => (known.includes(column) ? title(column, COLUMNS[column][0]) : h("td", { class: column })));
     return h(
       "table",
       { "aria-label": first },
-      h("thead", {}, h("tr", {}, h("th", { class: "first", scope: "col" }, first), title("load", "Load"), titles, h("th", { class: "last", scope: "col" }, last))),
+      h(
+        "thead",
+        {},
+        h(
+          "tr",
+          {},
+          h("th", { class: "first", scope: "col" }, first),
+          title("load", "Load"),
+          titles,
+          h("th", { class: "last", scope: "col" }, last),
+        ),
+      ),
       h("tbody", {}, shown.map(line)),
     );
   }
@@ -133,17 +179,31 @@ function summary({ total, source, members }) {
   if (source === "watch") {
     return [
       h("h1", {}, `${rate(total.calls)} writes per second`),
-      h("p", {}, `${size(total.written)}/s, as seen by a watch. etcd does not report clients, reads or errors.`),
+      h(
+        "p",
+        {},
+        `${
+          size(total.written)
+        }/s, as seen by a watch. etcd does not report clients, reads or errors.`,
+      ),
     ];
   }
   const reached = members.filter(({ error }) => !error).length;
   return [
     h("h1", {}, `${rate(total.calls)} calls per second`),
-    h("p", {}, `${size(total.written)}/s written, ${size(total.read)}/s read, ${rate(total.errors)} errors/s and ${plural(total.watchers, "watcher")}, on ${plural(reached, "member")}.`),
+    h(
+      "p",
+      {},
+      `${size(total.written)}/s written, ${size(total.read)}/s read, ${
+        rate(total.errors)
+      } errors/s and ${plural(total.watchers, "watcher")}, on ${plural(reached, "member")}.`,
+    ),
   ];
 }
 
 const notes = ({ members, sampled }) => [
-  ...members.filter(({ error }) => error).map(({ name, error }) => `The clients of ${name} are missing: ${error}.`),
+  ...members.filter(({ error }) => error).map(({ name, error }) =>
+    `The clients of ${name} are missing: ${error}.`
+  ),
   ...(sampled ? ["The watch could not keep up, so the figures are extrapolated."] : []),
 ];

@@ -18,25 +18,38 @@ const EXPIRED = "its lease has expired";
 // The equivalent command, with the key quoted for bash.
 function command({ key, exact, rev }) {
   const text = textOf(key) ?? "";
-  const escaped = [...key].map((byte) => (byte < 32 || byte > 126 || byte === 39 || byte === 92 ? `\\x${byte.toString(16).padStart(2, "0")}` : String.fromCharCode(byte)));
+  const escaped = [...key].map((
+    byte,
+  ) => (byte < 32 || byte > 126 || byte === 39 || byte === 92
+    ? `\\x${byte.toString(16).padStart(2, "0")}`
+    : String.fromCharCode(byte))
+  );
   const argument = /^[\w/.:-]+$/.test(text) ? text : `$'${escaped.join("")}'`;
   return `eskerctl undo ${key.length ? argument : "--all"}${exact ? " --exact" : ""} --to ${rev}`;
 }
 
 async function read(scope, revision) {
   const { key, exact } = scope;
-  const { kvs = [], more } = await range(key.length ? key : new Uint8Array([0]), exact ? null : prefixEnd(key), { revision, limit: KEYS_MAX });
-  if (more) throw new Error(`the console compares up to ${count(KEYS_MAX)} keys. Run: ${command(scope)}`);
+  const { kvs = [], more } = await range(
+    key.length ? key : new Uint8Array([0]),
+    exact ? null : prefixEnd(key),
+    { revision, limit: KEYS_MAX },
+  );
+  if (more) {
+    throw new Error(`the console compares up to ${count(KEYS_MAX)} keys. Run: ${command(scope)}`);
+  }
   return new Map(kvs.map((kv) => [kv.key, kv]));
 }
 
-const isSame = (one, other) => Boolean(one) === Boolean(other) && one?.value === other?.value && one?.lease === other?.lease;
+const isSame = (one, other) =>
+  Boolean(one) === Boolean(other) && one?.value === other?.value && one?.lease === other?.lease;
 
 // Return the changes, deletes first, and the keys whose lease has expired. Each is {key, was, now}.
 async function plan(scope) {
   const [old, current] = await Promise.all([read(scope, scope.rev), read(scope, 0)]);
   const keys = new Set([...old.keys(), ...current.keys()]);
-  const differing = [...keys].map((key) => ({ key, was: old.get(key), now: current.get(key) })).filter(({ was, now }) => !isSame(was, now));
+  const differing = [...keys].map((key) => ({ key, was: old.get(key), now: current.get(key) }))
+    .filter(({ was, now }) => !isSame(was, now));
   const dead = new Set();
   for (const ID of new Set(differing.map(({ was }) => was?.lease).filter(Boolean))) {
     if (Number((await call("lease/timetolive", { ID })).TTL) < 0) dead.add(ID);
@@ -44,7 +57,9 @@ async function plan(scope) {
   const changes = differing.filter(({ was }) => !dead.has(was?.lease));
   return {
     changes: [...changes.filter(({ was }) => !was), ...changes.filter(({ was }) => was)],
-    expired: differing.filter(({ was, now }) => dead.has(was?.lease) && !(now && now.value === was.value)),
+    expired: differing.filter(({ was, now }) =>
+      dead.has(was?.lease) && !(now && now.value === was.value)
+    ),
   };
 }
 
@@ -68,22 +83,37 @@ function batches(changes) {
 async function write(batch) {
   if (!batch.length) return [];
   const { succeeded, responses } = await call("kv/txn", {
-    compare: batch.map(({ key, now }) => ({ key, target: "MOD", result: "EQUAL", mod_revision: now?.mod_revision ?? 0 })),
-    success: batch.map(({ key, was }) => (was ? { request_put: { key, value: was.value, lease: was.lease } } : { request_delete_range: { key } })),
+    compare: batch.map(({ key, now }) => ({
+      key,
+      target: "MOD",
+      result: "EQUAL",
+      mod_revision: now?.mod_revision ?? 0,
+    })),
+    success: batch.map((
+      { key, was },
+    ) => (was
+      ? { request_put: { key, value: was.value, lease: was.lease } }
+      : { request_delete_range: { key } })
+    ),
     failure: batch.map(({ key }) => ({ request_range: { key } })),
   });
   if (succeeded) return [];
   const found = responses.map(({ response_range }) => response_range.kvs?.[0]);
   const isUntouched = ({ now }, at) => found[at]?.mod_revision === now?.mod_revision;
-  const skipped = batch.filter((change, at) => !isUntouched(change, at) && !isSame(change.was, found[at]));
+  const skipped = batch.filter((change, at) =>
+    !isUntouched(change, at) && !isSame(change.was, found[at])
+  );
   return [...skipped, ...(await write(batch.filter(isUntouched)))];
 }
 
 // Only keys are shown, because values may be secrets.
 function listed(title, changes) {
   if (!changes.length) return null;
-  const names = changes.slice(0, KEYS_SHOWN).map(({ key }) => h("li", { class: "mono" }, keyText(fromBase64(key))));
-  const more = changes.length > KEYS_SHOWN && h("li", {}, `and ${count(changes.length - KEYS_SHOWN)} more`);
+  const names = changes.slice(0, KEYS_SHOWN).map(({ key }) =>
+    h("li", { class: "mono" }, keyText(fromBase64(key)))
+  );
+  const more = changes.length > KEYS_SHOWN &&
+    h("li", {}, `and ${count(changes.length - KEYS_SHOWN)} more`);
   return [h("h3", {}, title(plural(changes.length, "key"))), h("ul", {}, names, more)];
 }
 
@@ -94,8 +124,14 @@ function preview(changes, expired, transactions) {
     listed((keys) => `Overwrite ${keys}`, changes.filter(({ was, now }) => was && now)),
     listed((keys) => `Delete ${keys}`, changes.filter(({ was }) => !was)),
     listed((keys) => `Skip ${keys}: ${EXPIRED}`, expired),
-    held > 0 && h("p", {}, `This changes ${plural(held, "key")} with a live lease, which a client may be using.`),
-    transactions > 1 && h("p", {}, `This takes ${transactions} transactions, so clients will see it partly done.`),
+    held > 0 &&
+    h(
+      "p",
+      {},
+      `This changes ${plural(held, "key")} with a live lease, which a client may be using.`,
+    ),
+    transactions > 1 &&
+    h("p", {}, `This takes ${transactions} transactions, so clients will see it partly done.`),
   ];
 }
 
@@ -103,17 +139,24 @@ function preview(changes, expired, transactions) {
 // the keys have been put back.
 export async function undo(scope) {
   const title = `Undo to revision ${count(scope.rev)}`;
-  const explain = (text, fields) => confirm({ title, text, fields, action: "OK", work: () => {} }).then(() => false);
+  const explain = (text, fields) =>
+    confirm({ title, text, fields, action: "OK", work: () => {} }).then(() => false);
   let changes, expired;
   try {
     ({ changes, expired } = await plan(scope));
   } catch (error) {
-    const advice = error.message.includes("compacted") ? `. If you have a backup, run: ${command(scope)} --backup DESTINATION` : "";
+    const advice = error.message.includes("compacted")
+      ? `. If you have a backup, run: ${command(scope)} --backup DESTINATION`
+      : "";
     return explain(`Cannot undo: ${error.message}${advice}`);
   }
   const work = batches(changes);
   const body = h("div", { class: "undo" }, preview(changes, expired, work.length));
-  if (!changes.length && expired.length) return explain(`To restore keys without their lease, run: ${command(scope)} --drop-leases`, [body]);
+  if (!changes.length && expired.length) {
+    return explain(`To restore keys without their lease, run: ${command(scope)} --drop-leases`, [
+      body,
+    ]);
+  }
   if (!changes.length) {
     tell(`Nothing to undo: there is no difference since revision ${count(scope.rev)}.`);
     return false;
@@ -125,11 +168,29 @@ export async function undo(scope) {
     for (; work.length; work.shift()) skipped.push(...(await write(work[0])));
     render(
       body,
-      h("p", {}, `Put back ${count(changes.length - skipped.length)} of ${plural(changes.length, "key")}. To revert this, undo to revision ${count(before)}.`),
+      h(
+        "p",
+        {},
+        `Put back ${count(changes.length - skipped.length)} of ${
+          plural(changes.length, "key")
+        }. To revert this, undo to revision ${count(before)}.`,
+      ),
       listed((keys) => `Skipped ${keys}: it changed after the preview`, skipped),
       listed((keys) => `Skipped ${keys}: ${EXPIRED}`, expired),
     );
   };
-  const text = scope.exact ? keyText(scope.key) : scope.key.length ? `The keys under ${keyText(scope.key)}` : "All keys";
-  return confirm({ title, text, action: "Undo", danger: true, fields: [body], work: apply, last: "Close" });
+  const text = scope.exact
+    ? keyText(scope.key)
+    : scope.key.length
+    ? `The keys under ${keyText(scope.key)}`
+    : "All keys";
+  return confirm({
+    title,
+    text,
+    action: "Undo",
+    danger: true,
+    fields: [body],
+    work: apply,
+    last: "Close",
+  });
 }
