@@ -13,6 +13,18 @@ repos:
         entry: .venv/bin/ruff format --force-exclude
         language: system
         types: [python]
+      - id: deno-lint
+        name: lint the console
+        entry: .venv/bin/deno lint
+        language: system
+        types: [javascript]
+        pass_filenames: false
+      - id: deno-fmt
+        name: format the console
+        entry: .venv/bin/deno fmt
+        language: system
+        types: [javascript]
+        pass_filenames: false
       - id: import-linter
         name: import layers
         entry: .venv/bin/lint-imports --no-cache

@@ -28,6 +28,8 @@ run: $(READY) ## run three members until Ctrl-C, with their data in data/
 check: $(READY) ## format, lint, imports, types and the fast tests (about two minutes)
 	$(BIN)/ruff format --check .
 	$(BIN)/ruff check .
+	$(BIN)/deno fmt --check
+	$(BIN)/deno lint
 	$(BIN)/lint-imports --no-cache
 	$(BIN)/mypy
 	$(BIN)/python -m pytest -q -m "not slow"
@@ -35,6 +37,7 @@ check: $(READY) ## format, lint, imports, types and the fast tests (about two mi
 format: $(READY) ## format the code and apply the linter's automatic fixes
 	$(BIN)/ruff check --fix-only .
 	$(BIN)/ruff format .
+	$(BIN)/deno fmt
 
 test: ## the gate: `check`, the docs build, fixed seeds and the README's promises (10 minutes)
 	.ci/run

@@ -61,6 +61,16 @@ def test_no_local_paths() -> None:
     assert faults == []
 
 
+def test_javascript_has_no_long_lines() -> None:
+    assert [
+        f"{path}:{number}"
+        for path in TEXTS
+        if path.suffix == ".js"
+        for number, line in enumerate((ROOT / path).read_text().splitlines(), 1)
+        if len(line) > 100
+    ] == []
+
+
 LINK = re.compile(r"\[[^\]]*\]\(([^)#\s]+)[^)]*\)")
 NAMED = re.compile(r"`((?:[\w.-]+/)+[\w.-]+\.(?:py|md|toml|sh|txt|yml))`")
 

@@ -47,7 +47,7 @@ _PAGE = """\
 
 def page_of(report: Mapping[str, Any], name: str) -> str:
     """Return the page for a report in its JSON form. `name` says which database it describes."""
-    script = re.sub(r"^(import .*\n|export )", "", "".join(map(_text, _MODULES)), flags=re.M)
+    script = re.sub(r"^(import [^;]*;\n|export )", "", "".join(map(_text, _MODULES)), flags=re.M)
     style = re.sub(r"\.\./(fonts/[\w.-]+)", _font, _text("style/base.css"))
     style += _text("style/views.css")
     return _PAGE.format(

@@ -1,8 +1,8 @@
 // The application shell: navigation, login, theme and keyboard shortcuts.
 //
 // The URL fragment holds the view and its state, as in #data/registry/pods/?rev=12, so that it can
-// be shared. A view is a class with `new View(root, path, query)`, `go(path, query)`, `close()`, and
-// `keys`, which maps keyboard shortcuts to functions.
+// be shared. A view is a class with `new View(root, path, query)`, `go(path, query)`, `close()`,
+// and `keys`, which maps keyboard shortcuts to functions.
 
 import { login } from "./lib/api.js";
 import { cluster, follow, nameOf, observe, refresh } from "./lib/cluster.js";

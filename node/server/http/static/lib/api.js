@@ -81,7 +81,7 @@ export function call(path, body = {}, options = {}) {
 // A member's variables. eskerctl has none, but knows the last compaction of a file.
 export const debugVars = async () =>
   source.kind === "member"
-    ? fetchJson(new URL("../debug/vars", BASE))
+    ? await fetchJson(new URL("../debug/vars", BASE))
     : { "mvcc.compact_revision": source.compacted };
 
 // A member's /debug/history, which eskerctl passes on.

@@ -8,8 +8,8 @@ import { clock } from "./format.js";
 const [WIDTH, HEIGHT] = [1000, 100];
 const TICK_MINUTES = [1, 2, 5, 15, 30, 60, 120, 360];
 
-// - `series`: {key, name, color, area, rare} for each line. `key` selects a point's value, which may
-//   be null. A `rare` series is not drawn while it is zero.
+// - `series`: {key, name, color, area, rare} for each line. `key` selects a point's value, which
+//   may be null. A `rare` series is not drawn while it is zero.
 // - `format(value)`: a value with its unit.
 // - `least`: the lowest value for the top of the axis, so that noise does not fill the chart.
 // - `limit`: {name, value} of a line that is drawn once the data is within a quarter of it.

@@ -21,9 +21,9 @@ function open(...content) {
   return dialog;
 }
 
-// Ask for confirmation, run `work()`, and show any error in the dialog. Resolves to true on success.
-// `fields` go between the text and the buttons. If `last` is set, the dialog stays open afterwards
-// with that label on its button.
+// Ask for confirmation, run `work()`, and show any error in the dialog. Resolves to true on
+// success. `fields` go between the text and the buttons. If `last` is set, the dialog stays open
+// afterwards with that label on its button.
 export function confirm({ title, text, action, danger = false, fields = [], work, last = "" }) {
   return new Promise((resolve) => {
     const problem = h("p", { class: "problem", role: "alert" });

@@ -3,7 +3,8 @@
 const LINES = 2000;
 const CONTEXT = 2;
 
-// Returns a list of {kind, line}, where kind is "plus", "minus", "same", or "gap" for omitted lines.
+// Returns a list of {kind, line}, where kind is "plus", "minus", "same", or "gap" for omitted
+// lines.
 export function diff(before, after) {
   let start = 0;
   while (start < before.length && before[start] === after[start]) start++;

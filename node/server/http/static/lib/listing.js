@@ -1,5 +1,5 @@
-// Lists the keys under a prefix like a directory. To avoid reading every key, the next request skips
-// past the folder that the previous one ended in.
+// Lists the keys under a prefix like a directory. To avoid reading every key, the next request
+// skips past the folder that the previous one ended in.
 
 import { call, range } from "./api.js";
 import { fromBase64, join, keyText, prefixEnd, startsWith, toBase64 } from "./bytes.js";
@@ -22,8 +22,8 @@ export function folderOf(key, prefix) {
   return end < 0 ? null : key.slice(0, end + 1);
 }
 
-// Up to ROWS folders and keys, from `start`: {rows, next, revision}. `next` is where to continue, or
-// null. A row is {folder} or {key, kv}.
+// Up to ROWS folders and keys, from `start`: {rows, next, revision}. `next` is where to continue,
+// or null. A row is {folder} or {key, kv}.
 export async function list(prefix, { start = prefix, rev, signal }) {
   const end = prefixEnd(prefix);
   const rows = [];

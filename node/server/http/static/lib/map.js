@@ -1,5 +1,5 @@
-// The treemap of a space report: nested tiles for the prefixes, down to single keys. A tile's area is
-// its size, its two colors are its live data and its history, and a number marks each finding.
+// The treemap of a space report: nested tiles for the prefixes, down to single keys. A tile's area
+// is its size, its two colors are its live data and its history, and a number marks each finding.
 
 import { h } from "./dom.js";
 import { count, percent, plural, size } from "./format.js";

@@ -14,15 +14,19 @@ const lenient = new TextDecoder();
 const REQUEST_CHARACTERS = 2e6;
 
 // This must match at least what esker/objects/secrets.py hides. An escape could spell any word.
-const SUSPECT =
-  /pass|pwd|secret|token|credential|(api|private|access|signing|encryption)[-_ ]?key|:\/\/[^\s/@]{1,400}@|\\u00[2-7]/iu;
+const SUSPECTS = [
+  /pass|pwd|secret|token|credential|(api|private|access|signing|encryption)[-_ ]?key/iu,
+  /:\/\/[^\s/@]{1,400}@/u,
+  /\\u00[2-7]/iu,
+];
 
 function needs(kv) {
   const bytes = fromBase64(kv.value);
   if (startsWith(bytes, PROTOBUF) || startsWith(bytes, ENCRYPTED)) return true;
   const text = lenient.decode(bytes);
   const has = (...words) => words.every((word) => text.includes(word));
-  return SUSPECT.test(`${keyText(fromBase64(kv.key))} ${text}`) || has('"kind"', '"apiVersion"') ||
+  const both = `${keyText(fromBase64(kv.key))} ${text}`;
+  return SUSPECTS.some((pattern) => pattern.test(both)) || has('"kind"', '"apiVersion"') ||
     has("auth", '"key"');
 }
 

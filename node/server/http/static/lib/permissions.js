@@ -1,5 +1,5 @@
-// The current user's permissions. The cluster enforces them; the page only uses them to hide actions
-// that would fail.
+// The current user's permissions. The cluster enforces them; the page only uses them to hide
+// actions that would fail.
 
 import { call, login } from "./api.js";
 import { fromBase64, prefixEnd } from "./bytes.js";

@@ -109,8 +109,8 @@ export class PrefixQuotas {
     const keys = h("input", { name: "keys", type: "number", min: 1, value: quota?.max_keys ?? "" });
     return confirm({
       title: "Limit the live data under a prefix?",
-      text:
-        "Writes that would exceed the limit are rejected. Deletes and all other keys are unaffected.",
+      text: "Writes that would exceed the limit are rejected. " +
+        "Deletes and all other keys are unaffected.",
       action: "Set the quota",
       fields: [
         field("Prefix", name),

@@ -22,8 +22,8 @@ export const compact = () => ({
   },
 });
 
-// Wait until the in-use size has stopped shrinking on every member. Members delete compacted rows in
-// the background, and defragmenting any earlier would copy the remaining ones.
+// Wait until the in-use size has stopped shrinking on every member. Members delete compacted rows
+// in the background, and defragmenting any earlier would copy the remaining ones.
 async function deleted() {
   const members = cluster.members.filter(({ status }) => status);
   const inUse = () =>

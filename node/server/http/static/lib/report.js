@@ -3,9 +3,10 @@
 //
 // - `width`: the available width in pixels.
 // - `prefix`: what the map is zoomed to.
-// - `links.map(prefix)`, `links.keys(node)`: the URLs that zoom the map, and that show a tree node's
-//   keys. The second is missing if there are no keys to browse.
-// - `pointed`, `point(number)`: the number of the finding under the mouse (0: none), and its setter.
+// - `links.map(prefix)`, `links.keys(node)`: the URLs that zoom the map, and that show a tree
+//   node's keys. The second is missing if there are no keys to browse.
+// - `pointed`, `point(number)`: the number of the finding under the mouse (0: none), and its
+//   setter.
 
 import { h } from "./dom.js";
 import { count, duration, moment, percent, plural, size } from "./format.js";

@@ -71,7 +71,8 @@ function summary() {
     return [
       "bad",
       "The cluster has lost quorum.",
-      `This member reaches ${healthy} of ${total} voting members, and writes need ${needed}. If the others are running, this member is cut off from them.`,
+      `This member reaches ${healthy} of ${total} voting members, and writes need ${needed}. ` +
+      "If the others are running, this member is cut off from them.",
     ];
   }
   if (cluster.leader === "0") {
@@ -114,7 +115,8 @@ function summary() {
     return [
       "warn",
       `${repairing.map(label).join(", ")} ${repairing.length > 1 ? "are" : "is"} being repaired.`,
-      "A member whose data is damaged or lost gets a fresh copy, and then votes again. There is nothing to do.",
+      "A member whose data is damaged or lost gets a fresh copy, and then votes again. " +
+      "There is nothing to do.",
     ];
   }
   const member = total < cluster.members.length ? "voting member" : "member";

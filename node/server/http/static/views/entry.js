@@ -25,6 +25,7 @@ const HIGHLIGHTED = 256 << 10;
 const UNCHANGED = { summary: "the value did not change" };
 const PAUSE = 1000;
 // A textarea would alter these characters.
+// deno-lint-ignore no-control-regex
 const CHANGED = /[\0-\x08\x0b-\x1f]/;
 
 export class Entry {
@@ -331,7 +332,8 @@ export class Entry {
 
   value() {
     if (needsServer(this.kv) && !(this.described?.kv === this.kv && this.described.plain)) {
-      // While a new revision is being decoded, the previous one stays, so the page does not flicker.
+      // While a new revision is being decoded, the previous one stays, so the page does not
+      // flicker.
       if (!this.described || this.undecoded) return this.decoding();
       const text = visible(this.described.text.trimEnd(), "\n\t");
       return h(

@@ -74,8 +74,8 @@ export class SpaceView {
     else this.load();
   }
 
-  // Show the new sizes. An analysis occupies a core for seconds, so only a large change triggers one.
-  // For etcd it also takes a snapshot, which is left to the user.
+  // Show the new sizes. An analysis occupies a core for seconds, so only a large change triggers
+  // one. For etcd it also takes a snapshot, which is left to the user.
   follow() {
     this.show();
     if (!cluster.problem) this.quotas?.load();
@@ -88,8 +88,9 @@ export class SpaceView {
     if (outdated && !compacting && !this.loading) this.load();
   }
 
-  // Analyze this member's database, which takes seconds if it is large. A member knows when its last
-  // report is outdated, but etcd's snapshot is reused until the page asks for a new one (`again`).
+  // Analyze this member's database, which takes seconds if it is large. A member knows when its
+  // last report is outdated, but etcd's snapshot is reused until the page asks for a new one
+  // (`again`).
   async load(again = false) {
     const { prefix } = this;
     this.done = 0;
@@ -210,7 +211,8 @@ export class SpaceView {
   alarm() {
     const frees = this.report?.compaction_frees;
     const remedy = frees === 0
-      ? "There is no history to compact. Unless defragmenting frees enough, remove the cause below or raise the quota."
+      ? "There is no history to compact. " +
+        "Unless defragmenting frees enough, remove the cause below or raise the quota."
       : `Compacting the history takes a few seconds${frees ? ` and frees ${size(frees)}` : ""}.`;
     return card(
       "The cluster is rejecting writes because a member has reached its quota.",
@@ -342,8 +344,8 @@ const askDefragment = () =>
 const askDisarm = () =>
   run({
     title: "Disarm the alarm?",
-    text:
-      "This frees no space. If a member is still at its quota, the next write raises the alarm again.",
+    text: "This frees no space. " +
+      "If a member is still at its quota, the next write raises the alarm again.",
     action: "Disarm",
     steps: [disarm()],
   });

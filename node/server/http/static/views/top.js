@@ -40,7 +40,7 @@ export class TopView {
     return { p: () => this.pause() };
   }
 
-  go(path, query) {
+  go(_path, query) {
     this.sort = Object.hasOwn(COLUMNS, query.get("sort")) ? query.get("sort") : "load";
     this.draw();
   }
