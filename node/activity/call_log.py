@@ -15,6 +15,7 @@ from esker.node.activity.keys import main_operation, operations, printable
 from esker.node.api import messages as m
 from esker.node.api.errors import NoSpace, TooManyRequests
 from esker.node.api.fields import FieldKind, fields_of
+from esker.node.api.rpcs import RPCS
 from esker.node.api.status import status_of
 from esker.node.config.settings import NodeConfig
 from esker.node.runtime.durations import human_duration
@@ -73,7 +74,7 @@ class CallLog:
     """Decides which calls to log, and limits the rate.
 
     - `seconds_min`, `audited`: only a call that took longer, or has one of these methods, needs
-      `consider`. The owner adds the administrative methods.
+      `consider`.
     - `_lines`: how many lines of each kind were due in this period, which ends at `_until`.
     """
 
@@ -82,7 +83,7 @@ class CallLog:
         self._unary_seconds = config.warning_unary_request_duration / 1e3
         self._apply_seconds = config.warning_apply_duration / 1e3
         self.seconds_min = min(self._unary_seconds, self._apply_seconds)
-        self.audited = set(_DELETING)
+        self.audited = _DELETING | {rpc.name for rpc in RPCS if rpc.logged}
         self._disk_seconds = disk_seconds
         self._lines: Counter[tuple[str, str, str]] = Counter()
         self._until = 0.0

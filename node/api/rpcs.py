@@ -18,7 +18,7 @@ from esker.node.api import quota_messages as quotas
 Request = TypeVar("Request")
 Response = TypeVar("Response")
 
-_PACKAGES = {"Lock": "v3lockpb", "Election": "v3electionpb"}
+_PACKAGES = {"Lock": "v3lockpb", "Election": "v3electionpb", "Health": "grpc.health.v1"}
 
 
 class Access(Enum):

@@ -38,7 +38,7 @@ from esker.node.services.election import ElectionService
 from esker.node.services.gate import Gate
 from esker.node.services.health import health_methods
 from esker.node.services.kv import Kv
-from esker.node.services.lease import LeaseService
+from esker.node.services.lease import KeepAliveStream, LeaseService
 from esker.node.services.lock import LockService
 from esker.node.services.maintenance import MaintenanceService
 from esker.node.services.member_maintenance import MemberMaintenance
@@ -70,7 +70,6 @@ def all_methods(parts: Parts, tasks: RequestTasks, observer: Observer) -> list[M
     lease = LeaseService(
         consensus, revision, access, applier.lessor, parts.leases, checkpoint=tasks.checkpoint
     )
-    auth = AuthService(consensus, revision, access, parts.passwords, tasks.checkpoint)
     claims = Claims(consensus, kv, watches)
     maintenance = MaintenanceService(
         consensus,
@@ -80,24 +79,23 @@ def all_methods(parts: Parts, tasks: RequestTasks, observer: Observer) -> list[M
         parts.space_reports,
         quota=parts.quota,
     )
-    others = MemberMaintenance(consensus, maintenance, parts.other_members)
-    top = TopService(observer, consensus.member_id, applier.members, parts.other_members)
-    methods = [
-        *table.kv_methods(kv, parts.config.max_txn_ops),
-        *table.range_stream_methods(RangeStreamService(parts.reader, tasks.checkpoint)),
-        *table.lease_methods(lease, tasks),
-        *table.cluster_methods(ClusterService(consensus, applier.members, parts.member_changes)),
-        *table.maintenance_methods(maintenance),
-        *table.member_maintenance_methods(others),
-        *table.describe_methods(DescribeService()),
-        *table.times_methods(TimesService(parts.revision_times, revision)),
-        *table.top_methods(top),
-        *table.auth_methods(auth),
-        *table.lock_methods(LockService(kv, claims)),
-        *table.election_methods(ElectionService(access, claims, watches)),
-        *table.watch_methods(partial(WatchSession, access, watches)),
-    ]
-    observer.log.audited |= {each.name for each in methods if table.is_administrative(each)}
+    methods = table.bind(
+        kv=kv,
+        range_stream=RangeStreamService(parts.reader, tasks.checkpoint),
+        open_watch=partial(WatchSession, access, watches),
+        lease=lease,
+        open_keep_alive=partial(KeepAliveStream, lease, tasks),
+        cluster=ClusterService(consensus, applier.members, parts.member_changes),
+        maintenance=maintenance,
+        any_member=MemberMaintenance(consensus, maintenance, parts.other_members),
+        describe=DescribeService(),
+        times=TimesService(parts.revision_times, revision),
+        top=TopService(observer, consensus.member_id, applier.members, parts.other_members),
+        auth=AuthService(consensus, revision, access, parts.passwords, tasks.checkpoint),
+        lock=LockService(kv, claims),
+        election=ElectionService(access, claims, watches),
+        txn_ops_max=parts.config.max_txn_ops,
+    )
     facts, timed = parts.space_diagnosis.facts, parts.config.metrics == "extensive"
     return [table.completed(each, consensus, tasks, facts=facts, timed=timed) for each in methods]
 

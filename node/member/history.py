@@ -40,8 +40,8 @@ class Reading(NamedTuple):
 
 
 def read(parts: Parts, api: ApiCounters, observer: Observer, now: float) -> Reading:
-    methods = [method for method in api.methods if method.name in _READS + _WRITES]
-    calls = {method.name: sum(method.handled.values()) for method in methods}
+    methods = [method for method in api.methods if method.rpc.name in _READS + _WRITES]
+    calls = {method.rpc.name: sum(method.handled.values()) for method in methods}
     size, histograms = parts.replica.backend.size(), parts.histograms
     return Reading(
         now,

@@ -18,12 +18,12 @@ from prometheus_client import Metric, ProcessCollector, generate_latest
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 from prometheus_client.registry import Collector
 
+from esker.node.api.rpcs import Kind
 from esker.node.api.status import CODE_NAMES
 from esker.node.api.version import API_VERSION, CLUSTER_VERSION
 from esker.node.member.parts import Parts
 from esker.node.runtime.histograms import Durations
 from esker.node.server.counters import ApiCounters
-from esker.node.server.grpc.request import grpc_path
 from esker.node.services.methods import Method
 from esker.raft.core.versions import PROTOCOL_VERSION
 
@@ -333,7 +333,7 @@ _RPC_LABELS = "grpc_type", "grpc_service", "grpc_method"
 
 
 def _rpc_labels(method: Method) -> list[str]:
-    return [method.kind, *grpc_path(method).decode()[1:].split("/")]
+    return [method.rpc.kind.value, *method.rpc.grpc_path[1:].split("/")]
 
 
 def _api(counters: ApiCounters) -> Iterator[Metric]:
@@ -354,7 +354,7 @@ def _api(counters: ApiCounters) -> Iterator[Metric]:
     for method in counters.methods:
         labels = _rpc_labels(method)
         started.add_metric(labels, method.started)
-        totals["unary" if method.kind == "unary" else "stream"] += method.started
+        totals["unary" if method.rpc.kind is Kind.UNARY else "stream"] += method.started
         for code, count in method.handled.items():
             handled.add_metric([*labels, CODE_NAMES[code]], count)
     yield from (started, handled, _client_versions(counters, totals))

@@ -135,7 +135,7 @@ class UnaryCall(Exchange, TimedDone):
             self._release()
             return
         self._calls, self.began = calls, calls.loop.time()
-        self.method, self.user = route.method.name, credentials.common_name
+        self.method, self.user = route.method.rpc.name, credentials.common_name
         self._seconds = route.method.seconds
         self.size = size = len(body)
         if size > _INCLUDED_BYTES:
@@ -150,7 +150,7 @@ class UnaryCall(Exchange, TimedDone):
             if size > calls.message_bytes_max:
                 calls.check_size(request, body)
             try:
-                caller = calls.gate.admit(route.method.access, credentials)
+                caller = calls.gate.admit(route.method.rpc.access, credentials)
             except RequestError:
                 self.user = calls.gate.user_of(credentials)
                 route.method.check(request)

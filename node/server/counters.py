@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from esker.node.api.rpcs import Kind
 from esker.node.services.methods import Method
 
 VERSIONS_MAX = 50
@@ -29,6 +30,6 @@ class ApiCounters:
         self.versions: dict[tuple[str, str], int] = {}
 
     def count_version(self, method: Method, version: str) -> None:
-        call = "unary" if method.kind == "unary" else "stream", version[:VERSION_LENGTH_MAX]
+        call = "unary" if method.rpc.kind is Kind.UNARY else "stream", version[:VERSION_LENGTH_MAX]
         if call in self.versions or len(self.versions) < VERSIONS_MAX:
             self.versions[call] = self.versions.get(call, 0) + 1

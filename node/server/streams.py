@@ -24,6 +24,7 @@ from typing import TYPE_CHECKING, Any
 from esker.mvcc.kv import Notice, WatchMessage
 from esker.node.activity.call_log import Abandoned
 from esker.node.api.messages import EmptyMessage
+from esker.node.api.rpcs import Kind
 from esker.node.api.status import CANCELED, OK, ErrorStatus, MalformedMessage
 from esker.node.apply.requests import Caller
 from esker.node.codec.json_text import split_messages
@@ -31,7 +32,7 @@ from esker.node.runtime.memory import Account
 from esker.node.server.calls import Calls
 from esker.node.server.connections import WRITE_TIMEOUT_SECONDS, Exchange
 from esker.node.server.routes import Route
-from esker.node.services.methods import Credentials, Duplex, ServerStream, Session
+from esker.node.services.methods import Credentials, Session
 from esker.node.services.watch import WatchSession
 
 if TYPE_CHECKING:
@@ -82,7 +83,7 @@ class Stream(Exchange, ABC):
         self._account = account
         self._route = route
         now = calls.loop.time()
-        self._observed = _Observed(route.method.name, account, now, now)
+        self._observed = _Observed(route.method.rpc.name, account, now, now)
         self._messages: Iterator[bytes] = iter(())
         self._last = self._received = self._malformed = False
         self._finished = self._closed = False
@@ -116,7 +117,7 @@ class Stream(Exchange, ABC):
                 # `Calls.sweep` ends the stream if the election has no winner.
                 self._calls.needing_leader[self] = None
                 credentials = credentials._replace(needs_leader=False)
-            if isinstance(route.method, ServerStream):
+            if route.method.rpc.kind is Kind.SERVER_STREAM:
                 self._session = _Responses(self, self._calls, route, credentials)
             else:
                 self._session = route.method.handler(self, credentials)
@@ -200,7 +201,7 @@ class Stream(Exchange, ABC):
 
     @property
     def endless(self) -> bool:
-        return isinstance(self._route.method, Duplex)
+        return self._route.method.rpc.kind is Kind.DUPLEX
 
     @property
     def write_timeout(self) -> float:
@@ -304,7 +305,7 @@ class Stream(Exchange, ABC):
 
 
 class _Responses:
-    """The session of a `ServerStream` method: sends the responses that it yields."""
+    """The session of a server-streaming RPC: sends the responses that it yields."""
 
     def __init__(self, sink: Stream, calls: Calls, route: Route, credentials: Credentials) -> None:
         self._sink = sink
@@ -318,7 +319,7 @@ class _Responses:
         if self._cancel is None:
             method = self._route.method
             method.check(request)
-            caller = self._calls.gate.admit(method.access, self._credentials)
+            caller = self._calls.gate.admit(method.rpc.access, self._credentials)
             responses = method.handler(request, caller)
             self._cancel = self._calls.spawn(self._send_all(responses, caller), self._ended)
 
@@ -329,7 +330,7 @@ class _Responses:
                 if not is_admitted:
                     # A lagging member may have installed a state with authentication since the
                     # request arrived, and a snapshot would be a copy of that state.
-                    self._calls.gate.admit(self._route.method.access, self._credentials)
+                    self._calls.gate.admit(self._route.method.rpc.access, self._credentials)
                     is_admitted = True
                 self._sink.send([response])
                 while self._sink.full:

@@ -6,10 +6,11 @@ Only the server as a whole has a status, under the empty name. It is SERVING whe
 from __future__ import annotations
 
 from esker.node.api.messages import HealthCheckRequest, HealthCheckResponse, ServingStatus
+from esker.node.api.rpcs import Access, Kind, Rpc
 from esker.node.api.status import NOT_FOUND, RequestFailed
 from esker.node.apply.requests import Caller
 from esker.node.runtime.callbacks import Done
-from esker.node.services.methods import Access, Credentials, Duplex, Method, Sink, Unary
+from esker.node.services.methods import Credentials, Method, Sink
 
 
 def check(request: HealthCheckRequest, _caller: Caller, done: Done) -> None:
@@ -40,9 +41,9 @@ class HealthWatch:
 
 
 def health_methods() -> list[Method]:
-    """These methods are only served over gRPC."""
+    """These are gRPC's own RPCs and not part of etcd's API, so `node.api.rpcs` omits them."""
     messages = HealthCheckRequest, HealthCheckResponse
     return [
-        Unary("Health/Check", Access.PUBLIC, *messages, check, on_learner=True),
-        Duplex("Health/Watch", Access.PUBLIC, *messages, HealthWatch, on_learner=True),
+        Method(Rpc("Health/Check", *messages, "", Access.PUBLIC), check),
+        Method(Rpc("Health/Watch", *messages, "", Access.PUBLIC, kind=Kind.DUPLEX), HealthWatch),
     ]

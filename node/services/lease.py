@@ -24,6 +24,7 @@ from esker.node.api.messages import (
     LeaseTimeToLiveRequest,
     LeaseTimeToLiveResponse,
 )
+from esker.node.api.rpcs import Access
 from esker.node.apply.lessor import Lessor
 from esker.node.apply.requests import Caller
 from esker.node.apply.schema import INT64_MAX
@@ -32,7 +33,7 @@ from esker.node.lease.renewal import BATCH_MAX, Leases
 from esker.node.replication.consensus import Consensus
 from esker.node.runtime.callbacks import Cancel, Done, wait_for_result
 from esker.node.services.gate import Gate
-from esker.node.services.methods import Access, Credentials, Sink
+from esker.node.services.methods import Credentials, Sink
 from esker.node.services.request_tasks import Checkpoint, RequestTasks
 
 _QUEUED_RENEWAL_BYTES = 48

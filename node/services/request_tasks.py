@@ -75,7 +75,7 @@ class RequestTasks:
     def handler(
         self, method: Callable[[Any, Caller], Coroutine[Any, Any, Any]]
     ) -> Callable[[Any, Caller, Done], Cancel]:
-        """Wrap a coroutine function as the handler of a `Unary` method."""
+        """Wrap a coroutine function as the handler of a unary RPC."""
         return lambda request, caller, done: self.run(method(request, caller), done)
 
     async def stop(self) -> None:

@@ -1,24 +1,16 @@
-"""Every API method: its name, who may call it, its message types and its handler."""
+"""Binds each RPC in `node.api.rpcs` to its handler."""
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable
 from dataclasses import replace
-from functools import partial
 from inspect import iscoroutinefunction
 from typing import Any
 
 from esker.mvcc.kv import WatchMessage
-from esker.node.api import messages as m
-from esker.node.api.console_messages import (
-    DescribeRequest,
-    DescribeResponse,
-    TimesResponse,
-    TopResponse,
-)
+from esker.node.api import rpcs
 from esker.node.api.errors import NoSpace, UnsupportedForLearner
-from esker.node.api.messages import RangeStreamResponse
-from esker.node.api.quota_messages import PrefixQuotaRequest, PrefixQuotaResponse
 from esker.node.api.status import ErrorInfo, ErrorStatus, opaque_status
 from esker.node.replication.consensus import Consensus
 from esker.node.replication.validate import check
@@ -33,29 +25,96 @@ from esker.node.services.lease import KeepAliveStream, LeaseService
 from esker.node.services.lock import LockService
 from esker.node.services.maintenance import MaintenanceService
 from esker.node.services.member_maintenance import MemberMaintenance
-from esker.node.services.methods import Access, Duplex, Method, ServerStream, Unary
+from esker.node.services.methods import Method
 from esker.node.services.range_stream import RangeStreamService, check_range_stream
 from esker.node.services.request_tasks import RequestTasks
 from esker.node.services.times import TimesService
 from esker.node.services.top import TopService
 from esker.node.services.watch import WatchSession
 
-PUBLIC, USER, ROOT = Access.PUBLIC, Access.USER, Access.ROOT
 
-_ONLY_READ = frozenset(
-    (
-        *("Auth/UserList", "Auth/RoleList", "Maintenance/Hash", "Maintenance/HashKV"),
-        *("Maintenance/Space", "Maintenance/Top"),
-    )
-)
-
-
-def is_administrative(method: Method) -> bool:
-    """Whether a method's calls are logged: it needs root, at least for some values of its `action`,
-    and it changes the cluster or copies its data.
-    """
-    has_action = "action" in getattr(method.request, "__struct_fields__", ())
-    return (method.access is ROOT or has_action) and method.name not in _ONLY_READ
+def bind(
+    *,
+    kv: Kv,
+    range_stream: RangeStreamService,
+    open_watch: Callable[..., WatchSession],
+    lease: LeaseService,
+    open_keep_alive: Callable[..., KeepAliveStream],
+    cluster: ClusterService,
+    maintenance: MaintenanceService,
+    any_member: MemberMaintenance,
+    describe: DescribeService,
+    times: TimesService,
+    top: TopService,
+    auth: AuthService,
+    lock: LockService,
+    election: ElectionService,
+    txn_ops_max: int,
+) -> list[Method]:
+    """Return a method for every RPC. `auth.change` proposes its request unchanged."""
+    methods = [
+        Method(rpcs.RANGE, kv.range, check=check),
+        Method(rpcs.RANGE_STREAM, range_stream.range_stream, check=check_range_stream),
+        Method(rpcs.PUT, kv.put, check=check),
+        Method(rpcs.DELETE_RANGE, kv.delete_range, check=check),
+        Method(rpcs.TXN, kv.txn, check=lambda txn: check_txn(txn, txn_ops_max)),
+        Method(rpcs.COMPACT, kv.compact),
+        Method(rpcs.WATCH, open_watch, sends=WatchMessage),
+        Method(rpcs.LEASE_GRANT, lease.grant),
+        Method(rpcs.LEASE_REVOKE, lease.revoke),
+        Method(rpcs.LEASE_TIME_TO_LIVE, lease.time_to_live),
+        Method(rpcs.LEASE_LEASES, lease.leases),
+        Method(rpcs.LEASE_KEEP_ALIVE, open_keep_alive),
+        Method(rpcs.MEMBER_ADD, cluster.add),
+        Method(rpcs.MEMBER_LIST, cluster.list),
+        Method(rpcs.MEMBER_PROMOTE, cluster.promote),
+        Method(rpcs.MEMBER_REMOVE, cluster.remove),
+        Method(rpcs.MEMBER_UPDATE, cluster.update),
+        Method(rpcs.ALARM, maintenance.alarm),
+        Method(rpcs.STATUS, maintenance.status),
+        Method(rpcs.DEFRAGMENT, maintenance.defragment),
+        Method(rpcs.HASH, maintenance.hash),
+        Method(rpcs.HASH_KV, maintenance.hash_kv),
+        Method(rpcs.DOWNGRADE, maintenance.downgrade),
+        Method(rpcs.MOVE_LEADER, maintenance.transfer_leadership),
+        Method(rpcs.SNAPSHOT, maintenance.snapshot),
+        Method(rpcs.QUOTA, maintenance.quota),
+        Method(rpcs.PREFIX_QUOTA, maintenance.prefix_quota),
+        Method(rpcs.MEMBER_STATUS, any_member.status),
+        Method(rpcs.MEMBER_DEFRAGMENT, any_member.defragment),
+        Method(rpcs.SPACE, maintenance.space),
+        Method(rpcs.DESCRIBE, describe.describe),
+        Method(rpcs.TIMES, times.times),
+        Method(rpcs.TOP, top.top),
+        Method(rpcs.AUTH_ENABLE, auth.change),
+        Method(rpcs.AUTH_DISABLE, auth.change),
+        Method(rpcs.AUTH_STATUS, auth.status),
+        Method(rpcs.AUTHENTICATE, auth.authenticate),
+        Method(rpcs.USER_ADD, auth.user_add),
+        Method(rpcs.USER_GET, auth.user_get),
+        Method(rpcs.USER_LIST, auth.user_list),
+        Method(rpcs.USER_DELETE, auth.change),
+        Method(rpcs.USER_CHANGE_PASSWORD, auth.user_change_password),
+        Method(rpcs.USER_GRANT_ROLE, auth.change),
+        Method(rpcs.USER_REVOKE_ROLE, auth.change),
+        Method(rpcs.ROLE_ADD, auth.change),
+        Method(rpcs.ROLE_GET, auth.role_get),
+        Method(rpcs.ROLE_LIST, auth.role_list),
+        Method(rpcs.ROLE_DELETE, auth.change),
+        Method(rpcs.ROLE_GRANT_PERMISSION, auth.change),
+        Method(rpcs.ROLE_REVOKE_PERMISSION, auth.change),
+        Method(rpcs.LOCK, lock.lock),
+        Method(rpcs.UNLOCK, lock.unlock),
+        Method(rpcs.CAMPAIGN, election.campaign),
+        Method(rpcs.PROCLAIM, election.proclaim),
+        Method(rpcs.LEADER, election.leader),
+        Method(rpcs.RESIGN, election.resign),
+        Method(rpcs.OBSERVE, election.observe),
+    ]
+    handlers = Counter(method.rpc for method in methods)
+    wrong = [rpc.name for rpc in rpcs.RPCS if handlers[rpc] != 1]
+    assert not wrong, f"these RPCs need exactly one handler: {wrong}"
+    return methods
 
 
 def completed(
@@ -73,11 +132,13 @@ def completed(
     handler, seconds = method.handler, None
     if iscoroutinefunction(handler):
         handler = tasks.handler(handler)
-    if not method.on_learner:
+    if not method.rpc.on_learner:
         handler = _voters_only(consensus, handler)
-    if timed and isinstance(method, Unary):
+    if timed and method.rpc.kind is rpcs.Kind.UNARY:
         seconds = call_seconds()
-    status_of = _explained(method.status_of, facts)
+    # etcd serves these through an internal client, so their errors lose their code.
+    is_opaque = method.rpc.service in ("Lock", "Election")
+    status_of = _explained(opaque_status if is_opaque else method.status_of, facts)
     return replace(method, handler=handler, status_of=status_of, seconds=seconds)
 
 
@@ -104,148 +165,3 @@ def _voters_only(consensus: Consensus, handler: Callable[..., Any]) -> Callable[
         return handler(*arguments)
 
     return handle
-
-
-def kv_methods(kv: Kv, txn_ops_max: int) -> list[Method]:
-    found = m.RangeRequest, m.RangeResponse
-    deleted = m.DeleteRangeRequest, m.DeleteRangeResponse
-    done = m.TxnRequest, m.TxnResponse
-    return [
-        Unary("KV/Range", USER, *found, kv.range, on_learner=True, check=check),
-        Unary("KV/Put", USER, m.PutRequest, m.PutResponse, kv.put, check=check),
-        Unary("KV/DeleteRange", USER, *deleted, kv.delete_range, check=check),
-        Unary("KV/Txn", USER, *done, kv.txn, check=lambda txn: check_txn(txn, txn_ops_max)),
-        Unary("KV/Compact", ROOT, m.CompactionRequest, m.CompactionResponse, kv.compact),
-    ]
-
-
-def range_stream_methods(service: RangeStreamService) -> list[Method]:
-    messages, handler = (m.RangeRequest, RangeStreamResponse), service.range_stream
-    return [ServerStream("KV/RangeStream", USER, *messages, handler, check=check_range_stream)]
-
-
-def lease_methods(lease: LeaseService, tasks: RequestTasks) -> list[Method]:
-    kept = m.LeaseKeepAliveRequest, m.LeaseKeepAliveResponse
-    left = m.LeaseTimeToLiveRequest, m.LeaseTimeToLiveResponse
-    return [
-        Unary("Lease/LeaseGrant", USER, m.LeaseGrantRequest, m.LeaseGrantResponse, lease.grant),
-        Unary("Lease/LeaseRevoke", USER, m.LeaseRevokeRequest, m.LeaseRevokeResponse, lease.revoke),
-        Unary("Lease/LeaseTimeToLive", USER, *left, lease.time_to_live),
-        Unary("Lease/LeaseLeases", USER, m.EmptyMessage, m.LeaseLeasesResponse, lease.leases),
-        Duplex("Lease/LeaseKeepAlive", USER, *kept, partial(KeepAliveStream, lease, tasks)),
-    ]
-
-
-def cluster_methods(cluster: ClusterService) -> list[Method]:
-    members = m.MemberListResponse
-    return [
-        Unary("Cluster/MemberAdd", ROOT, m.MemberAddRequest, m.MemberAddResponse, cluster.add),
-        Unary("Cluster/MemberList", USER, m.MemberListRequest, members, cluster.list),
-        Unary("Cluster/MemberPromote", ROOT, m.MemberPromoteRequest, members, cluster.promote),
-        Unary("Cluster/MemberRemove", ROOT, m.MemberRemoveRequest, members, cluster.remove),
-        Unary("Cluster/MemberUpdate", ROOT, m.MemberUpdateRequest, members, cluster.update),
-    ]
-
-
-def maintenance_methods(maintenance: MaintenanceService) -> list[Method]:
-    empty, name = m.EmptyMessage, "Maintenance/"
-    moved = m.MoveLeaderRequest, empty
-    copied = empty, m.SnapshotResponse
-    older = m.DowngradeRequest, m.DowngradeResponse
-    prefixes = PrefixQuotaRequest, PrefixQuotaResponse
-    space = m.SpaceRequest, m.SpaceResponse
-    return [
-        Unary(name + "Alarm", USER, m.AlarmRequest, m.AlarmResponse, maintenance.alarm),
-        Unary(name + "Status", USER, empty, m.StatusResponse, maintenance.status, on_learner=True),
-        Unary(name + "Defragment", ROOT, empty, empty, maintenance.defragment),
-        Unary(name + "Hash", ROOT, empty, m.HashResponse, maintenance.hash),
-        Unary(name + "HashKV", ROOT, m.HashKVRequest, m.HashKVResponse, maintenance.hash_kv),
-        Unary(name + "Downgrade", ROOT, *older, maintenance.downgrade),
-        Unary(name + "MoveLeader", ROOT, *moved, maintenance.transfer_leadership),
-        Unary(name + "Quota", USER, m.QuotaRequest, m.QuotaResponse, maintenance.quota),
-        Unary(name + "PrefixQuota", ROOT, *prefixes, maintenance.prefix_quota),
-        ServerStream(name + "Snapshot", ROOT, *copied, maintenance.snapshot, on_learner=True),
-        Unary(name + "Space", ROOT, *space, maintenance.space, on_learner=True),
-    ]
-
-
-def member_maintenance_methods(members: MemberMaintenance) -> list[Method]:
-    request, name = m.MemberRequest, "Maintenance/Member"
-    return [
-        Unary(name + "Status", USER, request, m.StatusResponse, members.status, on_learner=True),
-        Unary(name + "Defragment", ROOT, request, m.EmptyMessage, members.defragment),
-    ]
-
-
-def describe_methods(service: DescribeService) -> list[Method]:
-    messages = DescribeRequest, DescribeResponse
-    return [Unary("Maintenance/Describe", USER, *messages, service.describe)]
-
-
-def times_methods(service: TimesService) -> list[Method]:
-    messages = m.EmptyMessage, TimesResponse
-    return [Unary("Maintenance/Times", USER, *messages, service.times, on_learner=True)]
-
-
-def top_methods(service: TopService) -> list[Method]:
-    messages = m.EmptyMessage, TopResponse
-    return [Unary("Maintenance/Top", ROOT, *messages, service.top, on_learner=True)]
-
-
-def auth_methods(auth: AuthService) -> list[Method]:
-    """Requests that go into the log unchanged share the handler `change`."""
-    empty, done = m.EmptyMessage, m.RevisionResponse
-    tokens = m.AuthenticateRequest, m.AuthenticateResponse
-    changed = m.AuthUserChangePasswordRequest, done
-    granted = m.AuthRoleGrantPermissionRequest, done
-    revoked = m.AuthRoleRevokePermissionRequest, done
-    return [
-        Unary("Auth/AuthEnable", ROOT, m.AuthEnableRequest, done, auth.change),
-        Unary("Auth/AuthDisable", ROOT, m.AuthDisableRequest, done, auth.change),
-        Unary("Auth/AuthStatus", PUBLIC, empty, m.AuthStatusResponse, auth.status),
-        Unary("Auth/Authenticate", PUBLIC, *tokens, auth.authenticate),
-        Unary("Auth/UserAdd", ROOT, m.AuthUserAddRequest, done, auth.user_add),
-        Unary("Auth/UserGet", USER, m.AuthUserGetRequest, m.AuthUserGetResponse, auth.user_get),
-        Unary("Auth/UserList", ROOT, empty, m.AuthUserListResponse, auth.user_list),
-        Unary("Auth/UserDelete", ROOT, m.AuthUserDeleteRequest, done, auth.change),
-        Unary("Auth/UserChangePassword", ROOT, *changed, auth.user_change_password),
-        Unary("Auth/UserGrantRole", ROOT, m.AuthUserGrantRoleRequest, done, auth.change),
-        Unary("Auth/UserRevokeRole", ROOT, m.AuthUserRevokeRoleRequest, done, auth.change),
-        Unary("Auth/RoleAdd", ROOT, m.AuthRoleAddRequest, done, auth.change),
-        Unary("Auth/RoleGet", USER, m.AuthRoleGetRequest, m.AuthRoleGetResponse, auth.role_get),
-        Unary("Auth/RoleList", ROOT, empty, m.AuthRoleListResponse, auth.role_list),
-        Unary("Auth/RoleDelete", ROOT, m.AuthRoleDeleteRequest, done, auth.change),
-        Unary("Auth/RoleGrantPermission", ROOT, *granted, auth.change),
-        Unary("Auth/RoleRevokePermission", ROOT, *revoked, auth.change),
-    ]
-
-
-def lock_methods(lock: LockService) -> list[Method]:
-    return [
-        _opaque(Unary, "Lock/Lock", m.LockRequest, m.LockResponse, lock.lock),
-        _opaque(Unary, "Lock/Unlock", m.UnlockRequest, m.RevisionResponse, lock.unlock),
-    ]
-
-
-def election_methods(election: ElectionService) -> list[Method]:
-    won, done, leader = m.CampaignResponse, m.RevisionResponse, m.LeaderResponse
-    return [
-        _opaque(Unary, "Election/Campaign", m.CampaignRequest, won, election.campaign),
-        _opaque(Unary, "Election/Proclaim", m.ProclaimRequest, done, election.proclaim),
-        _opaque(Unary, "Election/Leader", m.LeaderRequest, leader, election.leader),
-        _opaque(Unary, "Election/Resign", m.ResignRequest, done, election.resign),
-        _opaque(ServerStream, "Election/Observe", m.LeaderRequest, leader, election.observe),
-    ]
-
-
-def watch_methods(open_session: Callable[..., WatchSession]) -> list[Method]:
-    return [Duplex("Watch/Watch", USER, m.WatchRequest, WatchMessage, open_session)]
-
-
-def _opaque(
-    kind: type[Method], name: str, request: type, response: type, handler: Callable[..., Any]
-) -> Method:
-    """Return a lock or election method. Its errors keep their message but lose their code, as in
-    etcd, which serves these methods through an internal client.
-    """
-    return kind(name, USER, request, response, handler, status_of=opaque_status)

@@ -38,7 +38,7 @@ MOMENT = 0.02
 
 async def _request_types() -> dict[str, type]:
     routes = LoneMember().client_port.routes
-    return {path: route.method.request for path, route in routes.items() if path[:4] == "/v3/"}
+    return {path: route.method.rpc.request for path, route in routes.items() if path[:4] == "/v3/"}
 
 
 REQUESTS = asyncio.run(_request_types())

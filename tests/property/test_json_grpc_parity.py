@@ -40,11 +40,11 @@ from esker.node.api.messages import (
     WatchRequest,
     WatchResponse,
 )
+from esker.node.api.rpcs import Kind
 from esker.node.api.status import HTTP_STATUS
 from esker.node.codec.protobuf import writer
-from esker.node.server.grpc.request import grpc_path
 from esker.node.server.sniffer import Sniffer
-from esker.node.services.methods import Duplex, Method, Unary
+from esker.node.services.methods import Method
 from tests.examples import examples
 from tests.grpc_client import End, GrpcClient, Message
 from tests.property.test_hostile_requests import USERS
@@ -77,17 +77,17 @@ def values(field: Field) -> st.SearchStrategy[Any]:
     return VALUES.get(field.kind, st.integers(0, 4))
 
 
-async def _methods(kind: type[Method]) -> dict[str, Method]:
+async def _methods(kind: Kind) -> dict[str, Method]:
     routes = LoneMember().client_port.routes
     return {
         path: route.method
         for path, route in routes.items()
-        if path.startswith("/v3/") and isinstance(route.method, kind)
+        if path.startswith("/v3/") and route.method.rpc.kind is kind
     }
 
 
-METHODS = asyncio.run(_methods(Unary))
-STREAMS = asyncio.run(_methods(Duplex))
+METHODS = asyncio.run(_methods(Kind.UNARY))
+STREAMS = asyncio.run(_methods(Kind.DUPLEX))
 RESPONSES = {"/v3/watch": WatchResponse, "/v3/lease/keepalive": LeaseKeepAliveResponse}
 
 
@@ -103,7 +103,7 @@ CALLS = (st.sampled_from(OFTEN) | st.sampled_from(sorted(METHODS))).flatmap(
     lambda path: st.builds(
         Call,
         st.just(path),
-        any_message(METHODS[path].request, values),
+        any_message(METHODS[path].rpc.request, values),
         CALLERS,
     )
 )
@@ -186,7 +186,7 @@ class JsonCall(Connection):
 
     def __init__(self, member: LoneMember, call: Call, token: str) -> None:
         super().__init__(member)
-        self._response_type = METHODS[call.path].response
+        self._response_type = METHODS[call.path].rpc.response
         body = json.dumps(as_json(call.request)).encode()
         head = f"POST {call.path} HTTP/1.1\r\nHost: x\r\nContent-Length: {len(body)}\r\n"
         if token:
@@ -210,11 +210,11 @@ class GrpcCall(Connection):
     def __init__(self, member: LoneMember, call: Call, token: str) -> None:
         super().__init__(member)
         method = METHODS[call.path]
-        self._response_type = method.response
+        self._response_type = method.rpc.response
         self._client = GrpcClient()
         self._message = b""
-        stream = self._client.begin(grpc_path(method).decode()[1:], token)
-        self._client.send(stream, writer(method.request)(call.request), last=True)
+        stream = self._client.begin(method.rpc.grpc_path[1:], token)
+        self._client.send(stream, writer(method.rpc.request)(call.request), last=True)
         self.send(self._client.take())
 
     def response(self) -> Response | None:
@@ -270,11 +270,11 @@ class GrpcStream(Connection):
         super().__init__(member)
         self._method, self._response_type = STREAMS[path], RESPONSES[path]
         self._client = GrpcClient()
-        self._stream = self._client.begin(grpc_path(self._method).decode()[1:], token)
+        self._stream = self._client.begin(self._method.rpc.grpc_path[1:], token)
         self.send(self._client.take())
 
     def send_request(self, request: Any) -> None:
-        self._client.send(self._stream, writer(self._method.request)(request))
+        self._client.send(self._stream, writer(self._method.rpc.request)(request))
         self.send(self._client.take())
 
     def responses(self) -> Iterator[Response]:
@@ -415,7 +415,7 @@ def simulated(work: Coroutine[Any, Any, Any]) -> Any:
 
 
 def test_every_method_is_tested() -> None:
-    assert len({method.name for method in METHODS.values()}) > 40
+    assert len({method.rpc.name for method in METHODS.values()}) > 40
     assert STREAMS.keys() == STREAM_REQUESTS.keys()
 
 

@@ -21,8 +21,8 @@ from esker.node.api.messages import (
     Permission,
     RevisionResponse,
 )
+from esker.node.api.rpcs import Access
 from esker.node.apply.requests import AuthRequest
-from esker.node.services.methods import Access
 from tests.simulation.accounts import PASSWORDS, ROOT
 from tests.simulation.history import History, Violation
 from tests.simulation.sim_cluster import SimCluster

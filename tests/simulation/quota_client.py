@@ -6,7 +6,7 @@ from random import Random
 
 from esker.node.api.messages import QuotaAction
 from esker.node.api.quota_messages import PrefixQuotaRequest
-from esker.node.services.methods import Access
+from esker.node.api.rpcs import Access
 from tests.simulation.history import History
 from tests.simulation.sim_cluster import SimCluster
 from tests.simulation.swarm import Options

@@ -34,6 +34,7 @@ from esker.node.api.messages import (
     TxnRequest,
     UnlockRequest,
 )
+from esker.node.api.rpcs import Access
 from esker.node.apply.requests import Caller
 from esker.node.apply.txn import is_read_only, is_serializable
 from esker.node.member.parts import Parts
@@ -44,7 +45,7 @@ from esker.node.services.gate import Gate
 from esker.node.services.kv import Kv
 from esker.node.services.lease import LeaseService
 from esker.node.services.lock import LockService
-from esker.node.services.methods import Access, Credentials
+from esker.node.services.methods import Credentials
 from esker.node.services.request_tasks import RequestTasks
 from tests.grpc_client import End
 from tests.simulation.accounts import PASSWORDS, ROOT

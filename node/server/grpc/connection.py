@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from math import inf
 
+from esker.node.api.rpcs import Kind
 from esker.node.api.status import RequestFailed
 from esker.node.server.calls import Calls
 from esker.node.server.connections import (
@@ -31,7 +32,6 @@ from esker.node.server.grpc.request import (
     trailers,
 )
 from esker.node.server.grpc.stream import GrpcStream
-from esker.node.services.methods import Unary
 
 
 class GrpcConnection(ClientConnection):
@@ -142,7 +142,7 @@ class GrpcConnection(ClientConnection):
         if self._user:
             credentials = credentials._replace(common_name=self._user)
         rpc: GrpcCall | GrpcStream
-        if isinstance(method, Unary):
+        if method.rpc.kind is Kind.UNARY:
             rpc = self._rpcs[stream_id] = GrpcCall(self, stream_id, head, credentials)
         else:
             rpc = self._rpcs[stream_id] = GrpcStream(self, stream_id, head)

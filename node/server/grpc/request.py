@@ -21,14 +21,7 @@ from esker.node.api.status import (
 from esker.node.codec.error_details import status_message
 from esker.node.server.grpc.http2.headers import Fields, HeaderParser
 from esker.node.server.routes import Route
-from esker.node.services.methods import ANONYMOUS, Credentials, Method
-
-PACKAGES = {
-    "Lock": "v3lockpb",
-    "Election": "v3electionpb",
-    "Health": "grpc.health.v1",
-}
-"""The protobuf package of each service that is not in `etcdserverpb`."""
+from esker.node.services.methods import ANONYMOUS, Credentials
 
 CONTENT_TYPE = b"application/grpc"
 _TIMEOUT_UNITS = {b"H": 3600.0, b"M": 60.0, b"S": 1.0, b"m": 1e-3, b"u": 1e-6, b"n": 1e-9}
@@ -117,12 +110,6 @@ class GrpcHead(msgspec.Struct, frozen=True):
     version: str = ""
 
 
-def grpc_path(method: Method) -> bytes:
-    """Return the path of a method, for example `/etcdserverpb.KV/Range`."""
-    service = method.name.partition("/")[0]
-    return f"/{PACKAGES.get(service, 'etcdserverpb')}.{method.name}".encode()
-
-
 class GrpcRules:
     """The header parser and the settings that all gRPC connections share.
 
@@ -143,7 +130,7 @@ class GrpcRules:
         self.streams_max = streams_max
         self.ping_seconds = ping_seconds
         self.pong_seconds = pong_seconds
-        self._routes = {grpc_path(route.method): route for route in routes}
+        self._routes = {route.method.rpc.grpc_path.encode(): route for route in routes}
         self._services = {path.rpartition(b"/")[0] for path in self._routes}
 
     def _parse(self, fields: Fields) -> GrpcHead:

@@ -11,6 +11,7 @@ from aiohttp import HttpVersion11, WSCloseCode, WSMsgType, web
 from aiohttp.http import HttpProcessingError
 
 from esker.mvcc.steps import SLICE_BYTES
+from esker.node.api.rpcs import Kind
 from esker.node.api.status import (
     CANCELED,
     OK,
@@ -27,7 +28,7 @@ from esker.node.server.http.connection import HttpConnection
 from esker.node.server.http.request import BodyTooLarge, connection_of, credentials_of, read_body
 from esker.node.server.http.stream import JsonStream
 from esker.node.server.routes import Route
-from esker.node.services.methods import Credentials, Unary
+from esker.node.services.methods import Credentials
 
 if TYPE_CHECKING:
     from esker.node.server.site import Site
@@ -53,7 +54,7 @@ class JsonApi:
         route = self._site.routes.get(request.path)
         if route is None:
             return _error(status_of(NotFound()))
-        connection, unary = connection_of(request), isinstance(route.method, Unary)
+        connection, unary = connection_of(request), route.method.rpc.kind is Kind.UNARY
         if request.method != "POST":
             upgrade = request.headers.get("Upgrade", "").lower() == "websocket"
             if upgrade and request.method == "GET" and not unary:

@@ -14,12 +14,8 @@ import pytest
 from esker.ctl.__main__ import run
 from esker.ctl.client import AuthenticationFailed, CallError, Client, Session, Settings, Unreachable
 from esker.ctl.load import Measured, Plan, put_all
-from esker.ctl.rpcs import RPCS
-from esker.node.server.grpc.request import grpc_path
-from esker.node.server.routes import PATHS
 from tests.cluster.harness import wait_until
 from tests.unit.ctl.stub_server import TOKENS, StubServer
-from tests.unit.node.lone_member import LoneMember
 
 
 @pytest.fixture
@@ -97,16 +93,6 @@ def test_malformed_messages_are_errors(
 ) -> None:
     with pytest.raises(CallError, match=error):
         client_of(server).call(path, body)
-
-
-async def test_the_client_knows_every_rpc_of_a_member() -> None:
-    methods = LoneMember().methods
-    assert {rpc.name for rpc in RPCS.values()} == set(PATHS)
-    for path, rpc in RPCS.items():
-        method = methods[rpc.name]
-        assert PATHS[rpc.name][:1] in ((), (f"/{path}",))
-        assert (rpc.grpc_path.encode(), rpc.request) == (grpc_path(method), method.request)
-        assert rpc.response is method.response or path == "watch"
 
 
 def test_a_wrong_password_has_its_own_error(server: StubServer) -> None:

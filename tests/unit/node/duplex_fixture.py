@@ -5,9 +5,10 @@ from __future__ import annotations
 import json
 from typing import Any
 
+from esker.node.api.rpcs import Access, Kind, Rpc
 from esker.node.api.status import MalformedMessage
 from esker.node.server.routes import Route
-from esker.node.services.methods import Access, Credentials, Duplex, Sink
+from esker.node.services.methods import Credentials, Method, Sink
 
 
 class Echo:
@@ -39,13 +40,15 @@ class Echo:
         self.happened.append("close")
 
 
-class EchoMethod(Duplex):
+class EchoMethod(Method):
     """`sessions` are all that were opened. `open_error` is raised instead of opening one, `raises`
     by a message "raise".
     """
 
     def __init__(self) -> None:
-        super().__init__("Echo/Echo", Access.USER, dict, dict, self._open)
+        super().__init__(
+            Rpc("Echo/Echo", dict, dict, "", Access.USER, kind=Kind.DUPLEX), self._open
+        )
         self.sessions: list[Echo] = []
         self.open_error: Exception | None = None
         self.raises: Exception | None = None

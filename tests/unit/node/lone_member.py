@@ -146,7 +146,7 @@ class LoneMember:
         replica.role_changed(SoftState(leader=MEMBER, role=Role.LEADER), TERM)
         self.auth = self.parts.access
         self.client_port = ClientPort(self.parts)
-        self.methods = {method.name: method for method in self.client_port.counters.methods}
+        self.methods = {method.rpc.name: method for method in self.client_port.counters.methods}
         self.address = ("", 0)
 
     def feature(self, kind: type[F]) -> F:

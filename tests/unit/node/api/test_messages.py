@@ -7,7 +7,7 @@ from enum import IntEnum
 
 import pytest
 
-from esker.mvcc.kv import Event, KeyValue, WatchMessage
+from esker.mvcc.kv import Event, KeyValue
 from esker.node.api import console_messages, messages, quota_messages
 from esker.node.api.fields import Field, FieldKind, camel_case, fields_of, wire_size
 from esker.node.api.messages import PutRequest, RequestOp, TxnRequest
@@ -216,16 +216,14 @@ async def test_each_method_has_the_same_messages_as_in_etcd() -> None:
     shared = {name: shape for shape, names in rows(SAME).items() for name in names}
     definitions = rows(DEFINITIONS)
     for method in LoneMember().methods.values():
-        service, name = method.name.split("/")
+        service, name = method.rpc.name.split("/")
         if service == "Auth" and not name.startswith("Auth"):
             name = "Auth" + name
         name = RENAMED.get(name, name)
-        for message, kind in ((method.request, "Request"), (method.response, "Response")):
+        for message, kind in ((method.rpc.request, "Request"), (method.rpc.response, "Response")):
             known = name + kind
             expected = definitions[shared.get(known, known)] if known not in EMPTY else set()
-            # The Watch service has its own response type, which the codecs translate.
-            defined = messages.WatchResponse if message is WatchMessage else message
-            assert set(map(described, fields_of(defined))) == expected, method.name
+            assert set(map(described, fields_of(message))) == expected, method.rpc.name
 
 
 def test_enums_match_etcd() -> None:

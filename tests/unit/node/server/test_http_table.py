@@ -6,14 +6,14 @@ import json
 
 import pytest
 
-from esker.node.server.routes import PATHS as PATHS_OF
+from esker.node.api.rpcs import RPCS
 from tests.unit.node.raw_http import post
 from tests.unit.node.server.http_client import Client, Response, started
 
 
 def paths(version: str = "/v3/") -> list[str]:
     """Return the paths of all RPCs."""
-    return [version + path[1:] for each in PATHS_OF.values() for path in each]
+    return [version + path[1:] for rpc in RPCS for path in (rpc.path, rpc.old_path) if path]
 
 
 PATHS = paths()

@@ -6,9 +6,9 @@ import pytest
 
 from esker.node.api.errors import NoLeader, UnsupportedForLearner
 from esker.node.api.messages import CompactionRequest, EmptyMessage, Member, PutRequest
+from esker.node.api.rpcs import RPCS, Kind
 from esker.node.runtime.callbacks import wait_for_result
-from esker.node.server.routes import PATHS
-from esker.node.services.methods import ANONYMOUS, Duplex
+from esker.node.services.methods import ANONYMOUS
 from tests.unit.node.lone_member import MEMBER, LoneMember
 from tests.unit.node.raw_http import HEADER
 from tests.unit.node.server.http_client import Client, started
@@ -17,14 +17,16 @@ from tests.unit.node.server.http_client import Client, started
 async def test_every_method_has_a_path_under_both_prefixes() -> None:
     member = LoneMember()
     routes = member.client_port.routes
-    assert set(member.methods) == set(PATHS)
-    assert len(routes) == 2 * sum(map(len, PATHS.values()))
+    paths = [path for rpc in RPCS for path in (rpc.path, rpc.old_path) if path]
+    assert len(routes) == 2 * len(paths), "two RPCs share a path"
+    assert [rpc.name for rpc in RPCS if not rpc.path] == ["KV/RangeStream"]
     assert routes["/v3/kv/lease/leases"] is routes["/v3beta/lease/leases"]
 
 
 async def test_every_method_takes_an_empty_body() -> None:
     for path, route in LoneMember().client_port.routes.items():
-        assert type(route.decode(b"")) is type(route.decode(b"{}")) is route.method.request, path
+        request = route.method.rpc.request
+        assert type(route.decode(b"")) is type(route.decode(b"{}")) is request, path
 
 
 async def test_only_a_linearizable_member_list_needs_the_leader(client: Client) -> None:
@@ -66,7 +68,7 @@ async def test_a_learner_serves_only_its_status_ranges_and_snapshots() -> None:
             *("Maintenance/MemberStatus", "Maintenance/Times", "Maintenance/Top"),
         ):
             continue
-        arguments = (None, ANONYMOUS) if isinstance(method, Duplex) else (None, None, print)
+        arguments = (None, ANONYMOUS) if method.rpc.kind is Kind.DUPLEX else (None, None, print)
         with pytest.raises(UnsupportedForLearner):
             method.handler(*arguments)
     status = member.methods["Maintenance/Status"].handler

@@ -117,7 +117,10 @@ async def test_the_response_does_not_depend_on_how_the_request_is_framed() -> No
             responses.append((response.status, response.headers, response.body))
         assert responses == [responses[0]] * len(WAYS), call
     counted = [
-        {method.name: (method.started, method.handled) for method in client.port.counters.methods}
+        {
+            method.rpc.name: (method.started, method.handled)
+            for method in client.port.counters.methods
+        }
         for client in clients
     ]
     assert counted == [counted[0]] * len(WAYS)

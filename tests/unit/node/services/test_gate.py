@@ -8,9 +8,10 @@ from typing import Any
 import pytest
 
 from esker.node.api import errors
+from esker.node.api.rpcs import Access
 from esker.node.apply.requests import Identity
 from esker.node.services.gate import Gate
-from esker.node.services.methods import Access, Credentials
+from esker.node.services.methods import Credentials
 
 CONSENSUS: Any = SimpleNamespace(leader=1)
 ROOT, ALICE = Identity("root", 3), Identity("alice", 3)
