@@ -2,8 +2,6 @@
 
 from pathlib import Path
 
-from PyInstaller.utils.hooks import copy_metadata
-
 root = Path(SPECPATH)
 package_data = [
     (str(file), str(file.parent.relative_to(root)))
@@ -24,7 +22,9 @@ main()
 analysis = Analysis(
     [str(script)],
     pathex=[str(root)],
-    datas=package_data + copy_metadata("esker"),
+    datas=package_data,
+    # A command's module is imported by name, when the command is used.
+    hiddenimports=[f"esker.ctl.commands.{file.stem}" for file in root.glob("esker/ctl/commands/*.py")],
     # Optional imports of our dependencies, and what only a member needs. Every run unpacks the
     # executable, so its size is start-up time.
     excludes=[

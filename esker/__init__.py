@@ -1,9 +1,11 @@
 """esker: a Raft-replicated, multi-version key-value cluster that speaks etcd's v3 API.
 
+    esker.client    the client for esker and etcd, which `esker.connect` returns
     esker.raft      the replicated log
     esker.mvcc      the multi-version key-value store
     esker.node      a cluster member, built on both
     esker.ctl       eskerctl
+    esker.backup, esker.undo, esker.doctor, esker.snapshots, esker.mirror    the libraries below it
     esker.analyzer  explains what fills a database (`eskerctl space`)
     esker.objects   decodes and compares values, such as Kubernetes objects
     esker.bbolt     reads and writes etcd's database files
@@ -12,3 +14,20 @@
 In the source tree, `raft`, `mvcc` and `node` are top-level folders that this one symlinks to, so an
 installed esker claims only one top-level package name.
 """
+
+from importlib import import_module
+from typing import TYPE_CHECKING
+
+__all__ = ["connect", "connect_blocking"]
+
+if TYPE_CHECKING:
+    from esker.client import connect, connect_blocking
+else:
+
+    def __getattr__(name: str) -> object:
+        """Import the client on first use, so that a member does not load it."""
+        if name == "client":
+            return import_module("esker.client")
+        if name in __all__:
+            return getattr(import_module("esker.client"), name)
+        raise AttributeError(f"module 'esker' has no attribute {name!r}")

@@ -20,6 +20,7 @@ import time
 import tomllib
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
+from functools import cached_property
 from pathlib import Path
 from types import MappingProxyType
 from typing import Any
@@ -29,7 +30,8 @@ import click
 from rich.console import Console
 from rich.table import Table
 
-from esker.ctl.client import CallError, Client, Settings, b64, unb64
+from esker.client import BlockingClient, Error, connect_blocking, rpcs
+from esker.client.probes import read_page
 from esker.launcher import MemberProcess, initial_cluster
 from esker.node.config.load import ConfigError, load
 from esker.node.config.settings import READERS
@@ -82,10 +84,13 @@ class Child(MemberProcess):
             data_dir=root / name,
             log_path=root / f"{name}.log",
         )
-        self.client = Client(Settings(endpoints=(self.client_url,), command_seconds=3.0))
         self.started_at = 0.0
         self.backoff_seconds = BACKOFF_INITIAL_SECONDS
         self.restart_at: float | None = None
+
+    @cached_property
+    def client(self) -> BlockingClient:
+        return connect_blocking(self.client_url, timeout=3.0, retry_timeout=0)
 
     def start(self) -> None:
         self.launch()
@@ -100,13 +105,12 @@ class Child(MemberProcess):
     def role(self) -> str:
         """Return the role that the member reports, or "starting" or "down" if it is unreachable."""
         try:
-            status = self.client.call("maintenance/status", {})
-        except CallError:
+            status = self.client.call(rpcs.STATUS)
+        except Error:
             return "starting" if self.running else "down"
-        member, leader = int(status["header"]["member_id"]), int(status.get("leader", 0))
-        if not leader:
+        if not status.leader:
             return "no leader"
-        return "leader" if member == leader else "follower"
+        return "leader" if status.header.member_id == status.leader else "follower"
 
 
 def read_flags(arguments: Sequence[str]) -> dict[str, str]:
@@ -171,8 +175,8 @@ def _errors(child: Child) -> list[str]:
 def _repairs(leader: Child | None) -> Repairs:
     """The leader's record of repairs, by peer URL. Empty if there is no leader."""
     if leader is not None:
-        with suppress(CallError):
-            page = leader.client.get_page("/debug/vars", leader.client_url)
+        with suppress(Error):
+            page = read_page(leader.client.settings, leader.client_url, "/debug/vars")
             return dict(json.loads(page)["repairs"])
     return {}
 
@@ -289,6 +293,7 @@ class Supervisor:
                 console.print(f"{child.name} did not stop in time; killing it")
             finally:
                 child.kill()
+                child.client.close()
 
 
 def _check_free(url: str) -> None:
@@ -309,11 +314,14 @@ def _exit_reason(code: int) -> str:
 def demonstrate(children: Sequence[Child]) -> None:
     """Write a key through the first member, read it from the last member, and print both."""
     first, last = children[0], children[-1]
-    body = {"key": b64(b"greeting"), "value": b64(b"hello from esker")}
-    revision = first.client.call("kv/put", body)["header"]["revision"]
+    revision = (
+        first.client.with_options(retry_timeout=5).put("greeting", "hello from esker").revision
+    )
     console.print(f"put greeting through {first.name}: revision {revision}")
-    found = last.client.call("kv/range", {"key": b64(b"greeting")})["kvs"][0]
-    console.print(f"get greeting from {last.name}: {unb64(found['value']).decode()}")
+    found = last.client.get("greeting")
+    if found is None:
+        raise LookupError(f"{last.name} does not have the key")
+    console.print(f"get greeting from {last.name}: {found.value.decode()}")
 
 
 @click.command(
@@ -361,7 +369,7 @@ def _run(supervisor: Supervisor, demo: bool) -> int:
     if demo:
         try:
             demonstrate(supervisor.children)
-        except (CallError, LookupError) as error:
+        except (Error, LookupError) as error:
             click.echo(f"esker local: the demo failed: {error}", err=True)
             return 1
         return 0

@@ -1,7 +1,8 @@
 """pytest fixtures, available wherever esker is installed.
 
-    def test_write(esker_member):
-        client = etcd3gw.client(host=esker_member.host, port=esker_member.port)
+    async def test_write(esker_member):
+        async with esker.connect(esker_member.endpoint) as kv:
+            await kv.put("color", "red")
 
 The members come from `esker.testing`. They start on first use, are shared by the whole test run,
 and are emptied before each test.

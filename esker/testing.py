@@ -1,7 +1,7 @@
 """Real esker members for your program's tests.
 
-    with Cluster() as cluster:
-        client = etcd3gw.client(host=cluster[0].host, port=cluster[0].port)
+    with Cluster() as cluster, esker.connect_blocking(cluster.endpoints) as kv:
+        kv.put("color", "red")
 
 Each member is a child process on free loopback ports, with its data in a temporary directory. It
 starts in about a second and exits with your program, even if your program is killed. Under pytest,
@@ -11,7 +11,6 @@ use the `esker_member` and `esker_cluster` fixtures (`esker.pytest_plugin`).
 from __future__ import annotations
 
 import itertools
-import json
 import os
 import random
 import shutil
@@ -20,15 +19,14 @@ import socket
 import tempfile
 import time
 import warnings
-from base64 import b64encode
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from functools import cache
-from http.client import HTTPConnection
 from pathlib import Path
-from typing import Any, Self
+from typing import Self
 from urllib.parse import urlsplit
 
+from esker.client import BlockingClient, Error, Unavailable, connect_blocking, messages, rpcs
 from esker.launcher import MemberProcess, initial_cluster
 
 HOST = "127.0.0.1"
@@ -38,16 +36,10 @@ ATTEMPTS_MAX = 4
 """Start attempts per cluster: another process can grab a free port before the member binds it."""
 PORTS = range(20_000, 32_000)
 """Below the ephemeral range, so that no outgoing connection takes the port of a stopped member."""
-EVERYTHING = b64encode(b"\0").decode()
-"""Selects all keys when used as both `key` and `range_end`."""
 
 
 class StartFailed(Exception):
     """A member did not start. The message includes the tail of its log."""
-
-
-class CallFailed(Exception):
-    """A member rejected a request."""
 
 
 class Member(MemberProcess):
@@ -136,25 +128,12 @@ class Member(MemberProcess):
         As with a real expiry, their keys are deleted, watchers see the events, and keep-alives
         fail.
         """
-        found = ids or [int(lease["ID"]) for lease in self.call("lease/leases").get("leases", [])]
-        for lease in found:
-            self.call("lease/revoke", ID=str(lease))
+        with self._connect() as client:
+            for lease in ids or [each.ID for each in client.call(rpcs.LEASE_LEASES).leases]:
+                client.call(rpcs.LEASE_REVOKE, messages.LeaseRevokeRequest(lease))
 
-    def call(self, path: str, **fields: object) -> dict[str, Any]:
-        """Send a request to a path of the JSON API, such as `kv/range`, and return the response.
-
-        Raises CallFailed if the member rejects the request, and OSError if it is unreachable.
-        """
-        connection = HTTPConnection(self.host, self.port, timeout=START_SECONDS)
-        try:
-            connection.request("POST", f"/v3/{path}", json.dumps(fields))
-            response = connection.getresponse()
-            body: dict[str, Any] = json.loads(response.read())
-        finally:
-            connection.close()
-        if response.status != 200:
-            raise CallFailed(body.get("message", str(response.status)))
-        return body
+    def _connect(self) -> BlockingClient:
+        return connect_blocking(self.client_url, timeout=START_SECONDS)
 
     def _launch_with_notify_socket(self) -> socket.socket:
         """Start the process and return the socket on which it reports readiness (sd_notify)."""
@@ -240,16 +219,16 @@ class Cluster:
     def leader(self) -> Member:
         """Wait until the cluster has a leader and return it. Paused members are skipped.
 
-        Raises CallFailed while authentication is enabled.
+        Raises LoginRequired while authentication is enabled.
         """
         deadline = time.monotonic() + START_SECONDS
         while time.monotonic() < deadline:
             for member in self.members:
                 if member._paused:
                     continue
-                with suppress(OSError):
-                    status = member.call("maintenance/status")
-                    if status.get("leader") == status["header"]["member_id"]:
+                with suppress(Unavailable), member._connect() as client:
+                    status = client.with_options(retry_timeout=0).call(rpcs.STATUS)
+                    if status.leader == status.header.member_id:
                         return member
             time.sleep(0.05)
         raise TimeoutError(f"no leader within {START_SECONDS:g} s")
@@ -268,7 +247,7 @@ class Cluster:
                 member.start()
         try:
             empty = self._delete_all(self.leader())
-        except (OSError, CallFailed):
+        except (TimeoutError, Error):
             empty = False
         if not empty:
             self.end()
@@ -301,21 +280,20 @@ class Cluster:
 
         Returns False if that is not enough to make the cluster as good as new.
         """
-        found = member.call("cluster/member/list")["members"]
-        if sorted(each.get("name", "") for each in found) != [each.name for each in self.members]:
-            return False
-        if member.call("maintenance/alarm").get("alarms"):
-            return False
-        member.call("maintenance/quota", action="RESET")
-        member.expire_leases()
-        member.call("kv/deleterange", key=EVERYTHING, range_end=EVERYTHING)
-        for user in member.call("auth/user/list").get("users", []):
-            member.call("auth/user/delete", name=user)
-        for role in member.call("auth/role/list").get("roles", []):
-            member.call("auth/role/delete", role=role)
+        with member._connect() as client:
+            names = sorted(each.name for each in client.call(rpcs.MEMBER_LIST).members)
+            if names != [each.name for each in self.members] or client.call(rpcs.ALARM).alarms:
+                return False
+            client.call(rpcs.QUOTA, messages.QuotaRequest(messages.QuotaAction.RESET))
+            member.expire_leases()
+            client.delete("", prefix=True)
+            for user in client.call(rpcs.USER_LIST).users:
+                client.call(rpcs.USER_DELETE, messages.AuthUserDeleteRequest(user))
+            for role in client.call(rpcs.ROLE_LIST).roles:
+                client.call(rpcs.ROLE_DELETE, messages.AuthRoleDeleteRequest(role))
         for each in self.members:
-            # A linearizable read waits until the member has applied the deletions.
-            each.call("kv/range", key=EVERYTHING)
+            with each._connect() as client:
+                client.get(b"\0")  # A linearizable read waits until the deletions are applied.
         return True
 
 

@@ -8,8 +8,6 @@ from typing import NamedTuple
 
 import msgspec
 
-from esker.node.runtime.durations import human_duration
-
 NEAR_QUOTA_SHARE = 0.8
 NO_ACTION = "No action is needed."
 DELETE_OR_RAISE = "Delete what is not needed, or raise the quota."
@@ -119,6 +117,3 @@ def counted(number: int, noun: str, plural: str = "") -> str:
     ('1 key', '2,000 keys')
     """
     return f"{number:,} {noun if number == 1 else plural or noun + 's'}"
-
-
-duration = human_duration

@@ -1,6 +1,10 @@
-"""`eskerctl`: etcdctl's commands over gRPC.
+"""`eskerctl`: etcdctl's commands and esker's own, on top of `esker.client`.
 
-`client` sends requests through `transport`, `watching` resumes a watch after a disconnect, `load`
-generates write load, `options` defines the global flags and `output` the output formats. Most other
-modules hold one command group each.
+__main__   the entry point, and errors as messages and exit codes
+commands/  one module per command group
+views/     output that is long or shared
+ui/        the web console for etcd or a file
+output     the formats of `-w`
+options    the global flags, the client that they describe, and shared arguments
+parsing    the command line as etcdctl reads it, and the help pages
 """

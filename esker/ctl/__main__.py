@@ -1,120 +1,125 @@
-"""eskerctl's entry point: registers the commands and maps errors to messages and exit codes."""
+"""eskerctl's entry point: lists the commands, and maps errors to messages and exit codes."""
 
 from __future__ import annotations
 
 import sys
-from collections.abc import Sequence
-from importlib.metadata import PackageNotFoundError, version
+from collections.abc import Iterator, Sequence
+from typing import Any
 
 import click
 
-from esker.ctl import (
-    auth,
-    check,
-    completion,
-    doctor,
-    endpoint,
-    kv,
-    lease,
-    lock,
-    maintenance,
-    member,
-    mirror,
-    quota,
-    role,
-    snapshot,
-    space,
-    top,
-    txn,
-    user,
-    watch,
+from esker.backup.errors import BackupError
+from esker.client import (
+    AuthenticationFailed,
+    Error,
+    InvalidSettings,
+    LoginRequired,
+    NoLeader,
+    NoSpace,
+    OutcomeUnknown,
+    PrefixQuotaExceeded,
+    Unavailable,
+    Unreachable,
+    rpcs,
 )
-from esker.ctl.backup.commands import backup
-from esker.ctl.client import AuthenticationFailed, CallError
-from esker.ctl.discovery import LookupFailed
 from esker.ctl.options import (
     ARGS,
     BAD_ARGUMENTS,
     BAD_CONNECTION,
     ERROR,
-    Command,
-    Group,
+    Failure,
+    client_in_use,
+    error_text,
     global_options,
 )
-from esker.ctl.tls import BadFile
-from esker.ctl.ui.command import ui
-from esker.ctl.undo.command import undo
+from esker.ctl.parsing import Group, command_first, write_options
+from esker.ctl.views.quota import explanation, prefix_explanation
+from esker.node.api.version import VERSION
+from esker.snapshots.errors import SnapshotError
+from esker.undo.errors import UndoError
 
 API_VERSION = "3.7"
+_PROBE_SECONDS = 1.0
+
+COMMANDS = {
+    "alarm": "maintenance:alarm",
+    "auth": "auth:auth",
+    "backup": "backup:backup",
+    "check": "check:check",
+    "compact": "kv:compaction",
+    "compaction": "kv:compaction",
+    "completion": "completion:completion",
+    "defrag": "maintenance:defrag",
+    "del": "kv:delete",
+    "doctor": "doctor:doctor",
+    "downgrade": "maintenance:downgrade",
+    "elect": "lock:elect",
+    "endpoint": "endpoint:endpoint",
+    "get": "kv:get",
+    "hashkv": "snapshot:hashkv",
+    "lease": "lease:lease",
+    "lock": "lock:lock",
+    "make-mirror": "mirror:make_mirror",
+    "member": "member:member",
+    "move-leader": "member:move_leader",
+    "put": "kv:put",
+    "quota": "quota:quota",
+    "role": "auth:role",
+    "snapshot": "snapshot:snapshot",
+    "space": "space:space",
+    "top": "top:top",
+    "txn": "kv:txn",
+    "ui": "ui:ui",
+    "undo": "undo:undo",
+    "user": "auth:user",
+    "watch": "watch:watch",
+}
 
 
-@click.group("eskerctl", cls=Group, context_settings={"help_option_names": ["-h", "--help"]})
+class _Root(Group):
+    group_class = Group
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        return super().parse_args(ctx, command_first(ctx, self, args))
+
+    def invoke(self, ctx: click.Context) -> Any:
+        """Add advice to an error as notes, while the client is still open."""
+        try:
+            return super().invoke(ctx)
+        except (Error, Failure) as error:
+            for line in _advice(error if isinstance(error, Error) else error.__context__):
+                error.add_note(line)
+            raise
+
+
+@click.group(
+    "eskerctl", cls=_Root, lazy=COMMANDS, context_settings={"help_option_names": ["-h", "--help"]}
+)
 def cli() -> None:
     """Control an esker cluster, or any other server with etcd's v3 API."""
 
 
-@cli.command("version", cls=Command)
+@cli.command("version")
 def show_version() -> None:
     """Show the eskerctl and API versions."""
-    try:
-        number = version("esker")
-    except PackageNotFoundError:  # Running from a source checkout.
-        number = "not installed"
-    click.echo(f"eskerctl version: {number}")
+    click.echo(f"eskerctl version: {VERSION}")
     click.echo(f"API version: {API_VERSION}")
 
 
-@cli.command("help", cls=Command)
+@cli.command("help")
 @ARGS
 def show_help(args: Sequence[str]) -> None:
     """Show help for a command: help <command>."""
     cli.main([*args, "--help"], prog_name="eskerctl", standalone_mode=False)
 
 
-@cli.command("options", cls=Command)
+@cli.command("options")
 @click.pass_context
 def show_options(ctx: click.Context) -> None:
     """List the flags that every command accepts."""
     formatter = ctx.make_formatter()
-    with formatter.section("Global flags"):
-        formatter.write_dl([row for one in global_options() if (row := one.get_help_record(ctx))])
+    write_options(ctx, formatter, "Global flags", global_options())
     click.echo(formatter.getvalue(), nl=False)
-
-
-for command in (
-    kv.put,
-    kv.get,
-    kv.delete,
-    kv.compaction,
-    txn.txn,
-    lease.lease,
-    lock.lock,
-    lock.elect,
-    auth.auth,
-    user.user,
-    role.role,
-    mirror.make_mirror,
-    check.check,
-    completion.completion,
-    doctor.doctor,
-    watch.watch,
-    endpoint.endpoint,
-    maintenance.defrag,
-    maintenance.alarm,
-    maintenance.downgrade,
-    maintenance.move_leader,
-    member.member,
-    quota.quota,
-    snapshot.snapshot,
-    snapshot.hashkv,
-    backup,
-    space.space,
-    top.top,
-    ui,
-    undo,
-):
-    cli.add_command(command)
-cli.add_command(kv.compaction, "compact")
 
 
 def main(arguments: Sequence[str] | None = None) -> None:
@@ -126,30 +131,21 @@ def run(arguments: Sequence[str] | None = None) -> int:
     """Run one command and return its exit code. Errors go to stderr as `Error: ...`."""
     try:
         code = cli.main(arguments, prog_name="eskerctl", standalone_mode=False)
-    except click.exceptions.Abort:
-        return _print_error("interrupted", ERROR)
     except click.exceptions.NoArgsIsHelpError as error:
         click.echo(error.format_message())
         return 0
+    except click.exceptions.Abort:
+        return _print_error(Failure("interrupted"), ERROR)
     except click.UsageError as error:
-        return _print_error(error.format_message(), ERROR)
+        return _print_error(error, ERROR)
     except click.ClickException as error:
-        return _print_error(error.format_message(), error.exit_code)
-    except BadFile as error:
-        return _print_error(str(error), BAD_ARGUMENTS)
-    except LookupFailed as error:
-        return _print_error(str(error), ERROR)
+        return _print_error(error, error.exit_code)
+    except InvalidSettings as error:
+        return _print_error(error, BAD_ARGUMENTS)
     except AuthenticationFailed as error:
-        return _print_error(str(error), BAD_CONNECTION)
-    except CallError as error:
-        _print_error(str(error), ERROR)
-        if "prefix" in error.facts:
-            click.echo(quota.prefix_explanation(error.facts), err=True)
-        elif "quota" in error.facts:
-            click.echo(quota.explanation(error.facts), err=True)
-        if error.message.endswith("user name is empty"):
-            click.echo("Authentication is enabled: log in with --user NAME:PASSWORD.", err=True)
-        return ERROR
+        return _print_error(error, BAD_CONNECTION)
+    except (Error, BackupError, SnapshotError, UndoError) as error:
+        return _print_error(error, ERROR)
     except BrokenPipeError:
         # The reader closed the pipe, as in `eskerctl get ... | head`.
         sys.stderr.close()
@@ -157,9 +153,45 @@ def run(arguments: Sequence[str] | None = None) -> int:
     return code if isinstance(code, int) else 0
 
 
-def _print_error(message: str, code: int) -> int:
-    click.echo(f"Error: {message}", err=True)
+def _print_error(error: Exception, code: int) -> int:
+    text = error.format_message() if isinstance(error, click.ClickException) else error_text(error)
+    for line in (f"Error: {text}", *getattr(error, "__notes__", ())):
+        click.echo(line, err=True)
     return code
+
+
+def _advice(error: BaseException | None) -> Iterator[str]:
+    match error:
+        case PrefixQuotaExceeded():
+            yield prefix_explanation(error.details)
+        case NoSpace() if error.details:
+            yield explanation(error.details)
+        case LoginRequired():
+            yield "Authentication is enabled: log in with --user NAME:PASSWORD."
+        case OutcomeUnknown():
+            yield "The request may or may not have been applied."
+            yield from _advice(error.__cause__)
+        case Unavailable() if error.maybe_applied or not isinstance(error, Unreachable):
+            if isinstance(error, NoLeader) or _is_leaderless():
+                yield (
+                    "There is no leader: the cluster has lost quorum, or these endpoints are cut"
+                    " off from it. `eskerctl doctor` shows which members are down."
+                )
+
+
+def _is_leaderless() -> bool:
+    """Return whether the first endpoint that responds has no leader."""
+    client = client_in_use()
+    if client is None:
+        return False
+    try:
+        return (
+            not client.with_options(timeout=_PROBE_SECONDS, retry_timeout=0)
+            .call(rpcs.STATUS)
+            .leader
+        )
+    except Error as error:
+        return isinstance(error, NoLeader)  # Logging in needs a leader too.
 
 
 if __name__ == "__main__":

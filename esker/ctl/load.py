@@ -1,19 +1,21 @@
-"""The write load of `eskerctl check`: one thread and one connection per client."""
+"""The write load of `eskerctl check`: one task and one connection per client."""
 
 from __future__ import annotations
 
-import threading
+import asyncio
 import time
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from collections.abc import Callable, Iterator
+from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass, field
 from itertools import cycle, islice
 from statistics import pstdev
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
-from esker.ctl.client import CallError, Client, Session, Unreachable
+from esker.client import Client, Error, Rejected, Settings, rpcs
+from esker.client.settings import parse_endpoints
+from esker.ctl.options import error_text
+from esker.node.api.messages import PutRequest
 
 RECONNECT_SECONDS = 0.05
 
@@ -23,7 +25,7 @@ class Plan(NamedTuple):
     `limit_seconds`.
     """
 
-    bodies: Iterator[Mapping[str, Any]]
+    requests: Iterator[PutRequest]
     send_times: Iterator[float]
     clients: int
     limit_seconds: float
@@ -42,7 +44,7 @@ class Measured:
 
     @property
     def client_bound(self) -> bool:
-        """Whether this process used up the one core that Python's threads share."""
+        """Whether this process used up the one core that it can use."""
         return self.cpu_seconds > 0.9 * self.duration
 
     @property
@@ -58,59 +60,44 @@ class Measured:
         return pstdev(self.latencies) if self.latencies else 0.0
 
 
-def put_all(client: Client, plan: Plan, advance: Callable[[], None]) -> Measured:
-    """Send the planned puts, spread over all endpoints. `advance` is called after each put."""
-    endpoints = islice(cycle(client.settings.endpoints), plan.clients)
-    sessions = [Session(client, endpoint) for endpoint in endpoints]
-    run, cpu_before = _Run(plan, advance), time.process_time()
-    with ThreadPoolExecutor(plan.clients) as pool:
-        try:
-            list(pool.map(run.write, sessions))
-        finally:
-            run.stopped.set()  # On Ctrl-C, the pool would otherwise wait for the whole plan.
-    run.measured.duration = time.monotonic() - run.start
-    run.measured.cpu_seconds = time.process_time() - cpu_before
-    return run.measured
+async def put_all(settings: Settings, plan: Plan, advance: Callable[[], None]) -> Measured:
+    """Send the planned puts, spread over all endpoints and without retries.
+
+    `advance` is called after each put.
+    """
+    measured, puts = Measured(), zip(plan.send_times, plan.requests, strict=False)
+
+    async def write(client: Client) -> None:
+        for send_time, request in puts:
+            if time.monotonic() - start > plan.limit_seconds:
+                measured.errors["time limit reached before all puts were sent"] = 1
+                return
+            await asyncio.sleep(start + send_time - time.monotonic())
+            await _put(client, request, measured)
+            advance()
+
+    async with AsyncExitStack() as stack:
+        clients = []
+        for endpoint in islice(cycle(parse_endpoints(settings.endpoints)), plan.clients):
+            client = await stack.enter_async_context(Client(settings).at(endpoint))
+            # Connect and log in before the clock starts. If that fails, so will the puts.
+            with suppress(Error):
+                await client.call(rpcs.AUTH_STATUS)
+            clients.append(client)
+        start, cpu_before = time.monotonic(), time.process_time()
+        await asyncio.gather(*map(write, clients))
+        measured.duration = time.monotonic() - start
+        measured.cpu_seconds = time.process_time() - cpu_before
+    return measured
 
 
-class _Run:
-    """The state that the writer threads share."""
-
-    def __init__(self, plan: Plan, advance: Callable[[], None]) -> None:
-        self.measured = Measured()
-        self.stopped = threading.Event()
-        self.start = time.monotonic()
-        self._limit_seconds = plan.limit_seconds
-        self._puts = zip(plan.send_times, plan.bodies, strict=False)
-        self._advance = advance
-        self._lock = threading.Lock()
-
-    def write(self, session: Session) -> None:
-        with closing(session):
-            while put := self._next_put():
-                send_time, body = put
-                if self.stopped.wait(self.start + send_time - time.monotonic()):
-                    return
-                self._send(session, body)
-
-    def _next_put(self) -> tuple[float, Mapping[str, Any]] | None:
-        with self._lock:
-            put = next(self._puts, None)
-            if put and time.monotonic() - self.start > self._limit_seconds:
-                self.measured.errors["time limit reached before all puts were sent"] = 1
-                return None
-            return put
-
-    def _send(self, session: Session, body: Mapping[str, Any]) -> None:
-        began = time.monotonic()
-        try:
-            session.call("kv/put", body)
-        except CallError as error:
-            with self._lock:
-                self.measured.errors[error.message] += 1
-            if isinstance(error, Unreachable):
-                self.stopped.wait(RECONNECT_SECONDS)
-        else:
-            self.measured.latencies.append(time.monotonic() - began)
-        with self._lock:
-            self._advance()
+async def _put(client: Client, request: PutRequest, measured: Measured) -> None:
+    began = time.monotonic()
+    try:
+        await client.call(rpcs.PUT, request)
+    except Error as error:
+        measured.errors[error_text(error)] += 1
+        if not isinstance(error, Rejected):
+            await asyncio.sleep(RECONNECT_SECONDS)
+    else:
+        measured.latencies.append(time.monotonic() - began)

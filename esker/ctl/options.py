@@ -1,8 +1,6 @@
 """Global flags, and the functions that all commands share.
 
-As in etcdctl, flags may appear anywhere (`eskerctl -w json get a` equals `eskerctl get a -w json`)
-and booleans accept `--prefix=false`. A flag takes precedence over `ESKERCTL_*`, which takes
-precedence over `ETCDCTL_*`.
+A flag takes precedence over `ESKERCTL_*`, which takes precedence over `ETCDCTL_*`.
 """
 
 from __future__ import annotations
@@ -10,18 +8,26 @@ from __future__ import annotations
 import getpass
 import os
 import sys
-from collections.abc import Callable, Mapping, Sequence
-from dataclasses import replace
+from collections.abc import Callable, Sequence
+from datetime import UTC, datetime
 from functools import wraps
 from typing import Any, NoReturn
-from urllib.parse import urlsplit
 
 import click
 from click.core import ParameterSource
 
-from esker.ctl.client import Client, Limits, Settings
-from esker.ctl.discovery import discover
-from esker.ctl.tls import Files
+from esker.backup.moments import Moment, parse_moment
+from esker.client import (
+    BlockingClient,
+    NoLeader,
+    OutcomeUnknown,
+    Unreachable,
+    connect_blocking,
+    discover,
+    op,
+    rpcs,
+    settings,
+)
 from esker.node.config.values import exact_duration_ms
 
 ERROR, BAD_CONNECTION, BAD_INPUT, BAD_FEATURE = 1, 2, 3, 4
@@ -32,11 +38,17 @@ SIGNALED = 130
 """The exit code after Ctrl-C, the same as for a process killed by SIGINT."""
 
 FORMATS = ("simple", "table", "json", "fields", "protobuf")
-_KEY = "eskerctl"
+_KEY, _CLIENT = "eskerctl", "eskerctl.client"
 _BYTES: Any = click.IntRange(0)
 
 ARGS = click.argument("args", nargs=-1)
 """Positional arguments. Each command checks the count itself, to report etcdctl's error text."""
+PREFIX = click.option("--prefix", is_flag=True, help="keys with this prefix")
+FROM_KEY = click.option("--from-key", is_flag=True, help="keys greater than or equal to this one")
+PREV_KV = click.option("--prev-kv", is_flag=True, help="also show the previous key-value pairs")
+BACKUP = click.option(
+    "--backup", metavar="DESTINATION", help="take revision times from this backup (for etcd)"
+)
 
 
 class Failure(click.ClickException):
@@ -79,21 +91,31 @@ class Duration(click.ParamType):  # type: ignore[type-arg, unused-ignore]
         return -seconds if value[0] == "-" else seconds
 
 
+class MomentType(click.ParamType):  # type: ignore[type-arg, unused-ignore]
+    """A flag whose value is a `Moment`."""
+
+    name = "revision|time"
+
+    def convert(self, value: Any, param: Any, ctx: Any) -> Moment:
+        try:
+            return parse_moment(value, datetime.now(UTC))
+        except ValueError as error:
+            self.fail(str(error), param, ctx)
+
+
 def _store_global(ctx: click.Context, param: click.Parameter, value: Any) -> None:
     """Record a global flag. If it is repeated, lists are joined; otherwise the last value wins."""
     assert param.name is not None
     if ctx.get_parameter_source(param.name) is not ParameterSource.DEFAULT:
         given = ctx.meta.setdefault(_KEY, {})
-        if param.multiple:
-            value = ",".join([*filter(None, [given.get(param.name)]), *value])
-        given[param.name] = value
+        given[param.name] = ",".join(value) if param.multiple else value
 
 
 def _global(*names: str, **attributes: Any) -> click.Option:
     return click.Option(names, expose_value=False, callback=_store_global, **attributes)
 
 
-def global_options() -> list[click.Parameter]:
+def global_options() -> list[click.Option]:
     return [
         _global(
             "--endpoints",
@@ -127,60 +149,6 @@ def global_options() -> list[click.Parameter]:
         _global("--max-recv-bytes", type=_BYTES, help="largest response to accept [no limit]"),
         _global("--debug", is_flag=True, help="print all settings"),
     ]
-
-
-class _WithGlobals:
-    """Adds the global flags and the `--flag=true` syntax to a command."""
-
-    def parse_args(self: Any, ctx: click.Context, args: list[str]) -> list[str]:
-        known = {option.name for option in self.params}
-        self.params += [option for option in global_options() if option.name not in known]
-        flags = {
-            name: option.secondary_opts
-            for option in self.params
-            if isinstance(option, click.Option) and option.is_flag
-            for name in option.opts
-        }
-        rest: list[str] = super().parse_args(ctx, _plain_booleans(args, flags))  # type: ignore[misc]
-        return rest
-
-
-def _plain_booleans(args: Sequence[str], flags: Mapping[str, Sequence[str]]) -> list[str]:
-    """Rewrite `--flag=true` as `--flag`, and `--flag=false` as its negation, if it has one.
-
-    `flags` maps each boolean flag to the names of its negation.
-    """
-    plain: list[str] = []
-    for position, argument in enumerate(args):
-        if argument == "--":
-            return plain + list(args[position:])
-        name, _, value = argument.partition("=")
-        if name in flags and value.lower() in ("true", "1", "t"):
-            plain.append(name)
-        elif name in flags and value.lower() in ("false", "0", "f"):
-            plain += flags[name][:1]
-        elif name in flags and "=" in argument:
-            raise click.UsageError(f"{name} must be true or false, not {value!r}")
-        else:
-            plain.append(argument)
-    return plain
-
-
-class Command(_WithGlobals, click.Command):
-    pass
-
-
-class Group(_WithGlobals, click.Group):
-    """A command group that also accepts any unambiguous prefix of a command name."""
-
-    command_class = Command
-    group_class = type
-
-    def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
-        exact = super().get_command(ctx, cmd_name)
-        # Deduplicate aliases.
-        found = {id(one): one for name, one in self.commands.items() if name.startswith(cmd_name)}
-        return exact or (found.popitem()[1] if len(found) == 1 else None)
 
 
 def setting(name: str, default: Any) -> Any:
@@ -252,21 +220,9 @@ def take_format(name: str) -> bool:
     return True
 
 
-def check_endpoint(arg: str) -> str:
-    """Validate an endpoint and return it unchanged."""
-    try:
-        parts = urlsplit(arg if "://" in arg else f"//{arg}")
-        valid = parts.netloc and parts.scheme in ("", "http", "https") and parts.port != 0
-    except ValueError:
-        valid = False
-    if not valid:
-        fail(f"{arg!r} is not an endpoint such as 127.0.0.1:2379 or [::1]:2379", BAD_ARGUMENTS)
-    return arg
-
-
 def parse_endpoints(text: str) -> tuple[str, ...]:
     """Parse a comma-separated list of endpoints, ignoring empty items."""
-    found = tuple(check_endpoint(item) for item in map(str.strip, text.split(",")) if item)
+    found = settings.parse_endpoints(text)
     if not found:
         fail("no available endpoints", BAD_CONNECTION)
     return found
@@ -283,48 +239,74 @@ def _discovered() -> tuple[str, ...]:
     return tuple(url for url in found if url.startswith("https:"))
 
 
-def _files() -> Files:
-    """Return the TLS files. An empty path is rejected: it usually comes from an unset shell
+def _tls_file(name: str) -> str:
+    """Return a TLS file's path. An empty one is rejected: it usually comes from an unset shell
     variable, and the connection would otherwise fail later with no hint about the flag.
     """
-    found = Files(*(setting(name, "") for name in ("cacert", "cert", "key")))
-    for name, path in zip(("cacert", "cert", "key"), found, strict=True):
-        if is_set(name) and not path:
-            fail(f"empty string is passed to --{name} option", BAD_ARGUMENTS)
-    return found
+    path: str = setting(name, "")
+    if is_set(name) and not path:
+        fail(f"empty string is passed to --{name} option", BAD_ARGUMENTS)
+    return path
 
 
-def new_client(*, no_deadline: bool = False, table: bool = True) -> Client:
-    """Build a client from the global flags.
+def new_client(*, no_deadline: bool = False, table: bool = True) -> BlockingClient:
+    """Return the client that the global flags describe. It is closed when the command ends.
 
     With `no_deadline`, requests time out only if --command-timeout is given. Pass `table=False` if
     the command cannot print a table, so that `-w table` is rejected before anything is changed.
     """
     if write_format() == "table" and not table:
         fail("table not supported as output format", BAD_FEATURE)
+    client = client_in_use()
+    if client is None:
+        root = click.get_current_context().find_root()
+        client = root.meta[_CLIENT] = root.with_resource(_connect())
+        if setting("debug", False):
+            click.echo(client.settings, err=True)
+    if no_deadline and not is_set("command_timeout"):
+        return client.with_options(timeout=None)
+    return client
+
+
+def client_in_use() -> BlockingClient | None:
+    """Return the client, if the command has asked for it."""
+    client: BlockingClient | None = click.get_current_context().meta.get(_CLIENT)
+    return client
+
+
+def _connect() -> BlockingClient:
     token: str = setting("auth_jwt_token", "").strip()
     if not (token.isascii() and token.isprintable()):
         fail("--auth-jwt-token must be one line of ASCII characters", BAD_ARGUMENTS)
     name, password = ("", "") if token else _credentials()
-    settings = Settings(
-        endpoints=_discovered() or parse_endpoints(setting("endpoints", "127.0.0.1:2379")),
-        command_seconds=setting("command_timeout", 5.0),
-        dial_seconds=setting("dial_timeout", 2.0),
-        keepalive_idle=setting("keepalive_time", 2.0),
-        keepalive_seconds=setting("keepalive_timeout", 6.0),
-        files=_files(),
-        skip_verify=setting("insecure_skip_tls_verify", False),
-        secure=not setting("insecure_transport", True),
+    timeout = setting("command_timeout", 5.0)
+    return connect_blocking(
+        _discovered() or parse_endpoints(setting("endpoints", "127.0.0.1:2379")),
         user=name,
         password=password,
         token=token,
-        limits=Limits(setting("max_request_bytes", 0), setting("max_recv_bytes", 0)),
+        cacert=_tls_file("cacert"),
+        cert=_tls_file("cert"),
+        key=_tls_file("key"),
+        tls=not setting("insecure_transport", True),
+        skip_verify=setting("insecure_skip_tls_verify", False),
+        timeout=timeout,
+        retry_timeout=timeout,
+        dial_timeout=setting("dial_timeout", min(2.0, timeout)),
+        keepalive_time=setting("keepalive_time", 2.0),
+        keepalive_timeout=setting("keepalive_timeout", 6.0),
+        max_request_bytes=setting("max_request_bytes", 0),
+        max_recv_bytes=setting("max_recv_bytes", 0),
     )
-    if no_deadline and not is_set("command_timeout"):
-        settings = replace(settings, command_seconds=None)
-    if setting("debug", False):
-        click.echo(settings, err=True)
-    return Client(settings)
+
+
+def error_text(error: BaseException) -> str:
+    """Return an error's message. A timeout gets etcdctl's words, which scripts look for."""
+    if isinstance(error, OutcomeUnknown) and error.__cause__ is not None:
+        error = error.__cause__
+    if isinstance(error, Unreachable | NoLeader):
+        return f"context deadline exceeded ({error})"
+    return str(error)
 
 
 def _credentials() -> tuple[str, str]:
@@ -358,13 +340,28 @@ def until_interrupted(command: Callable[..., Any]) -> Callable[..., Any]:
     return wrapper
 
 
-def endpoints(client: Client, cluster: bool) -> list[str]:
+def confirm(question: str) -> None:
+    """Fail unless the user agrees."""
+    try:
+        click.confirm(question, abort=True, err=True)
+    except click.Abort:
+        fail("nothing was changed. Enter y to confirm, or pass --yes in a script")
+
+
+def endpoints(client: BlockingClient, cluster: bool) -> list[str]:
     """Return the configured endpoints or, with `cluster`, the client URLs of all members."""
     if not cluster:
-        return list(client.settings.endpoints)
-    members = client.call("cluster/member/list", {}).get("members", [])
-    found = [url for member in members for url in member.get("clientURLs", [])]
-    return sorted(found)
+        return list(client.endpoints)
+    members = client.call(rpcs.MEMBER_LIST).members
+    return sorted(url for member in members for url in member.clientURLs)
+
+
+def key_range(keys: Sequence[str], *, prefix: bool, from_key: bool) -> tuple[bytes, bytes]:
+    """Return the `key` and `range_end` of one or two arguments, which the caller has checked."""
+    key, *end = map(os.fsencode, keys)
+    if from_key:
+        return key or b"\0", b"\0"
+    return op.key_range(key, end[0] if end else None, prefix=prefix)
 
 
 def parse_int(

@@ -9,15 +9,24 @@
 
 from __future__ import annotations
 
-import re
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from json import dumps
+from base64 import b64encode
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import chain
+from json import dumps, loads
 from typing import Any
 
 import click
+from msgspec.structs import asdict
 
-from esker.ctl.client import unb64
+from esker.client import KeyValue
 from esker.ctl.options import BAD_FEATURE, fail, setting, write_format
+from esker.node.api.fields import Field as MessageField
+from esker.node.api.fields import FieldKind
+from esker.node.api.messages import Response, ResponseHeader, RevisionResponse
+from esker.node.codec.descriptors import protobuf_class
+from esker.node.codec.dicts import Convert, DictConverters
+from esker.node.codec.protobuf import writer
+from esker.objects.quoting import quoted
 
 
 class Bare(str):
@@ -36,13 +45,12 @@ def emit(
     json: Callable[[], object],
     fields: Iterable[Field],
     table: tuple[Sequence[str], Iterable[Sequence[object]]] | None = None,
-    protobuf: tuple[str, Mapping[str, Any]] | None = None,
+    protobuf: object = None,
 ) -> None:
     """Print a result in the selected format. Omit `table` or `protobuf` if unsupported.
 
     Pass large results as generators so that only the selected format is computed; `json` is a
-    function for the same reason. `table` is (titles, rows). `protobuf` is (message name, JSON
-    response).
+    function for the same reason. `table` is (titles, rows). `protobuf` is a message.
     """
     match write_format():
         case "json":
@@ -57,10 +65,7 @@ def emit(
         case "protobuf":
             if protobuf is None:
                 fail("protobuf not supported as output format", BAD_FEATURE)
-            # Imported lazily: loading the message definitions takes longer than most commands.
-            from esker.ctl.protobuf import encoded
-
-            click.echo(encoded(*protobuf), nl=False)
+            click.echo(_as_protobuf(protobuf), nl=False)
         case _:
             for row in simple:
                 click.echo(row)
@@ -76,37 +81,6 @@ def display_bytes(data: bytes) -> bytes:
     return "".join(f"\\x{byte:02x}" for byte in data).encode()
 
 
-ESCAPES = {
-    "\a": "\\a",
-    "\b": "\\b",
-    "\f": "\\f",
-    "\n": "\\n",
-    "\r": "\\r",
-    "\t": "\\t",
-    "\v": "\\v",
-    '"': '\\"',
-    "\\": "\\\\",
-}
-
-
-def quoted(data: bytes | str) -> str:
-    """Quote a string as Go does, escaping unprintable characters."""
-    text = data if isinstance(data, str) else data.decode("utf-8", "surrogateescape")
-    return '"' + "".join(ESCAPES.get(char) or _escape_unprintable(char) for char in text) + '"'
-
-
-def _escape_unprintable(char: str) -> str:
-    number = ord(char)
-    # `surrogateescape` maps bytes that are not valid UTF-8 to this range.
-    if 0xDC80 <= number <= 0xDCFF:
-        return f"\\x{number - 0xDC00:02x}"
-    if char.isprintable():
-        return char
-    if number < 0x80:
-        return f"\\x{number:02x}"
-    return f"\\u{number:04x}" if number < 0x10000 else f"\\U{number:08x}"
-
-
 def human_seconds(seconds: float) -> str:
     """Format a duration as Go does, with microsecond precision."""
     if seconds < 1e-3:
@@ -116,37 +90,32 @@ def human_seconds(seconds: float) -> str:
     return f"{seconds:.9g}s"
 
 
-# JSON
-
-_NUMBER_NAMES = """
-    cluster_id member_id revision raft_term create_revision mod_revision version lease count deleted
-    ID memberID leader raftIndex raftTerm raftAppliedIndex dbSize dbSizeInUse dbSizeQuota
-    compact_revision hash_revision remaining_bytes authRevision quota
-    max_bytes max_keys used_bytes used_keys
-"""
-_NUMBERS = frozenset(_NUMBER_NAMES.split())
-_ENUMS = {
-    "alarm": {"NONE": 0, "NOSPACE": 1, "CORRUPT": 2},
-    "permType": {"READ": 0, "WRITE": 1, "READWRITE": 2},
-}
-_INTEGER = re.compile(r"-?\d+")
+# JSON and protobuf
 
 
-def with_numbers(response: Any) -> Any:
-    """Convert a response's 64-bit integers and enums, which JSON carries as strings, to numbers."""
-    if isinstance(response, list):
-        return [with_numbers(item) for item in response]
-    if not isinstance(response, dict):
-        return response
-    return {name: _number(name, value) for name, value in response.items()}
+def b64(data: bytes) -> str:
+    return b64encode(data).decode()
 
 
-def _number(name: str, value: Any) -> Any:
-    if name in _NUMBERS and isinstance(value, str) and _INTEGER.fullmatch(value):
-        return int(value)
-    if name in _ENUMS and isinstance(value, str):
-        return _ENUMS[name].get(value, value)
-    return with_numbers(value)
+def _json_scalar(field: MessageField) -> Convert | None:
+    converters: dict[FieldKind, Convert] = {FieldKind.BYTES: b64, FieldKind.JSON: loads}
+    return converters.get(field.kind)
+
+
+_json_dicts = DictConverters(_json_scalar)
+
+
+def as_json(message: object) -> dict[str, Any]:
+    """Return a message as etcdctl prints it: bytes in base64, and enums as numbers."""
+    header = as_json(message.header) if isinstance(message, Response) else None
+    return _json_dicts.get(type(message))(message, header)
+
+
+def _as_protobuf(message: object) -> bytes:
+    head = b""
+    if isinstance(message, Response):
+        head = protobuf_class(RevisionResponse)(header=asdict(message.header)).SerializeToString()
+    return head + writer(type(message))(message)
 
 
 # Fields
@@ -169,42 +138,39 @@ def field_lines(fields: Iterable[Field]) -> Iterator[str]:
                 yield f'"{name}" : {value}'
 
 
-def display_id(number: int | str, digits: int = 0) -> Bare:
+def display_id(number: int, digits: int = 0) -> Bare:
     """Return an ID for the `fields` format: decimal, or with --hex padded to `digits`."""
-    return Bare(f"{int(number):0{digits}x}" if setting("hex", False) else number)
+    return Bare(f"{number:0{digits}x}" if setting("hex", False) else number)
 
 
-def header_fields(response: Mapping[str, Any]) -> Iterator[Field]:
-    header = response.get("header", {})
-    yield "ClusterID", display_id(header.get("cluster_id", 0))
-    yield "MemberID", display_id(header.get("member_id", 0))
-    if revision := int(header.get("revision", 0)):
-        yield "Revision", revision
-    yield "RaftTerm", int(header.get("raft_term", 0))
+def header_fields(response: object) -> Iterator[Field]:
+    header = response.header if isinstance(response, Response) else ResponseHeader()
+    yield "ClusterID", display_id(header.cluster_id)
+    yield "MemberID", display_id(header.member_id)
+    if header.revision:
+        yield "Revision", header.revision
+    yield "RaftTerm", header.raft_term
 
 
 def emit_response(
-    message: str,
-    response: Mapping[str, Any],
-    simple: Iterable[bytes | str],
-    fields: Iterable[Field],
+    response: object, simple: Iterable[bytes | str], fields: Iterable[Field] = ()
 ) -> None:
-    """Print a response in the selected format. `message` is its protobuf message name."""
+    """Print a response in the selected format. `fields` follow those of its header."""
     emit(
         simple=simple,
-        json=lambda: with_numbers(response),
-        fields=fields,
-        protobuf=(message, response),
+        json=lambda: as_json(response),
+        fields=chain(header_fields(response), fields),
+        protobuf=response,
     )
 
 
-def pair_fields(pair: Mapping[str, Any], prefix: str = "") -> Iterator[Field]:
-    yield f"{prefix}Key", unb64(pair.get("key", ""))
-    yield f"{prefix}CreateRevision", int(pair.get("create_revision", 0))
-    yield f"{prefix}ModRevision", int(pair.get("mod_revision", 0))
-    yield f"{prefix}Version", int(pair.get("version", 0))
-    yield f"{prefix}Value", unb64(pair.get("value", ""))
-    yield f"{prefix}Lease", display_id(pair.get("lease", 0), 16)
+def pair_fields(pair: KeyValue, prefix: str = "") -> Iterator[Field]:
+    yield f"{prefix}Key", pair.key
+    yield f"{prefix}CreateRevision", pair.create_revision
+    yield f"{prefix}ModRevision", pair.mod_revision
+    yield f"{prefix}Version", pair.version
+    yield f"{prefix}Value", pair.value
+    yield f"{prefix}Lease", display_id(pair.lease, 16)
 
 
 # Tables

@@ -7,6 +7,7 @@ messages nested more than 100 deep, which allows 50 levels of transactions.
 from __future__ import annotations
 
 from collections.abc import Callable
+from operator import methodcaller
 from typing import Any
 
 import msgspec
@@ -26,8 +27,11 @@ FIELDS_MAX = 50_000
 FIELDS_PER_TXN_OP = 50
 """The limit grows with `--max-txn-ops`. This covers a compare and one operation in each branch."""
 
+_encode_string = methodcaller("encode", "utf-8", "surrogateescape")
+"""A name or password from a command line need not be valid UTF-8."""
+
 _dicts = DictConverters(
-    lambda field: str.encode if field.kind is FieldKind.STRING else None,
+    lambda field: _encode_string if field.kind is FieldKind.STRING else None,
     # Lists of key-values are a fifth faster this way. upb omits the default values itself.
     {KeyValue: msgspec.structs.asdict},
 )

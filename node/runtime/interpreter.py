@@ -7,9 +7,8 @@ from __future__ import annotations
 import gc
 import os
 import sys
+from importlib.resources import files
 from pathlib import Path
-
-import esker
 
 GC_THRESHOLDS = (10_000, 500, 100)
 """Garbage collector thresholds.
@@ -39,5 +38,5 @@ def settle() -> None:
 
 def environment() -> dict[str, str]:
     """Return the environment for a child process that runs this copy of esker, installed or not."""
-    paths = [str(Path(esker.__file__).resolve().parents[1]), os.environ.get("PYTHONPATH", "")]
+    paths = [str(Path(str(files("esker"))).resolve().parent), os.environ.get("PYTHONPATH", "")]
     return {**os.environ, "PYTHONPATH": os.pathsep.join(filter(None, paths))}

@@ -19,11 +19,11 @@ from pathlib import Path
 
 import grpc
 
+from esker.backup.destination import Directory
+from esker.backup.files import Change, Changes, new_generation, pack_changes, store_snapshot
 from esker.bbolt.writer import BboltWriter
-from esker.ctl.backup.destination import Directory
-from esker.ctl.backup.files import Change, Changes, new_generation, pack_changes, store_snapshot
-from esker.ctl.client import b64
-from esker.ctl.protobuf import encoded
+from esker.client import op
+from esker.client.codec import encode
 from esker.mvcc.record import encode_put, message_of
 from esker.mvcc.revision import row_key
 from tests.bench.bench_snapshot import ESKERCTL, run, timed
@@ -39,8 +39,7 @@ async def put_at_rate(address: str, rate: int, seconds: int) -> None:
             await asyncio.sleep(start + sent / rate - time.monotonic())
             await put(requests[sent % len(requests)])
 
-    bodies = ({"key": b64(b"key/%d" % n), "value": b64(os.urandom(256))} for n in range(10_000))
-    requests = [encoded("PutRequest", body) for body in bodies]
+    requests = [encode(op.put(f"key/{n}", os.urandom(256))) for n in range(10_000)]
     async with grpc.aio.insecure_channel(address) as channel:
         put, start = channel.unary_unary("/etcdserverpb.KV/Put"), time.monotonic()
         await asyncio.gather(*map(client, range(CLIENTS)))

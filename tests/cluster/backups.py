@@ -14,9 +14,9 @@ from typing import Any, Self
 
 from prometheus_client.parser import text_string_to_metric_families
 
+from esker.backup.catalog import Catalog
+from esker.backup.errors import BackupError
 from esker.bbolt.reader import BboltFile
-from esker.ctl.backup.catalog import Catalog
-from esker.ctl.backup.errors import BackupError
 from esker.mvcc.revision import is_tombstone
 from esker.node.codec.protobuf import reader
 from esker.node.storage.etcd_files.rows import EtcdKeyValue

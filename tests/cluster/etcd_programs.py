@@ -19,6 +19,8 @@ from typing import NamedTuple
 
 import pytest
 
+from tests.cluster.harness import Cluster
+
 
 class Programs(NamedTuple):
     """The paths of one release's programs. They are empty if it is not installed."""
@@ -55,6 +57,15 @@ ON_ESKER = pytest.param(Programs(), id="esker")
 ON_ANY_ETCD = pytest.param(ANY_ETCD, id="etcd", marks=[pytest.mark.compat, needs_etcd])
 ON_REFERENCE = pytest.param(REFERENCE, id="reference", marks=[pytest.mark.compat, needs_reference])
 """Parameters for a test that runs against several servers."""
+on_each_server = pytest.mark.parametrize("server", [ON_ESKER, ON_ANY_ETCD, ON_REFERENCE])
+
+
+def started(cluster: Cluster, server: Programs) -> Cluster:
+    """Start a cluster with this server's program."""
+    if server.etcd:
+        for member in cluster:
+            member.command = (server.etcd,)
+    return cluster.start()
 
 
 def reference_output(recording: Path, run: Callable[[], str]) -> str:

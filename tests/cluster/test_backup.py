@@ -16,8 +16,8 @@ from pathlib import Path
 
 import pytest
 
-from esker.ctl.backup.catalog import Catalog, Point
-from esker.ctl.backup.rebuild import write_snapshot
+from esker.backup.catalog import Catalog, Point
+from esker.backup.rebuild import write_snapshot
 from tests.cluster.backups import BackupProcess, ModelWriter, keys_in, restore_into, served
 from tests.cluster.client import NO_RESPONSE, ApiError
 from tests.cluster.conftest import NewCluster

@@ -13,9 +13,9 @@ from pathlib import Path
 
 import pytest
 
-from esker.ctl.backup.catalog import Catalog
-from esker.ctl.backup.errors import BackupError
-from esker.ctl.backup.keeper import delete_expired
+from esker.backup.catalog import Catalog
+from esker.backup.errors import BackupError
+from esker.backup.keeper import delete_expired
 from tests.cluster.backups import BackupProcess, keys_in, served
 from tests.cluster.conftest import NewCluster
 from tests.cluster.eskerctl import all_of, ok, run

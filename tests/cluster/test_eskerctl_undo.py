@@ -2,19 +2,21 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import shlex
-from collections.abc import Callable, Mapping
+from _thread import interrupt_main
+from collections.abc import Callable
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from esker.backup.catalog import Catalog
+from esker.backup.errors import BackupError
+from esker.client import Client
 from esker.ctl.__main__ import run
-from esker.ctl.backup.catalog import Catalog
-from esker.ctl.backup.errors import BackupError
-from esker.ctl.client import Client
 from tests.cluster.client import b64, prefix_end
 from tests.cluster.conftest import NewCluster
 from tests.cluster.eskerctl import Background, Done, all_of
@@ -71,11 +73,13 @@ def before_request(
     """Call `act` just before eskerctl's request to `path` with this number, counting from 1."""
     original, paths = Client.call, []
 
-    def call(client: Client, sent: str, body: Mapping[str, Any]) -> Any:
-        paths.append(sent)
-        if sent == path and paths.count(path) == number:
+    async def call(client: Client, rpc: Any, *arguments: Any, **options: Any) -> Any:
+        paths.append(rpc.path[1:])
+        if paths[-1] == path and paths.count(path) == number:
             act()
-        return original(client, sent, body)
+            if act is interrupt_main:
+                await asyncio.Event().wait()  # Until the interrupted thread cancels the call.
+        return await original(client, rpc, *arguments, **options)
 
     monkeypatch.setattr(Client, "call", call)
 
@@ -167,7 +171,7 @@ def test_a_compaction_overtakes_the_preview(
     member = start()
     revision = fill_and_delete(member, 30)
     member.client.put(b"other", b"")
-    monkeypatch.setattr("esker.ctl.kv.PAGE_KEYS", 2)
+    monkeypatch.setattr("esker.client.ranges.PAGE_KEYS", 2)
     before_request(monkeypatch, "kv/range", 8, lambda: member.client.compact(revision + 1))
     done = ctl(member, f"undo /app/ --to {revision} -y")
     assert f"compacted, and the oldest one available is {revision + 1}." in done.err
@@ -246,10 +250,7 @@ def test_a_quota_or_ctrl_c_stops_it_and_the_printed_command_finishes(
     assert "Put back 128 of 500 keys." in done.out
     ctl(member, "quota remove /app/")
 
-    def interrupt() -> None:
-        raise KeyboardInterrupt
-
-    before_request(monkeypatch, "kv/txn", 2, interrupt)
+    before_request(monkeypatch, "kv/txn", 2, interrupt_main)
     done = ctl(member, done.out.split("To finish it: eskerctl")[1] + " -y")
     assert (done.code, len(contents(member))) == (130, 256)
     done = ctl(member, done.out.split("To finish it: eskerctl")[1] + " -y")

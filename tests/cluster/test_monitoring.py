@@ -14,7 +14,7 @@ import pytest
 import yaml
 from prometheus_client.parser import text_string_to_metric_families
 
-from esker.ctl.backup.status import Status
+from esker.backup.status import Status
 from tests.cluster.client import ApiError
 from tests.cluster.conftest import NewCluster
 from tests.cluster.harness import ROOT, Cluster, wait_until

@@ -13,8 +13,12 @@ import pytest
 from tests.cluster.client import ApiError, Client
 from tests.cluster.conftest import NewCluster
 from tests.cluster.eskerctl import all_of, ok, run
-from tests.cluster.etcd_programs import ON_ANY_ETCD, ON_ESKER, ON_REFERENCE, Programs
-from tests.cluster.harness import Cluster, wait_until
+from tests.cluster.etcd_programs import (
+    Programs,
+    on_each_server,
+    started,
+)
+from tests.cluster.harness import wait_until
 from tests.cluster.test_members import add, newcomer
 
 QUOTA_BYTES = 4 << 20
@@ -22,17 +26,19 @@ ALL_HISTORY = {"auto_compaction_retention": 0}
 """Without automatic compaction, the database fills up."""
 
 INTERRUPTED = """
-import runpy, signal, sys
-from esker.ctl.transport import OpenCall
+import asyncio, os, runpy, signal, sys
+from esker.client import Client
 
-last_path, start = sys.argv.pop(1), OpenCall.__init__
+last_path, original = "/" + sys.argv.pop(1), Client.call
 
-def request(call, connection, path, *rest):
-    start(call, connection, path, *rest)
-    if path == last_path:
-        signal.raise_signal(signal.SIGINT)
+async def call(client, rpc, *arguments, **options):
+    response = await original(client, rpc, *arguments, **options)
+    if rpc.path == last_path:
+        os.kill(os.getpid(), signal.SIGINT)
+        await asyncio.Event().wait()
+    return response
 
-OpenCall.__init__ = request
+Client.call = call
 runpy.run_module("esker.ctl", run_name="__main__")
 """
 """An eskerctl that gets SIGINT between a request and its response.
@@ -48,16 +54,6 @@ def fill(client: Client) -> None:
         for number in range(5000):
             client.put(b"/agents/%d/state" % (number % 10), b"ready" * 4000)
     wait_until("the alarm is raised", lambda: bool(client.alarms()))
-
-
-on_each_server = pytest.mark.parametrize("server", [ON_ESKER, ON_ANY_ETCD, ON_REFERENCE])
-
-
-def started(cluster: Cluster, server: Programs) -> Cluster:
-    if server.etcd:
-        for member in cluster:
-            member.command = (server.etcd,)
-    return cluster.start()
 
 
 @pytest.mark.gate

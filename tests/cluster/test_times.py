@@ -8,8 +8,8 @@ from contextlib import suppress
 from datetime import UTC, datetime
 from pathlib import Path
 
-from esker.ctl.backup.catalog import Catalog
-from esker.ctl.backup.errors import BackupError
+from esker.backup.catalog import Catalog
+from esker.backup.errors import BackupError
 from esker.node.api.timeline import Timeline
 from esker.node.maintenance.revision_times import SampleFile
 from tests.cluster.conftest import NewCluster

@@ -7,15 +7,15 @@ import os
 import socket
 import subprocess
 import sys
-from base64 import b64encode
 from collections.abc import Iterator
+from typing import Any
 
 import pytest
 
-from esker.testing import EVERYTHING, CallFailed, Cluster, Member, StartFailed, free_port
+from esker.client import LoginRequired, connect_blocking, op, rpcs
+from esker.client import messages as m
+from esker.testing import Cluster, Member, StartFailed, free_port
 from tests.cluster.harness import wait_until
-
-KEY = b64encode(b"key").decode()
 
 
 @pytest.fixture(scope="module")
@@ -24,9 +24,13 @@ def cluster() -> Iterator[Cluster]:
         yield started
 
 
+def call(member: Member, rpc: rpcs.Rpc[Any, Any], request: object = None) -> Any:
+    with connect_blocking(member.endpoint) as kv:
+        return kv.call(rpc, request)
+
+
 def keys(member: Member) -> int:
-    found = member.call("kv/range", key=EVERYTHING, range_end=EVERYTHING)
-    return int(found.get("count", 0))
+    return call(member, rpcs.RANGE, op.get("", prefix=True)).count
 
 
 def test_plugin_imports_neither_the_server_nor_the_members() -> None:
@@ -39,35 +43,35 @@ def test_plugin_imports_neither_the_server_nor_the_members() -> None:
 def test_clear_deletes_all_traces_of_a_test(cluster: Cluster) -> None:
     member = cluster[0]
     port = member.port
-    lease = member.call("lease/grant", TTL="100")["ID"]
-    member.call("kv/put", key=KEY, lease=lease)
-    member.call("auth/role/add", name="reader")
-    member.call("auth/user/add", name="anna", password="secret")
+    lease = call(member, rpcs.LEASE_GRANT, m.LeaseGrantRequest(100)).ID
+    call(member, rpcs.PUT, op.put("key", "", lease=lease))
+    call(member, rpcs.ROLE_ADD, m.AuthRoleAddRequest("reader"))
+    call(member, rpcs.USER_ADD, m.AuthUserAddRequest("anna", "secret"))
     member.kill()
     cluster.clear()
     assert (cluster[0].port, keys(member)) == (port, 0)
-    for path in ("lease/leases", "auth/user/list", "auth/role/list"):
-        assert member.call(path).keys() == {"header"}
+    assert call(member, rpcs.LEASE_LEASES).leases == []
+    assert call(member, rpcs.USER_LIST).users == call(member, rpcs.ROLE_LIST).roles == []
 
 
 def test_clear_starts_a_new_cluster_if_a_test_has_enabled_authentication(cluster: Cluster) -> None:
     member = cluster[0]
-    member.call("auth/user/add", name="root", password="secret")
-    member.call("auth/user/grant", user="root", role="root")
-    member.call("auth/enable")
-    with pytest.raises(CallFailed, match="user name is empty"):
-        member.call("kv/put", key=KEY)
+    call(member, rpcs.USER_ADD, m.AuthUserAddRequest("root", "secret"))
+    call(member, rpcs.USER_GRANT_ROLE, m.AuthUserGrantRoleRequest("root", "root"))
+    call(member, rpcs.AUTH_ENABLE)
+    with pytest.raises(LoginRequired):
+        call(member, rpcs.PUT, op.put("key", ""))
     cluster.clear()
-    cluster[0].call("kv/put", key=KEY)
+    call(cluster[0], rpcs.PUT, op.put("key", ""))
     assert keys(cluster[0]) == 1
 
 
 def test_expired_lease_deletes_its_keys(cluster: Cluster) -> None:
     cluster.clear()
     member = cluster[0]
-    first, second = (member.call("lease/grant", TTL="100")["ID"] for _ in range(2))
-    member.call("kv/put", key=KEY, lease=first)
-    member.expire_leases(int(second))
+    first, second = (call(member, rpcs.LEASE_GRANT, m.LeaseGrantRequest(100)).ID for _ in range(2))
+    call(member, rpcs.PUT, op.put("key", "", lease=first))
+    member.expire_leases(second)
     assert keys(member) == 1
     member.expire_leases()
     assert keys(member) == 0
@@ -76,16 +80,16 @@ def test_expired_lease_deletes_its_keys(cluster: Cluster) -> None:
 @pytest.mark.gate
 def test_data_survives_a_restart(cluster: Cluster) -> None:
     cluster.clear()
-    cluster[0].call("kv/put", key=KEY)
+    call(cluster[0], rpcs.PUT, op.put("key", ""))
     cluster[0].restart()
     assert keys(cluster[0]) == 1
 
 
 def test_clear_restores_the_quota(cluster: Cluster) -> None:
-    before = cluster[0].call("maintenance/quota")["quota"]
-    cluster[0].call("maintenance/quota", action="SET", quota=str(2 << 20))
+    before = call(cluster[0], rpcs.QUOTA).quota
+    call(cluster[0], rpcs.QUOTA, m.QuotaRequest(m.QuotaAction.SET, 2 << 20))
     cluster.clear()
-    assert cluster[0].call("maintenance/quota")["quota"] == before
+    assert call(cluster[0], rpcs.QUOTA).quota == before
 
 
 def test_member_has_stopped_when_pause_returns(cluster: Cluster) -> None:
@@ -99,7 +103,7 @@ def test_member_has_stopped_when_pause_returns(cluster: Cluster) -> None:
 
 def test_clear_starts_a_cluster_whose_members_were_all_killed_or_paused() -> None:
     with Cluster(3) as cluster:
-        cluster[0].call("kv/put", key=KEY)
+        call(cluster[0], rpcs.PUT, op.put("key", ""))
         cluster[0].kill()
         cluster[1].kill()
         cluster[2].pause()
@@ -111,7 +115,7 @@ def test_others_elect_a_leader_when_theirs_is_paused(monkeypatch: pytest.MonkeyP
     with Cluster(3) as cluster:
         old = cluster.leader()
         with old.paused(), monkeypatch.context() as patch:
-            patch.setattr(old, "call", lambda path: pytest.fail("a paused member never responds"))
+            patch.setattr(old, "_connect", lambda: pytest.fail("a paused member never responds"))
             assert cluster.leader() is not old
         cluster.clear()
         assert [keys(member) for member in cluster] == [0, 0, 0]

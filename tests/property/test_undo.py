@@ -2,27 +2,26 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from contextlib import suppress
+from types import SimpleNamespace
 from typing import Any
-from unittest.mock import patch
 
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from esker.ctl.client import CallError, b64, unb64
-from esker.ctl.undo.plan import Plan, Reason, make_plan, read_pairs
-from esker.ctl.undo.writer import Writer, batches
+from esker.client import KeyValue, LeaseNotFound, Rejected, RequestTooLarge, op, rpcs
+from esker.node.api import messages as m
+from esker.undo.plan import Plan, Reason, make_plan
+from esker.undo.writer import Writer, batches
 
-# Base64 sorts the last two keys differently than their bytes do.
-INSIDE = [b64(key) for key in (b"p", b"p\0", b"pa", b"pb", b"pc", b"p\xff")]
-OUTSIDE = [b64(b"o"), b64(b"q")]
-SPAN = {"key": b64(b"p"), "range_end": b64(b"q")}
+INSIDE = [b"p", b"p\0", b"pa", b"pb", b"pc", b"p\xff"]
+OUTSIDE = [b"o", b"q"]
 
 KEYS = st.sampled_from(INSIDE + OUTSIDE)
 WRITES = st.one_of(
     st.tuples(
-        st.just("put"), KEYS, st.sampled_from(["", "MQ==", "Mg=="]), st.sampled_from([0, 0, 1, 2])
+        st.just("put"), KEYS, st.sampled_from([b"", b"1", b"2"]), st.sampled_from([0, 0, 1, 2])
     ),
     st.tuples(st.just("delete"), KEYS),
     st.tuples(st.just("revoke"), st.sampled_from([1, 2])),
@@ -33,7 +32,7 @@ TURNS = st.lists(
 )
 """For each request: the writes before it, its fault, and the writes before it is resent."""
 
-State = dict[str, dict[str, Any]]
+State = dict[bytes, KeyValue]
 
 
 class Model:
@@ -42,7 +41,7 @@ class Model:
     def __init__(self, ops_max: int) -> None:
         self.history: list[State] = [{}, {}]
         self.leases = {1, 2}
-        self.undone: list[tuple[str, dict[str, Any] | None]] = []
+        self.undone: list[tuple[bytes, KeyValue | None]] = []
         self._ops_max = ops_max
 
     def write(self, writes: list[tuple[Any, ...]]) -> None:
@@ -50,60 +49,61 @@ class Model:
             state = dict(self.history[-1])
             if kind == "revoke":
                 self.leases.discard(arguments[0])
-                state = {key: kv for key, kv in state.items() if kv.get("lease") != arguments[0]}
+                state = {key: kv for key, kv in state.items() if kv.lease != arguments[0]}
             elif kind == "delete":
                 state.pop(arguments[0], None)
             elif arguments[2] in {0, *self.leases}:
                 state[arguments[0]] = self._pair(*arguments)
             self.history.append(state)
 
-    def _pair(self, key: str, value: str, lease: int) -> dict[str, Any]:
-        fields = {"key": key, "value": value, "lease": lease, "mod_revision": len(self.history)}
-        return {name: field for name, field in fields.items() if field}
+    def _pair(self, key: bytes, value: bytes, lease: int) -> KeyValue:
+        return KeyValue(key, value, mod_revision=len(self.history), lease=lease)
 
-    def call(self, path: str, body: Mapping[str, Any]) -> Any:
-        if path == "lease/timetolive":
-            return {"TTL": 9 if body["ID"] in self.leases else -1}
-        return self._range(body) if path == "kv/range" else self._txn(body)
+    def call(self, rpc: rpcs.Rpc[Any, Any], request: Any) -> Any:
+        if rpc is rpcs.LEASE_TIME_TO_LIVE:
+            return m.LeaseTimeToLiveResponse(0, request.ID, 9 if request.ID in self.leases else -1)
+        return self._txn(request)
 
-    def _range(self, body: Mapping[str, Any]) -> Any:
-        state, start = self.history[body.get("revision", -1)], unb64(body["key"])
-        end = unb64(body["range_end"]) if "range_end" in body else start + b"\0"
-        found = [state[key] for key in sorted(state, key=unb64) if start <= unb64(key) < end]
-        limit = body.get("limit", 1)
-        return {"kvs": found[:limit], "more": len(found) > limit} if found else {}
-
-    def _txn(self, body: Mapping[str, Any]) -> Any:
-        if len(body["success"]) > self._ops_max:
-            raise CallError("etcdserver: too many operations in txn request")
+    def _txn(self, txn: m.TxnRequest) -> m.TxnResponse:
+        if len(txn.success) > self._ops_max:
+            raise RequestTooLarge("etcdserver: too many operations in txn request")
         state, responses = dict(self.history[-1]), []
         succeeded = all(
-            state.get(each["key"], {}).get("mod_revision", 0) == each["mod_revision"]
-            for each in body.get("compare", [])
+            state.get(each.key, KeyValue(b"")).mod_revision == each.mod_revision
+            for each in txn.compare
         )
-        operations = body["success" if succeeded else "failure"]
-        if {each.get("request_put", {}).get("lease", 0) for each in operations} - {0, *self.leases}:
-            raise CallError("etcdserver: requested lease not found")
-        for operation in operations:
-            ((kind, request),) = operation.items()
-            if kind == "request_range":
-                responses.append({"response_range": self._range(request)})
-                continue
-            self.undone.append((request["key"], state.pop(request["key"], None)))
-            if kind == "request_put":
-                state[request["key"]] = self._pair(**request)
+        operations = txn.success if succeeded else txn.failure
+        if {each.request_put.lease for each in operations if each.request_put} - {0, *self.leases}:
+            raise LeaseNotFound("etcdserver: requested lease not found")
+        for each in operations:
+            if read := each.request_range:
+                responses.append(m.RangeResponse(0, [state[read.key]] if read.key in state else []))
+            elif put := each.request_put:
+                self.undone.append((put.key, state.get(put.key)))
+                state[put.key] = self._pair(put.key, put.value, put.lease)
+            elif delete := each.request_delete_range:
+                self.undone.append((delete.key, state.pop(delete.key, None)))
         self.history.append(state)
-        return {"succeeded": succeeded, "responses": responses}
+        return m.TxnResponse(0, succeeded, responses)
 
 
-def content(state: State, key: str) -> tuple[str, int] | None:
-    return (state[key].get("value", ""), state[key].get("lease", 0)) if key in state else None
+def client_of(call: Callable[..., Any]) -> Any:
+    def txn(*, idempotent: bool = False, **parts: Any) -> Any:
+        return call(rpcs.TXN, op.txn(**parts))
+
+    return SimpleNamespace(call=call, txn=txn)
+
+
+def content(state: State, key: bytes) -> tuple[bytes, int] | None:
+    return (state[key].value, state[key].lease) if key in state else None
 
 
 def plan_for(model: Model, call: Callable[..., Any], target: int, *, drop_leases: bool) -> Plan:
-    sides = (read_pairs(call, SPAN, revision) for revision in (target, len(model.history) - 1))
-    with patch("esker.ctl.kv.PAGE_KEYS", 2):
-        return make_plan(call, *sides, drop_leases=drop_leases)
+    old, new = (
+        [state[key] for key in INSIDE if key in state]
+        for state in (model.history[target], model.history[-1])
+    )
+    return make_plan(client_of(call), old, new, drop_leases=drop_leases)
 
 
 @settings(max_examples=max(100, settings().max_examples))
@@ -122,7 +122,7 @@ def test_undo_spares_later_writes_and_a_second_run_finishes_it(
     target = len(model.history) - 1
     model.write(mistake)
     old, previewed = model.history[target], model.history[-1]
-    touched: set[str] = set()
+    touched: set[bytes] = set()
 
     def others_write(writes: Any) -> None:
         for write in writes:
@@ -130,18 +130,18 @@ def test_undo_spares_later_writes_and_a_second_run_finishes_it(
             before, after = model.history[-2:]
             touched.update(key for key in INSIDE if before.get(key) != after.get(key))
 
-    def call(path: str, body: Mapping[str, Any]) -> Any:
+    def call(rpc: rpcs.Rpc[Any, Any], request: Any) -> Any:
         before, fault, between = turns.pop() if turns else ([], "", [])
         others_write(before)
         if fault in ("resend", "interrupt after"):
-            with suppress(CallError):
-                model.call(path, body)
+            with suppress(Rejected):
+                model.call(rpc, request)
             others_write(between)
-        if fault.startswith("interrupt") and path == "kv/txn":
+        if fault.startswith("interrupt") and rpc is rpcs.TXN:
             raise KeyboardInterrupt
-        return model.call(path, body)
+        return model.call(rpc, request)
 
-    plan, writer = plan_for(model, call, target, drop_leases=drop_leases), Writer(call)
+    plan, writer = plan_for(model, call, target, drop_leases=drop_leases), Writer(client_of(call))
     with suppress(KeyboardInterrupt):
         for batch in batches(plan.changes, limits[1]):
             writer.write(batch)
@@ -160,7 +160,10 @@ def test_undo_spares_later_writes_and_a_second_run_finishes_it(
 
 def check_a_quiet_run(model: Model, target: int, old: State, *, drop_leases: bool) -> None:
     before = model.history[-1]
-    plan, writer = plan_for(model, model.call, target, drop_leases=drop_leases), Writer(model.call)
+    plan, writer = (
+        plan_for(model, model.call, target, drop_leases=drop_leases),
+        Writer(client_of(model.call)),
+    )
     writer.write(plan.changes)
     assert not writer.skipped
     for key in INSIDE:

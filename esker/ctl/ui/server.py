@@ -19,18 +19,22 @@ import secrets
 import socket
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
+from typing import TypeVar
 
 from aiohttp import web
 from aiohttp.typedefs import Handler
 
-from esker.ctl.errors import INVALID_ARGUMENT, UNIMPLEMENTED, CallError
-from esker.ctl.transport import OpenCall
-from esker.ctl.ui.source import Message, Source, decoded, in_thread
-from esker.node.api.console_messages import DescribeRequest
-from esker.node.api.status import HTTP_STATUS
+from esker.client import BlockingCall, Error, Rejected, Unimplemented, rpcs
+from esker.ctl.ui.source import Source, in_thread
+from esker.node.api.console_messages import DescribeRequest, DescribeResponse
+from esker.node.api.messages import Response, ResponseHeader, WatchRequest, WatchResponse
+from esker.node.api.status import HTTP_STATUS, INVALID_ARGUMENT, MalformedMessage
+from esker.node.codec.json_codec import JsonCodec, decoder
 from esker.node.server.http.console import CONTENT_TYPES, HEADERS, Console
 from esker.node.server.http.origins import OriginPolicy
 from esker.objects.describe import describe
+
+Request = TypeVar("Request")
 
 BODY_BYTES_MAX = 32 << 20
 """Room for two revisions of a 10 MB value in base64."""
@@ -63,7 +67,7 @@ class _Server:
     def __init__(self, source: Source, token: str) -> None:
         self._source = source
         self._token = token
-        self._handlers = {**source.handlers, "maintenance/describe": _describe}
+        self._handlers = {**source.handlers, rpcs.DESCRIBE: _describe}
 
     @web.middleware
     async def admit(self, request: web.Request, handler: Handler) -> web.StreamResponse:
@@ -82,12 +86,16 @@ class _Server:
         return web.Response(body=script.encode(), headers=headers)
 
     async def call(self, request: web.Request) -> web.Response:
-        path = request.match_info["rpc"]
+        path = "/" + request.match_info["rpc"]
         try:
-            if path not in self._handlers:
-                raise CallError(f"this console cannot call {path}", UNIMPLEMENTED)
-            return web.json_response(await self._handlers[path](_parse(await request.text())))
-        except CallError as error:
+            if path == "/debug/history":
+                return web.json_response(body=await in_thread(self._source.history))
+            rpc = next((each for each in self._handlers if each.path == path), None)
+            if rpc is None:
+                raise Unimplemented(f"this console cannot call {path}")
+            response = await self._handlers[rpc](_decode(rpc.request, await request.read()))
+            return web.json_response(body=_encode(response))
+        except Error as error:
             return web.json_response(_error(error), status=HTTP_STATUS.get(error.code, 500))
 
     async def watch(self, request: web.Request) -> web.WebSocketResponse:
@@ -99,37 +107,54 @@ class _Server:
             return browser
         with suppress(ConnectionError):  # The tab was closed.
             try:
-                with await in_thread(self._source.watch, _parse(first.data)) as stream:
+                create = _decode(WatchRequest, first.data.encode())
+                with await in_thread(self._source.watch, create) as stream:
                     await _relay(stream, browser)
-            except CallError as error:
-                await browser.send_json({"error": _error(error)})
+            except Error as error:
+                if error.cancellation is not None:
+                    await _send_result(browser, error.cancellation)
+                else:
+                    await browser.send_json({"error": _error(error)})
         return browser
 
 
-async def _relay(stream: OpenCall, browser: web.WebSocketResponse) -> None:
+async def _relay(
+    stream: BlockingCall[WatchRequest, WatchResponse], browser: web.WebSocketResponse
+) -> None:
     """Read a response only once the previous one is sent, so a slow tab cannot fill the memory."""
-    responses = iter(stream)
     closed = asyncio.ensure_future(browser.receive())
-    closed.add_done_callback(lambda _: stream.abort())
+    closed.add_done_callback(lambda _: stream.close())
     try:
-        while (response := await in_thread(next, responses, None)) is not None:
-            await browser.send_json({"result": response})
+        while (response := await in_thread(stream.receive)) is not None:
+            await _send_result(browser, response)
     finally:
         closed.cancel()
-        stream.abort()
 
 
-async def _describe(body: Message) -> Message:
-    request = decoded(DescribeRequest, body)
-    return {"description": await in_thread(describe, request.key, request.values, request.reveal)}
+async def _send_result(browser: web.WebSocketResponse, response: WatchResponse) -> None:
+    await browser.send_str(f'{{"result":{_encode(response).decode()}}}')
 
 
-def _parse(text: str) -> Message:
-    with suppress(ValueError):
-        if isinstance(message := json.loads(text), dict):
-            return message
-    raise CallError("the request is not a JSON object", INVALID_ARGUMENT)
+async def _describe(request: DescribeRequest) -> DescribeResponse:
+    description = await in_thread(describe, request.key, request.values, request.reveal)
+    return DescribeResponse(json.dumps(description).encode())
 
 
-def _error(error: CallError) -> Message:
+def _decode(request_type: type[Request], body: bytes) -> Request:
+    """Decode a request as a member does."""
+    try:
+        request: Request = decoder(request_type)(body)
+    except MalformedMessage as error:
+        raise Rejected(str(error), INVALID_ARGUMENT) from error
+    return request
+
+
+def _encode(response: object) -> bytes:
+    """Encode a response as the member that it came from does."""
+    header = response.header if isinstance(response, Response) else ResponseHeader()
+    codec = JsonCodec(header.cluster_id, header.member_id, lambda: header.raft_term)
+    return codec.encoder(type(response))(response)
+
+
+def _error(error: Error) -> dict[str, object]:
     return {"code": error.code, "message": error.message}

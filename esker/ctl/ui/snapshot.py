@@ -2,34 +2,36 @@
 
 from __future__ import annotations
 
-import json
 import os
 from collections.abc import Callable
 from functools import partial
-from typing import Any
+from typing import Any, NoReturn
 
 import lmdb
 
 from esker.analyzer.analysis import analyze
 from esker.analyzer.report_json import json_of
 from esker.analyzer.source import SourceError, open_source
-from esker.ctl.errors import UNIMPLEMENTED, CallError
+from esker.client import Unimplemented, rpcs
+from esker.client.errors import error_of
 from esker.ctl.options import fail
-from esker.ctl.progress import counting, waiting
-from esker.ctl.snapshot import check_digest
-from esker.ctl.transport import OpenCall
-from esker.ctl.ui.source import About, Handler, Message, Reports, decoded
+from esker.ctl.progress import TERMINAL
+from esker.ctl.ui.source import About, Handler, Reports
 from esker.mvcc.errors import Compacted, CorruptionError, FutureRevision, MvccError
 from esker.mvcc.steps import Steps, finish
 from esker.mvcc.store import Store
-from esker.node.api.messages import RangeRequest, RangeResponse, TxnRequest, TxnResponse
+from esker.node.api.messages import (
+    RangeRequest,
+    RangeResponse,
+    TxnRequest,
+    TxnResponse,
+    WatchRequest,
+)
 from esker.node.api.status import status_of
 from esker.node.apply.txn import is_read_only, range_steps, read_txn_steps
-from esker.node.codec.json_codec import JsonCodec
 from esker.node.storage.etcd_files.convert import ConversionError
 from esker.node.storage.restore import copy_database, open_copy
-
-_CODEC = JsonCodec(cluster_id=0, member_id=0, term=lambda: 0)
+from esker.snapshots.files import check_digest
 
 
 class SnapshotSource:
@@ -45,11 +47,11 @@ class SnapshotSource:
         copy = os.path.join(scratch, "backend")
         try:
             # Opening rejects a truncated file, which LMDB would read past the end of.
-            with open_source(path), counting("copy", in_bytes=True) as progress:
+            with open_source(path), TERMINAL.counting("copy", in_bytes=True) as progress:
                 copy_database(path, copy, 0, progress.advance)
             self._backend = open_copy(copy)
             self._store = store = Store(self._backend)
-            with waiting("Indexing the keys"):
+            with TERMINAL.waiting("Indexing the keys"):
                 for _ in store.restore():
                     pass
         except (SourceError, ConversionError, CorruptionError) as error:
@@ -59,10 +61,10 @@ class SnapshotSource:
         name = os.path.basename(path)
         self.about = About("file", name, revision=store.current_rev, compacted=store.compact_rev)
         reports = Reports(lambda prefix, _, progress: json_of(analyze(path, prefix, progress)))
-        self.handlers: dict[str, Handler] = {
-            "kv/range": partial(_read, RangeRequest, RangeResponse, self._range),
-            "kv/txn": partial(_read, TxnRequest, TxnResponse, self._txn),
-            "maintenance/space": reports.space,
+        self.handlers: dict[rpcs.Rpc[Any, Any], Handler] = {
+            rpcs.RANGE: partial(_read, self._range),
+            rpcs.TXN: partial(_read, self._txn),
+            rpcs.SPACE: reports.space,
         }
 
     def _range(self, request: RangeRequest) -> Steps[RangeResponse]:
@@ -70,22 +72,22 @@ class SnapshotSource:
 
     def _txn(self, request: TxnRequest) -> Steps[TxnResponse]:
         if not is_read_only(request):
-            raise CallError("a snapshot is read-only", UNIMPLEMENTED)
+            raise Unimplemented("a snapshot is read-only")
         return read_txn_steps(self._store, request)
 
-    def watch(self, request: Message) -> OpenCall:
-        raise CallError("a snapshot never changes", UNIMPLEMENTED)
+    def watch(self, request: WatchRequest) -> NoReturn:
+        raise Unimplemented("a snapshot never changes")
+
+    def history(self) -> NoReturn:
+        raise Unimplemented("a snapshot has no history of metrics")
 
     def close(self) -> None:
         self._backend.close()
 
 
-async def _read(
-    request: type, response: type, steps: Callable[[Any], Steps[Any]], body: Message
-) -> Message:
+async def _read(steps: Callable[[Any], Steps[Any]], request: object) -> Any:
     try:
-        result = finish(steps(decoded(request, body)))
+        return finish(steps(request))
     except (Compacted, FutureRevision) as error:
         status = status_of(error)
-        raise CallError(status.text, status.code) from error
-    return dict(json.loads(_CODEC.encoder(response)(result)))
+        raise error_of(status.code, status.text) from error

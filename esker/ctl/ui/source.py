@@ -11,24 +11,28 @@ from concurrent.futures import Future
 from functools import partial
 from typing import Any, Literal, NamedTuple, Protocol, TypeVar
 
-import click
-
 from esker.analyzer.analysis import Progress
 from esker.analyzer.source import SourceError
-from esker.ctl.client import Client
-from esker.ctl.errors import INVALID_ARGUMENT, CallError
-from esker.ctl.options import Failure
-from esker.ctl.times import read_timeline
-from esker.ctl.transport import OpenCall
-from esker.node.api.messages import SpaceRequest
-from esker.node.api.status import MalformedMessage
+from esker.backup.errors import BackupError
+from esker.backup.times import read_timeline
+from esker.client import BlockingCall, BlockingClient, Error
+from esker.node.api.console_messages import TimesResponse
+from esker.node.api.messages import (
+    EmptyMessage,
+    SpaceRequest,
+    SpaceResponse,
+    WatchRequest,
+    WatchResponse,
+)
+from esker.node.api.rpcs import Rpc
 from esker.node.api.timeline import thin
-from esker.node.codec.json_codec import decoder
+from esker.snapshots.errors import SnapshotError
 
 Result = TypeVar("Result")
-Message = dict[str, Any]
-"""A request or response in the JSON form of the API."""
-Handler = Callable[[Message], Awaitable[Message]]
+Handler = Callable[[Any], Awaitable[Any]]
+"""Takes an RPC's request, and returns its response."""
+Report = dict[str, Any]
+"""A space report in its JSON form."""
 
 PROGRESS_SECONDS = 1.0
 """A request for a report is answered within this time, if only with the progress."""
@@ -45,24 +49,18 @@ class About(NamedTuple):
 
 
 class Source(Protocol):
-    """`handlers` has the unary RPCs that the console may call, by path. They raise CallError."""
+    """`handlers` has the unary RPCs that the console may call. They raise Error."""
 
     about: About
-    handlers: dict[str, Handler]
+    handlers: dict[Rpc[Any, Any], Handler]
 
-    def watch(self, request: Message) -> OpenCall:
-        """Open a watch. Blocks, and raises CallError."""
+    def watch(self, request: WatchRequest) -> BlockingCall[WatchRequest, WatchResponse]:
+        """Open a watch. Blocks, and raises Error."""
+
+    def history(self) -> bytes:
+        """Return a member's /debug/history. Blocks, and raises Error."""
 
     def close(self) -> None: ...
-
-
-def decoded(request: type[Result], body: Message) -> Result:
-    """Decode a request as a member does. Raises CallError if it is malformed."""
-    try:
-        message: Result = decoder(request)(json.dumps(body).encode())
-    except MalformedMessage as error:
-        raise CallError(str(error), INVALID_ARGUMENT) from error
-    return message
 
 
 def in_thread(work: Callable[..., Result], *arguments: Any) -> asyncio.Future[Result]:
@@ -82,19 +80,19 @@ def in_thread(work: Callable[..., Result], *arguments: Any) -> asyncio.Future[Re
     return asyncio.wrap_future(future)
 
 
-def times_handler(client: Client | None, backup: str | None) -> Handler:
+def times_handler(client: BlockingClient | None, backup: str | None) -> Handler:
     """Return a handler that answers `maintenance/times` from `backup`, or with no samples.
 
     Raises BackupError if the backup is unusable now.
     """
 
-    def read(_request: Message) -> Message:
+    def read(_request: EmptyMessage) -> TimesResponse:
         try:
             samples = read_timeline(client, backup).samples if backup else []
-        except click.ClickException as error:
-            raise CallError(error.message) from error
+        except BackupError as error:
+            raise Error(str(error)) from error
         now = time.time()
-        return {"times": {"now": now, "samples": thin(samples, now)}}
+        return TimesResponse(times=json.dumps({"now": now, "samples": thin(samples, now)}).encode())
 
     if backup:
         read_timeline(client, backup)
@@ -108,14 +106,13 @@ class Reports:
     a `fresh` one.
     """
 
-    def __init__(self, analyze: Callable[[bytes, bool, Progress], Message]) -> None:
+    def __init__(self, analyze: Callable[[bytes, bool, Progress], Report]) -> None:
         self._analyze = analyze
         self._lock = threading.Lock()
-        self._reports: dict[bytes, asyncio.Future[Message]] = {}
+        self._reports: dict[bytes, asyncio.Future[Report]] = {}
         self._percent = 0
 
-    async def space(self, body: Message) -> Message:
-        request = decoded(SpaceRequest, body)
+    async def space(self, request: SpaceRequest) -> SpaceResponse:
         prefix, fresh = request.prefix, request.fresh
         if fresh:
             self._reports.clear()
@@ -124,18 +121,18 @@ class Reports:
         report = self._reports[prefix]
         await asyncio.wait([report], timeout=PROGRESS_SECONDS)
         if not report.done():
-            return {"percent": self._percent}
+            return SpaceResponse(0, self._percent)
         if report.exception():
             self._reports.pop(prefix, None)  # The next request tries again.
-        return {"percent": 100, "report": report.result()}
+        return SpaceResponse(0, 100, json.dumps(report.result()).encode())
 
-    def _run(self, prefix: bytes, fresh: bool) -> Message:
+    def _run(self, prefix: bytes, fresh: bool) -> Report:
         with self._lock:
             self._percent = 0
             try:
                 return self._analyze(prefix, fresh, self._advance)
-            except (SourceError, Failure, OSError) as error:
-                raise CallError(str(error)) from error
+            except (SourceError, SnapshotError, OSError) as error:
+                raise Error(str(error)) from error
 
     def _advance(self, done: int, total: int) -> None:
         self._percent = 100 * done // max(1, total)

@@ -11,15 +11,15 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from esker.backup.catalog import Catalog
+from esker.backup.destination import Directory
+from esker.backup.errors import BackupError
+from esker.backup.files import Change, Changes, new_generation, pack_changes, store_snapshot
+from esker.backup.keeper import delete_expired
+from esker.backup.rebuild import keys_at, snapshot_revisions
 from esker.bbolt.reader import BboltFile
 from esker.bbolt.writer import BboltWriter
 from esker.ctl.__main__ import run
-from esker.ctl.backup.catalog import Catalog
-from esker.ctl.backup.destination import Directory
-from esker.ctl.backup.errors import BackupError
-from esker.ctl.backup.files import Change, Changes, new_generation, pack_changes, store_snapshot
-from esker.ctl.backup.keeper import delete_expired
-from esker.ctl.backup.rebuild import keys_at, snapshot_revisions
 from esker.mvcc.revision import row_key
 from esker.node.codec.protobuf import writer
 from esker.node.storage.etcd_files.rows import EtcdKeyValue

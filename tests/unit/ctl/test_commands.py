@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import io
 import json
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from typing import Any
 
 import pytest
 
+from esker.client.errors import error_of
 from esker.ctl.__main__ import run
-from esker.ctl.client import CallError, Client
+from tests.unit.ctl.fake_cluster import respond_with
 
 HEADER = {"cluster_id": "7", "member_id": "9", "revision": "3", "raft_term": "2"}
 SHOWN_HEADER = '{"cluster_id":7,"member_id":9,"revision":3,"raft_term":2}'
@@ -25,7 +26,7 @@ class Recorder:
         self.responses: dict[str, Any] = {}
         self.calls: list[tuple[str, Mapping[str, Any]]] = []
 
-    def call(self, path: str, body: Mapping[str, Any], endpoint: str | None = None) -> Any:
+    def call(self, path: str, body: Mapping[str, Any], _endpoint: str) -> Any:
         self.calls.append((path, body))
         response = self.responses.get(path, {})
         response = response.pop(0) if isinstance(response, list) else response
@@ -33,15 +34,11 @@ class Recorder:
             raise response
         return {"header": HEADER, **response}
 
-    def stream(self, path: str, body: Mapping[str, Any], endpoint: str) -> Iterator[Any]:
-        yield self.call(path, body)
-
 
 @pytest.fixture
 def cluster(monkeypatch: pytest.MonkeyPatch) -> Recorder:
     recorder = Recorder()
-    monkeypatch.setattr(Client, "call", lambda _, *args: recorder.call(*args))
-    monkeypatch.setattr(Client, "stream", lambda _, *args: recorder.stream(*args))
+    respond_with(monkeypatch, recorder.call)
     return recorder
 
 
@@ -226,7 +223,7 @@ def test_output(
 
 
 REQUESTS = [
-    ("lease grant 9", "lease/grant", {"TTL": 9}),
+    ("lease grant 9", "lease/grant", {"TTL": "9"}),
     ("lease revoke -- -1f", "lease/revoke", {"ID": "-31"}),
     ("lease timetolive 1f --keys", "lease/timetolive", {"ID": "31", "keys": True}),
     ("user add u:p:w", "auth/user/add", {"name": "u", "password": "p:w"}),
@@ -237,11 +234,10 @@ REQUESTS = [
     ("user revoke-role u r", "auth/user/revoke", {"name": "u", "role": "r"}),
     ("role get r", "auth/role/get", {"role": "r"}),
     ("role revoke-permission r a b", "auth/role/revoke", ("r", "YQ==", "Yg==")),
-    ("member remove ffffffffffffffff", "cluster/member/remove", {"ID": str(2**64 - 1)}),
     (
         "member add a --peer-urls=http://a:1,http://b:2",
         "cluster/member/add",
-        {"peerURLs": ["http://a:1", "http://b:2"], "isLearner": False},
+        {"peerURLs": ["http://a:1", "http://b:2"]},
     ),
 ]
 
@@ -279,7 +275,8 @@ def test_ranges_of_granted_permissions(
 ) -> None:
     assert run(["role", "grant-permission", "r", *rest.split()]) == 0
     permission = {"permType": kind, "key": key, "range_end": end}
-    assert cluster.calls == [("auth/role/grant", {"name": "r", "perm": permission})]
+    sent = {name: value for name, value in permission.items() if value not in ("", "READ")}
+    assert cluster.calls == [("auth/role/grant", {"name": "r", "perm": sent})]
 
 
 REJECTED = [
@@ -309,11 +306,6 @@ REJECTED = [
     ("member add", 128, "member name not provided"),
     ("member add a b", 128, "too many arguments"),
     ("member add a", 128, "member peer urls not provided"),
-    (
-        "member remove -- -1",
-        128,
-        'bad member ID arg (strconv.ParseUint: parsing "-1": invalid syntax), expecting ID in Hex',
-    ),
     ("watch", 128, "bad number of arguments"),
     ("watch a b c", 128, "bad number of arguments"),
     ("watch a --", 128, "bad number of arguments (found separator --, but no commands)"),
@@ -357,7 +349,7 @@ def test_rejected_arguments(
 
 
 def test_auth_enable_gives_root_its_role(cluster: Recorder) -> None:
-    missing = CallError("etcdserver: root user does not have root role", 9)
+    missing = error_of(9, "etcdserver: root user does not have root role")
     cluster.responses = {"auth/enable": [missing, {}]}
     assert run(["auth", "enable"]) == 0
     assert [path for path, _ in cluster.calls] == [
@@ -387,7 +379,7 @@ def test_the_shell_completes_words(monkeypatch: pytest.MonkeyPatch, capsys: Capt
 
 
 def test_check_rejects_a_prefix_with_keys(cluster: Recorder, capsys: Captured) -> None:
-    cluster.responses = {"kv/range": {"kvs": [{"key": "YQ=="}]}}
+    cluster.responses = {"kv/range": {"count": 1}}
     assert run(["check", "perf", "--prefix=/here/"]) == 3
     assert 'prefix "/here/" has keys.' in capsys.readouterr().err
 
@@ -398,3 +390,40 @@ def test_json_output_is_valid_json(cluster: Recorder, capsys: Captured) -> None:
     response = json.loads(capsys.readouterr().out)
     assert response["member"]["ID"] == 171
     assert [one["ID"] for one in response["members"]] == [9, 171]
+
+
+NAMED = {"members": [{"ID": 0x9, "name": "n1"}, {"ID": 0xAB, "name": "db1"}, {"ID": 0xC}]}
+
+
+@pytest.mark.parametrize(
+    ("given", "member_id"),
+    [("n1", 9), ("db1", 0xAB), ("AB", 0xAB), ("c", 0xC), ("ffffffffffffffff", 2**64 - 1)],
+)
+@pytest.mark.parametrize("command", ["remove", "promote", "update --peer-urls=http://a:1"])
+def test_a_member_is_given_by_name_or_id(
+    command: str, given: str, member_id: int, cluster: Recorder
+) -> None:
+    cluster.responses = {"cluster/member/list": NAMED}
+    assert run(["member", *command.split(), given]) == 0
+    listing, (_, change) = cluster.calls
+    assert listing == ("cluster/member/list", {"linearizable": True})
+    assert change["ID"] == str(member_id)
+
+
+@pytest.mark.parametrize(
+    ("arguments", "message"),
+    [
+        (["remove", "n7"], "no member has the name or ID 'n7'; the members are 9, c, db1, n1"),
+        (["remove", ""], "no member has the name or ID ''"),
+        (["remove", "9"], "9 could mean more than one member: give its ID, 0000000000000009 or"),
+        (["replace", "c"], "no member that has started has the name or ID 'c'"),
+    ],
+)
+def test_nothing_changes_unless_exactly_one_member_matches(
+    arguments: list[str], message: str, cluster: Recorder, capsys: Captured
+) -> None:
+    members = [*NAMED["members"], {"ID": 0xD, "name": "9"}]
+    cluster.responses = {"cluster/member/list": {"members": members}}
+    assert run(["member", *arguments]) == 128
+    assert capsys.readouterr().err.startswith(f"Error: {message}")
+    assert [path for path, _ in cluster.calls] == ["cluster/member/list"]

@@ -12,9 +12,11 @@ from typing import Any
 
 import pytest
 
+from esker.client import Compacted, Settings, Unreachable
+from esker.client.probes import certificate_expiry
 from esker.ctl.__main__ import run
-from esker.ctl.client import CallError, Client, Settings, Unreachable
 from tests.cluster.certificates import Authority
+from tests.unit.ctl.fake_cluster import respond_with
 
 Captured = pytest.CaptureFixture[str]
 DOCTOR = ["doctor", "--seconds=0.1"]
@@ -32,7 +34,7 @@ class BusyMembers:
 
     def call(self, path: str, body: Mapping[str, Any], url: str = "") -> Any:
         if url == "closed":
-            raise Unreachable([url])
+            raise Unreachable({url: "closed"})
         if path == "cluster/member/list":
             return {"members": [{"clientURLs": urls} for urls in self.urls]}
         newest = self.revision = self.revision + self.writes
@@ -41,13 +43,13 @@ class BusyMembers:
             return {**header, "leader": 1, "dbSize": 300, "dbSizeInUse": 100}
         requested = int(body.get("revision", 0))
         if 0 < requested <= self.compacted:
-            raise CallError("etcdserver: mvcc: required revision has been compacted")
+            raise Compacted("etcdserver: mvcc: required revision has been compacted")
         revision = requested or newest
         named = {"hash_revision": revision} if self.is_esker else {}
         value = 2 * revision + (url == self.damaged)
         return {**header, **named, "hash": value, "compact_revision": self.compacted}
 
-    def get_page(self, _path: str, _url: str) -> bytes:
+    def read_page(self, *_: object) -> bytes:
         own = b"esker_auto_compaction_enabled 1\n" if self.is_esker else b""
         return own + b"etcd_server_quota_backend_bytes %d" % self.quota
 
@@ -55,8 +57,8 @@ class BusyMembers:
 @pytest.fixture
 def members(monkeypatch: pytest.MonkeyPatch) -> BusyMembers:
     members = BusyMembers()
-    monkeypatch.setattr(Client, "call", members.call)
-    monkeypatch.setattr(Client, "get_page", members.get_page)
+    respond_with(monkeypatch, members.call)
+    monkeypatch.setattr("esker.doctor.survey.read_page", members.read_page)
     return members
 
 
@@ -112,7 +114,7 @@ def test_each_full_prefix_is_reported_once_by_its_tighter_limit(
             (r"/\"odd\"\\", "bytes", 990_000, "1e+06"),
         ]
     )
-    monkeypatch.setattr(Client, "get_page", lambda *_: page.encode())
+    monkeypatch.setattr("esker.doctor.survey.read_page", lambda *_: page.encode())
     assert run(DOCTOR) == 1
     lines = capsys.readouterr().out.splitlines()
     assert [line.split(". ")[0] for line in lines if line.endswith("[prefix-quota]")] == [
@@ -132,7 +134,7 @@ def test_a_member_behind_a_tunnel_is_checked_through_the_endpoint(
 def test_checks_that_need_the_metrics_are_reported_as_skipped(
     members: BusyMembers, monkeypatch: pytest.MonkeyPatch, capsys: Captured
 ) -> None:
-    monkeypatch.setattr(Client, "get_page", lambda *_: members.call("", {}, "closed"))
+    monkeypatch.setattr("esker.doctor.survey.read_page", lambda *_: members.call("", {}, "closed"))
     assert run(DOCTOR) == 0
     assert (
         "skipped  a, b, c: the quota and fsync latency, because /metrics" in capsys.readouterr().out
@@ -147,7 +149,7 @@ def test_the_expiry_is_read_from_a_port_that_rejects_the_handshake(tmp_path: Pat
     with socket.create_server(("127.0.0.1", 0)) as server, ThreadPoolExecutor() as pool:
         server.settimeout(30)
         served = pool.submit(lambda: context.wrap_socket(server.accept()[0], server_side=True))
-        end = Client(Settings()).certificate_expiry(f"https://127.0.0.1:{server.getsockname()[1]}")
+        end = certificate_expiry(Settings(), f"https://127.0.0.1:{server.getsockname()[1]}")
     assert isinstance(served.exception(), ssl.SSLError)
     assert end is not None
     assert end < time.time()

@@ -3,7 +3,7 @@ from datetime import UTC, datetime
 
 import pytest
 
-from esker.ctl.moments import parse_moment, show_time
+from esker.backup.moments import parse_moment, show_time
 
 NOW = datetime(2026, 10, 26, 1, 0, tzinfo=UTC)
 

@@ -5,16 +5,19 @@ from __future__ import annotations
 import click
 import pytest
 
+from esker.client import KeyValue
 from esker.ctl.__main__ import run
-from esker.ctl.options import BAD_ARGUMENTS, Command, Duration, _plain_booleans, setting
+from esker.ctl.options import BAD_ARGUMENTS, Duration, setting
 from esker.ctl.output import (
+    as_json,
     field_lines,
     human_seconds,
-    quoted,
     render_table,
-    with_numbers,
 )
+from esker.ctl.parsing import Command, plain_booleans
+from esker.node.api.messages import AlarmMember, AlarmType, RangeResponse, ResponseHeader
 from esker.node.runtime.sizes import human_bytes
+from esker.objects.quoting import quoted
 
 QUOTED = [
     (b"plain", '"plain"'),
@@ -79,19 +82,13 @@ def test_fields() -> None:
     ]
 
 
-def test_numeric_strings_become_json_numbers() -> None:
-    response = {
-        "header": {"revision": "7", "member_id": "18446744073709551615"},
-        "version": "3.6.6",
-        "kvs": [{"version": "2", "key": "MTI=", "value": "MTI="}],
-        "alarms": [{"memberID": "5", "alarm": "NOSPACE"}],
+def test_json_has_numbers_and_base64() -> None:
+    header = ResponseHeader(member_id=2**64 - 1, revision=7)
+    assert as_json(RangeResponse(7, [KeyValue(b"12", version=2)], header=header)) == {
+        "header": {"member_id": 18446744073709551615, "revision": 7},
+        "kvs": [{"key": "MTI=", "version": 2}],
     }
-    assert with_numbers(response) == {
-        "header": {"revision": 7, "member_id": 18446744073709551615},
-        "version": "3.6.6",
-        "kvs": [{"version": 2, "key": "MTI=", "value": "MTI="}],
-        "alarms": [{"memberID": 5, "alarm": 1}],
-    }
+    assert as_json(AlarmMember(5, AlarmType.NOSPACE)) == {"memberID": 5, "alarm": 1}
 
 
 # Options
@@ -123,7 +120,7 @@ def test_boolean_flags_with_a_value() -> None:
     flags = {"--prefix": [], "--hex": [], "--ask": ["--no-ask"]}
     given = ["--prefix=true", "--hex=false", "--ask=0", "--limit=1", "x", "--", "--prefix=true"]
     plain = ["--prefix", "--no-ask", "--limit=1", "x", "--", "--prefix=true"]
-    assert _plain_booleans(given, flags) == plain
+    assert plain_booleans(given, flags) == plain
 
 
 UNUSABLE = [

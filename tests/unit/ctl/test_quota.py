@@ -7,9 +7,10 @@ from typing import Any
 
 import pytest
 
+from esker.client.errors import error_of
 from esker.ctl.__main__ import run
-from esker.ctl.client import CallError, Client
-from esker.ctl.quota import parse_size
+from esker.ctl.commands.quota import parse_size
+from tests.unit.ctl.fake_cluster import respond_with
 
 Captured = pytest.CaptureFixture[str]
 HEADER = {"cluster_id": "7", "member_id": "9", "revision": "3", "raft_term": "2"}
@@ -20,7 +21,7 @@ def requests(monkeypatch: pytest.MonkeyPatch) -> list[Mapping[str, Any]]:
     """Record the requests. The response echoes the requested quota, or reports the flag's."""
     bodies: list[Mapping[str, Any]] = []
 
-    def call(_: Client, path: str, body: Mapping[str, Any]) -> Any:
+    def call(path: str, body: Mapping[str, Any], _endpoint: str) -> Any:
         if path == "maintenance/quota/prefix" and not body:
             return {"header": HEADER}
         assert path == "maintenance/quota"
@@ -28,7 +29,7 @@ def requests(monkeypatch: pytest.MonkeyPatch) -> list[Mapping[str, Any]]:
         replicated = {"replicated": True} if "quota" in body else {}
         return {"header": HEADER, "quota": body.get("quota", "2147483648"), **replicated}
 
-    monkeypatch.setattr(Client, "call", call)
+    respond_with(monkeypatch, call)
     return bodies
 
 
@@ -120,7 +121,7 @@ def test_bad_input_is_rejected_before_anything_changes(
 
 
 def test_a_member_without_a_quota(monkeypatch: pytest.MonkeyPatch, capsys: Captured) -> None:
-    monkeypatch.setattr(Client, "call", lambda *_: {"quota": "9223372036854775807"})
+    respond_with(monkeypatch, lambda *_: {"quota": "9223372036854775807"})
     assert run(["quota"]) == 0
     line = "no quota, from this member's --quota-backend-bytes\n"
     assert capsys.readouterr().out == line
@@ -128,9 +129,9 @@ def test_a_member_without_a_quota(monkeypatch: pytest.MonkeyPatch, capsys: Captu
 
 def test_etcd_lacks_the_quota_rpc(monkeypatch: pytest.MonkeyPatch, capsys: Captured) -> None:
     def call(*_: object) -> Any:
-        raise CallError("unknown method Quota", 12)
+        raise error_of(12, "unknown method Quota")
 
-    monkeypatch.setattr(Client, "call", call)
+    respond_with(monkeypatch, call)
     assert run(["quota", "4GB"]) == 1
     assert "restart each member with --quota-backend-bytes" in capsys.readouterr().err
 
@@ -163,8 +164,8 @@ def test_a_rejected_put_is_explained(
     text = "etcdserver: mvcc: database space exceeded"
 
     def call(*_: object) -> Any:
-        raise CallError(text, 8, facts)
+        raise error_of(8, text, facts)
 
-    monkeypatch.setattr(Client, "call", call)
+    respond_with(monkeypatch, call)
     assert run(["put", "a", "b"]) == 1
     assert capsys.readouterr().err == f"Error: {text}\n{sentence}\n"

@@ -11,14 +11,13 @@ from typing import Any
 
 import pytest
 
-from esker.ctl import space_source
 from esker.ctl.__main__ import run
-from esker.ctl.client import Client
 from tests.cluster.space_stories import STORIES
 from tests.cluster.space_stories.held_out import HELD_OUT
 from tests.cluster.space_stories.story import Story as Planted
 from tests.etcd_snapshots import unpack
 from tests.unit.analyzer.story import Story
+from tests.unit.ctl.fake_cluster import respond_with
 
 
 @pytest.mark.parametrize(
@@ -211,7 +210,7 @@ def test_a_report_in_a_progress_response_is_ignored(
     report = {"first_revision": 1, "last_revision": 1, "findings": []}
     requested = threading.Event()
 
-    def call(_: Client, path: str, body: dict[str, Any], _endpoint: str | None = None) -> Any:
+    def call(path: str, body: Any, _endpoint: str) -> Any:
         if path == "maintenance/times":
             return {"times": {"now": 0, "samples": []}}
         if body.get("progress"):
@@ -219,8 +218,8 @@ def test_a_report_in_a_progress_response_is_ignored(
         assert requested.wait(20)
         return {"percent": 100, "report": {**report, "fresh": body.get("fresh")}}
 
-    monkeypatch.setattr(Client, "call", call)
-    monkeypatch.setattr(space_source, "show_progress", lambda: True)
+    respond_with(monkeypatch, call)
+    monkeypatch.setattr("esker.ctl.progress._Terminal.shows_progress", True)
     assert run(["space", "-w", "json"]) == 0
     assert json.loads(capsys.readouterr().out) == {**report, "fresh": True}
 

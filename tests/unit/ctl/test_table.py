@@ -38,7 +38,9 @@ def command_named(name: str) -> click.Command:
     command: click.Command = cli
     for word in name.split():
         assert isinstance(command, click.Group)
-        command = command.commands[word]
+        found = command.get_command(click.Context(command), word)
+        assert found is not None and word in command.list_commands(click.Context(command))
+        command = found
     return command
 
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from esker.ctl.space_source import add_times
-from esker.ctl.space_view import finding_lines
-from esker.ctl.times import UnknownTime, resolve
+from esker.analyzer.cluster import add_times
+from esker.backup.times import UnknownTime, resolve
+from esker.ctl.views.space import finding_lines
 from esker.node.api.timeline import Timeline
 
 TIMELINE = Timeline([(1000, 5), (1001, 9), (1400, 9), (1401, 10), (1900, 50), (1901, 51)])

@@ -2,20 +2,22 @@
 
 from __future__ import annotations
 
-import base64
 from typing import Any
 
 import click
 import pytest
 
-from esker.ctl.kv import prefix_end
+from esker.ctl.commands.kv import parse_request, txn
 from esker.ctl.options import Failure
-from esker.ctl.txn import parse_compare, parse_request, txn, unquote
-
-
-def b64(text: bytes) -> str:
-    return base64.b64encode(text).decode()
-
+from esker.ctl.txn_syntax import parse_compare, unquote
+from esker.node.api.messages import (
+    Compare,
+    CompareResult,
+    CompareTarget,
+    DeleteRangeRequest,
+    PutRequest,
+    RangeRequest,
+)
 
 UNQUOTED = [
     ("plain", b"plain"),
@@ -33,8 +35,8 @@ def test_unquote(text: str, data: bytes) -> None:
 
 
 COMPARES: list[tuple[str, dict[str, Any]]] = [
-    ('value("k") = "v"', {"target": "VALUE", "result": "EQUAL", "value": b64(b"v")}),
-    ('val("k") != "a\\"b"', {"target": "VALUE", "result": "NOT_EQUAL", "value": b64(b'a"b')}),
+    ('value("k") = "v"', {"target": "VALUE", "result": "EQUAL", "value": b"v"}),
+    ('val("k") != "a\\"b"', {"target": "VALUE", "result": "NOT_EQUAL", "value": b'a"b'}),
     ('mod("k") > "0"', {"target": "MOD", "result": "GREATER", "mod_revision": 0}),
     ('m("k") < "7"', {"target": "MOD", "result": "LESS", "mod_revision": 7}),
     ('create("k") = "1"', {"target": "CREATE", "result": "EQUAL", "create_revision": 1}),
@@ -46,7 +48,11 @@ COMPARES: list[tuple[str, dict[str, Any]]] = [
 
 @pytest.mark.parametrize(("line", "expected"), COMPARES)
 def test_compare(line: str, expected: dict[str, Any]) -> None:
-    assert parse_compare(line) == {"key": b64(b"k"), **expected}
+    named = {
+        "target": CompareTarget[expected["target"]],
+        "result": CompareResult[expected["result"]],
+    }
+    assert parse_compare(line) == Compare(key=b"k", **(expected | named))
 
 
 BAD = [
@@ -64,35 +70,18 @@ def test_bad_compare(line: str, message: str) -> None:
     assert (caught.value.message, caught.value.exit_code) == (message, 3)
 
 
-def request(line: str) -> dict[str, Any]:
+def request(line: str) -> object:
     with click.Context(txn):
         return parse_request(line)
 
 
 def test_requests() -> None:
-    put = request("put \"my key\" 'a b' --lease=1f")["request_put"]
-    assert (put["key"], put["value"], put["lease"]) == (b64(b"my key"), b64(b"a b"), 31)
-    get = request("get k --prefix --limit 3")["request_range"]
-    assert (get["key"], get["range_end"], get["limit"]) == (b64(b"k"), b64(b"l"), 3)
-    delete = request("del a b --range --prev-kv")["request_delete_range"]
-    assert delete == {"key": b64(b"a"), "range_end": b64(b"b"), "prev_kv": True}
+    assert request("put \"my key\" 'a b' --lease=1f") == PutRequest(b"my key", b"a b", 31)
+    assert request("get k --prefix --limit 3") == RangeRequest(b"k", b"l", limit=3)
+    assert request("del a b --range --prev-kv") == DeleteRangeRequest(b"a", b"b", prev_kv=True)
 
 
 @pytest.mark.parametrize("line", ["", "touch k", "put", "put k", "get", "del a b c"])
 def test_bad_requests(line: str) -> None:
     with pytest.raises(Failure):
         request(line)
-
-
-PREFIXES = [
-    (b"a", b"b"),
-    (b"a\xff", b"b"),
-    (b"a\xff\xfe", b"a\xff\xff"),
-    (b"\xff\xff", b"\0"),
-    (b"", b"\0"),
-]
-
-
-@pytest.mark.parametrize(("prefix", "end"), PREFIXES)
-def test_prefix_end(prefix: bytes, end: bytes) -> None:
-    assert prefix_end(prefix) == end

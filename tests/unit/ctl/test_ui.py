@@ -5,26 +5,28 @@ from __future__ import annotations
 import json
 import re
 import socket
+from base64 import b64decode
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, closing
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 
 import aiohttp
 import pytest
 from yarl import URL
 
+from esker.client import PermissionDenied, Unimplemented, connect_blocking, rpcs
 from esker.ctl.__main__ import run
-from esker.ctl.client import Settings, b64, unb64
-from esker.ctl.errors import UNIMPLEMENTED, CallError
 from esker.ctl.options import Failure
+from esker.ctl.output import b64
 from esker.ctl.ui.cluster import ClusterSource
 from esker.ctl.ui.page import page_of
 from esker.ctl.ui.server import serving
 from esker.ctl.ui.snapshot import SnapshotSource
+from esker.node.api.messages import MemberRequest
 from esker.node.storage.etcd_files.convert import to_esker
 from tests.etcd_snapshots import unpack
+from tests.unit.ctl.fake_cluster import respond_with
 
 ALL = {"key": b64(b"\0"), "range_end": b64(b"\0")}
 
@@ -133,7 +135,7 @@ async def test_keys_history_and_space_in_both_formats(converted: bool, tmp_path:
         while "report" not in space:
             _, space = await browser.call("maintenance/space", {"prefix": b64(b"/mixed/")})
         assert space["report"]["tree"]["prefix"].startswith("/mixed/")
-        assert any(unb64(kv["key"]).startswith(b"/mixed/") for kv in now["kvs"])
+        assert any(b64decode(kv["key"]).startswith(b"/mixed/") for kv in now["kvs"])
     assert path.read_bytes() == before
 
 
@@ -170,17 +172,16 @@ def test_the_page_embeds_only_the_report(
     assert "<img" not in page_of(report, hostile)
 
 
-async def test_a_member_that_denies_access_is_not_unreachable(tmp_path: Path) -> None:
-    def call(path: str, _body: object, _endpoint: str = "") -> Any:
+async def test_a_member_that_denies_access_is_not_unreachable(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def call(path: str, _body: object, _endpoint: str) -> Any:
         if path == "maintenance/status":
-            raise CallError("etcdserver: permission denied", 7)
+            raise PermissionDenied("etcdserver: permission denied")
         if path == "maintenance/quota":
-            raise CallError("unknown method", UNIMPLEMENTED)
+            raise Unimplemented("unknown method")
         return {"members": [{"ID": "1", "clientURLs": ["http://a:2379"]}]}
 
-    client: Any = SimpleNamespace(call=call, settings=Settings(), with_settings=lambda **_: client)
-    with pytest.raises(CallError) as raised:
-        await ClusterSource(client, str(tmp_path)).handlers["maintenance/member/status"](
-            {"ID": "1"}
-        )
-    assert (raised.value.message, raised.value.code) == ("etcdserver: permission denied", 7)
+    respond_with(monkeypatch, call)
+    with connect_blocking() as client, pytest.raises(PermissionDenied):
+        await ClusterSource(client, str(tmp_path)).handlers[rpcs.MEMBER_STATUS](MemberRequest(1))

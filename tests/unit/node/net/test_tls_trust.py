@@ -24,7 +24,8 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 from cryptography.x509.oid import ExtendedKeyUsageOID as Eku
 
-from esker.ctl.tls import Files, make_context
+from esker.client import Settings
+from esker.client.tls import make_context
 from esker.node.config.settings import NodeConfig
 from esker.node.net.tls import Tls, client_listener, peer_dialer, peer_listener
 from esker.node.net.tls_listener import listen_tls
@@ -273,7 +274,7 @@ async def accepting_roles(directory: Path, config: NodeConfig, chain: str) -> tu
             accepted[role], _ = await asyncio.to_thread(connect, port, client)
     dialer = peer_dialer(config)
     assert dialer is not None
-    ctl = make_context(Files(ca=config.trusted_ca_file), skip_verify=False)
+    ctl = make_context(Settings(cacert=config.trusted_ca_file), "h2")
     context = presenter(directory, chain, server=True)
     loop = asyncio.get_running_loop()
     async with await loop.create_server(Greeter, "127.0.0.1", 0, ssl=context) as server:

@@ -1,0 +1,287 @@
+"""What a backup can restore, judging by the names of its files."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+from dataclasses import dataclass, replace
+from itertools import pairwise
+from typing import NamedTuple, Self
+
+from esker.backup.destination import Destination, open_destination
+from esker.backup.errors import BackupError, BadBackupFile
+from esker.backup.files import (
+    CHANGES,
+    SNAPSHOTS,
+    File,
+    cluster_of,
+    fetch_changes,
+    list_files,
+    list_generations,
+    parse_name,
+    unpack_changes,
+)
+from esker.backup.moments import Moment, show_time
+
+HOLE_SECONDS = 30
+"""With no file for longer than this, the backup does not know when its revisions were written."""
+
+
+class Span(NamedTuple):
+    """The revisions [first, last] can all be restored. `start` and `end` are Unix seconds."""
+
+    first: int
+    last: int
+    start: float
+    end: float
+
+
+@dataclass(frozen=True)
+class Generation:
+    """One history of one cluster. Both lists are sorted by revision."""
+
+    name: str
+    snapshots: list[File]
+    changes: list[File]
+
+    @property
+    def cluster_id(self) -> int:
+        return cluster_of(self.name)
+
+    @property
+    def extent(self) -> Span:
+        """What the files cover from the first to the last, ignoring any gaps."""
+        return _extent(self.snapshots + self.changes)
+
+    def without(self, names: Collection[str]) -> Self:
+        return replace(
+            self,
+            snapshots=[file for file in self.snapshots if file.name not in names],
+            changes=[file for file in self.changes if file.name not in names],
+        )
+
+    def chain(self, start: int, stop: int | None = None) -> list[File]:
+        """Return the change files from revision `start` to `stop`, or to the first gap."""
+        chain, reached = [], start
+        for file in self.changes:
+            if file.after > reached or (stop is not None and reached >= stop):
+                break
+            if file.last > reached:
+                chain.append(file)
+                reached = file.last
+        return chain
+
+    def plan(self, revision: int) -> tuple[File, list[File]] | None:
+        """Return the snapshot and the change files that restore `revision`, if there are any."""
+        for snapshot in reversed(self.snapshots):
+            if snapshot.last <= revision:
+                chain = self.chain(snapshot.last, revision)
+                # An older snapshot would run into the same gap.
+                return (snapshot, chain) if [snapshot, *chain][-1].last >= revision else None
+        return None
+
+    def spans(self) -> list[Span]:
+        """Return what can be restored, oldest first."""
+        spans: list[Span] = []
+        for snapshot in self.snapshots:
+            if not spans or snapshot.last > spans[-1].last:
+                first, last = snapshot.last, [snapshot, *self.chain(snapshot.last)][-1].last
+                inside = [file for file in self.changes if first <= file.last <= last]
+                spans.append(_extent(inside or [snapshot])._replace(first=first))
+        return spans
+
+    def missing_snapshots(self, named: Iterable[str]) -> list[str]:
+        """Return those of the `named` snapshots that are gone although they have not expired."""
+        start = self.extent.start
+        files = filter(None, map(parse_name, named))
+        return sorted(f.name for f in files if f not in self.snapshots and f.time >= start)
+
+    def time_of(self, revision: int) -> float:
+        """Return when `revision` was backed up."""
+        return min(file.time for file in self.snapshots + self.changes if file.last >= revision)
+
+
+def _extent(files: list[File]) -> Span:
+    times = [file.time for file in files]
+    first, last = min(file.after for file in files), max(file.last for file in files)
+    return Span(first, last, min(times), max(times))
+
+
+class Point(NamedTuple):
+    """A state of a cluster."""
+
+    generation: Generation
+    revision: int
+
+    def __str__(self) -> str:
+        return f"revision {self.revision} ({show_time(self.generation.time_of(self.revision))})"
+
+
+def latest_point(generations: list[Generation]) -> Point:
+    """Return the end of the backup, even if it cannot be restored. That must not pass unnoticed."""
+    return Point(generations[-1], generations[-1].extent.last)
+
+
+@dataclass(frozen=True)
+class Catalog:
+    """A listing of a destination. `generations` is not empty, and sorted by the time they end.
+
+    `highest` is the highest revision in the destination, also in generations that were left out.
+    """
+
+    destination: Destination
+    generations: list[Generation]
+    highest: int
+
+    @classmethod
+    def read(cls, url: str, generation: str = "") -> Self:
+        """List a destination, keeping only `generation` if given. Raises BackupError if empty."""
+        destination, found = open_destination(url), []
+        for name in list_generations(destination):
+            # In this order, so that a snapshot that a listed change file names is listed too.
+            changes = _list_changes(destination, name)
+            snapshots = sorted(list_files(destination, name, SNAPSHOTS))
+            if snapshots or changes:
+                found.append(Generation(name, snapshots, changes))
+        generations = [each for each in found if generation in ("", each.name)]
+        if generation and not generations:
+            raise BackupError(f"{url} has no generation {generation}: see `eskerctl backup list`")
+        if not generations:
+            raise BackupError(f"{url} has no backup: name the destination of `eskerctl backup run`")
+        highest = max(each.extent.last for each in found)
+        return cls(destination, sorted(generations, key=lambda each: each.extent.end), highest)
+
+    def times(self, cluster_id: int | None = None) -> list[tuple[float, int]]:
+        """Return (Unix seconds, revision at that time) for the newest generation, ascending."""
+        newest = self._of_cluster(cluster_id)[-1]
+        return sorted((file.time, file.last) for file in newest.changes if not file.late)
+
+    def locate(self, moment: Moment | None, cluster_id: int | None = None) -> Point:
+        """Return the state at `moment`, or the latest one. It never includes a later write.
+
+        Raises BackupError if the moment is outside the backup, is ambiguous, or cannot be
+        restored because a file is missing.
+        """
+        generations = self._of_cluster(cluster_id)
+        if moment is None:
+            point = latest_point(generations)
+        elif isinstance(moment, int):
+            found = [
+                each for each in generations if each.extent.first <= moment <= each.extent.last
+            ]
+            point = self._choose(f"revision {moment}", [Point(each, moment) for each in found])
+        else:
+            at = moment.timestamp()
+            found = [each for each in generations if each.extent.start <= at <= each.extent.end]
+            point = self._choose(show_time(at), [_at_time(each, at) for each in found])
+            self._check_nothing_missing_after(point, at)
+        if point.generation.plan(point.revision) is None:
+            raise self.unrestorable(point, self._cause(point))
+        return point
+
+    def unrestorable(self, point: Point, cause: str) -> BackupError:
+        """Return the error for a point whose generation lacks a file, with the alternatives."""
+        spans = point.generation.spans()
+        before = [Point(point.generation, s.last) for s in spans if s.last < point.revision]
+        before = before or [
+            Point(each, span.last)
+            for each in self.generations
+            if each.name < point.generation.name
+            for span in each.spans()
+        ]
+        after = [Point(point.generation, s.first) for s in spans if s.first > point.revision]
+        message = f"revision {point.revision} cannot be restored: {cause}."
+        if before:
+            message += f" The latest point before it that can be restored is {before[-1]}."
+        if after:
+            message += f" The next one is {after[0]}."
+        return BackupError(message if before or after else f"{message} No other point can either.")
+
+    def describe_gap(self, generation: Generation, reached: int) -> str:
+        """Name the missing file that should follow revision `reached`."""
+        following = next((file for file in generation.changes if file.after > reached), None)
+        if following is None:
+            return f"the changes after revision {reached} are missing"
+        try:
+            name = unpack_changes(following, fetch_changes(self.destination, following)).previous
+        except BadBackupFile as error:
+            return f"the changes after revision {reached} are missing, and {error}"
+        return f"{name} is missing (the gap is from revision {reached + 1} to {following.after})"
+
+    def _check_nothing_missing_after(self, point: Point, at: float) -> None:
+        """A file that is missing right after `point` may have been written before `at`."""
+        generation, revision = point
+        continued = generation.chain(revision, revision + 1)
+        idle = any(file.last == revision and file.time >= at for file in generation.changes)
+        if not continued and not idle and any(f.after > revision for f in generation.changes):
+            raise BackupError(
+                f"{self.describe_gap(generation, revision)}, so the state at {show_time(at)} is"
+                f" unknown. The last known one before it is {point}"
+            )
+
+    def _cause(self, point: Point) -> str:
+        generation = point.generation
+        if earlier := [span for span in generation.spans() if span.first <= point.revision]:
+            return self.describe_gap(generation, earlier[-1].last)
+        # The files after a snapshot name it, once its upload has finished.
+        named = (
+            unpack_changes(file, fetch_changes(self.destination, file)).snapshot
+            for file in generation.changes
+            if file.last >= point.revision
+        )
+        if missing := generation.missing_snapshots([next(filter(None, named), "")]):
+            return f"{missing[0]} is missing"
+        return f"{generation.name} has no snapshot from before it"
+
+    def _of_cluster(self, cluster_id: int | None) -> list[Generation]:
+        found = [each for each in self.generations if cluster_id in (None, each.cluster_id)]
+        if not found:
+            raise BackupError(
+                f"{self.destination.url} has no backup of cluster {cluster_id:x}. Check"
+                " --endpoints. If this cluster was restored from the backup, `undo` can read it"
+                f" with --generation {self.generations[-1].name}"
+            )
+        return found
+
+    def _choose(self, what: str, points: list[Point]) -> Point:
+        if not points:
+            covered = "; ".join(
+                f"{show_time(span.start)} to {show_time(span.end)}"
+                f" (revisions {span.first} to {span.last})"
+                for each in self.generations[-3:]
+                for span in each.spans()
+            )
+            raise BackupError(f"{what} is outside the backup, which covers {covered or 'nothing'}")
+        newest = points[-1].generation
+        for other, _ in points[:-1]:
+            # Two processes that watched one cluster at the same time saw the same history.
+            if other.cluster_id != newest.cluster_id or other.extent.end < newest.extent.start:
+                names = " and ".join(each.generation.name for each in points)
+                raise BackupError(f"{what} is ambiguous: it is in {names}. Add --generation")
+        return ([each for each in points if each.generation.plan(each.revision)] or points)[-1]
+
+
+def _list_changes(destination: Destination, generation: str) -> list[File]:
+    files = sorted(list_files(destination, generation, CHANGES))
+    if any(one.last < other.after for one, other in pairwise(files)):
+        # A directory listing can miss a file that is added meanwhile, yet include the next one.
+        last = max(file.last for file in files)
+        files = sorted(f for f in list_files(destination, generation, CHANGES) if f.last <= last)
+    return files
+
+
+def _at_time(generation: Generation, at: float) -> Point:
+    files = [file for file in generation.changes if not file.late] or generation.snapshots
+    before = max((file for file in files if file.time <= at), key=_by_time, default=None)
+    after = min((file for file in files if file.time > at), key=_by_time, default=None)
+    next_revision = after.last if after else generation.extent.last
+    if before is None or (at - before.time > HOLE_SECONDS and next_revision != before.last):
+        since = Point(generation, before.last if before else generation.extent.first)
+        raise BackupError(
+            f"the backup was not up to date at {show_time(at)}. Choose a revision between"
+            f" {since} and {Point(generation, next_revision)}"
+        )
+    return Point(generation, before.last)
+
+
+def _by_time(file: File) -> float:
+    return file.time

@@ -1,0 +1,23 @@
+"""The errors of a backup. eskerctl prints their message and exits with status 1."""
+
+from __future__ import annotations
+
+
+class BackupError(Exception):
+    """The backup cannot do what was asked. The message is one line."""
+
+
+class DestinationError(BackupError):
+    """The destination is unreachable or full, or it denies access."""
+
+
+class BadBackupFile(BackupError):
+    """The file `name` is missing or does not match its checksum."""
+
+    def __init__(self, name: str, problem: str) -> None:
+        super().__init__(f"{name} {problem}")
+        self.name = name
+
+
+class UnknownTime(BackupError):
+    """A time cannot be translated into a revision. The message says what to do instead."""

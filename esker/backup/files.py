@@ -1,0 +1,181 @@
+"""The names and contents of a backup's files.
+
+    GENERATION/snapshots/TIME_REVISION_CHECKSUM.db.zst     a snapshot in etcd's format
+    GENERATION/changes/TIME_AFTER-LAST_CHECKSUM.zst        a `Changes` in MessagePack
+
+GENERATION is TIME_CLUSTERID_RANDOM. Times are UTC. CHECKSUM is the start of the SHA-256 of the
+compressed file. A change file holds the revisions (AFTER, LAST], all committed before its TIME.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import re
+import secrets
+import tempfile
+from collections.abc import Iterator
+from datetime import UTC, datetime
+from io import BytesIO
+from typing import IO, NamedTuple
+
+import msgspec
+import zstandard
+
+from esker.backup.destination import Destination
+from esker.backup.errors import BackupError, BadBackupFile
+
+FORMAT = 1
+SNAPSHOTS, CHANGES = "snapshots", "changes"
+_CHECKSUM_DIGITS = 16
+
+_TIME = r"\d{8}T\d{6}\.\d{3}Z"
+_GENERATION = re.compile(rf"{_TIME}_([0-9a-f]+)_[0-9a-f]{{4}}")
+_NAME = re.compile(
+    rf"{_GENERATION.pattern}/(?:{SNAPSHOTS}|{CHANGES})/(?P<time>{_TIME})"
+    rf"_(?:(?P<after>\d+)-)?(?P<last>\d+)(?P<late>_late)?_[0-9a-f]{{{_CHECKSUM_DIGITS}}}(\.db)?\.zst"
+)
+
+
+class Change(msgspec.Struct, array_like=True, gc=False):
+    """A put, whose `message` is the serialized mvccpb.KeyValue, or a delete, which has none."""
+
+    revision: int
+    key: bytes
+    lease: int = 0
+    message: bytes = b""
+
+
+class Changes(msgspec.Struct, kw_only=True):
+    """The contents of a change file.
+
+    - `after`, `last`: the revisions covered, (after, last]. Equal if the cluster was idle.
+    - `changes`: in the order of the watch.
+    - `ttls`: the granted TTL, in seconds, of each lease that appears for the first time.
+    - `compacted`, `term`: the cluster's compaction revision and Raft term.
+    - `anchor`: a digest of the changes of revision `last`, if known. It identifies the history.
+    - `previous`, `snapshot`: the writer's previous change file and the newest snapshot, so that
+      a missing file can be named.
+    """
+
+    format: int = FORMAT
+    after: int
+    last: int
+    changes: list[Change] = []
+    ttls: dict[int, int] = {}
+    compacted: int = 0
+    term: int = 0
+    anchor: bytes | None = None
+    previous: str = ""
+    snapshot: str = ""
+
+
+class File(NamedTuple):
+    """What a file's name says. A snapshot's `after` equals its `last`.
+
+    `time` is in Unix seconds. Unless the file is `late`, `last` was the cluster's revision at that
+    time, or about a second before.
+    """
+
+    after: int
+    last: int
+    time: float
+    late: bool
+    name: str
+
+
+def parse_name(name: str) -> File | None:
+    """Return None for a file that does not belong to a backup."""
+    found = _NAME.fullmatch(name)
+    if found is None:
+        return None
+    time, last = datetime.fromisoformat(found["time"]).timestamp(), int(found["last"])
+    return File(int(found["after"] or last), last, time, bool(found["late"]), name)
+
+
+def list_files(destination: Destination, generation: str, kind: str) -> Iterator[File]:
+    """Yield a generation's SNAPSHOTS or CHANGES, in any order."""
+    return filter(None, map(parse_name, destination.names(f"{generation}/{kind}")))
+
+
+def list_generations(destination: Destination) -> list[str]:
+    """Return the names of the generations, oldest first."""
+    return sorted(filter(_GENERATION.fullmatch, destination.folders()))
+
+
+def new_generation(cluster_id: int, now: float) -> str:
+    return f"{_stamp(now)}_{cluster_id:x}_{secrets.token_hex(2)}"
+
+
+def cluster_of(generation: str) -> int:
+    return int(generation.split("_")[1], 16)
+
+
+def pack_changes(generation: str, changes: Changes, now: float, *, late: bool) -> tuple[str, bytes]:
+    """Return the name and contents of a change file."""
+    data = zstandard.compress(msgspec.msgpack.encode(changes))
+    covers = f"{changes.after}-{changes.last}{'_late' if late else ''}"
+    return f"{generation}/{CHANGES}/{_stamp(now)}_{covers}_{_checksum(BytesIO(data))}.zst", data
+
+
+def fetch_changes(destination: Destination, file: File) -> bytes:
+    """Download and verify a change file, for `unpack_changes`. Raises BadBackupFile."""
+    data = BytesIO()
+    _fetch(destination, file, data)
+    return data.getvalue()
+
+
+def unpack_changes(file: File, data: bytes) -> Changes:
+    """Raises BadBackupFile if the file was renamed, and BackupError if its format is newer."""
+    try:
+        changes = msgspec.msgpack.decode(zstandard.decompress(data), type=Changes)
+    except (zstandard.ZstdError, msgspec.DecodeError) as error:
+        raise BadBackupFile(file.name, f"cannot be decoded: {error}") from error
+    if changes.format > FORMAT:
+        raise BackupError(f"{file.name} was written by a newer release: upgrade eskerctl")
+    if (changes.after, changes.last) != (file.after, file.last):
+        raise BadBackupFile(file.name, "has other revisions than its name says")
+    return changes
+
+
+def store_snapshot(
+    destination: Destination, generation: str, source: IO[bytes], revision: int, now: float
+) -> File:
+    """Compress and upload the snapshot in `source`."""
+    with tempfile.TemporaryFile() as compressed:
+        source.seek(0)
+        zstandard.ZstdCompressor().copy_stream(source, compressed)
+        name = f"{generation}/{SNAPSHOTS}/{_stamp(now)}_{revision}_{_checksum(compressed)}.db.zst"
+        compressed.seek(0)
+        destination.write(name, compressed)
+    return File(revision, revision, now, False, name)
+
+
+def fetch_snapshot(destination: Destination, file: File, target: IO[bytes] | None) -> None:
+    """Download and verify a snapshot, and decompress it into `target`. Raises BadBackupFile."""
+    with tempfile.TemporaryFile() as compressed:
+        _fetch(destination, file, compressed)
+        if target is not None:
+            compressed.seek(0)
+            try:
+                zstandard.ZstdDecompressor().copy_stream(compressed, target)
+            except zstandard.ZstdError as error:
+                raise BadBackupFile(file.name, f"cannot be decoded: {error}") from error
+            target.flush()
+
+
+def _fetch(destination: Destination, file: File, target: IO[bytes]) -> None:
+    destination.read(file.name, target)
+    if f"_{_checksum(target)}." not in file.name:
+        raise BadBackupFile(file.name, "is truncated or altered")
+
+
+def _checksum(file: IO[bytes]) -> str:
+    file.seek(0)
+    digest = hashlib.sha256()
+    while chunk := file.read(1 << 20):
+        digest.update(chunk)
+    return digest.hexdigest()[:_CHECKSUM_DIGITS]
+
+
+def _stamp(seconds: float) -> str:
+    return f"{datetime.fromtimestamp(seconds, UTC):%Y%m%dT%H%M%S.%f}"[:-3] + "Z"

@@ -1,0 +1,101 @@
+"""The state of `backup run` that its threads share, and the metrics that show it."""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
+
+from esker.backup.files import File
+
+log = logging.getLogger(__name__)
+
+REPEAT_SECONDS = 60
+"""A failure that lasts is logged again after this long."""
+
+
+@dataclass(frozen=True, eq=False)
+class Source:
+    """One watch on a member that is known to continue `generation`."""
+
+    generation: str
+    endpoint: str
+
+
+@dataclass(eq=False)
+class Status:
+    """The keeper writes `snapshot` and the shipper the rest. Times are Unix seconds.
+
+    - `source`: the current watch, once it has caught up.
+    - `snapshot`: the newest snapshot of the generation that was last looked at.
+    - `backed_up_at`, `revision`: the latest point that can be restored, or the start time.
+    - `rounds`: how often the watch was found up to date.
+    - `generations`: how often the history was broken.
+    """
+
+    started: bool = False
+    source: Source | None = None
+    snapshot: File | None = None
+    backed_up_at: float = field(default_factory=time.time)
+    revision: int = 0
+    rounds: int = 0
+    generations: int = 0
+    _failures: dict[str, int] = field(
+        default_factory=lambda: dict.fromkeys(
+            ("cluster", "destination", "snapshot", "retention"), 0
+        )
+    )
+    _logged_at: dict[str, float] = field(default_factory=dict)
+    _created_at: float = field(default_factory=time.time)
+
+    def snapshot_name(self, generation: str) -> str:
+        """Return the name of the generation's newest snapshot, or an empty string."""
+        snapshot = self.snapshot
+        return snapshot.name if snapshot and snapshot.name.startswith(generation) else ""
+
+    def confirm(self, source: Source, revision: int, *, stored: bool) -> None:
+        """Record that the watch is up to date, and whether the destination has all its changes."""
+        self.source = source
+        self.rounds += 1
+        self.recovered("cluster")
+        if stored and self.snapshot_name(source.generation):
+            self.backed_up_at, self.revision = time.time(), revision
+
+    def failed(self, part: str, reason: str) -> None:
+        self._failures[part] += 1
+        if time.monotonic() - self._logged_at.get(part, -REPEAT_SECONDS) >= REPEAT_SECONDS:
+            self._logged_at[part] = time.monotonic()
+            log.warning("%s failed, retrying: %s", part, reason)
+
+    def recovered(self, part: str) -> None:
+        if self._logged_at.pop(part, None) is not None:
+            log.info("%s works again", part)
+
+    def collect(self) -> Iterator[Metric]:
+        """Yield the metrics, as a Prometheus collector."""
+        now, snapshot = time.time(), self.snapshot
+        yield GaugeMetricFamily(
+            "esker_backup_age_seconds",
+            "Age of the latest point that can be restored.",
+            now - self.backed_up_at,
+        )
+        yield GaugeMetricFamily(
+            "esker_backup_snapshot_age_seconds",
+            "Age of the newest snapshot.",
+            now - (snapshot.time if snapshot else self._created_at),
+        )
+        yield GaugeMetricFamily(
+            "esker_backup_revision", "The latest revision that can be restored.", self.revision
+        )
+        yield CounterMetricFamily(
+            "esker_backup_broken_histories",
+            "Times that a compaction or a restore forced a new generation.",
+            self.generations,
+        )
+        failures = CounterMetricFamily("esker_backup_failures", "Failed attempts.", labels=["part"])
+        for part, count in self._failures.items():
+            failures.add_metric([part], count)
+        yield failures

@@ -1,0 +1,242 @@
+"""Calls any RPC of `node.api.rpcs`, with failover and retries. `Client` builds on this."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, Callable
+from copy import copy
+from dataclasses import replace
+from typing import Any, Generic, Self, TypeVar, Unpack
+
+from esker.client.codec import decode, encode
+from esker.client.connection import Stream
+from esker.client.errors import (
+    Error,
+    InvalidSettings,
+    RequestTooLarge,
+    error_of_cancellation,
+)
+from esker.client.pool import Pool, exchange, expect
+from esker.client.retry import Retries, is_read
+from esker.client.settings import Options, Settings, parse_endpoints
+from esker.client.tls import make_context
+from esker.node.api import rpcs, status
+from esker.node.api.messages import RangeRequest, TxnRequest, WatchResponse
+from esker.node.api.rpcs import Kind, Rpc
+
+Request = TypeVar("Request")
+Response = TypeVar("Response")
+
+
+class Call(Generic[Request, Response]):
+    """A streaming call to one member, from `open`. Iterating yields its responses.
+
+    Nothing is retried once the call is open. A `with` block closes it.
+    """
+
+    def __init__(self, rpc: Rpc[Request, Response], stream: Stream) -> None:
+        self._rpc, self._stream = rpc, stream
+        self._peeked: Response | None = None
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> Response:
+        response = await self.receive()
+        if response is None:
+            raise StopAsyncIteration
+        return response
+
+    async def receive(self, timeout: float | None = None) -> Response | None:
+        """Return the next response, or None if the stream has ended.
+
+        Raises TimeoutError after `timeout` seconds, which leaves the call open, and Error if the
+        call has failed or the server has canceled the watch.
+        """
+        response, self._peeked = self._peeked, None
+        if response is not None:
+            return response
+        if not await self._stream.wait(timeout):
+            raise TimeoutError
+        data = self._stream.take()
+        if data is None:
+            return None
+        response = decode(self._rpc.response, data)
+        if isinstance(response, WatchResponse) and response.canceled:
+            raise error_of_cancellation(response)
+        return response
+
+    def send(self, request: Request) -> None:
+        """Send another request on a bidirectional stream."""
+        self._stream.send(encode(request), end=False)
+
+    def close(self) -> None:
+        """Cancel the call, unless it has ended."""
+        self._stream.close()
+
+    async def _begin(self, request: bytes, timeout: float | None) -> None:
+        """Send the first request, and wait until the member has accepted it."""
+        self._stream.send(request, end=self._rpc.kind is not Kind.DUPLEX)
+        if self._rpc is not rpcs.OBSERVE:  # It says nothing until there is a leader.
+            await expect(self._stream, timeout)
+            self._peeked = await self.receive()
+
+
+class Channel:
+    """The calls that everything else is made of.
+
+    Attributes:
+        settings: The client's settings.
+        endpoints: Its endpoints, as a tuple.
+    """
+
+    def __init__(self, settings: Settings) -> None:
+        self.settings = settings
+        self.endpoints = parse_endpoints(settings.endpoints)
+        if not self.endpoints:
+            raise InvalidSettings("no available endpoints")
+        if settings.has_tls_files:
+            make_context(settings, "h2")  # Report a bad file now, instead of as a failed call.
+        self._pool = Pool(settings)
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
+
+    async def close(self) -> None:
+        """Close the connections, including those of views. Calls in progress fail."""
+        await self._pool.close()
+
+    def with_options(self, **options: Unpack[Options]) -> Self:
+        """Return a view of this client with another `timeout`, `retry_timeout`, `fail_fast` or
+        `on_retry`. It shares the client's connections, so it is cheap and need not be closed.
+        """
+        view = copy(self)
+        view.settings = replace(self.settings, **options)
+        return view
+
+    def at(self, endpoint: str) -> Self:
+        """Return a view that sends each request to `endpoint`, once. Use it for requests that are
+        about one member, such as its status. The endpoint need not be one of the client's.
+        """
+        view = copy(self)
+        view.settings = replace(self.settings, endpoints=[endpoint], retry_timeout=0)
+        view.endpoints = parse_endpoints([endpoint])
+        return view
+
+    async def call(
+        self,
+        rpc: Rpc[Request, Response],
+        request: Request | None = None,
+        *,
+        idempotent: bool = False,
+    ) -> Response:
+        """Send one request and return its response.
+
+        Args:
+            rpc: An entry of `esker.client.rpcs`.
+            request: Its request, from `esker.client.messages`. The default is an empty one.
+            idempotent: Applying this write twice, or late, does no harm, so it may be retried even
+                if its outcome is unknown.
+
+        Raises:
+            Rejected: The server rejected the request.
+            Unavailable: No member could serve it in time.
+            OutcomeUnknown: It is a write that may or may not have been applied.
+        """
+        request = rpc.request() if request is None else request
+        data = self._encode(rpc, request)
+        retries = self._retries(is_write=not is_read(rpc, request), idempotent=idempotent)
+        while True:
+            endpoint = self._pool.choose(self.endpoints)
+            try:
+                stream = await self._start(endpoint, rpc, request)
+                return decode(rpc.response, await exchange(stream, data, self.settings.timeout))
+            except Error as error:
+                await retries.after(endpoint, error)
+
+    async def open(
+        self, rpc: Rpc[Request, Response], request: Request | None = None
+    ) -> Call[Request, Response]:
+        """Start a streaming RPC, such as a snapshot. It is retried until its first response, and
+        `timeout` applies only to that one. Raises as `call` does.
+        """
+        request = rpc.request() if request is None else request
+        retries = self._retries(is_write=not is_read(rpc, request))
+        while True:
+            endpoint = self._pool.choose(self.endpoints)
+            try:
+                return await self._open(endpoint, rpc, request)
+            except Error as error:
+                await retries.after(endpoint, error)
+
+    async def _follow(
+        self,
+        rpc: Rpc[Request, Response],
+        next_request: Callable[[], Request],
+        on_open: Callable[[Call[Request, Response]], None] = lambda call: None,
+    ) -> AsyncGenerator[Response, None]:
+        """Yield the responses of an endless stream, and reopen it whenever it breaks.
+
+        `next_request` is called for each attempt, so that the caller can resume where it stopped.
+        """
+        patient = self.with_options(retry_timeout=None)
+        retries = patient._retries(is_write=False)
+        while True:
+            endpoint = self._pool.choose(self.endpoints)
+            try:
+                with await self._open(endpoint, rpc, next_request()) as call:
+                    on_open(call)
+                    async for response in call:
+                        retries.reset()
+                        yield response
+                    raise call._stream.connection.unreachable("the member ended the stream")
+            except Error as error:
+                await retries.after(endpoint, error)
+
+    async def _open(
+        self, endpoint: str, rpc: Rpc[Request, Response], request: Request
+    ) -> Call[Request, Response]:
+        data = self._encode(rpc, request)
+        call = Call(rpc, await self._start(endpoint, rpc, request))
+        try:
+            await call._begin(data, self.settings.timeout)
+        except BaseException:
+            call.close()
+            raise
+        return call
+
+    async def _start(self, endpoint: str, rpc: Rpc[Any, Any], request: object) -> Stream:
+        # Operators need most of these two services precisely when there is no leader.
+        is_local = rpc.service in ("Maintenance", "Cluster") or _is_serializable(request)
+        return await self._pool.start(endpoint, rpc.grpc_path, needs_leader=not is_local)
+
+    def _retries(self, *, is_write: bool, idempotent: bool = False) -> Retries:
+        return Retries(
+            self._pool, self.settings, self.endpoints, is_write=is_write, idempotent=idempotent
+        )
+
+    def _encode(self, rpc: Rpc[Any, Any], request: object) -> bytes:
+        if not isinstance(request, rpc.request):
+            given = type(request).__name__
+            raise TypeError(f"{rpc.name} takes a {rpc.request.__name__}, not a {given}")
+        data, limit = encode(request), self.settings.max_request_bytes
+        if 0 < limit < len(data):
+            text = f"the request is larger than --max-request-bytes ({len(data)} vs. {limit})"
+            raise RequestTooLarge(text, status.RESOURCE_EXHAUSTED)
+        return data
+
+
+def _is_serializable(request: object) -> bool:
+    """Return whether a member can serve a read from its own data."""
+    if isinstance(request, TxnRequest):
+        ops = (*request.success, *request.failure)
+        return bool(ops) and all(_is_serializable(op.request_range) for op in ops)
+    return isinstance(request, RangeRequest) and request.serializable

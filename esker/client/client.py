@@ -1,0 +1,213 @@
+"""The asyncio client: keys, transactions, watches, leases, locks and elections."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Iterable
+from contextlib import AbstractAsyncContextManager, aclosing
+
+from msgspec.structs import replace
+
+from esker.client import op
+from esker.client.channel import Channel
+from esker.client.leases import Lease, hold_lease
+from esker.client.locks import Lock, hold_lock, queue_of
+from esker.client.op import Data, HasId, Operation, key_range, to_bytes
+from esker.client.ranges import Range
+from esker.client.watch import Watch
+from esker.mvcc.kv import KeyValue, SortOrder
+from esker.node.api import rpcs
+from esker.node.api.messages import (
+    Compare,
+    DeleteRangeResponse,
+    LeaderRequest,
+    LeaderResponse,
+    PutResponse,
+    RangeRequest,
+    TxnResponse,
+    WatchCreateRequest,
+)
+
+
+class Client(Channel):
+    """A client for esker or etcd, from `connect`. It connects on first use.
+
+    Any number of tasks can share a client, as long as they run on one event loop. Keys and values
+    may be `str`, which is encoded as UTF-8, or `bytes`; they are always returned as `bytes`. All
+    methods raise as `call` does.
+    """
+
+    async def get(
+        self, key: Data, *, revision: int = 0, serializable: bool = False
+    ) -> KeyValue | None:
+        """Return a key with its value and revisions, or None if it does not exist.
+
+        Args:
+            key: The key.
+            revision: Read the key as it was at this revision. The default is the latest.
+            serializable: Accept stale data from a member, which then needs no quorum.
+        """
+        request = RangeRequest(to_bytes(key), revision=revision, serializable=serializable)
+        found = (await self.call(rpcs.RANGE, request)).kvs
+        return found[0] if found else None
+
+    def range(
+        self,
+        key: Data,
+        end: Data | None = None,
+        *,
+        prefix: bool = False,
+        revision: int = 0,
+        keys_only: bool = False,
+        serializable: bool = False,
+    ) -> Range:
+        """Return an iterator over the keys in [key, end), or over those with a prefix.
+
+        The range may have any size: it is read in pages, all at one revision. With `keys_only`, the
+        values are left empty. The other arguments are as for `get`.
+        """
+        request = _many(key, end, prefix)
+        return self.scan(
+            replace(request, revision=revision, keys_only=keys_only, serializable=serializable)
+        )
+
+    def scan(self, request: RangeRequest) -> Range:
+        """Like `range`, for a request that may have revision filters, but no limit or order."""
+        if request.limit or request.sort_order or request.sort_target or request.count_only:
+            raise ValueError("a request with a limit, an order or count_only is not read in pages")
+        return Range(self, request)
+
+    async def count(self, key: Data, end: Data | None = None, *, prefix: bool = False) -> int:
+        """Return the number of keys in [key, end), or of those with a prefix."""
+        request = replace(_many(key, end, prefix), count_only=True)
+        return (await self.call(rpcs.RANGE, request)).count
+
+    async def put(
+        self, key: Data, value: Data, *, lease: HasId | int = 0, prev_kv: bool = False
+    ) -> PutResponse:
+        """Write a key. The response's `revision` is that of the write.
+
+        Args:
+            key: The key.
+            value: Its new value.
+            lease: A `Lease` or its ID. The key is deleted when the lease ends.
+            prev_kv: Return the pair that was overwritten, as the response's `prev_kv`.
+        """
+        return await self.call(rpcs.PUT, op.put(key, value, lease=lease, prev_kv=prev_kv))
+
+    async def delete(
+        self, key: Data, end: Data | None = None, *, prefix: bool = False, prev_kv: bool = False
+    ) -> DeleteRangeResponse:
+        """Delete one key, the keys in [key, end), or those with a prefix.
+
+        The response's `deleted` counts them, and with `prev_kv`, its `prev_kvs` lists them.
+        """
+        request = op.delete(key, end, prefix=prefix, prev_kv=prev_kv)
+        return await self.call(rpcs.DELETE_RANGE, request)
+
+    async def txn(
+        self,
+        *,
+        when: Iterable[Compare] = (),
+        then: Iterable[Operation] = (),
+        otherwise: Iterable[Operation] = (),
+        idempotent: bool = False,
+    ) -> TxnResponse:
+        """Atomically check conditions, and execute one of two lists of operations.
+
+        The response's `succeeded` says which, and its `responses` has one entry per operation.
+
+        Args:
+            when: Conditions from `op`, all of which must hold.
+            then: What to execute if they do.
+            otherwise: What to execute if they do not.
+            idempotent: As for `call`. If a retry follows an attempt that was applied, the response
+                is that of the retry, whose conditions may no longer hold.
+        """
+        request = op.txn(when=when, then=then, otherwise=otherwise)
+        return await self.call(rpcs.TXN, request, idempotent=idempotent)
+
+    def watch(
+        self,
+        key: Data,
+        end: Data | None = None,
+        *,
+        prefix: bool = False,
+        start_revision: int = 0,
+        prev_kv: bool = False,
+        progress_notify: bool = False,
+    ) -> Watch:
+        """Return an endless iterator over the changes to a key, to [key, end), or to a prefix.
+
+        If its member fails, the watch resumes on another, without gaps or repeats.
+
+        Args:
+            key: The key, the start of the range, or the prefix.
+            end: The end of the range, which is not part of it.
+            prefix: Watch all keys that start with `key`.
+            start_revision: The first revision to deliver. The default is the next one.
+            prev_kv: Include the previous pair in each event.
+            progress_notify: Let `Watch.responses` also yield the member's periodic progress.
+        """
+        start, range_end = key_range(key, end, prefix=prefix)
+        request = WatchCreateRequest(start, range_end, start_revision, progress_notify)
+        return Watch(self, replace(request, prev_kv=prev_kv))
+
+    def lease(self, ttl: int = 10) -> AbstractAsyncContextManager[Lease]:
+        """Grant a lease for an `async with` block, keep it alive, and revoke it afterwards.
+
+        If this process dies, the lease's keys are deleted after `ttl` seconds.
+
+        Raises:
+            LeaseLost: The lease was revoked, or could not be renewed in time. The block is canceled
+                at its current `await`, before the lease can expire.
+        """
+        return hold_lease(self, ttl)
+
+    def lock(
+        self, name: Data, *, ttl: int = 10, wait: float | None = None
+    ) -> AbstractAsyncContextManager[Lock]:
+        """Wait for a lock, and hold it during an `async with` block. Clients get it in turn.
+
+        Args:
+            name: The lock's name. Its keys start with the name and a slash.
+            ttl: Seconds until the lock is released if this process dies or is cut off.
+            wait: Seconds to wait for the current holder. The default is no limit.
+
+        Raises:
+            LockBusy: The time to `wait` is up.
+            LockLost: The lease or the key was lost, while waiting or afterwards. The block is
+                canceled at its current `await`.
+        """
+        return hold_lock(self, to_bytes(name), b"", ttl, wait)
+
+    def campaign(
+        self, name: Data, value: Data, *, ttl: int = 10, wait: float | None = None
+    ) -> AbstractAsyncContextManager[Lock]:
+        """Wait to be elected, and lead during an `async with` block.
+
+        This is a `lock` that publishes a `value`, such as the leader's address.
+        """
+        return hold_lock(self, to_bytes(name), to_bytes(value), ttl, wait)
+
+    async def leader(self, name: Data) -> KeyValue | None:
+        """Return the key and value of an election's leader, or None if it has no candidate."""
+        found = (await self.call(rpcs.RANGE, queue_of(to_bytes(name), SortOrder.ASCEND))).kvs
+        return found[0] if found else None
+
+    async def observe(self, name: Data) -> AsyncIterator[LeaderResponse]:
+        """Yield an election's leader as `kv`, and then each new leader and each new value.
+
+        It waits while there is no leader, and outlasts any outage.
+        """
+        request, last = LeaderRequest(to_bytes(name)), None
+        async with aclosing(self._follow(rpcs.OBSERVE, lambda: request)) as responses:
+            async for response in responses:
+                if response.kv != last:  # A new stream starts with the current leader.
+                    last = response.kv
+                    yield response
+
+
+def _many(key: Data, end: Data | None, prefix: bool) -> RangeRequest:
+    if end is None and not prefix:
+        raise ValueError("give `end` or `prefix=True`; to read one key, use `get`")
+    return op.get(key, end, prefix=prefix)

@@ -1,0 +1,149 @@
+"""Leases that renew themselves, and that interrupt their block when they are lost.
+
+The client cannot see the leader's clock, so it counts a lease's time from when it *sent* the last
+successful renewal. That ends before the lease can expire, so a holder that is cut off from the
+cluster is interrupted before anyone else can take its place.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Coroutine
+from contextlib import asynccontextmanager
+from typing import Any
+
+from esker.client.channel import Channel
+from esker.client.errors import Error, LeaseLost, LeaseNotFound
+from esker.client.settings import log
+from esker.node.api import rpcs
+from esker.node.api.messages import LeaseGrantRequest, LeaseKeepAliveRequest, LeaseRevokeRequest
+
+_RENEWALS_PER_TTL = 3
+_ATTEMPTS_PER_TTL = 5
+"""A member that does not respond gets this share of the TTL, which leaves time to try others."""
+_TRUSTED_SHARE = 0.9
+"""The rest of the TTL allows for clock drift, and lets the interrupted block clean up."""
+_REVOKE_SECONDS = 5.0
+"""How long leaving a block may wait for an election."""
+
+
+class Lease:
+    """A lease that is kept alive for the duration of a block.
+
+    Attributes:
+        id: The lease's ID.
+        ttl: The granted TTL in seconds. The cluster raises a very short one to its minimum.
+    """
+
+    def __init__(self, channel: Channel, lease_id: int, ttl: int, lost: type[LeaseLost]) -> None:
+        self.id, self.ttl = lease_id, ttl
+        timeout = min(ttl / _ATTEMPTS_PER_TTL, channel.settings.timeout or ttl)
+        self._channel = channel.with_options(timeout=timeout, retry_timeout=None)
+        self._lost = lost
+        self._loop = asyncio.get_running_loop()
+        self._renewed_at = 0.0
+        self._scope: asyncio.Timeout | None = None
+        self._tasks: list[asyncio.Task[None]] = []
+        self._reason = ""
+        self._cause: BaseException | None = None
+
+    def check(self) -> None:
+        """Raise LeaseLost if the lease is no longer safe to rely on.
+
+        A block is interrupted only at an `await`, so call this after long synchronous work.
+        """
+        if self._reason or self._loop.time() >= self._deadline:
+            reason = self._reason or "it could not be renewed in time"
+            raise self._lost(f"lease {self.id:x} was lost: {reason}") from self._cause
+
+    @property
+    def _deadline(self) -> float:
+        return self._renewed_at + _TRUSTED_SHARE * self.ttl
+
+    def _guard(self, work: Coroutine[Any, Any, str]) -> None:
+        """Run `work` in the background. If it returns, the lease is lost for the reason given."""
+
+        def on_done(task: asyncio.Task[Any]) -> None:
+            if task.cancelled() or self._reason:
+                return
+            if task.exception() is None:
+                self._reason = task.result()
+            else:
+                self._reason, self._cause = str(task.exception()) or "an error", task.exception()
+            self._interrupt_at(self._loop.time())
+
+        task: asyncio.Task[Any] = asyncio.create_task(work)
+        task.add_done_callback(on_done)
+        self._tasks.append(task)
+
+    def _interrupt_at(self, when: float) -> None:
+        if self._scope is not None and not self._scope.expired():
+            self._scope.reschedule(when)
+
+    async def _keep_alive(self) -> str:
+        sent_at = self._renewed_at
+        while True:
+            await asyncio.sleep(sent_at + self.ttl / _RENEWALS_PER_TTL - self._loop.time())
+            sent_at = self._loop.time()
+            try:
+                if not await self._renew(self._channel):
+                    return "it has expired or was revoked"
+            except Error as error:
+                self._cause = error  # The next renewal may still come in time.
+
+    async def _renew(self, channel: Channel) -> bool:
+        """Return False if the lease no longer exists."""
+        sent_at = self._loop.time()
+        response = await channel.call(rpcs.LEASE_KEEP_ALIVE, LeaseKeepAliveRequest(self.id))
+        if response.TTL > 0 and not self._reason:
+            self._renewed_at, self._cause = sent_at, None
+            self._interrupt_at(self._deadline)
+        return response.TTL > 0
+
+    async def _end(self) -> None:
+        """Stop the background tasks, and revoke the lease. If that fails, it expires instead."""
+        self._scope = None
+        for task in self._tasks:
+            task.cancel()
+        remaining = max(0, self._deadline - self._loop.time())
+        channel = self._channel.with_options(retry_timeout=min(remaining, _REVOKE_SECONDS))
+        self._reason = self._reason or "its block has ended"
+        try:
+            await channel.call(rpcs.LEASE_REVOKE, LeaseRevokeRequest(self.id), idempotent=True)
+        except LeaseNotFound:
+            pass
+        except Error as error:
+            log.info("lease %x was left to expire: %s", self.id, error)
+        if self._tasks:
+            await asyncio.wait(self._tasks)
+
+
+@asynccontextmanager
+async def hold_lease(
+    channel: Channel, ttl: int, lost: type[LeaseLost] = LeaseLost
+) -> AsyncIterator[Lease]:
+    """Grant a lease, keep it alive during the block, and revoke it. A loss raises `lost`."""
+    loop = asyncio.get_running_loop()
+    sent_at = loop.time()
+    # A second grant only leaves a lease without keys behind, which expires.
+    granted = await channel.call(rpcs.LEASE_GRANT, LeaseGrantRequest(ttl), idempotent=True)
+    lease = Lease(channel, granted.ID, granted.TTL, lost)
+    lease._renewed_at = sent_at
+    try:
+        if loop.time() - sent_at > lease.ttl / _RENEWALS_PER_TTL:
+            await lease._renew(channel)  # Retries have used up much of the time that we count.
+        lease.check()
+        try:
+            # Each renewal moves this timeout, so it cancels the block exactly if one is missed.
+            async with asyncio.timeout_at(lease._deadline) as scope:
+                lease._scope = scope
+                lease._guard(lease._keep_alive())
+                yield lease
+        except TimeoutError:
+            if not scope.expired():
+                raise  # It is the block's own.
+        if scope.expired():
+            lease._reason = lease._reason or "it could not be renewed in time"
+        lease.check()
+    finally:
+        await lease._end()

@@ -1,0 +1,130 @@
+"""Locks and elections: leased keys that queue under a name.
+
+    migrate/1f42   created at revision 7    holds the lock, because it is the oldest
+    migrate/1f43   created at revision 9    watches the key before it
+
+The keys are those of etcd's Go client and of the Lock and Election services, so all of them exclude
+each other. The queue is kept here rather than by those services, because a member withdraws the key
+of a client that it loses, and a failover would cost the client its place.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import aclosing, asynccontextmanager, suppress
+
+from msgspec.structs import replace
+
+from esker.client import op
+from esker.client.channel import Channel
+from esker.client.errors import Compacted, LockBusy, LockLost
+from esker.client.leases import Lease, hold_lease
+from esker.client.op import Data
+from esker.client.watch import Watch
+from esker.mvcc.kv import KeyValue, SortOrder, SortTarget
+from esker.node.api import rpcs
+from esker.node.api.messages import (
+    Compare,
+    FilterType,
+    RangeRequest,
+    RangeResponse,
+    TxnResponse,
+    WatchCreateRequest,
+)
+
+
+class Lock:
+    """A lock or a leadership, held for the duration of a block.
+
+    Attributes:
+        key: The key that stands for it.
+        revision: The fencing token. Every later holder has a higher one, so another system can
+            reject the requests of a holder that was paused for too long.
+        acquired_revision: The cluster's revision when it was acquired.
+        lease: Its lease. Keys that are attached to it are deleted when the lock is released.
+    """
+
+    def __init__(self, channel: Channel, key: bytes, revision: int, lease: Lease) -> None:
+        self.key, self.revision, self.lease = key, revision, lease
+        self.acquired_revision = 0
+        self._channel = channel
+
+    @property
+    def held(self) -> Compare:
+        """The condition that the lock is still held, to fence a write: `when=[lock.held]`."""
+        return op.create_revision(self.key) == self.revision
+
+    def check(self) -> None:
+        """Raise LockLost if the lock is no longer safe to rely on; see `Lease.check`."""
+        self.lease.check()
+
+    async def proclaim(self, value: Data) -> None:
+        """Change the value that observers of an election see. Raises LockLost."""
+        request = op.txn(when=[self.held], then=[op.put(self.key, value, lease=self.lease)])
+        if not (await self._channel.call(rpcs.TXN, request)).succeeded:
+            raise LockLost(f"the key {self.key!r} was deleted")
+
+
+def queue_of(name: bytes, order: SortOrder) -> RangeRequest:
+    """Return the request for the oldest (ASCEND) or the newest (DESCEND) key in a queue."""
+    request = op.get(name + b"/", prefix=True)
+    return replace(request, limit=1, sort_order=order, sort_target=SortTarget.CREATE)
+
+
+@asynccontextmanager
+async def hold_lock(
+    channel: Channel, name: bytes, value: bytes, ttl: int, wait: float | None
+) -> AsyncIterator[Lock]:
+    """Queue under `name`, and hold the lock during the block. Revoking the lease releases it."""
+    async with hold_lease(channel, ttl, LockLost) as lease:
+        # The lease bounds these retries: it interrupts them if the cluster stays unavailable.
+        patient = channel.with_options(timeout=lease._channel.settings.timeout, retry_timeout=None)
+        key = b"%b/%x" % (name, lease.id)
+        enter = op.txn(when=[op.missing(key)], then=[op.put(key, value, lease=lease)])
+        request = op.txn(then=[enter, op.get(key)])
+        own = _found(await patient.call(rpcs.TXN, request, idempotent=True), 1)
+        assert own is not None, "the transaction has just created the key"
+        lock = Lock(channel, key, own.create_revision, lease)
+        lease._guard(_until_deleted(patient, own))
+        lock.acquired_revision = await _wait_for_turn(patient, name, lock, wait)
+        lease.check()
+        yield lock
+
+
+async def _wait_for_turn(channel: Channel, name: bytes, lock: Lock, wait: float | None) -> int:
+    """Wait until no older key is left, and return the revision at which that was seen."""
+    deadline = None if wait is None else asyncio.get_running_loop().time() + wait
+    before = replace(queue_of(name, SortOrder.DESCEND), max_create_revision=lock.revision - 1)
+    while True:
+        response = await channel.call(rpcs.TXN, op.txn(when=[lock.held], then=[before]))
+        if not response.succeeded:
+            raise LockLost(f"the key {lock.key!r} was deleted")
+        predecessor = _found(response, 0)
+        if predecessor is None:
+            return response.revision
+        try:
+            async with asyncio.timeout_at(deadline):
+                await _until_deleted(channel, predecessor)
+        except TimeoutError:
+            raise LockBusy(f"another client holds the lock {name!r}") from None
+
+
+async def _until_deleted(channel: Channel, pair: KeyValue) -> str:
+    """Wait until the key of `pair` is deleted, and return a sentence that says so."""
+    while True:
+        now = await channel.call(rpcs.RANGE, RangeRequest(pair.key, keys_only=True))
+        if not now.kvs or now.kvs[0].create_revision != pair.create_revision:
+            return f"the key {pair.key!r} was deleted"
+        deletes = WatchCreateRequest(pair.key, b"", now.revision + 1, filters=[FilterType.NOPUT])
+        with suppress(Compacted):
+            async with aclosing(Watch(channel, deletes)) as watch:
+                await anext(watch)
+            return f"the key {pair.key!r} was deleted"
+
+
+def _found(response: TxnResponse, position: int) -> KeyValue | None:
+    """Return the first pair that a transaction's read at `position` found."""
+    found = response.responses[position]
+    assert isinstance(found, RangeResponse), found
+    return found.kvs[0] if found.kvs else None

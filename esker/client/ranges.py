@@ -1,0 +1,53 @@
+"""Reads a range of any size in pages, all at one revision."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+
+from msgspec.structs import replace
+
+from esker.client.channel import Channel
+from esker.mvcc.kv import KeyValue
+from esker.node.api import rpcs
+from esker.node.api.messages import RangeRequest, RangeResponse
+
+PAGE_KEYS = 10_000
+PAGE_BYTES = 8 << 20
+"""The limits of a page, which bound the memory of the client and the member."""
+_FIRST_PAGE_KEYS = 64
+"""Nothing is known about the size of the values yet, and each can have 1.5 MiB."""
+_GROWTH = 8
+
+
+class Range:
+    """The pairs of a range, in key order, as they were at one revision. Iterate with `async for`.
+
+    Iterating raises Compacted if the cluster compacts that revision before the last page is read.
+
+    Attributes:
+        revision: The revision that is read. Unless one was requested, it is 0 until the iteration
+            has begun. To follow the range afterwards, watch from `revision + 1`.
+    """
+
+    def __init__(self, channel: Channel, request: RangeRequest) -> None:
+        self.revision = max(0, request.revision)
+        self._channel, self._request = channel, request
+
+    async def __aiter__(self) -> AsyncIterator[KeyValue]:
+        async for page in self.pages():
+            for pair in page.kvs:
+                yield pair
+
+    async def pages(self) -> AsyncIterator[RangeResponse]:
+        """Yield the responses. The `count` of each is that of the keys not yielded before."""
+        request = replace(self._request, limit=min(_FIRST_PAGE_KEYS, PAGE_KEYS))
+        while True:
+            page = await self._channel.call(rpcs.RANGE, replace(request, revision=self.revision))
+            self.revision = self.revision or page.revision
+            yield page
+            if not page.more:
+                return
+            size = sum(len(pair.key) + len(pair.value) for pair in page.kvs)
+            fitting = max(1, len(page.kvs) * PAGE_BYTES // size)
+            limit = min(_GROWTH * request.limit, fitting, PAGE_KEYS)
+            request = replace(request, key=page.kvs[-1].key + b"\0", limit=limit)

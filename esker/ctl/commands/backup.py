@@ -1,0 +1,257 @@
+"""`backup run|list|verify|restore|replay`."""
+
+from __future__ import annotations
+
+import logging
+import os
+import signal
+import threading
+from collections.abc import Callable, Sequence
+from typing import NoReturn
+from urllib.parse import urlsplit
+
+import click
+from prometheus_client import CollectorRegistry, ProcessCollector, start_http_server
+
+from esker.backup import verification
+from esker.backup.catalog import Catalog
+from esker.backup.destination import open_destination
+from esker.backup.keeper import Keeper
+from esker.backup.moments import Moment, show_time
+from esker.backup.rebuild import write_snapshot
+from esker.backup.replay import replay_tail
+from esker.backup.shipper import Shipper
+from esker.backup.status import Status
+from esker.ctl.options import (
+    ARGS,
+    BAD_ARGUMENTS,
+    IO_ERROR,
+    Duration,
+    MomentType,
+    fail,
+    is_set,
+    new_client,
+    single_arg,
+    until_interrupted,
+)
+from esker.ctl.output import emit
+from esker.ctl.parsing import Group
+from esker.ctl.progress import TERMINAL
+from esker.node.storage.restore import RestoreError
+
+PROBE_SECONDS = 2.0
+"""The default timeout of `run`, after which it tries the next member."""
+
+_TO = click.option("--to", type=MomentType(), help="revision or time to restore [the latest]")
+_GENERATION = click.option("--generation", default="", help="use only this generation")
+_LEASE_TTL = click.option(
+    "--lease-ttl",
+    type=click.IntRange(1),
+    default=60,
+    help="seconds, for a lease whose TTL the backup lacks [60]",
+)
+
+
+@click.group("backup", cls=Group)
+def backup() -> None:
+    """Back up continuously, and restore to a point in time.
+
+    A destination is a directory or s3://BUCKET/PREFIX.
+    """
+
+
+@backup.command("run")
+@ARGS
+@click.option("--snapshot-interval", type=Duration(), default="1h", help="between snapshots [1h]")
+@click.option("--retention", type=Duration(), default="24h", help="how far back to keep [24h]")
+@click.option("--listen-metrics", default="", help="HOST:PORT to serve /metrics on")
+@until_interrupted
+def run(
+    args: Sequence[str], snapshot_interval: float, retention: float, listen_metrics: str
+) -> None:
+    """Ship all changes every second, and snapshots periodically: backup run <destination>."""
+    destination = open_destination(single_arg(args, "backup run expects a destination"))
+    if min(snapshot_interval, retention) < 1:
+        fail("--snapshot-interval and --retention must be at least 1s", BAD_ARGUMENTS)
+    client, status = new_client(no_deadline=True), Status()
+    if listen_metrics:
+        _serve_metrics(listen_metrics, status)
+    logging.basicConfig(format="%(asctime)s %(levelname)s %(message)s")
+    logging.getLogger("esker").setLevel(logging.INFO)
+    keeper = Keeper(client, destination, status, interval=snapshot_interval, retention=retention)
+    threading.Thread(target=_exit_on_error, args=[keeper.run], daemon=True).start()
+    signal.signal(signal.SIGTERM, _stop)
+    timeout = client.settings.timeout or PROBE_SECONDS
+    Shipper(client.with_options(timeout=timeout), destination, status).run()
+
+
+def _stop(*_: object) -> NoReturn:
+    raise click.exceptions.Exit(0)
+
+
+def _exit_on_error(work: Callable[[], None]) -> None:
+    """Without this, a bug in a thread would leave a backup that looks alive."""
+    try:
+        work()
+    except Exception:
+        logging.getLogger(__name__).exception("stopping after an unexpected error")
+        os._exit(1)
+
+
+def _serve_metrics(address: str, collector: object) -> None:
+    registry = CollectorRegistry()
+    registry.register(collector)  # type: ignore[arg-type]
+    ProcessCollector(registry=registry)
+    try:
+        parts = urlsplit(f"//{address.removeprefix('http://')}")
+        if not parts.port:
+            raise ValueError("expected HOST:PORT")
+        start_http_server(parts.port, parts.hostname or "0.0.0.0", registry)
+    except (OSError, ValueError) as error:
+        fail(f"cannot serve metrics on {address}: {error}", BAD_ARGUMENTS)
+
+
+@backup.command("list")
+@ARGS
+def list_spans(args: Sequence[str]) -> None:
+    """Show the ranges of time and revisions that can be restored: backup list <destination>."""
+    catalog = Catalog.read(single_arg(args, "backup list expects a destination"))
+    found = []
+    for generation in catalog.generations:
+        for span in generation.spans():
+            start, end = show_time(span.start), show_time(span.end)
+            found.append((start, end, span.first, span.last, generation.name))
+            if span.last < generation.extent.last:
+                click.echo(f"Warning: {catalog.describe_gap(generation, span.last)}", err=True)
+    if not found:
+        fail(f"{args[0]} has changes, but no snapshot to apply them to")
+    names = ("from", "to", "first_revision", "last_revision", "generation")
+    emit(
+        simple=["{} to {}, revisions {} to {}, generation {}".format(*row) for row in found],
+        json=lambda: [dict(zip(names, row, strict=True)) for row in found],
+        fields=[pair for row in found for pair in zip(names, row, strict=True)],
+        table=([name.replace("_", " ").upper() for name in names], found),
+    )
+
+
+@backup.command("verify")
+@ARGS
+@_GENERATION
+def verify(args: Sequence[str], generation: str) -> None:
+    """Check every file, restore the latest point, and compare it: backup verify <destination>.
+
+    Compares with the running cluster, and with the newest snapshot. Changes nothing, and needs
+    temporary space for three copies of the database.
+    """
+    client = new_client()
+    catalog = Catalog.read(single_arg(args, "backup verify expects a destination"), generation)
+    try:
+        found = list(
+            verification.verify(catalog, client, TERMINAL, cluster_required=is_set("endpoints"))
+        )
+    except OSError as error:
+        fail(f"cannot write a temporary file: {error.strerror}. Set TMPDIR", IO_ERROR)
+    emit(
+        simple=[": ".join(verdict) for verdict in found],
+        json=lambda: [verdict._asdict() for verdict in found],
+        fields=[(verdict.part, verdict.result) for verdict in found],
+        table=(("PART", "RESULT", "DETAIL"), found),
+    )
+    if any(verdict.result == verification.FAILED for verdict in found):
+        fail("the backup did not pass verification")
+
+
+@backup.command("restore")
+@ARGS
+@_TO
+@_GENERATION
+@_LEASE_TTL
+@click.option(
+    "--bump-revision",
+    type=click.IntRange(0, 1 << 60),
+    help="raise the revision and compact all history [1000000000 for Kubernetes data, else 0]",
+)
+def restore(
+    args: Sequence[str],
+    to: Moment | None,
+    generation: str,
+    lease_ttl: int,
+    bump_revision: int | None,
+) -> None:
+    """Write a snapshot of any point in the backup: backup restore <destination> <new file>.
+
+    Give the file to `eskerctl snapshot restore`, or to `etcdutl snapshot restore` for etcd.
+    """
+    if len(args) != 2:
+        fail("backup restore expects a destination and a new file", BAD_ARGUMENTS)
+    url, path = args
+    if os.path.lexists(path):
+        fail(f"{path} already exists: name a new file after the destination")
+    catalog = Catalog.read(url, generation)
+    point = catalog.locate(to)
+    try:
+        result = write_snapshot(
+            catalog, point, path, bump=bump_revision, lease_ttl=lease_ttl, reporter=TERMINAL
+        )
+    except OSError as error:
+        fail(f"cannot write {path} or a temporary file: {error.strerror}", IO_ERROR)
+    lines = [f"Restored {point} to {path}."]
+    if result.revision != point.revision:
+        why = "This is Kubernetes data, so the" if bump_revision is None else "The"
+        lines.append(
+            f"{why} revision was bumped to {result.revision} and marked compacted, which makes"
+            " watchers reload."
+        )
+    lines.append(
+        f"Users and roles are those of the snapshot from {show_time(result.snapshot_time)}."
+        " Leases start again with their full TTL."
+    )
+    _warn_of_leases(result.guessed_ttls, lease_ttl)
+    facts = {"restored_revision": point.revision, **result._asdict()}
+    emit(simple=lines, json=lambda: facts, fields=facts.items())
+
+
+@backup.command("replay")
+@ARGS
+@_TO
+@_GENERATION
+@_LEASE_TTL
+@click.option("--data-dir", required=True, help="from `eskerctl snapshot restore`, never started")
+@click.option("--wal-dir", default="", help="the member's --wal-dir, if it has one")
+def replay(
+    *,
+    args: Sequence[str],
+    to: Moment | None,
+    generation: str,
+    lease_ttl: int,
+    data_dir: str,
+    wal_dir: str,
+) -> None:
+    """Add the newer changes to a restored esker member: backup replay <destination>.
+
+    This takes seconds whatever the database's size, so the slow restore can run before the
+    downtime. Replay every member to the same revision.
+    """
+    catalog = Catalog.read(single_arg(args, "backup replay expects a destination"), generation)
+    point = catalog.locate(to)
+    try:
+        before, guessed = replay_tail(
+            catalog, point, data_dir, wal_dir, lease_ttl=lease_ttl, reporter=TERMINAL
+        )
+    except (RestoreError, OSError) as error:
+        fail(str(error))
+    _warn_of_leases(guessed, lease_ttl)
+    facts = {"previous_revision": before, "revision": point.revision, "guessed_ttls": guessed}
+    line = f"Advanced {data_dir} from revision {before} to {point}."
+    if before == point.revision:
+        line = f"{data_dir} is already at {point}."
+    emit(simple=[line], json=lambda: facts, fields=facts.items())
+
+
+def _warn_of_leases(count: int, ttl: int) -> None:
+    if count:
+        click.echo(
+            f"Warning: the backup lacks the TTL of {count} of the leases. They get {ttl} s"
+            " (--lease-ttl).",
+            err=True,
+        )

@@ -1,0 +1,252 @@
+"""`endpoint status|health|hashkv`: query every endpoint and show one row for each."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from typing import NamedTuple, TypeVar
+
+import click
+
+from esker.client import BlockingClient, Error, PermissionDenied, rpcs
+from esker.ctl.options import (
+    BAD_FEATURE,
+    ERROR,
+    endpoints,
+    error_text,
+    fail,
+    new_client,
+    write_format,
+)
+from esker.ctl.output import BLANK, Bare, Field, as_json, emit, header_fields, human_seconds
+from esker.ctl.parsing import Group
+from esker.node.api.messages import (
+    AlarmType,
+    DowngradeInfo,
+    HashKVRequest,
+    HashKVResponse,
+    StatusResponse,
+)
+from esker.node.runtime.sizes import human_bytes
+
+Result = TypeVar("Result")
+
+CLUSTER = click.option("--cluster", is_flag=True, help="query all members of the cluster")
+
+
+@click.group("endpoint", cls=Group)
+def endpoint() -> None:
+    """Query the state of each endpoint."""
+
+
+def _query_endpoints(
+    cluster: bool, what: str, query: Callable[[BlockingClient], Result]
+) -> tuple[list[tuple[str, Result]], Error | None]:
+    """Query the endpoints concurrently, and return their results in order plus the last error.
+
+    An endpoint that fails is reported on stderr and gets no row.
+    """
+    if write_format() == "protobuf":
+        fail("protobuf not supported as output format", BAD_FEATURE)
+    client = new_client()
+    targets = endpoints(client, cluster)
+    with ThreadPoolExecutor(max_workers=max(1, len(targets))) as pool:
+        futures = [
+            (target, pool.submit(lambda url: query(client.at(url)), target)) for target in targets
+        ]
+    rows, last_error = [], None
+    for target, future in futures:
+        try:
+            rows.append((target, future.result()))
+        except Error as error:
+            problem = f"Failed to get the {what} of endpoint {target}"
+            click.echo(f"{problem} ({error_text(error)})", err=True)
+            last_error = error
+    return rows, last_error
+
+
+# status
+
+STATUS_TITLES = (
+    "ENDPOINT",
+    "ID",
+    "VERSION",
+    "STORAGE VERSION",
+    "DB SIZE",
+    "IN USE",
+    "PERCENTAGE NOT IN USE",
+    "QUOTA",
+    "IS LEADER",
+    "IS LEARNER",
+    "RAFT TERM",
+    "RAFT INDEX",
+    "RAFT APPLIED INDEX",
+    "ERRORS",
+    "DOWNGRADE TARGET VERSION",
+    "DOWNGRADE ENABLED",
+)
+
+
+@endpoint.command("status")
+@CLUSTER
+def status(cluster: bool) -> None:
+    """Show the version, database size, role, log position and errors of each endpoint."""
+    rows, last_error = _query_endpoints(cluster, "status", lambda client: client.call(rpcs.STATUS))
+    emit(
+        simple=(", ".join(row) for row in _status_rows(rows)),
+        json=lambda: [
+            {"Endpoint": target, "Status": as_json(response)} for target, response in rows
+        ],
+        fields=_status_fields(rows),
+        table=(STATUS_TITLES, _status_rows(rows)),
+    )
+    if last_error:
+        raise click.exceptions.Exit(ERROR)
+
+
+def _status_rows(rows: Sequence[tuple[str, StatusResponse]]) -> Iterator[list[str]]:
+    for target, response in rows:
+        member = response.header.member_id
+        size, in_use = response.dbSize, response.dbSizeInUse
+        downgrade = response.downgradeInfo or DowngradeInfo()
+        yield [
+            target,
+            f"{member:x}",
+            response.version,
+            response.storageVersion,
+            human_bytes(size),
+            human_bytes(in_use),
+            f"{100 - in_use * 100 // size if size else 0}%",
+            human_bytes(response.dbSizeQuota),
+            str(member == response.leader).lower(),
+            str(response.isLearner).lower(),
+            str(response.raftTerm),
+            str(response.raftIndex),
+            str(response.raftAppliedIndex),
+            ", ".join(response.errors),
+            downgrade.targetVersion,
+            str(downgrade.enabled).lower(),
+        ]
+
+
+def _status_fields(rows: Sequence[tuple[str, StatusResponse]]) -> Iterator[Field]:
+    for target, response in rows:
+        yield from header_fields(response)
+        yield "Version", response.version
+        yield "StorageVersion", response.storageVersion
+        yield "DBSize", response.dbSize
+        yield "DBSizeInUse", response.dbSizeInUse
+        yield "DBSizeQuota", response.dbSizeQuota
+        yield "Leader", response.leader
+        yield "IsLearner", response.isLearner
+        yield "RaftIndex", response.raftIndex
+        yield "RaftTerm", response.raftTerm
+        yield "RaftAppliedIndex", response.raftAppliedIndex
+        yield "Errors", Bare(f"[{' '.join(response.errors)}]")
+        yield "Endpoint", target
+        downgrade = response.downgradeInfo or DowngradeInfo()
+        yield "DowngradeTargetVersion", downgrade.targetVersion
+        yield "DowngradeEnabled", downgrade.enabled
+        yield BLANK
+
+
+# health
+
+
+class ProbeResult(NamedTuple):
+    took: float
+    error: str
+
+
+@endpoint.command("health")
+@CLUSTER
+def health(cluster: bool) -> None:
+    """Read a key through each endpoint and report its health and latency."""
+    rows, _ = _query_endpoints(cluster, "health", _probe)
+    emit(
+        simple=[],
+        json=lambda: [
+            {"endpoint": target, "health": not probe.error, "took": human_seconds(probe.took)}
+            | ({"error": probe.error} if probe.error else {})
+            for target, probe in rows
+        ],
+        fields=_health_fields(rows),
+        table=(("ENDPOINT", "HEALTH", "TOOK", "ERROR"), _health_rows(rows)),
+    )
+    if write_format() == "simple":
+        for target, probe in rows:
+            click.echo(_health_line(target, probe), err=bool(probe.error))
+    if any(probe.error for _, probe in rows):
+        fail("unhealthy cluster")
+
+
+def _probe(client: BlockingClient) -> ProbeResult:
+    """Do a linearizable read, which needs a quorum, and then check for alarms."""
+    started, problem = time.monotonic(), ""
+    try:
+        client.get("health")
+        alarms = client.call(rpcs.ALARM).alarms
+    except PermissionDenied:
+        pass  # That counts as healthy: a quorum confirmed the read before this check.
+    except Error as error:
+        problem = error_text(error)
+    else:
+        active = "".join(f"{AlarmType(alarm.alarm).name} " for alarm in alarms)
+        problem = f"Active Alarm(s): {active}" if active else ""
+    return ProbeResult(time.monotonic() - started, problem)
+
+
+def _health_line(target: str, probe: ProbeResult) -> str:
+    if probe.error:
+        return f"{target} is unhealthy: failed to commit proposal: {probe.error}"
+    took = human_seconds(probe.took)
+    return f"{target} is healthy: successfully committed proposal: took = {took}"
+
+
+def _health_rows(rows: Sequence[tuple[str, ProbeResult]]) -> list[tuple[object, ...]]:
+    return [
+        (target, not probe.error, human_seconds(probe.took), probe.error) for target, probe in rows
+    ]
+
+
+def _health_fields(rows: Sequence[tuple[str, ProbeResult]]) -> Iterator[Field]:
+    for target, probe in rows:
+        yield "Endpoint", target
+        yield "Health", not probe.error
+        yield "Took", Bare(human_seconds(probe.took))
+        yield "Error", Bare(probe.error)
+        yield BLANK
+
+
+# hashkv
+
+
+@endpoint.command("hashkv")
+@CLUSTER
+@click.option("--rev", default=0, help="hash the history up to this revision (default: latest)")
+def hashkv(cluster: bool, rev: int) -> None:
+    """Show the hash of each endpoint's history. Members with equal data have equal hashes."""
+    rows, last_error = _query_endpoints(
+        cluster, "hash", lambda client: client.call(rpcs.HASH_KV, HashKVRequest(rev))
+    )
+    cells = [(target, str(response.hash), str(response.hash_revision)) for target, response in rows]
+    emit(
+        simple=map(", ".join, cells),
+        json=lambda: [
+            {"Endpoint": target, "HashKV": as_json(response)} for target, response in rows
+        ],
+        fields=_hash_fields(rows),
+        table=(("ENDPOINT", "HASH", "HASH REVISION"), cells),
+    )
+    if last_error:
+        raise last_error
+
+
+def _hash_fields(rows: Sequence[tuple[str, HashKVResponse]]) -> Iterator[Field]:
+    for target, response in rows:
+        yield from header_fields(response)
+        yield "Endpoint", target
+        yield "Hash", response.hash
+        yield "HashRevision", response.hash_revision
+        yield BLANK

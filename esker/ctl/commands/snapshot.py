@@ -1,0 +1,231 @@
+"""`snapshot save|status|verify|restore|convert` and `hashkv`."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Sequence
+from typing import Any
+
+import click
+
+from esker.ctl.options import ARGS, BAD_ARGUMENTS, IO_ERROR, fail, new_client, single_arg
+from esker.ctl.output import emit
+from esker.ctl.parsing import Command, Group
+from esker.ctl.progress import TERMINAL
+from esker.mvcc.errors import MvccError, NewerFormat
+from esker.node.runtime.sizes import human_bytes
+from esker.node.storage.bootstrap import BUILDING, ETCD_DATABASE, Directories
+from esker.node.storage.etcd_files.convert import ConversionError, append_digest, to_etcd
+from esker.node.storage.restore import RestoreError, needs_revision_bump, restore_snapshot
+from esker.node.storage.verification import verify_backup, verify_member
+from esker.raft.wal.replay import NewerWal
+from esker.snapshots.download import choose_endpoint, download
+from esker.snapshots.file_hash import hash_file
+from esker.snapshots.files import (
+    atomic_write,
+    check_digest,
+    is_etcd_file,
+    require_complete,
+    summarize,
+)
+
+
+@click.group("snapshot", cls=Group)
+def snapshot() -> None:
+    """Save, inspect, verify, restore and convert snapshots."""
+
+
+# save
+
+
+@snapshot.command("save")
+@ARGS
+def save(args: Sequence[str]) -> None:
+    """Save a member's data to a file: snapshot save <filename>.
+
+    With several endpoints, the first healthy member is used.
+    """
+    path = single_arg(args, "snapshot save expects one argument")
+    client = new_client(no_deadline=True)
+    endpoint = choose_endpoint(client, TERMINAL)
+    try:
+        with atomic_write(path) as part:
+            download(client.at(endpoint), part, TERMINAL)
+    except OSError as error:
+        fail(f"could not write {path}.part ({error.strerror})", IO_ERROR)
+    click.echo(f"Snapshot saved at {path}")
+
+
+# status
+
+
+@snapshot.command("status")
+@ARGS
+def status(args: Sequence[str]) -> None:
+    """Show a snapshot's hash, revision, row count and size: snapshot status <filename>."""
+    path = single_arg(args, "snapshot status expects one argument")
+    found = summarize(path)
+    row = (f"{found.hash:x}", str(found.revision), str(found.keys), human_bytes(found.size))
+    emit(
+        simple=[", ".join(row)],
+        json=lambda: {
+            "hash": found.hash,
+            "revision": found.revision,
+            "totalKey": found.keys,
+            "totalSize": found.size,
+        },
+        fields=[
+            ("Hash", found.hash),
+            ("Revision", found.revision),
+            ("Keys", found.keys),
+            ("Size", found.size),
+        ],
+        table=(("HASH", "REVISION", "TOTAL KEYS", "TOTAL SIZE"), [row]),
+    )
+
+
+# hashkv
+
+
+@click.command("hashkv", cls=Command)
+@ARGS
+@click.option("--rev", default=0, help="hash the history up to this revision (default: latest)")
+def hashkv(args: Sequence[str], rev: int) -> None:
+    """Show what `endpoint hashkv` would for a snapshot or a database: hashkv <filename>."""
+    path = single_arg(args, "hashkv expects one argument")
+    require_complete(path)
+    check_digest(path, required=False)
+    try:
+        row = hash_file(path, rev)[:3]
+    except (MvccError, ConversionError, OSError) as error:
+        fail(str(error))
+    emit(
+        simple=[", ".join(map(str, row))],
+        json=lambda: dict(zip(("hash", "hashRevision", "compactRevision"), row, strict=True)),
+        fields=zip(("Hash", "Hash revision", "Compact revision"), row, strict=True),
+        table=(("HASH", "HASH REVISION", "COMPACT REVISION"), [row]),
+    )
+
+
+# verify
+
+
+@snapshot.command("verify")
+@ARGS
+@click.option("--wal-dir", default="", help="the member's --wal-dir, if it has one")
+def verify(args: Sequence[str], wal_dir: str) -> None:
+    """Check a backup or a stopped member completely: snapshot verify <filename or data directory>.
+
+    Says which parts are intact, and exits with status 1 unless all are. Changes nothing.
+    """
+    path = single_arg(args, "snapshot verify expects one argument")
+    directories = Directories.under(path, wal_dir)
+    try:
+        if not os.path.isdir(path):
+            require_complete(path)
+            verdicts = verify_backup(path)
+        elif os.path.exists(etcd := os.path.join(directories.snap, ETCD_DATABASE)):
+            fail(f"{path} belongs to etcd. Stop etcd and verify the file {etcd}")
+        elif not any(map(os.path.exists, directories)):
+            fail(f"{path} is not the data directory of a member")
+        else:
+            verdicts = verify_member(directories)
+    except BlockingIOError:
+        fail(f"{path} is in use. Stop the member, or verify a backup from `snapshot save`")
+    except (NewerFormat, NewerWal, OSError) as error:
+        fail(str(error))
+    rows = [(each.part, "ok" if each.intact else "FAILED", each.detail) for each in verdicts]
+    emit(
+        simple=[f"{part}: {result}: {detail}" for part, result, detail in rows],
+        json=lambda: [each._asdict() for each in verdicts],
+        fields=[(each.part, each.intact) for each in verdicts],
+        table=(("PART", "RESULT", "DETAIL"), rows),
+    )
+    if not all(each.intact for each in verdicts):
+        if any(each.part == "database" and each.intact for each in verdicts):
+            fail("`snapshot restore --skip-hash-check` can still save the database named above")
+        fail("the database cannot be used; recover from another member or another backup")
+
+
+# restore
+
+
+@snapshot.command("restore")
+@ARGS
+@click.option("--name", default="default", help="name of the member")
+@click.option("--data-dir", default="", help="data directory to create (<name>.esker)")
+@click.option("--wal-dir", default="", help="WAL directory")
+@click.option("--initial-cluster", default="default=http://localhost:2380", help="name=url,...")
+@click.option("--initial-cluster-token", default="etcd-cluster", help="token of the new cluster")
+@click.option(
+    "--initial-advertise-peer-urls", default="http://localhost:2380", help="this member's peer URLs"
+)
+@click.option("--skip-hash-check", is_flag=True, help="accept a file without a checksum")
+@click.option("--bump-revision", type=click.IntRange(0), default=0, help="increase the revision")
+@click.option(
+    "--mark-compacted", is_flag=True, help="compact all old revisions (required by --bump-revision)"
+)
+@click.option("--initial-memory-map-size", type=int, expose_value=False, hidden=True)
+def restore(
+    *,
+    args: Sequence[str],
+    data_dir: str,
+    skip_hash_check: bool,
+    mark_compacted: bool,
+    **flags: Any,
+) -> None:
+    """Create the data directory for one member of a new cluster: snapshot restore <filename>.
+
+    Run it once per member, with the same file, --initial-cluster and --initial-cluster-token. The
+    file is a snapshot of esker or etcd, member/snap/db from a stopped etcd, or data.mdb from a
+    stopped member. The last two end without a SHA-256 digest, so they need --skip-hash-check.
+    """
+    path = single_arg(args, "snapshot restore expects one argument")
+    if mark_compacted != (flags["bump_revision"] > 0):
+        fail("--mark-compacted required if --revision-bump > 0", BAD_ARGUMENTS)
+    data_dir = data_dir or f"{flags['name']}.esker"
+    if os.path.exists(data_dir) and not {BUILDING}.issuperset(os.listdir(data_dir)):
+        fail(f'data-dir "{data_dir}" not empty or could not be read')
+    require_complete(path)
+    if not skip_hash_check:
+        check_digest(path, required=True)
+    try:
+        with TERMINAL.counting("restore", in_bytes=True) as progress:
+            restore_snapshot(path, data_dir=data_dir, advance=progress.advance, **flags)
+    except (RestoreError, OSError) as error:
+        fail(str(error))
+    click.echo(f"Restored {path} to {data_dir}")
+    if needs_revision_bump(data_dir):
+        click.echo(
+            "Warning: this is Kubernetes data. If the cluster was written to after the snapshot,"
+            " controllers will keep stale caches. In that case, restore every member again with"
+            " `--bump-revision 1000000000 --mark-compacted`.",
+            err=True,
+        )
+
+
+# convert
+
+
+@snapshot.command("convert")
+@ARGS
+def convert(args: Sequence[str]) -> None:
+    """Convert a database to etcd's format: snapshot convert <filename> <new filename>.
+
+    The file is data.mdb from a stopped member.
+    """
+    if len(args) != 2:
+        fail("snapshot convert expects two arguments: a snapshot and a new file", BAD_ARGUMENTS)
+    path, target = args
+    require_complete(path)
+    check_digest(path, required=False)
+    if is_etcd_file(path):
+        fail(f"{path} is already in etcd's format, which both esker and etcd restore as it is")
+    try:
+        with atomic_write(target) as part:
+            with TERMINAL.counting("convert", in_bytes=True) as progress:
+                to_etcd(path, part, progress.advance)
+            append_digest(part)
+    except (ConversionError, OSError) as error:
+        fail(str(error))
+    click.echo(f"Converted {path} to {target}, an etcd snapshot")

@@ -1,9 +1,0 @@
-"""`eskerctl undo`: put keys back to an earlier revision while the cluster runs.
-
-    history or backup ──┐
-        (source.py)     ├──► plan.py ──► preview, confirmation ──► writer.py ──► guarded txns
-    current keys ───────┘                     (command.py)
-
-An undo is a series of ordinary writes through the public API, so it works on etcd too. It keeps no
-state of its own: a second run compares again and finds what is left to do.
-"""

@@ -1,0 +1,1 @@
+"""Output that is too long to sit beside its command, or that several commands share."""

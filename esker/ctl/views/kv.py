@@ -1,0 +1,75 @@
+"""The `simple` lines and the `fields` of key-value responses."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from esker.client import KeyValue
+from esker.ctl.output import Field, as_json, display_bytes, emit, header_fields, pair_fields
+from esker.node.api.messages import DeleteRangeResponse, PutResponse, RangeResponse, TxnResponse
+
+KvResponse = RangeResponse | PutResponse | DeleteRangeResponse | TxnResponse
+
+
+def show(response: KvResponse, *, values_only: bool = False) -> None:
+    """Print a response in the selected format."""
+    emit(
+        simple=lines(response, values_only=values_only),
+        json=lambda: _as_etcdctl(response),
+        fields=fields(response),
+        protobuf=response,
+    )
+
+
+def _as_etcdctl(response: KvResponse) -> object:
+    """Wrap each of a transaction's responses in a `Response` object, as etcdctl does."""
+    shown = as_json(response)
+    if "responses" in shown:
+        shown["responses"] = [{"Response": item} for item in shown["responses"]]
+    return shown
+
+
+def pair_lines(pair: KeyValue) -> Iterator[bytes]:
+    yield display_bytes(pair.key)
+    yield display_bytes(pair.value)
+
+
+def lines(response: KvResponse, *, values_only: bool = False) -> Iterator[bytes]:
+    match response:
+        case RangeResponse():
+            for pair in response.kvs:
+                yield from [display_bytes(pair.value)] if values_only else pair_lines(pair)
+        case PutResponse():
+            yield b"OK"
+            if response.prev_kv:
+                yield from pair_lines(response.prev_kv)
+        case DeleteRangeResponse():
+            yield b"%d" % response.deleted
+            for pair in response.prev_kvs:
+                yield from pair_lines(pair)
+        case TxnResponse():
+            yield b"SUCCESS" if response.succeeded else b"FAILURE"
+            for each in response.responses:
+                yield b""
+                yield from lines(each)
+
+
+def fields(response: KvResponse) -> Iterator[Field]:
+    yield from header_fields(response)
+    match response:
+        case RangeResponse():
+            for pair in response.kvs:
+                yield from pair_fields(pair)
+            yield "More", response.more
+            yield "Count", response.count
+        case PutResponse():
+            if response.prev_kv:
+                yield from pair_fields(response.prev_kv, "Prev")
+        case DeleteRangeResponse():
+            yield "Deleted", response.deleted
+            for pair in response.prev_kvs:
+                yield from pair_fields(pair, "Prev")
+        case TxnResponse():
+            yield "Succeeded", response.succeeded
+            for each in response.responses:
+                yield from fields(each)

@@ -1,0 +1,490 @@
+"""The checks behind `eskerctl doctor`. `examine` is a pure function of the members' responses.
+
+Each check reports once, for all the members that it applies to, with the figures of the worst.
+Thresholds are those of cluster-configs/monitoring/rules.yml, and docs/doctor.md lists the checks;
+tests enforce both.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from enum import Enum
+from typing import NamedTuple
+
+from esker.doctor.facts import FULL_IMMINENT_SECONDS, Headroom, MemberFacts, headroom
+from esker.node.net.tls_expiry import CRITICAL_SECONDS, WARNING_SECONDS, format_time
+from esker.node.runtime.durations import human_duration
+from esker.node.runtime.quantile import quantile, since
+from esker.node.runtime.sizes import human_bytes
+
+FULL_FRACTION = 0.8
+FULL_FRACTION_BY_SPACE = 0.9
+"""Compaction by space lets history take half of the rest, so this is 80% live data."""
+PREFIX_FULL_FRACTION = 0.8
+FULL_SOON_SECONDS = 24 * 3600
+FREE_FRACTION = 0.5
+FREE_BYTES = 64 << 20
+"""Less free space than this is not worth defragmenting."""
+LAG_MAX = 1000
+HISTORY_MAX = 10_000_000
+"""Revisions since the last compaction."""
+SLOW_FSYNC_SECONDS = 0.1
+QUOTA_MAX = 8 << 30
+"""etcd's recommended maximum. Above it, a member takes minutes to start."""
+
+Members = Sequence[MemberFacts]
+Samples = Sequence[tuple[MemberFacts, MemberFacts]]
+"""Each member's earlier and current sample."""
+
+
+class Severity(Enum):
+    """How urgent a problem is. ADVICE needs no immediate action."""
+
+    CRITICAL = 0
+    WARNING = 1
+    ADVICE = 2
+
+    @property
+    def needs_operator(self) -> bool:
+        return self is not Severity.ADVICE
+
+
+class Check(Enum):
+    """The checks, by the stable names that reports and the documentation use."""
+
+    SEPARATE_CLUSTERS = "separate-clusters"
+    QUORUM_LOST = "quorum-lost"
+    MEMBER_DOWN = "member-down"
+    MEMBER_WAITING = "member-waiting"
+    MEMBER_NOT_STARTED = "member-not-started"
+    REPAIRING = "repairing"
+    REPEATED_REPAIRS = "repeated-repairs"
+    NO_LEADER = "no-leader"
+    TWO_MEMBERS = "two-members"
+    LAG = "lag"
+    CORRUPTION = "corruption"
+    MIXED_VERSIONS = "mixed-versions"
+    FULL = "full"
+    NEARLY_FULL = "nearly-full"
+    FULL_SOON = "full-soon"
+    PREFIX_QUOTA = "prefix-quota"
+    FRAGMENTED = "fragmented"
+    HISTORY = "history"
+    COMPACTION_OFF = "compaction-off"
+    LARGE_QUOTA = "large-quota"
+    SLOW_DISK = "slow-disk"
+    CERTIFICATE = "certificate"
+
+
+class Problem(NamedTuple):
+    """A problem with its figures, what fixes it, and the endpoints of the affected members."""
+
+    check: Check
+    severity: Severity
+    what: str
+    solution: str
+    members: Sequence[str] = ()
+
+
+def _endpoints(members: Iterable[MemberFacts | Headroom]) -> list[str]:
+    return [member.endpoint for member in members]
+
+
+def _responding(before: Members, now: Members) -> Samples:
+    pairs = zip(before, now, strict=True)
+    return [(new if old.error else old, new) for old, new in pairs if not new.error]
+
+
+def headrooms(before: Members, now: Members) -> list[Headroom]:
+    """Return each reachable member's headroom. Both samples list the members in the same order."""
+    return [headroom(old, new) for old, new in _responding(before, now)]
+
+
+def examine(
+    before: Members,
+    now: Members,
+    *,
+    own_certificates: Mapping[str, float],
+    unix_time: float,
+    clusters: Sequence[Sequence[str]] = (),
+) -> list[Problem]:
+    """Return the problems, most urgent first. `own_certificates` are eskerctl's, by flag.
+    `clusters` has the endpoints that respond, grouped by the cluster that they belong to.
+    """
+    samples = _responding(before, now)
+    running = [member for _, member in samples]
+    problems = [
+        *_separate(clusters),
+        *_availability(now),
+        *_repairs(now),
+        *_corruption(running),
+        *_space(running, headrooms(before, now)),
+        *_prefix_quotas(running),
+        *_history(running),
+        *_replicas(running),
+        *_slow_disks(samples),
+        *_certificates(now, own_certificates, unix_time),
+    ]
+    return sorted(problems, key=lambda problem: problem.severity.value)
+
+
+def _separate(clusters: Sequence[Sequence[str]]) -> Iterator[Problem]:
+    if len(clusters) > 1:
+        yield Problem(
+            Check.SEPARATE_CLUSTERS,
+            Severity.CRITICAL,
+            f"The endpoints belong to {len(clusters)} separate clusters, so a client sees different"
+            f" data on each: {'; '.join(', '.join(endpoints) for endpoints in clusters)}.",
+            "If they should be one, compare their keys and choose the one to keep. Stop the other"
+            " members, move their data directories away, and add them with `eskerctl member add`.",
+            [endpoint for endpoints in clusters for endpoint in endpoints],
+        )
+
+
+def _repairs(members: Members) -> Iterator[Problem]:
+    if waiting := [member for member in members if member.is_waiting and not member.is_repairing]:
+        yield Problem(
+            Check.MEMBER_WAITING,
+            Severity.WARNING,
+            f"{_count(waiting)} running, but waiting for usable data, and serving no clients.",
+            "Read the log there: it says what is missing, and what to do.",
+            _endpoints(waiting),
+        )
+    if repairing := [member for member in members if member.is_repairing]:
+        yield Problem(
+            Check.REPAIRING,
+            Severity.ADVICE,
+            f"{_count(repairing)} being repaired, and will vote again once it has a copy.",
+            "Wait. If that takes long, check that the member is running, and read its log.",
+            _endpoints(repairing),
+        )
+    if repeated := [member for member in members if member.repairs > 1]:
+        yield Problem(
+            Check.REPEATED_REPAIRS,
+            Severity.ADVICE,
+            f"A member has needed {max(member.repairs for member in repeated)} repairs.",
+            "Check its disk and its memory. Its log has the reasons.",
+            _endpoints(repeated),
+        )
+
+
+def _availability(members: Members) -> Iterator[Problem]:
+    voters = [member for member in members if not member.is_learner]
+    up, quorum = sum(not member.error for member in voters), len(voters) // 2 + 1
+    down = [member for member in members if member.error and not member.is_repairing]
+    # A member that has a leader proves that there is a quorum, whatever can be reached from here.
+    if up < quorum and not any(member.leader for member in members):
+        yield Problem(
+            Check.QUORUM_LOST,
+            Severity.CRITICAL,
+            f"The cluster has lost quorum and rejects writes: {up} of {len(voters)} voting members"
+            f" respond, and it needs {quorum} ({_reasons(down)}).",
+            f"Start at least {quorum - up} of these members with its data, or restore the network."
+            " Membership cannot change without quorum. If they are gone for good, restart one"
+            " survivor with --force-new-cluster, or restore a backup.",
+            _endpoints(down),
+        )
+        return
+    is_esker = any(member.is_esker for member in members)
+    yield from _absent(down, spare=up - quorum, is_esker=is_esker)
+    if leaderless := [member for member in members if not member.error and not member.leader]:
+        yield Problem(
+            Check.NO_LEADER,
+            Severity.CRITICAL,
+            "Members without a leader are rejecting writes.",
+            "Check that they can reach the other members' peer URLs. Their logs say why they"
+            " cannot: look for a firewall, a rejected peer certificate or a stalled disk.",
+            _endpoints(leaderless),
+        )
+    if len(voters) == 2 and not any(member.is_repairing for member in members):
+        yield Problem(
+            Check.TWO_MEMBERS,
+            Severity.WARNING,
+            "A cluster with two voting members loses quorum if either fails.",
+            "Promote a learner: `eskerctl member promote`."
+            if len(members) > 2
+            else "Add a third member: `eskerctl member add`.",
+        )
+
+
+def _absent(down: Members, *, spare: int, is_esker: bool) -> Iterator[Problem]:
+    """Report the members that do not respond, in a cluster that has quorum."""
+    if failed := [member for member in down if member.started and not member.is_waiting]:
+        what = f"{_count(failed)} unreachable ({_reasons(failed)})."
+        repair = "repairs itself" if is_esker else "needs `member remove` and `member add`"
+        solution = f"Start what is down. A member that has lost its data {repair}."
+        if spare < 0:
+            what += " The cluster has a leader, so some of them are probably running."
+            solution = "Check that their client URLs work from here, or list others in --endpoints."
+        elif spare == 0 and not all(member.is_learner for member in failed):
+            what += " One more failure will stop all writes."
+        yield Problem(Check.MEMBER_DOWN, Severity.WARNING, what, solution, _endpoints(failed))
+    if unstarted := [member for member in down if not member.started]:
+        solution = (
+            "Start it with the settings that `member add` printed, or undo that with"
+            " `eskerctl member remove`. Unless it is a learner, it counts as a failed member."
+        )
+        yield Problem(
+            Check.MEMBER_NOT_STARTED,
+            Severity.ADVICE if all(each.is_learner for each in unstarted) else Severity.WARNING,
+            f"{_count(unstarted)} in the member list without ever having started.",
+            solution,
+            _endpoints(unstarted),
+        )
+
+
+def _count(members: Members) -> str:
+    return "A member is" if len(members) == 1 else f"{len(members)} members are"
+
+
+def _reasons(members: Members) -> str:
+    return "; ".join(dict.fromkeys(member.error for member in members))
+
+
+def _corruption(members: Members) -> Iterator[Problem]:
+    hashes = defaultdict(set)
+    for member in members:
+        if member.compact_revision is not None:
+            hashes[member.hash_revision, member.compact_revision].add(member.hash)
+    solution = "Find the member that diverged (`eskerctl endpoint hashkv --cluster`) and replace it"
+    if any("CORRUPT" in member.alarms for member in members):
+        what = "The CORRUPT alarm is active: a member's data differs from the others'."
+        solution += ", and then run `eskerctl alarm disarm`."
+        yield Problem(Check.CORRUPTION, Severity.CRITICAL, what, solution)
+    elif any(len(found) > 1 for found in hashes.values()):
+        what = "Members have different data at the same revision."
+        yield Problem(Check.CORRUPTION, Severity.CRITICAL, what, f"{solution}.")
+
+
+def _space(members: Members, rooms: Sequence[Headroom]) -> Iterator[Problem]:
+    """Report only the furthest stage on the way to a full database: they share their remedy."""
+    limited = sorted((m for m in members if m.quota), key=lambda m: -m.quota_usage / m.quota)
+    crowded = [member for member in limited if member.quota_usage > _full_bytes(member)]
+    nearly_full = [member for member in crowded if member.in_use > _full_bytes(member)]
+    soon = [
+        (room.seconds_until_full, room, member)
+        for room, member in zip(rooms, members, strict=True)
+        if room.left and room.seconds_until_full is not None
+        if room.seconds_until_full < FULL_SOON_SECONDS
+    ]
+    if any("NOSPACE" in member.alarms for member in members):
+        what = "The NOSPACE alarm is active. Writes are rejected"
+        what += f": {_usage(limited[0])}." if limited else "."
+        solution = _make_room((limited or members)[0])
+        yield Problem(Check.FULL, Severity.CRITICAL, what, solution, _endpoints(crowded))
+        return
+    if nearly_full:
+        what = f"The database is nearly full: {_usage(nearly_full[0])}."
+        what += f" It {min(soon)[1].forecast}." if soon else ""
+        solution = _make_room(nearly_full[0])
+        yield Problem(Check.NEARLY_FULL, Severity.CRITICAL, what, solution, _endpoints(nearly_full))
+        return
+    if soon:
+        seconds, room, member = min(soon)
+        yield Problem(
+            Check.FULL_SOON,
+            Severity.CRITICAL if seconds < FULL_IMMINENT_SECONDS else Severity.WARNING,
+            f"The database {room.forecast}.",
+            _stop_growth(member, room),
+            _endpoints(each for _, each, _ in soon),
+        )
+    yield from _fragmented(members, crowded)
+
+
+def _full_bytes(member: MemberFacts) -> float:
+    return member.quota * (FULL_FRACTION_BY_SPACE if member.compacts_by_space else FULL_FRACTION)
+
+
+def _usage(member: MemberFacts) -> str:
+    subject, used = "the data" if member.is_esker else "the file", human_bytes(member.quota_usage)
+    return f"{subject} uses {used} of the {human_bytes(member.quota)} quota"
+
+
+def _raise_quota(member: MemberFacts) -> str:
+    if member.is_esker:
+        return "raise the quota with `eskerctl quota SIZE`"
+    return "restart the members with a larger --quota-backend-bytes"
+
+
+def _make_room(member: MemberFacts) -> str:
+    if member.compacts_by_space:
+        return (
+            "History is compacted automatically, so look for live data: `eskerctl space` shows what"
+            f" fills the database. Delete keys, or {_raise_quota(member)}."
+        )
+    return (
+        "Run `eskerctl space` to see what fills it, and `eskerctl space recover` to drop old"
+        f" history. If that is not enough, delete keys or {_raise_quota(member)}."
+    )
+
+
+def _stop_growth(member: MemberFacts, room: Headroom) -> str:
+    if member.compacts_by_space or 2 * room.live_growth_per_second > room.growth_per_second:
+        return (
+            "New keys are filling it, so compaction will not help. Find their writer with"
+            f" `eskerctl space` and stop it, or {_raise_quota(member)}."
+        )
+    return f"Most of the growth is history; `eskerctl space` shows whose. {_compact(member)}"
+
+
+def _compact(member: MemberFacts) -> str:
+    if member.auto_compaction:
+        then = "lower --auto-compaction-retention"
+    elif member.is_esker:
+        then = "remove the --auto-compaction-* flags that disable automatic compaction"
+    elif member.is_compacted:
+        then = "make whatever compacts it (a client, or --auto-compaction-retention) keep less"
+    else:
+        then = "set --auto-compaction-retention if it is not set"
+    return f"Compact now with `eskerctl space recover`, and {then}."
+
+
+def _fragmented(members: Members, crowded: Members) -> Iterator[Problem]:
+    """`crowded` are etcd members whose file nears the quota, although their data does not."""
+    sparse = crowded or [
+        member
+        for member in members
+        if member.size - member.in_use > max(FREE_BYTES, FREE_FRACTION * member.size)
+    ]
+    if not sparse:
+        return
+    worst = max(sparse, key=lambda member: member.size - member.in_use)
+    free, size = human_bytes(worst.size - worst.in_use), human_bytes(worst.size)
+    if worst.compacts_by_space:
+        solution = "A member defragments itself once it is quiet. `eskerctl defrag` does it now."
+    elif worst.is_esker:
+        solution = (
+            "Reclaim the disk space with `eskerctl defrag --cluster`; clients are not blocked."
+        )
+    else:
+        solution = "Run `eskerctl defrag` on one member at a time: etcd blocks requests meanwhile."
+    yield Problem(
+        Check.FRAGMENTED,
+        Severity.WARNING if crowded else Severity.ADVICE,
+        f"{free} of the {size} file is free" + (f", but {_usage(worst)}." if crowded else "."),
+        solution,
+        _endpoints(sparse),
+    )
+
+
+def _prefix_quotas(members: Members) -> Iterator[Problem]:
+    """Report each prefix by its tighter limit. Usage is replicated, so one member suffices."""
+    limits = max(members, key=lambda member: member.applied).prefix_limits if members else ()
+    tightest = {each.prefix: each for each in sorted(limits, key=lambda e: e.used / e.limit)}
+    for prefix, unit, used, limit in sorted(tightest.values()):
+        if used <= PREFIX_FULL_FRACTION * limit:
+            continue
+        usage = f"{used:,} of its {limit:,} keys"
+        if unit == "bytes":
+            usage = f"{human_bytes(used)} of its {human_bytes(limit)}"
+        yield Problem(
+            Check.PREFIX_QUOTA,
+            Severity.WARNING,
+            f"The prefix {prefix} uses {usage}. Writes that exceed this quota are rejected.",
+            "Find its writer with `eskerctl top`. Delete keys there, or raise the limit with"
+            " `eskerctl quota set`.",
+        )
+
+
+def _history(members: Members) -> Iterator[Problem]:
+    # A member that compacts by space may keep any number of revisions, as long as they fit.
+    hoarding = [
+        (member.revision - member.compact_revision, member)
+        for member in members
+        if member.compact_revision is not None and not member.compacts_by_space
+        if member.revision - member.compact_revision > HISTORY_MAX
+    ]
+    if hoarding:
+        revisions, worst = max(hoarding)
+        what = f"{revisions:,} revisions have accumulated since the last compaction."
+        affected = _endpoints(member for _, member in hoarding)
+        yield Problem(Check.HISTORY, Severity.WARNING, what, _compact(worst), affected)
+    elif off := [m for m in members if m.auto_compaction is False and not m.is_compacted]:
+        yield Problem(
+            Check.COMPACTION_OFF,
+            Severity.ADVICE,
+            f"Auto-compaction is disabled on {len(off)} of {len(members)} members,"
+            " so history can fill the database.",
+            "Remove the --auto-compaction-* flags, unless a client such as Kubernetes compacts.",
+            _endpoints(off),
+        )
+    if large := [member for member in members if member.quota > QUOTA_MAX]:
+        yield Problem(
+            Check.LARGE_QUOTA,
+            Severity.ADVICE,
+            f"The {human_bytes(large[0].quota)} quota exceeds {human_bytes(QUOTA_MAX)}.",
+            "A member with this much data is slow to start. Store less data in this cluster.",
+            _endpoints(large),
+        )
+
+
+def _replicas(members: Members) -> Iterator[Problem]:
+    newest = max((member.applied for member in members), default=0)
+    if lagging := [each for each in members if each.leader and newest - each.applied > LAG_MAX]:
+        yield Problem(
+            Check.LAG,
+            Severity.WARNING,
+            f"{_count(lagging)} up to {newest - min(m.applied for m in lagging):,} entries behind.",
+            "A member that has just started catches up. Otherwise check its CPU, disk and network.",
+            _endpoints(lagging),
+        )
+    if len(versions := sorted({member.version for member in members})) > 1:
+        what = f"Members are running different versions: {', '.join(versions)}."
+        yield Problem(Check.MIXED_VERSIONS, Severity.ADVICE, what, "Finish the upgrade.")
+
+
+def _slow_disks(samples: Samples) -> Iterator[Problem]:
+    """Judge by the p99 since the member started. That hides a disk that has become slow only
+    recently, so also judge by the median between the samples, which are too close for a p99.
+    """
+    slow = []
+    for before, now in samples:
+        median = quantile(0.5, since(before.fsyncs, now.fsyncs), count_min=3) or 0
+        p99 = quantile(0.99, now.fsyncs, count_min=100) or 0
+        if median > SLOW_FSYNC_SECONDS:
+            slow.append((median, "Median WAL fsync latency is {:.0f} ms right now.", now))
+        elif p99 > SLOW_FSYNC_SECONDS:
+            slow.append((p99, "p99 WAL fsync latency is {:.0f} ms since startup.", now))
+    if slow:
+        seconds, what, _ = max(slow)
+        yield Problem(
+            Check.SLOW_DISK,
+            Severity.WARNING,
+            what.format(seconds * 1e3),
+            "Every write waits for an fsync. Put the WAL on a faster disk (--wal-dir), or move"
+            " other workloads off this one.",
+            _endpoints(member for _, _, member in slow),
+        )
+
+
+def _certificates(members: Members, own: Mapping[str, float], now: float) -> Iterator[Problem]:
+    expiring = defaultdict(list)
+    for member in members:
+        for flag, end in member.certificates.items():
+            if end - now < WARNING_SECONDS:
+                expiring[flag].append((end, member))
+    is_esker = any(member.is_esker for member in members)
+    for flag, found in expiring.items():
+        solution = "Renew it and replace the files. Members reload them without a restart."
+        if flag.endswith("ca-file"):
+            solution = "Add a new CA to this file everywhere, then reissue the certificates."
+        elif not is_esker:
+            solution = "Renew it and replace the files. etcd reloads them for new connections."
+        affected = _endpoints(member for _, member in found)
+        yield _expiry(f"The certificate in --{flag}", min(found)[0], now, solution, affected)
+    for flag, end in own.items():
+        if end - now < WARNING_SECONDS:
+            solution = "Renew it, also for the other clients that use this file."
+            yield _expiry(f"The certificate in eskerctl's --{flag}", end, now, solution, [])
+
+
+def _expiry(name: str, end: float, now: float, solution: str, members: list[str]) -> Problem:
+    when = (
+        f"expires in {human_duration(end - now)}"
+        if end > now
+        else f"expired {human_duration(now - end)} ago"
+    )
+    severity = Severity.CRITICAL if end - now < CRITICAL_SECONDS else Severity.WARNING
+    what = f"{name} {when} ({format_time(end)})."
+    return Problem(Check.CERTIFICATE, severity, what, solution, members)

@@ -1,0 +1,87 @@
+"""Downloads a snapshot from a member."""
+
+from __future__ import annotations
+
+import hashlib
+import os
+from typing import IO
+
+from esker.client import BlockingClient, Error, Unavailable, Unreachable, rpcs
+from esker.node.storage.truncation import DIGEST_BYTES, PAGE_BYTES
+from esker.reporter import SILENT, Reporter
+from esker.snapshots.errors import SnapshotError
+
+PROBE_SECONDS = 3.0
+"""How long a member has to answer a health check, if the client has no timeout."""
+
+
+def choose_endpoint(client: BlockingClient, reporter: Reporter = SILENT) -> str:
+    """Return the only endpoint, or the first one that is up to date and has no CORRUPT alarm.
+
+    A backup matters most when there is no such member, so in that case warn and return the one
+    with the highest revision, preferably not a corrupt one. Raises Unreachable if none responds.
+    """
+    if len(client.endpoints) == 1:
+        return client.endpoints[0]
+    client = client.with_options(timeout=client.settings.timeout or PROBE_SECONDS)
+    ranks: dict[str, tuple[bool, int]] = {}
+    reasons: dict[str, str] = {}
+    for endpoint in client.endpoints:
+        try:
+            status = client.at(endpoint).call(rpcs.STATUS)
+            # Depending on the build, etcd puts one or two spaces between the words.
+            alarm = [f"memberID:{status.header.member_id}", "alarm:CORRUPT"]
+            is_intact = alarm not in map(str.split, status.errors)
+            ranks[endpoint] = is_intact, status.revision
+            if is_intact and status.leader:
+                # A member that is cut off from the others would deliver old data without an error.
+                client.at(endpoint).get("health")
+                return endpoint
+        except Unreachable as error:
+            reasons |= error.reasons
+        except Error as error:
+            if endpoint not in ranks and not isinstance(error, Unavailable):
+                raise  # Such as a wrong password, which every member would reject.
+            reasons[endpoint] = error.message
+    if not ranks:
+        raise Unreachable(reasons)
+    best = max(ranks, key=ranks.__getitem__)
+    reporter.note(
+        f"Warning: no member is healthy. Using {best}, at revision {ranks[best][1]},"
+        " which may lack recent writes."
+    )
+    return best
+
+
+def download(client: BlockingClient, path: str, reporter: Reporter = SILENT) -> None:
+    """Download a snapshot to `path`, fsync it and verify its digest.
+
+    The client's `timeout` limits the wait for the first byte, which an esker member sends once it
+    has prepared the whole file. Raises SnapshotError, OSError and the client's errors.
+    """
+    with open(path, "wb") as file:
+        # The snapshot contains every password hash.
+        os.fchmod(file.fileno(), 0o600)
+        download_to(client, file, reporter)
+        os.fsync(file.fileno())
+
+
+def download_to(client: BlockingClient, file: IO[bytes], reporter: Reporter = SILENT) -> None:
+    """Like `download`, into an open file, which is only flushed."""
+    digest, tail, size = hashlib.sha256(), b"", 0
+    with (
+        reporter.counting("snapshot", in_bytes=True) as progress,
+        client.open(rpcs.SNAPSHOT) as chunks,
+    ):
+        for chunk in chunks:
+            file.write(chunk.blob)
+            size += len(chunk.blob)
+            tail += chunk.blob
+            digest.update(tail[:-DIGEST_BYTES])
+            tail = tail[-DIGEST_BYTES:]
+            progress.advance(len(chunk.blob), remaining=chunk.remaining_bytes)
+    file.flush()
+    if size % PAGE_BYTES != DIGEST_BYTES:
+        raise SnapshotError(f"sha256 checksum not found [bytes: {size}]: the stream was truncated")
+    if digest.digest() != tail:
+        raise SnapshotError("the snapshot does not match its checksum: it was corrupted in transit")

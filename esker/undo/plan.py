@@ -1,0 +1,109 @@
+"""Compares keys as they were and as they are, and lists the writes that undo the difference."""
+
+from __future__ import annotations
+
+import heapq
+from collections.abc import Iterable, Iterator
+from enum import StrEnum
+from functools import cache, partial
+from itertools import groupby
+from operator import itemgetter
+from typing import NamedTuple
+
+from esker.client import BlockingClient, KeyValue, rpcs
+from esker.node.api.messages import LeaseTimeToLiveRequest
+
+
+class Action(StrEnum):
+    """In the order of execution: deletes come first, because they make room under a quota."""
+
+    DELETE = "delete"
+    OVERWRITE = "overwrite"
+    RESTORE = "restore"
+
+
+class Reason(StrEnum):
+    """Why a key is skipped."""
+
+    EXPIRED = "its lease has expired"
+    CHANGED = "it changed after the preview"
+    TOO_LARGE = "it exceeds the server's request limit"
+
+
+class Change(NamedTuple):
+    """One key to write. `value` is None for a delete, and `lease` is 0 for none.
+
+    `seen` is the key's mod revision in the preview, or 0 if it did not exist. `held` is whether it
+    had a lease then.
+    """
+
+    key: bytes
+    value: bytes | None
+    lease: int
+    seen: int
+    held: bool
+
+    @property
+    def action(self) -> Action:
+        if self.value is None:
+            return Action.DELETE
+        return Action.OVERWRITE if self.seen else Action.RESTORE
+
+    def is_done(self, current: KeyValue | None) -> bool:
+        """Return whether the key is already as this change would leave it."""
+        if current is None:
+            return self.value is None
+        return (current.value, current.lease) == (self.value, self.lease)
+
+
+class Plan(NamedTuple):
+    """The changes in the order of execution, and the keys left out because of an expired lease."""
+
+    changes: list[Change]
+    expired: list[bytes]
+
+
+def make_plan(
+    client: BlockingClient, old: Iterable[KeyValue], new: Iterable[KeyValue], *, drop_leases: bool
+) -> Plan:
+    """Plan the way back from `new` to `old`, which are both in key order.
+
+    A key gets its old lease back. If that has expired, the key is left out, because a lock or a
+    registration without a lease would never go away; `drop_leases` restores it nevertheless.
+    Only the differences are held in memory.
+    """
+    plan, alive = Plan([], []), cache(partial(is_alive, client))
+    for key, was, now in _side_by_side(old, new):
+        seen, held = (now.mod_revision, now.lease != 0) if now else (0, False)
+        value, lease = (was.value, was.lease) if was else (None, 0)
+        change = Change(key, value, lease, seen, held)
+        if change.is_done(now):
+            continue
+        if not lease or alive(lease):
+            plan.changes.append(change)
+        elif now and now.value == value:
+            continue  # Its owner has written it again under a new lease.
+        elif drop_leases:
+            plan.changes.append(change._replace(lease=0))
+        else:
+            plan.expired.append(key)
+    order = list(Action)
+    plan.changes.sort(key=lambda change: order.index(change.action))
+    return plan
+
+
+def _side_by_side(
+    old: Iterable[KeyValue], new: Iterable[KeyValue]
+) -> Iterator[tuple[bytes, KeyValue | None, KeyValue | None]]:
+    merged = heapq.merge(
+        ((pair.key, "old", pair) for pair in old),
+        ((pair.key, "new", pair) for pair in new),
+        key=itemgetter(0),
+    )
+    for key, items in groupby(merged, itemgetter(0)):
+        sides = {side: pair for _, side, pair in items}
+        yield key, sides.get("old"), sides.get("new")
+
+
+def is_alive(client: BlockingClient, lease: int) -> bool:
+    return client.call(rpcs.LEASE_TIME_TO_LIVE, LeaseTimeToLiveRequest(lease)).TTL >= 0

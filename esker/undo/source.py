@@ -1,0 +1,114 @@
+"""Finds the keys as they were, in the history or in a backup, and makes the plan from them."""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Iterable, Iterator
+from typing import NamedTuple
+
+from esker.backup.catalog import Catalog
+from esker.backup.moments import Moment
+from esker.backup.rebuild import keys_at
+from esker.backup.times import revision_at
+from esker.client import BlockingClient, Compacted, KeyValue, rpcs
+from esker.client.codec import decode
+from esker.node.api.messages import RangeRequest, ResponseHeader
+from esker.reporter import SILENT, ProgressBar, Reporter
+from esker.undo.errors import UndoError
+from esker.undo.plan import Plan, make_plan
+
+_ATTEMPTS = 3
+"""How often the current keys are read if compactions keep overtaking the read."""
+
+
+class Target(NamedTuple):
+    """The point to go back to. `backup` is a destination, used if the history is compacted.
+
+    With a `generation`, only the backup is used: the cluster may have been restored since, so that
+    the same revision means something else in its history.
+    """
+
+    moment: Moment
+    backup: str
+    generation: str
+
+
+class Planner:
+    """Plans an undo of the keys in [key, range_end), given as in a range request."""
+
+    def __init__(
+        self, client: BlockingClient, key: bytes, range_end: bytes, reporter: Reporter = SILENT
+    ) -> None:
+        self._client, self._reporter = client, reporter
+        self._key, self._range_end = key, range_end
+
+    def plan(self, target: Target, *, drop_leases: bool) -> tuple[int, Plan]:
+        """Return the target's revision and the plan.
+
+        Raises UndoError, BackupError and the client's errors.
+        """
+        cluster_id = self.read_header().cluster_id
+        if not target.generation:
+            revision = revision_at(self._client, target.moment, target.backup, self._reporter)
+            if revision > (current := self.read_header().revision):
+                raise UndoError(
+                    f"revision {revision} is in the future: the cluster is at revision {current}"
+                )
+            if plan := self._compare(self._pairs_at(revision), drop_leases=drop_leases):
+                return revision, plan
+            if not target.backup:
+                raise UndoError(
+                    f"revision {revision} has been compacted, and the oldest one available is"
+                    f" {self._oldest_revision()}. To go back further, pass --backup DESTINATION"
+                )
+            target = target._replace(moment=revision)
+        revision, old = self._read_backup(target, cluster_id)
+        for _ in range(_ATTEMPTS):
+            if plan := self._compare(old, drop_leases=drop_leases):
+                return revision, plan
+        raise UndoError("the cluster compacts faster than these keys can be read")
+
+    def read_header(self, revision: int = 0) -> ResponseHeader:
+        """Return the header of a cheap linearizable read, which needs no further permission."""
+        request = RangeRequest(self._key, count_only=True, revision=revision)
+        return self._client.call(rpcs.RANGE, request).header
+
+    def _pairs_at(self, revision: int) -> Iterable[KeyValue]:
+        return self._client.range(self._key, self._range_end, revision=revision)
+
+    def _compare(self, old: Iterable[KeyValue], *, drop_leases: bool) -> Plan | None:
+        """Compare `old` with the current keys. Return None if either side has been compacted."""
+        try:
+            with self._reporter.counting("keys read") as progress:
+                new = self._pairs_at(self.read_header().revision)
+                sides = _counted(old, progress), _counted(new, progress)
+                return make_plan(self._client, *sides, drop_leases=drop_leases)
+        except Compacted:
+            return None
+
+    def _read_backup(self, target: Target, cluster_id: int) -> tuple[int, list[KeyValue]]:
+        """Return the target's revision and its pairs in key order. Raises BackupError."""
+        catalog = Catalog.read(target.backup, target.generation)
+        point = catalog.locate(target.moment, cluster_id=None if target.generation else cluster_id)
+        self._reporter.note(f"Reading {point} from the backup.")
+        found = keys_at(catalog, point, self._key, self._range_end, self._reporter)
+        return point.revision, [decode(KeyValue, found.pop(key)) for key in sorted(found)]
+
+    def _oldest_revision(self) -> int:
+        """Return the oldest readable revision. etcd's error does not name it, so this bisects."""
+
+        def is_readable(revision: int) -> bool:
+            try:
+                self.read_header(revision)
+            except Compacted:
+                return False
+            return True
+
+        return bisect_left(range(self.read_header().revision), True, lo=1, key=is_readable)
+
+
+def _counted(pairs: Iterable[KeyValue], progress: ProgressBar) -> Iterator[KeyValue]:
+    for number, pair in enumerate(pairs, 1):
+        if number % 1000 == 0:
+            progress.advance(1000)
+        yield pair

@@ -1,0 +1,75 @@
+"""What is special about the blocking client: threads, signals and forks."""
+
+from __future__ import annotations
+
+import inspect
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from esker import client
+from esker.client import connect_blocking, rpcs
+from esker.node.api.messages import WatchResponse
+from tests.unit.client.stub_server import HANG, StubServer
+
+# `interrupt_main` marks a signal as pending and wakes nobody, as a signal does that arrives just
+# before the wait.
+INTERRUPTED = """
+import _thread, sys, threading, esker
+with esker.connect_blocking(sys.argv[1], timeout=None) as kv:
+    try:
+        threading.Timer(0.2, _thread.interrupt_main).start()
+        kv.get("a")
+    except KeyboardInterrupt:
+        print("interrupted")
+"""
+FORKED = """
+import os, sys, esker
+with esker.connect_blocking(sys.argv[1]) as kv:
+    kv.get("a")
+    if not os.fork():
+        try:
+            kv.get("a")
+        except esker.client.Error as error:
+            print(error)
+        print(esker.connect_blocking(sys.argv[1]).get("a"), flush=True)
+        os._exit(0)
+    os.wait()
+"""
+
+
+def output_of(script: str, server: StubServer) -> str:
+    command = [sys.executable, "-W", "ignore", "-c", script, server.endpoint]
+    return subprocess.check_output(command, text=True, timeout=60)
+
+
+def test_a_signal_that_wakes_nobody_ends_an_endless_wait(server: StubServer) -> None:
+    server.scripts = [[HANG]]
+    assert output_of(INTERRUPTED, server) == "interrupted\n"
+
+
+def test_a_child_process_needs_its_own_client(server: StubServer) -> None:
+    assert output_of(FORKED, server).endswith("connect again in the child process\nNone\n")
+
+
+def test_another_thread_closes_a_stream(server: StubServer) -> None:
+    server.scripts = [[WatchResponse(1), HANG]]
+    with ThreadPoolExecutor() as pool, connect_blocking(server.endpoint) as kv:
+        call = kv.open(rpcs.WATCH)
+        assert call.receive()
+        with pytest.raises(TimeoutError):
+            call.receive(0.01)
+        rest = pool.submit(list, call)
+        call.close()
+        assert rest.result() == []
+
+
+@pytest.mark.parametrize("name", ["Client", "Range", "Watch", "Call", "Lease", "Lock"])
+def test_the_twin_has_every_method_with_the_same_parameters(name: str) -> None:
+    original, twin = getattr(client, name), getattr(client, f"Blocking{name}")
+    for method, function in inspect.getmembers(original, inspect.isfunction):
+        if not method.startswith("_") and method != "aclose":
+            parameters = inspect.signature(getattr(twin, method)).parameters
+            assert parameters == inspect.signature(function).parameters, method

@@ -1,0 +1,274 @@
+"""The retry policy, logins and the connection, against scripted servers."""
+
+from __future__ import annotations
+
+import asyncio
+import pickle
+import socket
+import subprocess
+import sys
+import threading
+from collections.abc import Callable
+from contextlib import closing
+from typing import Any
+
+import pytest
+
+from esker import client
+from esker.client import Client, connect, op, rpcs
+from esker.client import messages as m
+from esker.client.connection import STREAM_WINDOW
+from esker.client.errors import error_of
+from esker.node.api import errors as member_errors
+from esker.node.api.status import STATUSES
+from tests.unit.client.stub_server import HANG, TOKENS, Abort, StubServer
+
+CLOSED_PORT = "127.0.0.1:1"
+NO_LEADER = Abort(14, "etcdserver: no leader")
+HARMLESS = [NO_LEADER, Abort(2, "etcdserver: too many requests"), Abort(2, "raft proposal dropped")]
+AMBIGUOUS = [
+    Abort(14, "etcdserver: request timed out"),
+    Abort(14, "etcdserver: request timed out, possibly due to previous leader failure"),
+    Abort(14, "etcdserver: server stopped"),
+    Abort(14, "etcdserver: leader changed"),
+    Abort(14, "an error of a later release"),
+    Abort(2, "context deadline exceeded"),
+    Abort(1, "etcdserver: request canceled"),
+]
+
+
+async def until(condition: Callable[[], object]) -> None:
+    while not condition():  # noqa: ASYNC110
+        await asyncio.sleep(0.005)
+
+
+@pytest.mark.parametrize("failure", HARMLESS)
+async def test_a_write_that_had_no_effect_is_retried(
+    kv: Client, server: StubServer, other: StubServer, failure: Abort
+) -> None:
+    server.scripts, other.scripts = [[failure], [m.PutResponse(7)]], [[failure]]
+    assert (await kv.put("a", "b")).revision == 7
+    assert server.requests == [op.put("a", "b")] * 2
+    assert server.metadata["hasleader"] == "true"
+
+
+@pytest.mark.parametrize(
+    "script", [*([each] for each in AMBIGUOUS), [Abort(13, "a bug")], [b"\xff"], [], [HANG]]
+)
+async def test_a_write_with_an_unknown_outcome_is_never_sent_again(
+    kv: Client, server: StubServer, other: StubServer, script: list[object]
+) -> None:
+    server.scripts = [script]
+    await kv.at(other.endpoint).get("a")
+    with pytest.raises(client.OutcomeUnknown) as raised:
+        await kv.with_options(timeout=0.2 if HANG in script else 60).put("a", "b")
+    assert isinstance(raised.value.__cause__, client.Error)
+    assert len(server.requests) <= 1 and op.put("a", "b") not in other.requests
+
+
+@pytest.mark.parametrize("failure", AMBIGUOUS)
+async def test_reads_and_idempotent_writes_move_to_another_member(
+    kv: Client, server: StubServer, other: StubServer, failure: Abort
+) -> None:
+    server.scripts = [[failure], [m.TxnResponse(5)]]
+    other.scripts = [[m.TxnResponse(3)], [failure]]
+    assert (await kv.txn(then=[op.txn(then=[op.get("a")])])).revision == 3
+    assert (await kv.txn(then=[op.put("a", "b")], idempotent=True)).revision == 5
+
+
+async def test_a_write_in_a_nested_failure_branch_is_a_write(
+    kv: Client, server: StubServer
+) -> None:
+    server.scripts = [[AMBIGUOUS[0]]]
+    with pytest.raises(client.OutcomeUnknown):
+        await kv.txn(then=[op.get("a"), op.txn(otherwise=[op.delete("a")])])
+
+
+async def test_a_rejected_retry_does_not_hide_an_earlier_attempt(
+    kv: Client, server: StubServer, other: StubServer
+) -> None:
+    server.scripts, other.scripts = [[AMBIGUOUS[0]]], [[Abort(7, "etcdserver: permission denied")]]
+    with pytest.raises(client.OutcomeUnknown):
+        await kv.txn(then=[op.put("a", "b")], idempotent=True)
+
+
+def test_no_error_that_a_member_sends_after_a_proposal_counts_as_harmless() -> None:
+    for sent, status in STATUSES.items():
+        if issubclass(sent, member_errors.OutcomeUnknown):
+            assert error_of(status.code, status.text or "some text").maybe_applied, sent
+
+
+async def test_a_rejection_has_its_type_and_is_not_retried(kv: Client, server: StubServer) -> None:
+    server.scripts = [[Abort(5, "etcdserver: requested lease not found")]]
+    with pytest.raises(client.LeaseNotFound) as raised:
+        await kv.put("a", "b", lease=1)
+    assert (raised.value.code, len(server.requests)) == (5, 1)
+
+
+async def test_an_unreachable_endpoint_is_skipped_even_without_retries(server: StubServer) -> None:
+    async with connect([CLOSED_PORT, server.endpoint], retry_timeout=0) as kv:
+        await kv.put("a", "b")
+    assert len(server.requests) == 1
+
+
+async def test_wrong_endpoints_fail_fast_with_each_reason() -> None:
+    async with connect([CLOSED_PORT, "127.0.0.1:2"], retry_timeout=None) as kv:
+        with pytest.raises(client.Unreachable) as raised:
+            await kv.put("a", "b")
+    reasons = dict.fromkeys(kv.endpoints, "Connection refused")
+    assert raised.value.reasons == pickle.loads(pickle.dumps(raised.value)).reasons == reasons
+
+
+async def test_without_fail_fast_a_client_waits_for_its_cluster() -> None:
+    errors: list[client.Error] = []
+    async with connect(CLOSED_PORT, fail_fast=False, on_retry=errors.append) as kv:
+        waiting = asyncio.create_task(kv.with_options(retry_timeout=None).put("a", "b"))
+        await until(lambda: len(errors) > 3)
+    with pytest.raises(client.Error, match="the client is closed"):
+        await waiting
+
+
+async def test_a_frozen_member_never_gets_a_write(server: StubServer) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as frozen:
+        endpoints = [f"127.0.0.1:{frozen.getsockname()[1]}", server.endpoint]
+        async with connect(endpoints, dial_timeout=0.2, fail_fast=False, retry_timeout=60) as kv:
+            await kv.put("a", "b")
+    assert len(server.requests) == 1
+
+
+async def test_what_a_member_said_beats_a_refused_connection(server: StubServer) -> None:
+    server.scripts = [[NO_LEADER]] * 10_000
+    async with connect([server.endpoint, CLOSED_PORT], retry_timeout=0.1) as kv:
+        with pytest.raises(client.NoLeader):
+            await kv.put("a", "b")
+
+
+@pytest.mark.parametrize(
+    "read", [lambda kv: kv.get("a", serializable=True), lambda kv: kv.call(rpcs.STATUS)]
+)
+async def test_local_reads_need_no_leader(kv: Client, server: StubServer, read: Any) -> None:
+    await read(kv)
+    assert "hasleader" not in server.metadata
+
+
+# -- logins
+
+
+async def test_concurrent_calls_share_a_login_and_a_connection(server: StubServer) -> None:
+    async with connect(server.endpoint, user="root", password="secret") as kv:
+        await asyncio.gather(*(kv.get("a") for _ in range(10)))
+    assert server.calls == [("Authenticate", ""), *[("Range", "first")] * 10]
+    assert len(server.peers) == 1
+
+
+async def test_a_rejected_token_is_replaced_even_without_retries(server: StubServer) -> None:
+    async with connect(server.endpoint, user="root", password="secret", retry_timeout=0) as kv:
+        await kv.put("a", "b")
+        server.token = TOKENS[1]
+        await kv.put("a", "b")
+    assert [token for name, token in server.calls if name == "Put"] == ["first", "first", "second"]
+
+
+async def test_a_wrong_password_is_tried_once(server: StubServer) -> None:
+    async with connect(server.endpoint, user="root", password="guess") as kv:
+        with pytest.raises(client.AuthenticationFailed):
+            await kv.put("a", "b")
+    assert server.calls == [("Authenticate", "")]
+
+
+def test_secrets_are_not_shown() -> None:
+    assert "hunter2" not in repr(client.Settings(user="root", password="hunter2"))
+    assert "hunter2" not in repr(client.Settings(token="hunter2"))
+
+
+# -- the connection
+
+
+async def test_a_write_in_progress_survives_a_graceful_shutdown(
+    kv: Client, server: StubServer, other: StubServer
+) -> None:
+    proceed = threading.Event()
+    server.scripts = [[proceed, m.PutResponse(7)]]
+    first = asyncio.create_task(kv.put("a", "b"))
+    await until(lambda: server.requests)
+    server.server.stop(grace=60)
+    await until(lambda: not kv._pool._members[server.endpoint].connection.is_usable)
+    await kv.put("c", "d")
+    proceed.set()
+    assert (await first).revision == 7
+    assert other.requests == [op.put("c", "d")]
+
+
+async def test_canceling_a_call_cancels_it_on_the_server(kv: Client, server: StubServer) -> None:
+    server.scripts = [[HANG]]
+    call = asyncio.create_task(kv.get("a"))
+    await until(lambda: server.requests)
+    call.cancel()
+    await until(lambda: ("canceled", "") in server.calls)
+    assert await kv.get("a") is None
+    assert len(server.peers) == 1
+
+
+async def test_messages_larger_than_the_windows(server: StubServer) -> None:
+    value = bytes(3 * STREAM_WINDOW)
+    server.scripts = [[m.PutResponse(1, client.KeyValue(b"a", value))]]
+    async with connect(server.endpoint, timeout=60) as kv:
+        previous = (await kv.put("a", value[: 1 << 20])).prev_kv
+    assert previous is not None and previous.value == value
+    assert server.requests[0].value == value[: 1 << 20]
+
+
+async def test_an_unread_stream_is_bounded_and_blocks_no_other(
+    kv: Client, server: StubServer
+) -> None:
+    chunk = b"\x1a\x80\x80\x40" + bytes(1 << 20)  # A SnapshotResponse with a blob of 1 MiB.
+    server.scripts = [[chunk] * 24]
+    with await kv.open(rpcs.SNAPSHOT) as call:
+        for _ in range(50):
+            await kv.get("a")
+        assert sum(map(len, call._stream._messages)) <= STREAM_WINDOW
+        assert sum([len(response.blob) async for response in call]) == 24 << 20
+
+
+async def test_a_servers_stream_limit_does_not_starve_calls() -> None:
+    with closing(StubServer(max_concurrent_streams=1)) as server:
+        server.scripts = [[m.WatchResponse(1, created=True), HANG]]
+        async with connect(server.endpoint) as kv, kv.watch("a"):
+            await kv.put("a", "b")
+
+
+async def test_mistakes_are_caught_before_sending(kv: Client, server: StubServer) -> None:
+    with pytest.raises(TypeError, match="takes a PutRequest, not a RangeRequest"):
+        await kv.call(rpcs.PUT, op.get("a"))
+    with pytest.raises(client.Rejected, match="invalid RangeRequest"):
+        await kv.get("a", revision=2**63)
+    with pytest.raises(TypeError, match="str or bytes, not int"):
+        await kv.put("a", 1)
+    with pytest.raises(TypeError, match="is not a condition"):
+        await kv.txn(when=[True])
+    with pytest.raises(ValueError, match="use `get`"):
+        kv.range("a")
+    assert not server.calls
+
+
+@pytest.mark.parametrize(
+    ("prefix", "end"),
+    [(b"a", b"b"), (b"a\xff", b"b"), (b"a\xff\xfe", b"a\xff\xff"), (b"\xff\xff", b"\0")],
+)
+def test_the_end_of_a_prefix(prefix: bytes, end: bytes) -> None:
+    assert op.key_range(prefix, prefix=True) == (prefix, end)
+
+
+def test_importing_the_client_does_not_import_the_server() -> None:
+    code = "import sys, esker; esker.connect(); print(*sys.modules)"
+    loaded = subprocess.check_output([sys.executable, "-c", code], text=True).split()
+    allowed = ("esker.client", "esker.node.api", "esker.node.codec", "esker.node.net.tls_trust")
+    rest = {name for name in loaded if name.startswith("esker.") and not name.startswith(allowed)}
+    assert rest == {
+        "esker.mvcc",
+        "esker.mvcc.errors",
+        "esker.mvcc.kv",
+        "esker.node",
+        "esker.node.net",
+    }
+    assert not {"aiohttp", "lmdb", "click", "cryptography", "dns"} & set(loaded)

@@ -1,0 +1,143 @@
+"""A watch resumes after a disconnect without losing or duplicating events."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+
+import pytest
+
+from esker.client import (
+    Client,
+    Compacted,
+    Event,
+    EventType,
+    KeyValue,
+    PermissionDenied,
+    Unreachable,
+    Watch,
+    connect,
+)
+from esker.node.api.messages import EmptyMessage, LeaderResponse, WatchRequest, WatchResponse
+from tests.unit.client.stub_server import HANG, READ, Abort, StubServer
+from tests.unit.client.test_retry import CLOSED_PORT, NO_LEADER, until
+
+BROKEN = Abort(14, "etcdserver: server stopped")
+
+
+def created(revision: int) -> WatchResponse:
+    return WatchResponse(revision, created=True)
+
+
+def event(*revisions: int) -> WatchResponse:
+    events = [Event(EventType.PUT, KeyValue(b"a", mod_revision=each)) for each in revisions]
+    return WatchResponse(99, events=events)
+
+
+def canceled(reason: str) -> WatchResponse:
+    return WatchResponse(1, -1, created=True, canceled=True, cancel_reason=reason)
+
+
+async def taken(watch: Watch, number: int) -> list[int]:
+    return [(await anext(watch)).kv.mod_revision for _ in range(number)]
+
+
+def starts(server: StubServer) -> list[int]:
+    return [each.create_request.start_revision for each in server.requests if each.create_request]
+
+
+async def test_a_broken_watch_resumes_on_the_next_endpoint(
+    kv: Client, server: StubServer, other: StubServer
+) -> None:
+    server.scripts = [[created(4), event(5), event(6, 7), BROKEN], [created(9), event(10), HANG]]
+    other.scripts = [[created(9), event(8)]]
+    assert await taken(kv.watch("a"), 5) == [5, 6, 7, 8, 10]
+    assert (starts(server), starts(other)) == ([0, 9], [8])
+
+
+@pytest.mark.parametrize(("given", "expected"), [(0, 5), (3, 3)])
+async def test_a_watch_without_events_resumes_where_it_started(
+    kv: Client, server: StubServer, other: StubServer, given: int, expected: int
+) -> None:
+    server.scripts = [[created(4), BROKEN], [created(9), event(5), HANG]]
+    other.scripts = [[NO_LEADER]]
+    assert await taken(kv.watch("a", start_revision=given), 1) == [5]
+    assert starts(server) == [given, expected]
+
+
+async def test_only_unrequested_progress_moves_the_start(
+    kv: Client, server: StubServer, other: StubServer
+) -> None:
+    server.scripts = [[created(4), WatchResponse(20), READ, WatchResponse(30, -1), BROKEN]]
+    other.scripts = [[created(40), event(21), HANG]]
+    watch = kv.watch("a")
+    watch.request_progress()
+    responses = watch.responses()
+    assert [(await anext(responses)).revision for _ in range(2)] == [30, 99]
+    assert server.requests[1] == WatchRequest(progress_request=EmptyMessage())
+    assert starts(other) == [21]
+
+
+async def test_a_canceled_read_loses_nothing(kv: Client, server: StubServer) -> None:
+    server.scripts = [[created(4), HANG], [created(9), event(5), HANG]]
+    async with kv.watch("a") as watch:
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(anext(watch), 0.01)
+        assert await taken(watch, 1) == [5]
+    assert starts(server) == [0, 5]
+    assert [each async for each in watch] == []
+
+
+async def test_break_ends_the_stream(kv: Client, server: StubServer) -> None:
+    server.scripts = [[created(4), event(5), HANG]]
+    gc.disable()
+    try:
+        async for _ in kv.watch("a"):
+            break
+        await until(lambda: ("canceled", "") in server.calls)
+    finally:
+        gc.enable()
+
+
+async def test_a_compaction_ends_the_watch(kv: Client, server: StubServer) -> None:
+    server.scripts = [[created(9), WatchResponse(0, canceled=True, compact_revision=8), HANG]]
+    with pytest.raises(Compacted) as raised:
+        await taken(kv.watch("a", start_revision=2), 1)
+    assert raised.value.compact_revision == 8
+
+
+async def test_a_rejected_watch_raises_the_members_reason(kv: Client, server: StubServer) -> None:
+    reason = "rpc error: code = PermissionDenied desc = etcdserver: permission denied"
+    server.scripts = [[canceled(reason), HANG]]
+    with pytest.raises(PermissionDenied):
+        await taken(kv.watch("a"), 1)
+
+
+async def test_a_watch_logs_in_again_each_time_it_has_to(server: StubServer) -> None:
+    stale = canceled("rpc error: code = Unauthenticated desc = etcdserver: invalid auth token")
+    server.scripts = [
+        [stale],
+        [created(4), event(5), BROKEN],
+        [stale],
+        [created(6), event(6), HANG],
+    ]
+    async with connect(server.endpoint, user="root", password="secret") as kv:
+        assert await taken(kv.watch("a"), 2) == [5, 6]
+    assert server.token == "third"
+
+
+async def test_a_watch_on_wrong_endpoints_fails_fast() -> None:
+    async with connect(CLOSED_PORT) as kv:
+        with pytest.raises(Unreachable):
+            await taken(kv.watch("a"), 1)
+
+
+async def test_an_observer_sees_each_leader_once(
+    kv: Client, server: StubServer, other: StubServer
+) -> None:
+    """The errors of an election have the code UNKNOWN."""
+    first, second = (LeaderResponse(9, KeyValue(key)) for key in (b"e/1", b"e/2"))
+    server.scripts = [[first, Abort(2, "etcdserver: leader changed")], [first, second, HANG]]
+    other.scripts = [[Abort(2, "etcdserver: no leader")]]
+    leaders = kv.observe("e")
+    assert [(await anext(leaders)).kv.key for _ in range(2)] == [b"e/1", b"e/2"]

@@ -1,0 +1,92 @@
+"""How eskerctl uses the client: credentials, limits, advice, and the load of `check`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import closing
+from itertools import repeat
+
+import pytest
+
+from esker.client import KeyValue, Settings
+from esker.ctl.__main__ import run
+from esker.ctl.load import Measured, Plan, put_all
+from esker.node.api.messages import PutRequest, RangeResponse, WatchResponse
+from tests.unit.client.stub_server import Abort, StubServer
+
+DENIED = Abort(7, "etcdserver: permission denied")
+
+
+@pytest.fixture
+def server() -> Iterator[StubServer]:
+    with closing(StubServer()) as served:
+        yield served
+
+
+async def test_many_writers_share_a_plan(server: StubServer) -> None:
+    plan, seen = Plan(repeat(PutRequest(b"a")), iter([0.0] * 20), 4, 60.0), []
+    server.scripts = [[b""]] * 4 + [[DENIED]] * 3
+    measured = await put_all(Settings(server.endpoint), plan, lambda: seen.append(0))
+    assert (len(measured.latencies), len(seen), measured.errors) == (17, 20, {DENIED.text: 3})
+    assert measured.rate == 17 / measured.duration
+    assert len(server.peers) == 4
+
+
+def test_the_summary_of_a_measurement() -> None:
+    measured = Measured([0.1, 0.3], duration=4.0)
+    assert (measured.rate, measured.slowest) == (0.5, 0.3)
+    assert measured.deviation == pytest.approx(0.1)
+    assert not measured.client_bound
+    assert Measured(duration=4.0, cpu_seconds=3.9).client_bound
+
+
+async def test_no_put_starts_after_the_time_limit(server: StubServer) -> None:
+    plan = Plan(repeat(PutRequest(b"a")), repeat(0.0), 2, 0.0)
+    measured = await put_all(Settings(server.endpoint), plan, lambda: None)
+    assert measured.errors == {"time limit reached before all puts were sent": 1}
+
+
+def test_a_given_token_is_sent_without_logging_in(
+    server: StubServer, capsys: pytest.CaptureFixture[str]
+) -> None:
+    server.token = "signed"
+    command = ["get", "a", f"--endpoints={server.endpoint}", "--user=root", "--debug"]
+    assert run([*command, "--auth-jwt-token=signed"]) == 0
+    assert run([*command, "--auth-jwt-token=expired"]) == 1
+    assert server.calls == [("Range", "signed"), ("Range", "expired")]
+    assert "signed" not in capsys.readouterr().err
+
+
+def test_size_limits(
+    server: StubServer, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    command = ["get", "a", "--limit=7", f"--endpoints={server.endpoint}"]
+    assert run([*command, "--max-request-bytes=4"]) == 1
+    assert "larger than --max-request-bytes (5 vs. 4)" in capsys.readouterr().err
+    assert not server.calls
+    monkeypatch.setenv("ETCDCTL_MAX_RECV_BYTES", "1")
+    server.scripts = [[RangeResponse(0, count=7)]] * 2
+    assert run(command) == 1
+    assert "larger than --max-recv-bytes" in capsys.readouterr().err
+    assert run([*command, "--max-request-bytes=5", "--max-recv-bytes=4"]) == 0
+
+
+def test_a_mirror_keeps_the_sources_credentials_to_itself(server: StubServer) -> None:
+    server.token = "signed"
+    ended = WatchResponse(1, canceled=True, compact_revision=9)
+    server.scripts = [[RangeResponse(1, [KeyValue(b"a", b"b")])], [ended]]
+    with closing(StubServer()) as destination:
+        source = [f"--endpoints={server.endpoint}", "--auth-jwt-token=signed"]
+        assert run([*source, "make-mirror", destination.endpoint]) == 5
+        assert destination.calls == [("Txn", "")]
+
+
+def test_a_write_with_an_unknown_outcome_says_so(
+    server: StubServer, capsys: pytest.CaptureFixture[str]
+) -> None:
+    server.scripts = [[Abort(14, "etcdserver: request timed out")]]
+    assert run(["put", "a", "b", f"--endpoints={server.endpoint}"]) == 1
+    error, outcome, quorum = capsys.readouterr().err.splitlines()
+    assert error == "Error: etcdserver: request timed out"
+    assert outcome == "The request may or may not have been applied."
+    assert quorum.startswith("There is no leader: the cluster has lost quorum")
