@@ -9,12 +9,13 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
+import sys
 import threading
-from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
-from concurrent import futures
-from contextlib import AbstractAsyncContextManager, AbstractContextManager, contextmanager
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, contextmanager, suppress
 from copy import copy
 from functools import cache, wraps
+from queue import Empty, SimpleQueue
 from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, Unpack
 
 from esker.client.channel import Call
@@ -57,40 +58,87 @@ def _start_loop(_pid: int) -> asyncio.AbstractEventLoop:
     return loop
 
 
+class _Job(Generic[Result]):
+    """A task on the background loop, for another thread to wait for.
+
+    Ctrl-C can interrupt that thread anywhere. It therefore creates no coroutine, which might never
+    be awaited, and takes no lock, which might never be released. An item in `wakeups` makes `wait`
+    check its condition.
+    """
+
+    def __init__(
+        self,
+        loop: asyncio.AbstractEventLoop,
+        work: Callable[[], Awaitable[Result]],
+        wakeups: SimpleQueue[None],
+    ) -> None:
+        self._loop = loop
+        self._task: asyncio.Task[Result] | None = None
+        self._wakeups = wakeups
+        loop.call_soon_threadsafe(self._start, work)
+
+    @property
+    def is_done(self) -> bool:
+        return self._task is not None and self._task.done()
+
+    def wait(self, until: Callable[[], object] = lambda: False) -> None:
+        while not (self.is_done or until()):
+            with suppress(Empty):
+                self._wakeups.get(timeout=_WAKE_SECONDS)
+
+    def result(self) -> Result:
+        self.wait()
+        assert self._task is not None
+        return self._task.result()
+
+    def cancel(self) -> None:
+        if not self.is_done:
+            self._loop.call_soon_threadsafe(lambda: self._task and self._task.cancel())
+
+    def _start(self, work: Callable[[], Awaitable[Result]]) -> None:
+        async def run() -> Result:
+            return await work()
+
+        self._task = self._loop.create_task(run())
+        self._task.add_done_callback(self._on_done)
+
+    def _on_done(self, task: asyncio.Task[Result]) -> None:
+        if not task.cancelled():
+            task.exception()  # If the caller was interrupted, asyncio need not complain about it.
+        self._wakeups.put(None)
+
+
 class _Runner:
-    """Runs coroutines on the background loop."""
+    """Runs coroutine functions on the background loop."""
 
     def __init__(self) -> None:
         self._pid = os.getpid()
         with _starting:
             self.loop = _start_loop(self._pid)
 
-    def submit(self, work: Coroutine[Any, Any, Result]) -> futures.Future[Result]:
-        if os.getpid() != self._pid:
-            work.close()
-            raise Error("a client cannot be used after a fork: connect again in the child process")
-        return asyncio.run_coroutine_threadsafe(work, self.loop)
+    @property
+    def is_alive(self) -> bool:
+        """The loop's thread survives neither a fork nor the start of the interpreter's exit."""
+        return os.getpid() == self._pid and not sys.is_finalizing()
 
-    def run(self, work: Coroutine[Any, Any, Result]) -> Result:
+    def start(
+        self, work: Callable[[], Awaitable[Result]], wakeups: SimpleQueue[None]
+    ) -> _Job[Result]:
+        if not self.is_alive:
+            raise Error("a client cannot be used after a fork: connect again in the child process")
+        return _Job(self.loop, work, wakeups)
+
+    def run(self, work: Callable[[], Awaitable[Result]]) -> Result:
         """Wait for the result. An exception in this thread, such as Ctrl-C, cancels the work."""
-        future = self.submit(work)
+        job = self.start(work, SimpleQueue())
         try:
-            wait_for_any(future)
-            return future.result()
+            return job.result()
         finally:
-            future.cancel()
+            job.cancel()
 
     def iterate(self, items: AsyncIterator[Result]) -> Iterator[Result]:
-        async def next_item() -> Result | None:
-            return await anext(items, None)
-
-        while (item := self.run(next_item())) is not None:
+        while (item := self.run(lambda: anext(items, None))) is not None:
             yield item
-
-
-def wait_for_any(*pending: futures.Future[Any]) -> None:
-    while not futures.wait(pending, _WAKE_SECONDS, futures.FIRST_COMPLETED).done:
-        pass
 
 
 class BlockingRange:
@@ -119,11 +167,11 @@ class BlockingWatch:
         self._events = (event for response in self.responses() for event in response.events)
 
     def __enter__(self) -> Self:
-        self._runner.run(self._inner.__aenter__())
+        self._runner.run(self._inner.__aenter__)
         return self
 
     def __exit__(self, *_: object) -> None:
-        self._runner.run(self._inner.aclose())
+        self._runner.run(self._inner.aclose)
 
     def __iter__(self) -> Self:
         return self
@@ -155,7 +203,7 @@ class BlockingCall(Generic[Request, Response]):
         return self._runner.iterate(self._inner)
 
     def receive(self, timeout: float | None = None) -> Response | None:
-        return self._runner.run(self._inner.receive(timeout))
+        return self._runner.run(lambda: self._inner.receive(timeout))
 
     def send(self, request: Request) -> None:
         self._runner.loop.call_soon_threadsafe(self._inner.send, request)
@@ -172,7 +220,7 @@ class BlockingLease:
     when it ends. Call `check` between the steps of long work.
     """
 
-    def __init__(self, runner: _Runner, inner: Lease, holder: futures.Future[None]) -> None:
+    def __init__(self, _runner: _Runner, inner: Lease, holder: _Job[None]) -> None:
         self.id, self.ttl = inner.id, inner.ttl
         self._inner, self._holder = inner, holder
 
@@ -181,14 +229,13 @@ class BlockingLease:
 
     def wait(self) -> None:
         """Block until the lease is lost, and then raise LeaseLost."""
-        wait_for_any(self._holder)
         self._holder.result()
 
 
 class BlockingLock:
     """A `Lock` in a `with` block, which is not interrupted either; see `BlockingLease`."""
 
-    def __init__(self, runner: _Runner, inner: Lock, holder: futures.Future[None]) -> None:
+    def __init__(self, runner: _Runner, inner: Lock, holder: _Job[None]) -> None:
         self.key, self.revision, self.held = inner.key, inner.revision, inner.held
         self.acquired_revision = inner.acquired_revision
         self.lease = BlockingLease(runner, inner.lease, holder)
@@ -202,44 +249,38 @@ class BlockingLock:
         self.lease.wait()
 
     def proclaim(self, value: Data) -> None:
-        self._runner.run(self._inner.proclaim(value))
+        self._runner.run(lambda: self._inner.proclaim(value))
 
 
 @contextmanager
 def _entered(
     runner: _Runner, manager: AbstractAsyncContextManager[Result]
-) -> Iterator[tuple[Result, futures.Future[None]]]:
-    """Keep an `async with` block open in a task. Yield its value, and the result of that task."""
-    value: futures.Future[Result] = futures.Future()
-    task: futures.Future[asyncio.Task[Any] | None] = futures.Future()
+) -> Iterator[tuple[Result, _Job[None]]]:
+    """Keep an `async with` block open in a job. Yield the block's value, and that job."""
+    values: list[Result] = []
     leave = asyncio.Event()
+    wakeups: SimpleQueue[None] = SimpleQueue()
 
     async def hold() -> None:
-        task.set_result(asyncio.current_task())
-        async with manager as entered:
-            value.set_result(entered)
+        async with manager as value:
+            values.append(value)
+            wakeups.put(None)
             await leave.wait()
 
-    def abandon() -> None:
-        if running := task.result():
-            running.cancel()
-
-    holder = runner.submit(hold())
+    holder = runner.start(hold, wakeups)
     try:
-        wait_for_any(value, holder)
-        if not value.done():
-            holder.result()
-        yield value.result(), holder
-    except BaseException:
-        # Cancel the task itself and not its future, so that we can wait for it to clean up.
-        task.result()
-        runner.loop.call_soon_threadsafe(leave.set if value.done() else abandon)
-        while not holder.done():
-            futures.wait([holder], _WAKE_SECONDS)
-        raise
-    runner.loop.call_soon_threadsafe(leave.set)
-    wait_for_any(holder)
-    holder.result()
+        holder.wait(until=lambda: values)
+        if not values:
+            holder.result()  # This raises the reason.
+        yield values[0], holder
+    finally:
+        if runner.is_alive:
+            runner.loop.call_soon_threadsafe(leave.set)
+            if not values:
+                holder.cancel()
+            holder.wait()
+    if holder.is_done:
+        holder.result()
 
 
 # Each of these turns a method of Client into one of BlockingClient, with the same signature.
@@ -250,7 +291,7 @@ def _calling(
 ) -> Callable[Concatenate[BlockingClient, P], Result]:
     @wraps(method)
     def twin(self: BlockingClient, /, *args: P.args, **kwargs: P.kwargs) -> Result:
-        return self._runner.run(method(self._client, *args, **kwargs))
+        return self._runner.run(lambda: method(self._client, *args, **kwargs))
 
     return twin
 
@@ -267,7 +308,7 @@ def _iterating(
 
 def _holding(
     method: Callable[Concatenate[Client, P], AbstractAsyncContextManager[Result]],
-    wrap: Callable[[_Runner, Result, futures.Future[None]], Wrapper],
+    wrap: Callable[[_Runner, Result, _Job[None]], Wrapper],
 ) -> Callable[Concatenate[BlockingClient, P], AbstractContextManager[Wrapper]]:
     @wraps(method)
     @contextmanager
@@ -316,12 +357,12 @@ class BlockingClient:
         *,
         idempotent: bool = False,
     ) -> Response:
-        return self._runner.run(self._client.call(rpc, request, idempotent=idempotent))
+        return self._runner.run(lambda: self._client.call(rpc, request, idempotent=idempotent))
 
     def open(
         self, rpc: Rpc[Request, Response], request: Request | None = None
     ) -> BlockingCall[Request, Response]:
-        return BlockingCall(self._runner, self._runner.run(self._client.open(rpc, request)))
+        return BlockingCall(self._runner, self._runner.run(lambda: self._client.open(rpc, request)))
 
     close = _calling(Client.close)
     get = _calling(Client.get)

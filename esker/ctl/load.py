@@ -7,15 +7,15 @@ import time
 from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import AsyncExitStack, suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from itertools import cycle, islice
 from statistics import pstdev
 from typing import NamedTuple
 
-from esker.client import Client, Error, Rejected, Settings, rpcs
+from esker.client import AuthNotEnabled, Client, Error, Rejected, Settings, rpcs
 from esker.client.settings import parse_endpoints
 from esker.ctl.options import error_text
-from esker.node.api.messages import PutRequest
+from esker.node.api.messages import AuthenticateRequest, PutRequest
 
 RECONNECT_SECONDS = 0.05
 
@@ -63,7 +63,7 @@ class Measured:
 async def put_all(settings: Settings, plan: Plan, advance: Callable[[], None]) -> Measured:
     """Send the planned puts, spread over all endpoints and without retries.
 
-    `advance` is called after each put.
+    `advance` is called after each put. Raises Error if logging in fails.
     """
     measured, puts = Measured(), zip(plan.send_times, plan.requests, strict=False)
 
@@ -76,19 +76,30 @@ async def put_all(settings: Settings, plan: Plan, advance: Callable[[], None]) -
             await _put(client, request, measured)
             advance()
 
+    members = [await _logged_in(settings, each) for each in parse_endpoints(settings.endpoints)]
     async with AsyncExitStack() as stack:
-        clients = []
-        for endpoint in islice(cycle(parse_endpoints(settings.endpoints)), plan.clients):
-            client = await stack.enter_async_context(Client(settings).at(endpoint))
-            # Connect and log in before the clock starts. If that fails, so will the puts.
-            with suppress(Error):
-                await client.call(rpcs.AUTH_STATUS)
-            clients.append(client)
+        clients = [
+            await stack.enter_async_context(Client(member))
+            for member in islice(cycle(members), plan.clients)
+        ]
         start, cpu_before = time.monotonic(), time.process_time()
         await asyncio.gather(*map(write, clients))
         measured.duration = time.monotonic() - start
         measured.cpu_seconds = time.process_time() - cpu_before
     return measured
+
+
+async def _logged_in(settings: Settings, endpoint: str) -> Settings:
+    """Return the settings for one endpoint, with a token that all its clients share. A thousand
+    logins would take the member minutes.
+    """
+    token = settings.token
+    if settings.user:
+        async with Client(settings).at(endpoint) as client:
+            with suppress(AuthNotEnabled):
+                login = AuthenticateRequest(settings.user, settings.password)
+                token = (await client.call(rpcs.AUTHENTICATE, login)).token
+    return replace(settings, endpoints=[endpoint], user="", token=token, retry_timeout=0)
 
 
 async def _put(client: Client, request: PutRequest, measured: Measured) -> None:

@@ -108,7 +108,9 @@ def _store_global(ctx: click.Context, param: click.Parameter, value: Any) -> Non
     assert param.name is not None
     if ctx.get_parameter_source(param.name) is not ParameterSource.DEFAULT:
         given = ctx.meta.setdefault(_KEY, {})
-        given[param.name] = ",".join(value) if param.multiple else value
+        if param.multiple:
+            value = ",".join([*filter(None, [given.get(param.name)]), *value])
+        given[param.name] = value
 
 
 def _global(*names: str, **attributes: Any) -> click.Option:

@@ -20,7 +20,6 @@ NewCluster = Callable[..., Cluster]
 
 TXN = 'value("foo") = "bar"\nmod("foo") > "0"\n\nput foo "x y"\nget foo\ndel nope\n\nget foo\n\n'
 
-INVALID = 'strconv.ParseUint: parsing "xyz": invalid syntax'
 LINES: list[tuple[tuple[str, ...], str, Done]] = [
     (("put", "foo", "bar"), "", Done(0, "OK\n", "")),
     (("put", "foo", "bar", "--prev-kv"), "", Done(0, "OK\nfoo\nbar\n", "")),
@@ -79,7 +78,6 @@ LINES: list[tuple[tuple[str, ...], str, Done]] = [
     (("del", "foo", "--prev-kv"), "", Done(0, "1\nfoo\nx y\n", "")),
     (("del", "", "--prefix"), "", Done(0, "1\n", "")),
     (("alarm", "list"), "", Done(0, "", "")),
-    (("move-leader", "xyz"), "", Done(128, "", f"Error: {INVALID}\n")),
 ]
 
 

@@ -3,6 +3,11 @@
 from __future__ import annotations
 
 import json
+import os
+import pty
+import subprocess
+import sys
+import termios
 import threading
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -75,3 +80,23 @@ def test_etcd_shows_writes_and_needs_root(new_cluster: NewCluster) -> None:
     ok("auth", "enable", at=at)
     assert run("top", "--user=app:pw", at=at).err == "Error: etcdserver: permission denied\n"
     assert "Nothing happened" in ok("top", "--user=root:pw", at=at)
+
+
+def test_q_leaves_and_restores_the_terminal(new_cluster: NewCluster) -> None:
+    member = new_cluster(1).start()[0]
+    screen, terminal = pty.openpty()
+    mode = termios.tcgetattr(terminal)
+    command = [sys.executable, "-m", "esker.ctl", "top", "--endpoints", member.endpoint]
+    env = {**os.environ, "TERM": "xterm"}
+    with subprocess.Popen(command, stdin=terminal, stdout=terminal, env=env) as top:
+        try:
+            shown = b""
+            while b"calls/s" not in shown:
+                shown += os.read(screen, 4096)
+            os.write(screen, b"xq")
+            assert top.wait(30) == 0
+            assert termios.tcgetattr(terminal) == mode
+        finally:
+            top.kill()
+            os.close(screen)
+            os.close(terminal)

@@ -47,8 +47,8 @@ def _holding(claim: AbstractContextManager[BlockingLock], expired: str) -> Itera
     except Signaled:
         if held is None:
             fail("context canceled")
-    except LockLost as error:
-        fail(f"{expired}\n{error}")
+    except LockLost:
+        fail(expired)
     finally:
         for signum, handler in previous.items():
             signal.signal(signum, handler)

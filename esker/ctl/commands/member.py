@@ -119,8 +119,7 @@ def _find(arg: str) -> m.Member:
     if found:
         return found[0]
     if member_id is None:
-        names = ", ".join(sorted(one.name or f"{one.ID:x}" for one in listed))
-        fail(f"no member has the name or ID {arg!r}; the members are {names}", BAD_ARGUMENTS)
+        fail(f"no member has the name or ID {arg!r}: see `eskerctl member list`", BAD_ARGUMENTS)
     return m.Member(member_id)
 
 

@@ -413,7 +413,7 @@ def test_a_member_is_given_by_name_or_id(
 @pytest.mark.parametrize(
     ("arguments", "message"),
     [
-        (["remove", "n7"], "no member has the name or ID 'n7'; the members are 9, c, db1, n1"),
+        (["remove", "n7"], "no member has the name or ID 'n7'"),
         (["remove", ""], "no member has the name or ID ''"),
         (["remove", "9"], "9 could mean more than one member: give its ID, 0000000000000009 or"),
         (["replace", "c"], "no member that has started has the name or ID 'c'"),

@@ -25,7 +25,7 @@ def server() -> Iterator[StubServer]:
 
 async def test_many_writers_share_a_plan(server: StubServer) -> None:
     plan, seen = Plan(repeat(PutRequest(b"a")), iter([0.0] * 20), 4, 60.0), []
-    server.scripts = [[b""]] * 4 + [[DENIED]] * 3
+    server.scripts = [[DENIED]] * 3
     measured = await put_all(Settings(server.endpoint), plan, lambda: seen.append(0))
     assert (len(measured.latencies), len(seen), measured.errors) == (17, 20, {DENIED.text: 3})
     assert measured.rate == 17 / measured.duration

@@ -29,6 +29,12 @@ def test_kubernetes_data_needs_a_bump(
     assert not stderr(f"snapshot restore {unpack('lock-3.6', tmp_path)} --data-dir other")
 
 
+def test_the_order_of_arguments_in_kubernetes_guides(tmp_path: Path) -> None:
+    snapshot, target = unpack("lock-3.6", tmp_path), tmp_path / "restored"
+    assert run(["--data-dir", str(target), "snapshot", "restore", str(snapshot)]) == 0
+    assert (target / "member").is_dir()
+
+
 def test_a_snapshot_needs_no_conversion(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["snapshot", "convert", str(unpack("lock-3.6", tmp_path)), f"{tmp_path}/new"]) == 1
     assert "is already in etcd's format" in capsys.readouterr().err
