@@ -34,7 +34,7 @@ class StubServer(grpc.GenericRpcHandler):
 
     A script's steps are responses, bytes, Abort, HANG, READ, or an event to wait for. Only the
     newest token is accepted. `calls` lists each call's method and token, and `requests` all
-    requests except logins.
+    requests except logins. `ended` counts the calls that have finished or were canceled.
     """
 
     def __init__(self, credentials: grpc.ServerCredentials | None = None, **options: int) -> None:
@@ -44,6 +44,7 @@ class StubServer(grpc.GenericRpcHandler):
         self.metadata: dict[str, str] = {}
         self.peers: set[str] = set()
         self.token = ""
+        self.ended = 0
         flags = [(f"grpc.{name}", value) for name, value in options.items()]
         self.server = grpc.server(ThreadPoolExecutor(16), [self], options=flags)
         if credentials:
@@ -83,14 +84,18 @@ class StubServer(grpc.GenericRpcHandler):
         self, script: Sequence[object], requests: Iterator[Any], context: Any
     ) -> Iterator[bytes]:
         ended = threading.Event()
-        if not context.add_callback(ended.set):
-            return
+
+        def on_end() -> None:
+            self.ended += 1
+            ended.set()
+
+        if not context.add_callback(on_end):
+            on_end()
         for step in script:
             if isinstance(step, Abort):
                 context.abort(_CODES[step.code], step.text)
             elif step is HANG:
                 ended.wait(60)
-                self.calls.append(("canceled", ""))
             elif step is READ:
                 self.requests.append(next(requests))
             elif isinstance(step, threading.Event):

@@ -204,7 +204,7 @@ async def test_canceling_a_call_cancels_it_on_the_server(kv: Client, server: Stu
     call = asyncio.create_task(kv.get("a"))
     await until(lambda: server.requests)
     call.cancel()
-    await until(lambda: ("canceled", "") in server.calls)
+    await until(lambda: server.ended)
     assert await kv.get("a") is None
     assert len(server.peers) == 1
 

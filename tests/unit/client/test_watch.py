@@ -94,7 +94,7 @@ async def test_break_ends_the_stream(kv: Client, server: StubServer) -> None:
     try:
         async for _ in kv.watch("a"):
             break
-        await until(lambda: ("canceled", "") in server.calls)
+        await until(lambda: server.ended)
     finally:
         gc.enable()
 
