@@ -1,8 +1,8 @@
 """The requests, responses and watch events of a run, stored as JSON lines.
 
 Times are nanoseconds on one monotonic clock. An operation's outcome is "ok" (with a response and a
-revision), "rejected" (the member guaranteed that it had no effect) or "unknown" (it has no end
-time).
+revision), "rejected" (the member or `esker.client` guaranteed that it had no effect) or "unknown"
+(it has no end time).
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from typing import Any, NamedTuple
 from tests.chaos.model import Action, Compare, Request, Response, Row
 
 GRPC_MARK = "-grpc"
-"""The name suffix of gRPC clients."""
+"""The name suffix of gRPC clients, including those that use `esker.client`."""
 
 
 def now() -> int:
@@ -98,6 +98,20 @@ class LeaseLog:
 
 
 @dataclass(slots=True)
+class LockLog:
+    """One tenure of the lock, whose fencing token is `revision`.
+
+    `confirmed` is the last time at which the client still vouched for the lock. Unlike the end of
+    the block, it does not move if this process stalls.
+    """
+
+    client: str
+    revision: int
+    acquired: int
+    confirmed: int
+
+
+@dataclass(slots=True)
 class FinalState:
     """One member's rows at its final revision, after healing and with the load stopped."""
 
@@ -116,6 +130,7 @@ class History:
     watches: list[WatchLog] = field(default_factory=list)
     leases: list[LeaseLog] = field(default_factory=list)
     final_states: list[FinalState] = field(default_factory=list)
+    locks: list[LockLog] = field(default_factory=list)
     _lock: threading.Lock = field(default_factory=threading.Lock)
 
     def add(
@@ -136,6 +151,7 @@ class History:
                 ("operation", self.operations),
                 ("watch", self.watches),
                 ("lease", self.leases),
+                ("lock", self.locks),
                 ("final_state", self.final_states),
             ):
                 for item in items:
@@ -156,6 +172,8 @@ class History:
                     history.watches.append(WatchLog(**row))
                 case "lease":
                     history.leases.append(LeaseLog(**{**row, "key": _bytes(row["key"])}))
+                case "lock":
+                    history.locks.append(LockLog(**row))
                 case "final_state":
                     history.final_states.append(_final_state(row))
         return history

@@ -1,27 +1,31 @@
-"""The workload: registers, transactions, leases and resuming watches, one thread per client.
+"""The workload: registers, transactions, leases, a lock and watches, one thread per client.
 
-Half the clients use gRPC and half use JSON. Each talks to one member, fails over to the next when
-it gets no response, and records everything. Written values are unique, so every read identifies its
-write.
+The plain clients use JSON or grpcio. Each talks to one member, and fails over to the next when it
+gets no response. The others leave failover, retries and resuming to `esker.client`, so the checks
+apply to it too. Written values are unique, so every read identifies its write.
 """
 
 from __future__ import annotations
 
+import asyncio
 import json
 import random
 import socket
 import threading
 import time
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import closing, suppress
+from contextlib import closing, contextmanager, suppress
 from typing import Any
 from urllib.parse import urlsplit
 
+import esker.client
+from esker.client import LockLost, OutcomeUnknown, Rejected, Unavailable, messages, op, rpcs
 from tests.chaos.history import (
     GRPC_MARK,
     Event,
     History,
     LeaseLog,
+    LockLog,
     Operation,
     WatchLog,
     WatchMessage,
@@ -38,6 +42,7 @@ from tests.chaos.model import (
     get,
     put,
 )
+from tests.chaos.verdict import LOCK
 from tests.cluster.client import NO_RESPONSE, ApiError, Client, b64, key_value
 from tests.cluster.grpc_client import GrpcClient
 
@@ -50,6 +55,13 @@ PROGRESS_SECONDS = 0.5
 SILENCE_SECONDS = 5.0
 """Watches request progress about once a second. A stream that is silent this long is abandoned."""
 LEASE_TTL_SECONDS = 3
+LOCK_TTL_SECONDS = 2
+"""Shorter than most faults, so that a holder that is cut off loses the lock to the next one."""
+POLL_SECONDS = 0.05
+CLIENT_OPTIONS = {"timeout": TIMEOUT_SECONDS, "retry_timeout": 4.0, "fail_fast": False}
+"""There is time for a retry after a timeout, which the client must not use to resend a write."""
+ANY_MEMBER = "any member"
+"""Where the history says that a request went, if `esker.client` chose the member."""
 NOTHING_HAPPENED = (
     "etcdserver: no leader",
     "etcdserver: too many requests",
@@ -71,6 +83,9 @@ class Addresses:
         names = [name for name in sorted(self.urls) if name != not_this] or sorted(self.urls)
         name = chance.choice(names)
         return name, self.urls[name]
+
+    def shuffled(self, chance: random.Random) -> list[str]:
+        return chance.sample(sorted(self.urls.values()), len(self.urls))
 
 
 class Worker(threading.Thread):
@@ -413,6 +428,186 @@ def _event(event: Mapping[str, Any]) -> Event:
     return Event(kv.key, row, kv.mod_revision)
 
 
+# -- the users of esker.client
+
+
+class ClientWriter(Writer):
+    """A writer that uses the blocking client, with all endpoints."""
+
+    _kv: esker.client.BlockingClient | None = None
+
+    def move(self) -> None:
+        if self._kv is not None:
+            self._kv.close()
+            self._kv = None
+
+    def execute(self, request: Request, *, serializable: bool = False) -> Operation:
+        if self.reconnect.is_set():
+            self.reconnect.clear()
+            self.move()
+        if self._kv is None:
+            endpoints = self.addresses.shuffled(self.chance)
+            self._kv = esker.connect_blocking(endpoints, **CLIENT_OPTIONS)
+        operation = self.history.add(self.name, ANY_MEMBER, request, serializable=serializable)
+        with _recording_errors(operation):
+            _record_response(operation, _send(self._kv, request, serializable=serializable))
+        return operation
+
+
+@contextmanager
+def _recording_errors(operation: Operation) -> Iterator[None]:
+    """Take the client at its word: a failed write has no effect, unless it says otherwise."""
+    try:
+        yield
+    except OutcomeUnknown as error:
+        operation.error = repr(error)
+    except esker.client.Error as error:
+        operation.error, operation.outcome = repr(error), "rejected"
+
+
+def _send(kv: esker.client.BlockingClient, request: Request, *, serializable: bool) -> Any:
+    """Send a request with the simplest matching method that returns a revision."""
+    match request:
+        case Request((), (Action("get", key),), ()):
+            return kv.call(rpcs.RANGE, messages.RangeRequest(key, serializable=serializable))
+        case Request((), (Action("put", key, value),), ()):
+            return kv.put(key, value)
+        case Request((), (Action("delete", key),), ()):
+            return kv.delete(key)
+    targets = {"value": op.value, "version": op.version, "mod": op.mod_revision}
+    return kv.txn(
+        when=[targets[target](key) == operand for target, key, operand in request.compare],
+        then=map(_operation, request.success),
+        otherwise=map(_operation, request.failure),
+    )
+
+
+def _operation(action: Action) -> op.Operation:
+    match action.name:
+        case "get":
+            return op.get(action.key)
+        case "put":
+            return op.put(action.key, action.value)
+    return op.delete(action.key)
+
+
+def _record_response(operation: Operation, response: Any) -> None:
+    operation.returned = now()
+    if isinstance(response, messages.TxnResponse):
+        results = tuple(map(_typed_result, response.responses))
+        operation.response = Response(response.succeeded, results)
+    else:
+        operation.response = Response(True, (_typed_result(response),))
+    operation.revision, operation.outcome = response.revision, "ok"
+
+
+def _typed_result(response: object) -> Row | int | None:
+    match response:
+        case messages.RangeResponse(kvs=[pair]):
+            return _typed_row(pair)
+        case messages.DeleteRangeResponse():
+            return response.deleted
+    return None
+
+
+def _typed_row(pair: esker.client.KeyValue) -> Row:
+    return Row(pair.value, pair.version, pair.create_revision, pair.mod_revision)
+
+
+def _typed_event(event: esker.client.Event) -> Event:
+    row = None if event.type is esker.client.EventType.DELETE else _typed_row(event.kv)
+    return Event(event.kv.key, row, event.kv.mod_revision)
+
+
+class AsyncWorker(Worker):
+    """A worker that uses the asyncio client. A reconnect or the end of the run cancels its work."""
+
+    def turn(self) -> None:
+        asyncio.run(self._supervise())
+
+    async def _supervise(self) -> None:
+        async with (
+            esker.connect(self.endpoints(), **CLIENT_OPTIONS) as kv,
+            asyncio.TaskGroup() as tasks,
+        ):
+            work = tasks.create_task(self.work(kv))
+            while not (work.done() or self.over.is_set() or self.reconnect.is_set()):
+                await asyncio.wait([work], timeout=POLL_SECONDS)
+            self.reconnect.clear()
+            work.cancel()
+
+    def endpoints(self) -> list[str]:
+        return self.addresses.shuffled(self.chance)
+
+    async def work(self, kv: esker.client.Client) -> None:
+        raise NotImplementedError
+
+
+class ClientWatcher(AsyncWorker):
+    """Watches all keys with a single `Watch`, which has to resume by itself."""
+
+    def __init__(self, *arguments: Any, home: str, start: int, **options: Any) -> None:
+        super().__init__(*arguments, **options)
+        self._home = home
+        self.log = WatchLog(self.name, start)
+        self.history.watches.append(self.log)
+
+    def endpoints(self) -> list[str]:
+        home = self.addresses.urls.get(self._home)
+        return sorted(super().endpoints(), key=lambda url: url != home)
+
+    async def work(self, kv: esker.client.Client) -> None:
+        watch = kv.watch("", prefix=True, start_revision=self.log.due, progress_notify=True)
+        async with watch:
+            async for response in watch.responses():
+                events = tuple(map(_typed_event, response.events))
+                kind = "events" if events else "progress"
+                message = WatchMessage(now(), ANY_MEMBER, kind, response.revision, events)
+                self.log.messages.append(message)
+
+
+class LockWorker(AsyncWorker):
+    """Queues for the lock, and makes a few fenced writes while it holds it."""
+
+    def endpoints(self) -> list[str]:
+        """Half the time, use a single member. A client that can fail over is rarely cut off."""
+        endpoints = super().endpoints()
+        return endpoints[:1] if self.chance.random() < 0.5 else endpoints
+
+    async def work(self, kv: esker.client.Client) -> None:
+        try:
+            async with kv.lock(LOCK, ttl=LOCK_TTL_SECONDS) as lock:
+                confirming = asyncio.create_task(self._confirm(lock))
+                try:
+                    for number in range(self.chance.randint(1, 6)):
+                        await self._write(kv, lock, b"%d %d" % (lock.revision, number))
+                        await asyncio.sleep(self.chance.uniform(0, 0.3))
+                finally:
+                    confirming.cancel()
+        except (LockLost, OutcomeUnknown, Rejected, Unavailable):
+            await asyncio.sleep(POLL_SECONDS)
+
+    async def _confirm(self, lock: esker.client.Lock) -> None:
+        """Record for how long the client claims to hold the lock."""
+        log = LockLog(self.name, lock.revision, now(), now())
+        with suppress(LockLost):
+            lock.check()
+            self.history.locks.append(log)
+            while True:
+                await asyncio.sleep(POLL_SECONDS)
+                before = now()
+                lock.check()
+                log.confirmed = before
+
+    async def _write(self, kv: esker.client.Client, lock: esker.client.Lock, value: bytes) -> None:
+        """If the loss of the lock cancels the write, its outcome remains unknown."""
+        action = Action("put", b"fenced", value)
+        request = Request((Compare("create", lock.key, lock.revision),), (action,))
+        operation = self.history.add(self.name, ANY_MEMBER, request)
+        with _recording_errors(operation):
+            _record_response(operation, await kv.txn(when=[lock.held], then=[_operation(action)]))
+
+
 class Load:
     """All clients of one run. If `epochs` is not 0, the keys repeat after that many epochs."""
 
@@ -429,26 +624,24 @@ class Load:
         self.history = history
         self.addresses = addresses
         paced = {"pause_seconds": writers / rate, "epochs": epochs}
-        self.workers: list[Worker] = [
-            Writer(f"w{n}", f"{seed} w{n}", addresses, history, grpc=n % 2 == 1, **paced)
-            for n in range(writers)
-        ]
-        self.workers += [
-            LeaseWorker(f"l{n}", f"{seed} l{n}", addresses, history, grpc=n % 2 == 1)
-            for n in range(2)
-        ]
-        self.watchers = [
-            Watcher(
-                f"watch-{name}",
-                f"{seed} {name}",
-                addresses,
-                history,
-                home=name,
-                start=2,
-                grpc=n % 2 == 1,
-            )
-            for n, name in enumerate(sorted(addresses.urls))
-        ]
+
+        def create(kind: type[Worker], name: str, *, grpc: bool = True, **options: Any) -> Any:
+            return kind(name, f"{seed} {name}", addresses, history, grpc=grpc, **options)
+
+        self.workers: list[Worker] = []
+        for n in range(writers):
+            if n % 3 == 0:
+                self.workers.append(create(ClientWriter, f"w{n}-client", **paced))
+            else:
+                self.workers.append(create(Writer, f"w{n}", grpc=n % 3 == 2, **paced))
+        self.workers += [create(LeaseWorker, f"l{n}", grpc=n % 2 == 1) for n in range(2)]
+        self.workers += [create(LockWorker, f"lock{n}-client") for n in range(3)]
+        self.watchers: list[Watcher | ClientWatcher] = []
+        for n, name in enumerate(sorted(addresses.urls)):
+            self.watchers += [
+                create(Watcher, f"watch-{name}", home=name, start=2, grpc=n % 2 == 1),
+                create(ClientWatcher, f"watch-{name}-client", home=name, start=2),
+            ]
 
     def start(self) -> None:
         for worker in (*self.watchers, *self.workers):

@@ -20,8 +20,8 @@ class Row(NamedTuple):
 
 
 class Compare(NamedTuple):
-    """Compares the `target` of a key with `operand`. Targets are "value", "version" and "mod" (0
-    if the key does not exist).
+    """Compares the `target` of a key with `operand`. Targets are "value", "version", "create" and
+    "mod" (the last three are 0 if the key does not exist).
     """
 
     target: str
@@ -92,6 +92,8 @@ def holds(compare: Compare, row: Row | None) -> bool:
             return row is not None and row.value == compare.operand
         case "version":
             return (row.version if row else 0) == compare.operand
+        case "create":
+            return (row.create if row else 0) == compare.operand
         case "mod":
             return (row.mod if row else 0) == compare.operand
     raise ValueError(f"no such target: {compare.target}")

@@ -32,6 +32,8 @@ def test_a_short_run_is_legal(tmp_path: Path) -> None:
     assert {each["name"] for each in saved["faults"]} <= set(NEAR)
     assert report.findings.checked["operations ok"] > 300
     assert report.findings.checked["searched groups"] > 5
+    assert report.findings.checked["locks held"] > 3
+    assert report.findings.checked["fenced writes"] > 3
     assert all(row["ended"] for row in recoveries(report.faults, history).values())
 
     # One forged response makes the same history illegal.

@@ -12,13 +12,14 @@ from tests.chaos.history import (
     FinalState,
     History,
     LeaseLog,
+    LockLog,
     Operation,
     WatchLog,
     WatchMessage,
 )
 from tests.chaos.linearizability import Verdict, check
 from tests.chaos.model import Action, Compare, Request, Response, Row, cas, delete, get, put, step
-from tests.chaos.verdict import as_call, judge
+from tests.chaos.verdict import LOCK, as_call, judge
 
 A, B, L = b"e/1/a", b"e/1/b", b"lease/x"
 SECOND = 1_000_000_000
@@ -84,7 +85,8 @@ def healthy() -> History:
         log.messages.append(WatchMessage(14 * SECOND, "n1", "progress", 8))
     lease = LeaseLog(7, L, 3, [8 * SECOND, 9 * SECOND])
     final_states = [FinalState(name, 8, ((B, ROWS[6]),), (1, 0, 8)) for name in ("n1", "n2", "n3")]
-    return History(operations, logs, [lease], final_states)
+    locks = [LockLog("a", 2, SECOND, 2 * SECOND), LockLog("b", 3, 3 * SECOND, 4 * SECOND)]
+    return History(operations, logs, [lease], final_states, locks)
 
 
 def test_a_healthy_history_is_legal() -> None:
@@ -95,11 +97,27 @@ def test_a_healthy_history_is_legal() -> None:
     assert findings.checked["searched operations"] == 10
 
 
+@pytest.mark.parametrize(("tokens", "checks"), [((2, 3), []), ((3, 2), ["fencing"])])
+def test_fenced_writes_follow_the_order_of_the_queue(
+    tokens: tuple[int, int], checks: list[str]
+) -> None:
+    queue = {token: b"%b/%d" % (LOCK, token) for token in (2, 3)}
+    events = [Event(key, Row(b"", 1, token, token), token) for token, key in queue.items()]
+    history = History()
+    for number, token in enumerate(tokens):
+        request = Request((Compare("create", queue[token], token),), (Action("put", b"f"),))
+        history.operations.append(operation(number, request, DONE, 4 + number))
+        events.append(Event(b"f", Row(b"", 1 + number, 4, 4 + number), 4 + number))
+    message = WatchMessage(9 * SECOND, "n1", "events", 5, tuple(events))
+    history.watches.append(WatchLog("watch", 2, [message]))
+    assert [each.check for each in judge(history).anomalies] == checks
+
+
 def test_a_history_is_read_as_it_was_written(tmp_path: Path) -> None:
     history = healthy()
     history.save(tmp_path / "history.jsonl")
     again = History.load(tmp_path / "history.jsonl")
-    for part in ("operations", "watches", "leases", "final_states"):
+    for part in ("operations", "watches", "leases", "locks", "final_states"):
         assert getattr(again, part) == getattr(history, part)
 
 
@@ -219,6 +237,14 @@ BROKEN: dict[str, tuple[str, Callable[[History], None]]] = {
         change_in_all_watches(
             7, WatchMessage(11 * SECOND, "n1", "events", 8, (Event(L, None, 8),))
         ),
+    ),
+    "two holders of the lock": (
+        "lock",
+        lambda history: history.locks.append(LockLog("c", 4, 4 * SECOND - 1, 5 * SECOND)),
+    ),
+    "a holder with an older fencing token": (
+        "fencing",
+        lambda history: history.locks.append(LockLog("c", 1, 5 * SECOND, 6 * SECOND)),
     ),
     "a key that one member does not hold": ("end", final_state(rows=())),
     "a value that differs on one member": ("end", final_state(rows=((B, OTHER),))),

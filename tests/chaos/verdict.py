@@ -23,6 +23,8 @@ from tests.chaos.model import Changes, Row, groups, run, step, without_revisions
 SEARCHED = b"e/"
 """Keys that clients use for only one epoch, which keeps their histories short enough to search."""
 LEASED = b"lease/"
+LOCK = LEASED + b"lock"
+"""The name of the lock. The keys of its queue are written by `esker.client`, not by operations."""
 FIRST_REVISION = 1
 EXIT_CODES = {"legal": 0, "illegal": 1, "unknown": 3}
 """The exit codes of every program that checks a history. An unknown verdict is not a pass."""
@@ -62,6 +64,8 @@ def judge(history: History, steps_max: int = STEPS_MAX) -> Findings:
     timeline.check_rows()
     timeline.check_operations()
     check_leases(history, findings)
+    check_locks(history, findings)
+    check_fencing(timeline.writes, findings)
     check_final_states(history, timeline.rows, findings)
     search(history, timeline.effective, findings, steps_max)
     return findings
@@ -123,6 +127,11 @@ class Timeline:
     def effective(self) -> set[int]:
         """The operations that changed something, whether or not they were acknowledged."""
         return {operation.number for operation in self._claims.values()}
+
+    @property
+    def writes(self) -> list[Operation]:
+        """The same operations, in the order in which they took effect."""
+        return [self._claims[revision] for revision in sorted(self._claims)]
 
     def _merge(self, log: WatchLog) -> None:
         by_revision: dict[int, list[Event]] = defaultdict(list)
@@ -214,7 +223,9 @@ class Timeline:
             )
 
     def _explain(self, revision: int, events: tuple[Event, ...], causes: _Causes) -> None:
-        """Attribute each remaining event to an unacknowledged write or to the end of a lease."""
+        """Attribute each remaining event to an unacknowledged write, a lease's end or the lock."""
+        if all(key.startswith(LOCK + b"/") for key, _, _ in events):
+            return
         if all(row is None and key in causes.leased for key, row, _ in events):
             return
         for operation in causes.unknown(events):
@@ -298,7 +309,7 @@ def describe(operation: Operation) -> str:
     )
 
 
-# -- leases and final state
+# -- leases, the lock and final state
 
 
 def check_leases(history: History, findings: Findings) -> None:
@@ -324,6 +335,30 @@ def _check_end(lease: LeaseLog, end: WatchMessage, findings: Findings) -> None:
         lived = (end.at - last) / 1e9
         text = f"lease {lease.number} of {lease.ttl_seconds} s ended {lived:.3f} s after a renewal"
         findings.add("lease", f"{text} requested at {last / 1e9:.3f}")
+
+
+def check_locks(history: History, findings: Findings) -> None:
+    """No two clients hold the lock at the same time, and each has a higher fencing token."""
+    findings.checked["locks held"] = len(history.locks)
+    for one, other in itertools.pairwise(sorted(history.locks, key=lambda each: each.acquired)):
+        if other.acquired < one.confirmed:
+            overlap = (one.confirmed - other.acquired) / 1e9
+            findings.add("lock", f"{other} began {overlap:.3f} s before the end of {one}")
+        if other.revision <= one.revision:
+            findings.add("fencing", f"{other} follows {one}")
+
+
+def check_fencing(writes: Iterable[Operation], findings: Findings) -> None:
+    """Once a holder has written under the lock, no earlier holder does."""
+    highest = 0
+    for operation in writes:
+        for target, _, token in operation.request.compare:
+            if target == "create":
+                assert isinstance(token, int)
+                findings.checked["fenced writes"] += 1
+                if token < highest:
+                    findings.add("fencing", f"{describe(operation)}: follows token {highest}")
+                highest = max(highest, token)
 
 
 def check_final_states(history: History, rows: dict[bytes, Row], findings: Findings) -> None:
