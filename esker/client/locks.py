@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from esker.client import op
 from esker.client.channel import Channel
-from esker.client.errors import Compacted, LockBusy, LockLost
+from esker.client.errors import Compacted, LeaseNotFound, LockBusy, LockLost
 from esker.client.leases import Lease, hold_lease
 from esker.client.op import Data
 from esker.client.watch import Watch
@@ -83,7 +83,10 @@ async def hold_lock(
         key = b"%b/%x" % (name, lease.id)
         enter = op.txn(when=[op.missing(key)], then=[op.put(key, value, lease=lease)])
         request = op.txn(then=[enter, op.get(key)])
-        own = _found(await patient.call(rpcs.TXN, request, idempotent=True), 1)
+        try:
+            own = _found(await patient.call(rpcs.TXN, request, idempotent=True), 1)
+        except LeaseNotFound as error:
+            raise LockLost(f"lease {lease.id:x} was lost: it has expired or was revoked") from error
         assert own is not None, "the transaction has just created the key"
         lock = Lock(channel, key, own.create_revision, lease)
         lease._guard(_until_deleted(patient, own))

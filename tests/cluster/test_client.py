@@ -217,6 +217,23 @@ async def test_deleting_the_key_interrupts_the_holder(kv: Client) -> None:
             await forever()
 
 
+async def test_a_lease_that_ends_before_its_key_is_queued_is_a_lost_lock(
+    kv: Client, member: Member, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    call = Client.call
+
+    async def expire_after_grant(self, rpc, request=None, **options):
+        response = await call(self, rpc, request, **options)
+        if rpc is rpcs.LEASE_GRANT:
+            await asyncio.to_thread(member.expire_leases)
+        return response
+
+    monkeypatch.setattr(Client, "call", expire_after_grant)
+    with pytest.raises(client.LockLost):
+        async with kv.lock("m", ttl=600):
+            pytest.fail("a lock without a lease")
+
+
 async def test_an_election(kv: Client) -> None:
     async def stand_by() -> None:
         async with kv.campaign("e", "second", ttl=60):
