@@ -164,7 +164,7 @@ class BlockingWatch:
 
     def __init__(self, runner: _Runner, inner: Watch) -> None:
         self._runner, self._inner = runner, inner
-        self._events = (event for response in self.responses() for event in response.events)
+        self._events = self._read_events()
 
     def __enter__(self) -> Self:
         self._runner.run(self._inner.__aenter__)
@@ -177,7 +177,14 @@ class BlockingWatch:
         return self
 
     def __next__(self) -> Event:
-        return next(self._events)
+        try:
+            return next(self._events)
+        except BaseException:
+            self._events = self._read_events()  # The old generator would now end the iteration.
+            raise
+
+    def _read_events(self) -> Iterator[Event]:
+        return (event for response in self.responses() for event in response.events)
 
     def responses(self) -> Iterator[WatchResponse]:
         return self._runner.iterate(self._inner.responses())

@@ -274,6 +274,15 @@ def test_the_blocking_client(member: Member) -> None:
             lease.check()
 
 
+def test_a_blocking_watch_does_not_end_silently_after_an_error(member: Member) -> None:
+    with esker.connect_blocking(member.endpoint, **PATIENCE) as kv:
+        kv.call(rpcs.COMPACT, m.CompactionRequest(kv.put("a", "b").revision))
+        watch = kv.watch("a", start_revision=1)
+        for _ in range(2):
+            with pytest.raises(client.Compacted):
+                next(watch)
+
+
 @pytest.mark.parametrize("fault", ["kill", "pause"])
 async def test_a_watch_and_a_lock_survive_their_member(three: Cluster, fault: str) -> None:
     leader = three.wait_leader()
