@@ -32,6 +32,23 @@ theme:
 
 plugins:
   - search
+  - mkdocstrings:
+      handlers:
+        python:
+          paths: [.]
+          options:
+            docstring_style: google
+            docstring_section_style: list
+            heading_level: 3
+            members_order: source
+            separate_signature: true
+            show_bases: false
+            show_labels: false
+            show_root_full_path: false
+            show_root_heading: true
+            show_signature_annotations: true
+            show_source: false
+            unwrap_annotated: true
 
 markdown_extensions:
   - admonition
@@ -71,11 +88,13 @@ nav:
       - upgrades.md
       - kubernetes.md
       - patroni-apisix.md
+      - client.md
       - testing.md
       - console.md
   - Reference:
       - settings.md
       - etcdctl.md
+      - client-reference.md
       - errors.md
       - metrics.md
       - limits.md

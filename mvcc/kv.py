@@ -12,12 +12,11 @@ _EVENT_BYTES = 64
 """An event's approximate size without keys and values: revisions, version, lease, field names."""
 
 
+# This is a gc=False struct because the garbage collector scans every NamedTuple, and a response can
+# hold a million pairs.
 class KeyValue(msgspec.Struct, frozen=True, gc=False):
     """A key and its value at one revision. `lease` is 0 if there is none. For a delete, only `key`
     and `mod_revision` are set.
-
-    This is a gc=False struct because the garbage collector scans every NamedTuple, and a response
-    can hold a million pairs.
     """
 
     key: bytes

@@ -4,7 +4,7 @@
     Unavailable       nothing changed; the client has retried for as long as it was allowed to
     OutcomeUnknown    a write may or may not have been applied, now or later
 
-This is the only module that looks at the text of an error.
+All of them derive from `Error`.
 """
 
 from __future__ import annotations
@@ -202,7 +202,7 @@ class Unimplemented(Rejected):
     code = status.UNIMPLEMENTED
 
 
-# -- from a status to an exception
+# -- from a status to an exception: the only code that looks at the text of an error
 
 _TYPES: dict[type[BaseException], type[Error]] = {
     store.Compacted: Compacted,
