@@ -20,7 +20,7 @@ from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, Unpack
 
 from esker.client.channel import Call
 from esker.client.client import Client
-from esker.client.errors import Error
+from esker.client.errors import Error, LeaseNotFound
 from esker.client.leases import Lease
 from esker.client.locks import Lock
 from esker.client.op import Data
@@ -265,6 +265,7 @@ def _entered(
 ) -> Iterator[tuple[Result, _Job[None]]]:
     """Keep an `async with` block open in a job. Yield the block's value, and that job."""
     values: list[Result] = []
+    missing: list[LeaseNotFound] = []
     leave = asyncio.Event()
     wakeups: SimpleQueue[None] = SimpleQueue()
 
@@ -273,13 +274,18 @@ def _entered(
             values.append(value)
             wakeups.put(None)
             await leave.wait()
+            if missing:
+                raise missing[0]  # If the block's own lease is the one, this becomes LeaseLost.
 
     holder = runner.start(hold, wakeups)
     try:
         holder.wait(until=lambda: values)
         if not values:
             holder.result()  # This raises the reason.
-        yield values[0], holder
+        try:
+            yield values[0], holder
+        except LeaseNotFound as error:
+            missing.append(error)
     finally:
         if runner.is_alive:
             runner.loop.call_soon_threadsafe(leave.set)

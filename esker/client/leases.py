@@ -9,11 +9,11 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Coroutine
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from typing import Any
 
 from esker.client.channel import Channel
-from esker.client.errors import Error, LeaseLost, LeaseNotFound
+from esker.client.errors import Error, LeaseLost, LeaseNotFound, OutcomeUnknown, Unavailable
 from esker.client.settings import log
 from esker.node.api import rpcs
 from esker.node.api.messages import LeaseGrantRequest, LeaseKeepAliveRequest, LeaseRevokeRequest
@@ -25,6 +25,7 @@ _TRUSTED_SHARE = 0.9
 """The rest of the TTL allows for clock drift, and lets the interrupted block clean up."""
 _REVOKE_SECONDS = 5.0
 """How long leaving a block may wait for an election."""
+_GONE = "it has expired or was revoked"
 
 
 class Lease:
@@ -55,6 +56,11 @@ class Lease:
         if self._reason or self._loop.time() >= self._deadline:
             reason = self._reason or "it could not be renewed in time"
             raise self._lost(f"lease {self.id:x} was lost: {reason}") from self._cause
+
+    async def wait(self) -> None:
+        """Wait until the lease is lost. Use it in a block that has nothing else to do."""
+        await asyncio.wait(self._tasks, return_when=asyncio.FIRST_COMPLETED)
+        self.check()
 
     @property
     def _deadline(self) -> float:
@@ -87,7 +93,7 @@ class Lease:
             sent_at = self._loop.time()
             try:
                 if not await self._renew(self._channel):
-                    return "it has expired or was revoked"
+                    return _GONE
             except Error as error:
                 self._cause = error  # The next renewal may still come in time.
 
@@ -100,9 +106,14 @@ class Lease:
             self._interrupt_at(self._deadline)
         return response.TTL > 0
 
+    async def _exists(self) -> bool:
+        """Ask the cluster. If it does not respond, assume that the lease is there."""
+        with suppress(Error):
+            return await self._renew(self._channel.with_options(retry_timeout=0))
+        return True
+
     async def _end(self) -> None:
         """Stop the background tasks, and revoke the lease. If that fails, it expires instead."""
-        self._scope = None
         for task in self._tasks:
             task.cancel()
         remaining = max(0, self._deadline - self._loop.time())
@@ -125,8 +136,11 @@ async def hold_lease(
     """Grant a lease, keep it alive during the block, and revoke it. A loss raises `lost`."""
     loop = asyncio.get_running_loop()
     sent_at = loop.time()
-    # A second grant only leaves a lease without keys behind, which expires.
-    granted = await channel.call(rpcs.LEASE_GRANT, LeaseGrantRequest(ttl), idempotent=True)
+    # A grant whose response is lost only leaves a lease without keys behind, which expires.
+    try:
+        granted = await channel.call(rpcs.LEASE_GRANT, LeaseGrantRequest(ttl), idempotent=True)
+    except OutcomeUnknown as error:
+        raise Unavailable(f"no lease was granted: {error.__cause__}") from error.__cause__
     lease = Lease(channel, granted.ID, granted.TTL, lost)
     lease._renewed_at = sent_at
     try:
@@ -138,10 +152,18 @@ async def hold_lease(
             async with asyncio.timeout_at(lease._deadline) as scope:
                 lease._scope = scope
                 lease._guard(lease._keep_alive())
-                yield lease
+                try:
+                    yield lease
+                finally:
+                    lease._scope = None
         except TimeoutError:
             if not scope.expired():
                 raise  # It is the block's own.
+        except LeaseNotFound as error:
+            # A write may notice the loss before a renewal does. But it may be about another lease.
+            if await lease._exists():
+                raise
+            lease._reason, lease._cause = _GONE, error
         if scope.expired():
             lease._reason = lease._reason or "it could not be renewed in time"
         lease.check()

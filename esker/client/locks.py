@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from esker.client import op
 from esker.client.channel import Channel
-from esker.client.errors import Compacted, LeaseNotFound, LockBusy, LockLost
+from esker.client.errors import Compacted, LockBusy, LockLost, OutcomeUnknown
 from esker.client.leases import Lease, hold_lease
 from esker.client.op import Data
 from esker.client.watch import Watch
@@ -59,6 +59,10 @@ class Lock:
         """Raise LockLost if the lock is no longer safe to rely on; see `Lease.check`."""
         self.lease.check()
 
+    async def wait(self) -> None:
+        """Wait until the lock is lost. Use it in a block that has nothing else to do."""
+        await self.lease.wait()
+
     async def proclaim(self, value: Data) -> None:
         """Change the value that observers of an election see. Raises LockLost."""
         request = op.txn(when=[self.held], then=[op.put(self.key, value, lease=self.lease)])
@@ -85,8 +89,8 @@ async def hold_lock(
         request = op.txn(then=[enter, op.get(key)])
         try:
             own = _found(await patient.call(rpcs.TXN, request, idempotent=True), 1)
-        except LeaseNotFound as error:
-            raise LockLost(f"lease {lease.id:x} was lost: it has expired or was revoked") from error
+        except OutcomeUnknown as error:  # A retry was rejected. The key goes with the lease.
+            raise LockLost(f"the key {key!r} could not be queued: {error.__cause__}") from error
         assert own is not None, "the transaction has just created the key"
         lock = Lock(channel, key, own.create_revision, lease)
         lease._guard(_until_deleted(patient, own))

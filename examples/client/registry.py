@@ -13,7 +13,6 @@ from esker.client import (
     Compacted,
     EventType,
     LeaseLost,
-    LeaseNotFound,
     OutcomeUnknown,
     Unavailable,
 )
@@ -27,8 +26,8 @@ async def register(kv: Client, name: str, address: str, ttl: int = 10) -> None:
         try:
             async with kv.lease(ttl) as lease:
                 await kv.put(PREFIX + name, address, lease=lease)
-                await asyncio.Event().wait()  # Renewals create no revisions.
-        except (LeaseLost, LeaseNotFound, OutcomeUnknown, Unavailable):
+                await lease.wait()  # Renewals create no revisions.
+        except (LeaseLost, OutcomeUnknown, Unavailable):
             await asyncio.sleep(1)  # The key goes with the old lease, so it is safe to start over.
 
 

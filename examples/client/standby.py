@@ -8,7 +8,7 @@ import sys
 from collections.abc import Awaitable, Callable
 
 import esker
-from esker.client import Client, Lock, LockLost, OutcomeUnknown, Unavailable
+from esker.client import Client, Lock, LockLost, Unavailable
 
 ELECTION = "primary"
 
@@ -23,14 +23,14 @@ async def run(
         try:
             async with kv.campaign(ELECTION, address, ttl=ttl) as leadership:
                 return await serve(leadership)
-        except (LockLost, OutcomeUnknown, Unavailable):
+        except (LockLost, Unavailable):
             await asyncio.sleep(1)
 
 
 async def main(endpoints: str, address: str) -> None:
     async def serve(leadership: Lock) -> None:
         print(f"{address} is the primary, with fencing token {leadership.revision}", flush=True)
-        await asyncio.Event().wait()
+        await leadership.wait()
 
     async with esker.connect(endpoints, fail_fast=False) as kv:
         await run(kv, address, serve)

@@ -151,7 +151,23 @@ async def test_a_lease_outlives_its_ttl_and_ends_with_its_block(kv: Client) -> N
     with pytest.raises(client.LeaseLost, match="expired or was revoked"):
         async with kv.lease(ttl=3) as lease:
             await kv.call(rpcs.LEASE_REVOKE, m.LeaseRevokeRequest(lease.id))
-            await forever()
+            await lease.wait()
+
+
+async def test_a_write_may_be_the_first_to_notice_a_lost_lease(kv: Client, member: Member) -> None:
+    with pytest.raises(client.LeaseLost):
+        async with kv.lease(ttl=600) as lease:
+            await kv.call(rpcs.LEASE_REVOKE, m.LeaseRevokeRequest(lease.id))
+            await kv.put("a", "b", lease=lease)
+    with pytest.raises(client.LeaseNotFound):
+        async with kv.lease(ttl=600):
+            await kv.put("a", "b", lease=7)
+    with esker.connect_blocking(member.endpoint, **PATIENCE) as twin:
+        with pytest.raises(client.LeaseLost), twin.lease(ttl=600) as held:
+            twin.call(rpcs.LEASE_REVOKE, m.LeaseRevokeRequest(held.id))
+            twin.put("a", "b", lease=held)
+        with pytest.raises(client.LeaseNotFound), twin.lease(ttl=600):
+            twin.put("a", "b", lease=7)
 
 
 async def test_a_blocks_own_errors_and_cancellations_pass_through(kv: Client) -> None:
