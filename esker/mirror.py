@@ -5,7 +5,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from itertools import groupby
 
-from esker.client import BlockingClient, Event, EventType, op
+from esker.client import BlockingClient, Event, EventType, PermissionDenied, op
+from esker.node.api.messages import DeleteRangeRequest, PutRequest
+
+Write = PutRequest | DeleteRangeRequest
 
 
 class Mirror:
@@ -28,6 +31,7 @@ class Mirror:
         self._source, self._target = source, target
         self._prefix, self._replacement = prefix, replacement
         self._txn_ops_max = txn_ops_max
+        self._target_revision, self._may_read = 0, True
 
     def copy(self) -> int:
         """Copy all keys at one revision and return that revision."""
@@ -46,12 +50,32 @@ class Mirror:
     def _rewrite(self, key: bytes) -> bytes:
         return self._replacement + key[len(self._prefix) :]
 
-    def _operation(self, event: Event) -> op.Operation:
+    def _operation(self, event: Event) -> Write:
         key = self._rewrite(event.kv.key)
         return op.delete(key) if event.type is EventType.DELETE else op.put(key, event.kv.value)
 
-    def _write(self, operations: Sequence[op.Operation]) -> None:
+    def _write(self, operations: Sequence[Write]) -> None:
         for start in range(0, len(operations), self._txn_ops_max):
             part = operations[start : start + self._txn_ops_max]
-            self._target.txn(then=part, idempotent=True)
+            while not self._try_to_write(part):
+                pass
             self.copied += len(part)
+
+    def _try_to_write(self, part: Sequence[Write]) -> bool:
+        """Write unless one of the keys is newer than the last response of the target.
+
+        A frozen member may apply an attempt long after its retry, and so overwrite later changes.
+        By then the attempt's keys are newer, unless all of them have been deleted again.
+        """
+        guards = [op.mod_revision(each.key) < self._target_revision + 1 for each in part]
+        try:
+            response = self._target.txn(
+                when=guards if self._may_read else (), then=part, idempotent=True
+            )
+        except PermissionDenied:
+            if not self._may_read:
+                raise
+            self._may_read = False  # A comparison needs more than the permission to write.
+            return False
+        self._target_revision = response.revision
+        return response.succeeded

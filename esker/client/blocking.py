@@ -164,7 +164,6 @@ class BlockingWatch:
 
     def __init__(self, runner: _Runner, inner: Watch) -> None:
         self._runner, self._inner = runner, inner
-        self._events = self._read_events()
 
     def __enter__(self) -> Self:
         self._runner.run(self._inner.__aenter__)
@@ -177,14 +176,12 @@ class BlockingWatch:
         return self
 
     def __next__(self) -> Event:
-        try:
-            return next(self._events)
-        except BaseException:
-            self._events = self._read_events()  # The old generator would now end the iteration.
-            raise
-
-    def _read_events(self) -> Iterator[Event]:
-        return (event for response in self.responses() for event in response.events)
+        # The events stay with the inner watch until they are returned, so Ctrl-C loses none.
+        if not self._inner._events:
+            self._runner.run(self._inner._buffer_events)
+        if not self._inner._events:
+            raise StopIteration
+        return self._inner._events.popleft()
 
     def responses(self) -> Iterator[WatchResponse]:
         return self._runner.iterate(self._inner.responses())

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Callable
 from copy import copy
 from dataclasses import replace
 from typing import Any, Generic, Self, TypeVar, Unpack
@@ -174,30 +173,6 @@ class Channel:
             endpoint = self._pool.choose(self.endpoints)
             try:
                 return await self._open(endpoint, rpc, request)
-            except Error as error:
-                await retries.after(endpoint, error)
-
-    async def _follow(
-        self,
-        rpc: Rpc[Request, Response],
-        next_request: Callable[[], Request],
-        on_open: Callable[[Call[Request, Response]], None] = lambda call: None,
-    ) -> AsyncGenerator[Response, None]:
-        """Yield the responses of an endless stream, and reopen it whenever it breaks.
-
-        `next_request` is called for each attempt, so that the caller can resume where it stopped.
-        """
-        patient = self.with_options(retry_timeout=None)
-        retries = patient._retries(is_write=False)
-        while True:
-            endpoint = self._pool.choose(self.endpoints)
-            try:
-                with await self._open(endpoint, rpc, next_request()) as call:
-                    on_open(call)
-                    async for response in call:
-                        retries.reset()
-                        yield response
-                    raise call._stream.connection.unreachable("the member ended the stream")
             except Error as error:
                 await retries.after(endpoint, error)
 

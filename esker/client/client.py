@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Iterable
-from contextlib import AbstractAsyncContextManager, aclosing
+from contextlib import AbstractAsyncContextManager
 
 from msgspec.structs import replace
 
 from esker.client import op
 from esker.client.channel import Channel
 from esker.client.leases import Lease, hold_lease
-from esker.client.locks import Lock, hold_lock, queue_of
+from esker.client.locks import Lock, follow_leaders, hold_lock, queue_of
 from esker.client.op import Data, HasId, Operation, key_range, to_bytes
 from esker.client.ranges import Range
 from esker.client.watch import Watch
@@ -19,7 +19,6 @@ from esker.node.api import rpcs
 from esker.node.api.messages import (
     Compare,
     DeleteRangeResponse,
-    LeaderRequest,
     LeaderResponse,
     PutResponse,
     RangeRequest,
@@ -194,17 +193,12 @@ class Client(Channel):
         found = (await self.call(rpcs.RANGE, queue_of(to_bytes(name), SortOrder.ASCEND))).kvs
         return found[0] if found else None
 
-    async def observe(self, name: Data) -> AsyncIterator[LeaderResponse]:
-        """Yield an election's leader as `kv`, and then each new leader and each new value.
+    def observe(self, name: Data) -> AsyncIterator[LeaderResponse]:
+        """Return an iterator with an election's leader as `kv`, and each new leader or value.
 
         It waits while there is no leader, and outlasts any outage.
         """
-        request, last = LeaderRequest(to_bytes(name)), None
-        async with aclosing(self._follow(rpcs.OBSERVE, lambda: request)) as responses:
-            async for response in responses:
-                if response.kv != last:  # A new stream starts with the current leader.
-                    last = response.kv
-                    yield response
+        return follow_leaders(self, to_bytes(name))
 
 
 def _many(key: Data, end: Data | None, prefix: bool) -> RangeRequest:

@@ -275,6 +275,7 @@ class Connection(asyncio.Protocol):
             if self._keepalive is not None:
                 self._keepalive.cancel()
             self._ready.set()
+            self._flush()  # This may cancel a call that the server has not started yet.
             self._transport.abort()
 
     def unreachable(self, reason: str) -> Unreachable:

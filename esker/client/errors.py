@@ -247,7 +247,12 @@ _BY_TEXT = {status.STATUSES[sent].text: raised for sent, raised in _TYPES.items(
     "auth: permission denied": PermissionDenied,
 }
 
-_INTERRUPTED_CODES = (status.UNAVAILABLE, status.DEADLINE_EXCEEDED, status.CANCELED)
+_INTERRUPTED_CODES = (
+    status.UNAVAILABLE,
+    status.DEADLINE_EXCEEDED,
+    status.CANCELED,
+    status.INTERNAL,
+)
 _INTERRUPTED_TEXTS = (
     *("etcdserver: request timed out", "etcdserver: leader changed", "etcdserver: server stopped"),
     *("context deadline exceeded", "context canceled"),
@@ -271,7 +276,7 @@ def error_of(code: int, message: str, details: Mapping[str, str] | None = None) 
         return kind(message, code, details)
     if code in _INTERRUPTED_CODES or message.startswith(_INTERRUPTED_TEXTS):
         return ambiguous(Unavailable(message, code))
-    if code in (status.UNKNOWN, status.INTERNAL):
+    if code == status.UNKNOWN:
         return ambiguous(Error(message, code))
     if code == status.UNIMPLEMENTED:
         return Unimplemented(message)

@@ -113,20 +113,26 @@ class Lease:
         return True
 
     async def _end(self) -> None:
-        """Stop the background tasks, and revoke the lease. If that fails, it expires instead."""
+        """Stop the background tasks, and revoke the lease."""
+        self._reason = self._reason or "its block has ended"
         for task in self._tasks:
             task.cancel()
+        self._tasks.append(asyncio.create_task(self._revoke()))
+        try:
+            await asyncio.wait(self._tasks)
+        except asyncio.CancelledError:
+            # etcd drops a canceled request, and a lock would stay held for its whole TTL.
+            await asyncio.wait(self._tasks)
+            raise
+
+    async def _revoke(self) -> None:
         remaining = max(0, self._deadline - self._loop.time())
         channel = self._channel.with_options(retry_timeout=min(remaining, _REVOKE_SECONDS))
-        self._reason = self._reason or "its block has ended"
         try:
-            await channel.call(rpcs.LEASE_REVOKE, LeaseRevokeRequest(self.id), idempotent=True)
-        except LeaseNotFound:
-            pass
+            with suppress(LeaseNotFound):
+                await channel.call(rpcs.LEASE_REVOKE, LeaseRevokeRequest(self.id), idempotent=True)
         except Error as error:
             log.info("lease %x was left to expire: %s", self.id, error)
-        if self._tasks:
-            await asyncio.wait(self._tasks)
 
 
 @asynccontextmanager

@@ -18,15 +18,16 @@ from msgspec.structs import replace
 
 from esker.client import op
 from esker.client.channel import Channel
-from esker.client.errors import Compacted, LockBusy, LockLost, OutcomeUnknown
+from esker.client.errors import Compacted, LockBusy, LockLost, OutcomeUnknown, Unavailable
 from esker.client.leases import Lease, hold_lease
 from esker.client.op import Data
 from esker.client.watch import Watch
-from esker.mvcc.kv import KeyValue, SortOrder, SortTarget
+from esker.mvcc.kv import EventType, KeyValue, SortOrder, SortTarget
 from esker.node.api import rpcs
 from esker.node.api.messages import (
     Compare,
     FilterType,
+    LeaderResponse,
     RangeRequest,
     RangeResponse,
     TxnResponse,
@@ -82,21 +83,26 @@ async def hold_lock(
 ) -> AsyncIterator[Lock]:
     """Queue under `name`, and hold the lock during the block. Revoking the lease releases it."""
     async with hold_lease(channel, ttl, LockLost) as lease:
-        # The lease bounds these retries: it interrupts them if the cluster stays unavailable.
-        patient = channel.with_options(timeout=lease._channel.settings.timeout, retry_timeout=None)
         key = b"%b/%x" % (name, lease.id)
-        enter = op.txn(when=[op.missing(key)], then=[op.put(key, value, lease=lease)])
-        request = op.txn(then=[enter, op.get(key)])
-        try:
-            own = _found(await patient.call(rpcs.TXN, request, idempotent=True), 1)
-        except OutcomeUnknown as error:  # A retry was rejected. The key goes with the lease.
-            raise LockLost(f"the key {key!r} could not be queued: {error.__cause__}") from error
-        assert own is not None, "the transaction has just created the key"
+        own = await _enter_queue(channel.with_options(retry_timeout=lease.ttl), key, value, lease)
+        # The lease bounds these retries: it interrupts them if the cluster stays unavailable.
+        patient = channel.with_options(retry_timeout=None)
         lock = Lock(channel, key, own.create_revision, lease)
         lease._guard(_until_deleted(patient, own))
         lock.acquired_revision = await _wait_for_turn(patient, name, lock, wait)
         lease.check()
         yield lock
+
+
+async def _enter_queue(channel: Channel, key: bytes, value: bytes, lease: Lease) -> KeyValue:
+    enter = op.txn(when=[op.missing(key)], then=[op.put(key, value, lease=lease)])
+    try:
+        response = await channel.call(rpcs.TXN, op.txn(then=[enter, op.get(key)]), idempotent=True)
+    except OutcomeUnknown as error:  # If the key was written, it is deleted with the lease.
+        raise Unavailable(f"could not queue {key!r}: {error.__cause__}") from error.__cause__
+    own = _found(response, 1)
+    assert own is not None, "the transaction has just created the key"
+    return own
 
 
 async def _wait_for_turn(channel: Channel, name: bytes, lock: Lock, wait: float | None) -> int:
@@ -128,6 +134,29 @@ async def _until_deleted(channel: Channel, pair: KeyValue) -> str:
             async with aclosing(Watch(channel, deletes)) as watch:
                 await anext(watch)
             return f"the key {pair.key!r} was deleted"
+
+
+async def follow_leaders(channel: Channel, name: bytes) -> AsyncIterator[LeaderResponse]:
+    """Yield an election's leader, and then each new value and each new leader.
+
+    etcd's Observe RPC would do the same, but it stays silent about an expired token.
+    """
+    channel, last = channel.with_options(retry_timeout=None), None
+    while True:
+        found = await channel.call(rpcs.RANGE, queue_of(name, SortOrder.ASCEND))
+        leader = found.kvs[0] if found.kvs else None
+        if leader is not None and leader != last:
+            last = leader
+            yield LeaderResponse(found.revision, leader, header=found.header)
+        keys = op.key_range(leader.key) if leader else op.key_range(name + b"/", prefix=True)
+        with suppress(Compacted):
+            async with Watch(channel, WatchCreateRequest(*keys, found.revision + 1)) as watch:
+                async for event in watch:
+                    if leader is None or event.type is EventType.DELETE:
+                        break
+                    last = event.kv
+                    header = replace(found.header, revision=last.mod_revision)
+                    yield LeaderResponse(last.mod_revision, last, header=header)
 
 
 def _found(response: TxnResponse, position: int) -> KeyValue | None:

@@ -3,7 +3,8 @@
     the attempt ...                            a read             a write
     was rejected                               raises             raises
     did not reach a member, or had no effect   is retried         is retried
-    may have had an effect                     is retried         raises OutcomeUnknown
+    was interrupted, or timed out              is retried         raises OutcomeUnknown
+    failed in a way that we do not know        raises             raises OutcomeUnknown
 
 A write that the caller declares `idempotent` is retried like a read. Each retry goes to the
 endpoint that failed longest ago. Once all have failed, the client pauses between attempts.
@@ -78,13 +79,6 @@ class Retries:
         self._pauses = pauses()
         self._errors: dict[str, Error] = {}
         self._unknown: Error | None = None
-        self._has_renewed_token = False
-
-    def reset(self) -> None:
-        """Start afresh, because an endless stream has delivered a response."""
-        if self._errors:
-            self._errors.clear()
-            self._pauses = pauses()
         self._has_renewed_token = False
 
     async def after(self, endpoint: str, error: Error) -> None:

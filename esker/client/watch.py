@@ -5,57 +5,25 @@ A member never splits a revision across responses, so that is enough to rule out
 
 from __future__ import annotations
 
+import asyncio
+import time
 from collections import deque
-from collections.abc import AsyncGenerator, AsyncIterator
+from collections.abc import AsyncIterator
+from contextlib import suppress
 from typing import Self
 
 from msgspec.structs import replace
 
 from esker.client.channel import Call, Channel
+from esker.client.errors import Error, Unreachable
 from esker.mvcc.kv import Event
 from esker.node.api import rpcs
 from esker.node.api.messages import EmptyMessage, WatchCreateRequest, WatchRequest, WatchResponse
 
 _ALL_WATCHES = -1
 """The watch ID in the response to a progress request."""
-
-
-class _Position:
-    """How far a watch has come. The stream refers to this and not to the Watch, so that a Watch
-    that is dropped, as by a `break`, ends its stream without waiting for the garbage collector.
-    """
-
-    def __init__(self, request: WatchCreateRequest) -> None:
-        self.next_revision = request.start_revision
-        self._request = request
-        self._call: Call[WatchRequest, WatchResponse] | None = None
-        self._wants_progress = False
-
-    def create_request(self) -> WatchRequest:
-        # Without progress, a quiet watch would fall behind the compactions, and could not resume.
-        create = replace(self._request, start_revision=self.next_revision, progress_notify=True)
-        return WatchRequest(create_request=create)
-
-    def on_open(self, call: Call[WatchRequest, WatchResponse]) -> None:
-        self._call = call
-        if self._wants_progress:
-            self.request_progress()
-
-    def request_progress(self) -> None:
-        self._wants_progress = True
-        if self._call is not None:
-            self._call.send(WatchRequest(progress_request=EmptyMessage()))
-
-    def advance(self, response: WatchResponse) -> None:
-        if response.events:
-            self.next_revision = response.events[-1].kv.mod_revision + 1
-        elif response.created:
-            self.next_revision = self.next_revision or response.revision + 1
-        elif response.watch_id == _ALL_WATCHES:
-            # This proves nothing: etcd 3.4 responds before it has sent all earlier events.
-            self._wants_progress = False
-        else:
-            self.next_revision = max(self.next_revision, response.revision + 1)
+_STABLE_SECONDS = 1.0
+"""If a stream has lasted this long, its failure starts a new round of retries, without a pause."""
 
 
 class Watch:
@@ -65,18 +33,28 @@ class Watch:
     it. It outlasts any outage. Iterating raises Compacted if the history that the watch needs is
     gone; read the keys again then, and watch from there.
 
-    A read that is canceled, as by `asyncio.timeout`, loses no event.
+    A read that is canceled, as by `asyncio.timeout`, loses no event. Only one task may read.
     """
 
+    _call: Call[WatchRequest, WatchResponse] | None = None
+
     def __init__(self, channel: Channel, request: WatchCreateRequest) -> None:
-        self._channel, self._position = channel, _Position(request)
-        self._progress_notify = request.progress_notify
-        self._responses: AsyncGenerator[WatchResponse, None] | None = None
+        self._channel, self._request = channel.with_options(retry_timeout=None), request
+        self._next_revision = request.start_revision
+        self._retries = self._channel._retries(is_write=False)
+        self._endpoint, self._opened_at = "", 0.0
         self._events: deque[Event] = deque()
-        self._is_closed = False
+        self._wants_progress = self._is_closed = False
+
+    def __del__(self) -> None:
+        """End the stream of a watch that was dropped, as by a `break`."""
+        if self._call is not None:
+            with suppress(RuntimeError):  # The loop is closed, and the connection with it.
+                self._loop.call_soon_threadsafe(self._call.close)
 
     async def __aenter__(self) -> Self:
-        await self._receive()  # The first response confirms the watch.
+        if self._call is None:
+            await self._receive()  # The first response confirms the watch.
         return self
 
     async def __aexit__(self, *_: object) -> None:
@@ -86,42 +64,81 @@ class Watch:
         return self
 
     async def __anext__(self) -> Event:
-        while not self._events:
-            if self._is_closed:
-                raise StopAsyncIteration
-            self._events.extend((await self._receive()).events)
+        if not await self._buffer_events():
+            raise StopAsyncIteration
         return self._events.popleft()
 
     async def responses(self) -> AsyncIterator[WatchResponse]:
         """Yield whole responses instead of events. Each has the events of one or more complete
         revisions, or none if it reports progress.
         """
-        while not self._is_closed:
-            response = await self._receive()
-            is_wanted = self._progress_notify or response.watch_id == _ALL_WATCHES
+        while (response := await self._receive()) is not None:
+            is_wanted = self._request.progress_notify or response.watch_id == _ALL_WATCHES
             if response.events or (is_wanted and not response.created):
                 yield response
 
     def request_progress(self) -> None:
         """Ask the member for a response without events, whose revision says how far it is."""
-        self._position.request_progress()
+        self._wants_progress = True
+        if self._call is not None:
+            self._call.send(WatchRequest(progress_request=EmptyMessage()))
 
     async def aclose(self) -> None:
-        """End the watch. No other task may be reading from it."""
+        """End the watch, and with it the iteration."""
         self._is_closed = True
-        if self._responses is not None:
-            await self._responses.aclose()
+        self._close_call()
 
-    async def _receive(self) -> WatchResponse:
-        position = self._position
-        if self._responses is None:
-            self._responses = self._channel._follow(
-                rpcs.WATCH, position.create_request, position.on_open
-            )
-        try:
-            response = await anext(self._responses)
-        except BaseException:
-            self._responses = None  # That has ended the stream. The next read opens a new one.
-            raise
-        position.advance(response)
-        return response
+    async def _buffer_events(self) -> bool:
+        """Wait until `_events` has one. Return False if the watch is closed first."""
+        while not self._events:
+            response = await self._receive()
+            if response is None:
+                return False
+            self._events.extend(response.events)
+        return True
+
+    async def _receive(self) -> WatchResponse | None:
+        """Return the next response, from a new stream if need be, or None once closed."""
+        while not self._is_closed:
+            try:
+                call = self._call or await self._open()
+                response = None if self._is_closed else await call.receive()
+                if response is not None:
+                    self._advance(response)
+                    return response
+                if not self._is_closed:
+                    raise Unreachable({self._endpoint: "the member ended the stream"})
+            except Error as error:
+                if self._call and time.monotonic() - self._opened_at > _STABLE_SECONDS:
+                    self._retries = self._channel._retries(is_write=False)
+                self._close_call()
+                await self._retries.after(self._endpoint, error)
+        self._close_call()
+        return None
+
+    async def _open(self) -> Call[WatchRequest, WatchResponse]:
+        # Without progress, a quiet watch would fall behind the compactions, and could not resume.
+        create = replace(self._request, start_revision=self._next_revision, progress_notify=True)
+        self._loop = asyncio.get_running_loop()
+        self._endpoint = self._channel._pool.choose(self._channel.endpoints)
+        self._call = await self._channel._open(self._endpoint, rpcs.WATCH, WatchRequest(create))
+        self._opened_at = time.monotonic()
+        if self._wants_progress:
+            self.request_progress()
+        return self._call
+
+    def _close_call(self) -> None:
+        if self._call is not None:
+            self._call.close()
+            self._call = None
+
+    def _advance(self, response: WatchResponse) -> None:
+        if response.events:
+            self._next_revision = response.events[-1].kv.mod_revision + 1
+        elif response.created:
+            self._next_revision = self._next_revision or response.revision + 1
+        elif response.watch_id == _ALL_WATCHES:
+            # This proves nothing: etcd 3.4 responds before it has sent all earlier events.
+            self._wants_progress = False
+        else:
+            self._next_revision = max(self._next_revision, response.revision + 1)

@@ -107,15 +107,20 @@ _json_dicts = DictConverters(_json_scalar)
 
 def as_json(message: object) -> dict[str, Any]:
     """Return a message as etcdctl prints it: bytes in base64, and enums as numbers."""
-    header = as_json(message.header) if isinstance(message, Response) else None
-    return _json_dicts.get(type(message))(message, header)
+    header = _json_dicts.get(ResponseHeader)(_header_of(message))
+    return _json_dicts.get(type(message))(message, header or None)
 
 
 def _as_protobuf(message: object) -> bytes:
-    head = b""
-    if isinstance(message, Response):
-        head = protobuf_class(RevisionResponse)(header=asdict(message.header)).SerializeToString()
+    head, header = b"", _header_of(message)
+    if header != ResponseHeader():
+        head = protobuf_class(RevisionResponse)(header=asdict(header)).SerializeToString()
     return head + writer(type(message))(message)
+
+
+def _header_of(message: object) -> ResponseHeader:
+    """Return an empty header if there is none, as in the alarms of etcd 3.4."""
+    return message.header if isinstance(message, Response) else ResponseHeader()
 
 
 # Fields
@@ -144,7 +149,7 @@ def display_id(number: int, digits: int = 0) -> Bare:
 
 
 def header_fields(response: object) -> Iterator[Field]:
-    header = response.header if isinstance(response, Response) else ResponseHeader()
+    header = _header_of(response)
     yield "ClusterID", display_id(header.cluster_id)
     yield "MemberID", display_id(header.member_id)
     if header.revision:

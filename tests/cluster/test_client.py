@@ -126,8 +126,9 @@ async def test_logins(kv: Client, member: Member) -> None:
         await root.call(rpcs.USER_ADD, m.AuthUserAddRequest("root", "one"))
         await root.call(rpcs.USER_GRANT_ROLE, m.AuthUserGrantRoleRequest("root", "root"))
         await root.call(rpcs.AUTH_ENABLE)
-        with pytest.raises(client.LoginRequired):
-            await kv.get("a")
+        for read in (kv.get("a"), anext(kv.observe("e"))):
+            with pytest.raises(client.LoginRequired):
+                await read
         async with root.watch("a") as watch, root.lock("guard", ttl=60):
             await root.put("a", "1")
             # Both end the validity of the token.

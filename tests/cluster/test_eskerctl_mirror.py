@@ -47,6 +47,33 @@ def test_a_mirror_is_complete_and_follows_changes(new_cluster: NewCluster) -> No
     assert len(list(target[0].client.everything())) == 38  # 11 keys begin with app/3
 
 
+def test_a_frozen_member_cannot_bring_back_an_old_value(new_cluster: NewCluster) -> None:
+    source, target = new_cluster(1).start()[0], new_cluster(3).start()
+    leader, frozen = target.wait_leader(), target.followers()[0]
+    source.client.put(b"k", b"0")
+    command = ("make-mirror", "--command-timeout=1s", f"{frozen.endpoint},{leader.endpoint}")
+    with Background(*command, at=source.endpoint):
+        wait_until("the copy", lambda: pairs(frozen, b"k") == {b"": b"0"})
+        with frozen.paused():
+            source.client.put(b"k", b"1")
+            source.client.put(b"k", b"2")
+            wait_until("the changes", lambda: pairs(leader, b"k") == {b"": b"2"})
+        frozen.client.put(b"later", b"")  # By now it has read the request that was left with it.
+        assert pairs(leader, b"k") == {b"": b"2"}
+
+
+def test_a_mirror_needs_only_the_permission_to_write(new_cluster: NewCluster) -> None:
+    source, target = new_cluster(1).start()[0], new_cluster(1).start()[0]
+    source.client.put(b"k", b"v")
+    for command in (
+        *("user add root:pw", "user add copier:pw", "role add copy", "user grant-role copier copy"),
+        *("role grant-permission copy write k", "auth enable"),
+    ):
+        ok(*command.split(), at=target.endpoint)
+    with Background("make-mirror", "--dest-user=copier:pw", target.endpoint, at=source.endpoint):
+        wait_until("the copy", lambda: ok("get", "k", "--user=root:pw", at=target.endpoint) != "")
+
+
 def test_data_scale_deletes_its_keys(new_cluster: NewCluster) -> None:
     cluster = new_cluster(1).start()
     at = cluster[0].client_url

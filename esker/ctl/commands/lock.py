@@ -76,11 +76,15 @@ def lock(args: Sequence[str], ttl: int) -> None:
         fail("lock takes a lock name argument and an optional command to execute", BAD_ARGUMENTS)
     name, *command = args
     client = new_client(table=bool(command))
+    has_run = False
     with _holding(client.lock(os.fsencode(name), ttl=ttl), "session expired") as held:
         if command:
             _run(command, held)
+            has_run = True
         else:
             _show_and_wait(client, held)
+    if command and not has_run:  # The signal came before the command had started.
+        fail("context canceled")
 
 
 def _run(command: Sequence[str], held: BlockingLock) -> None:
@@ -94,6 +98,7 @@ def _run(command: Sequence[str], held: BlockingLock) -> None:
     inherited = {os.fsencode(name): os.fsencode(text) for name, text in user_environment().items()}
     with subprocess.Popen(command, env={**inherited, **extra}) as process:
         try:
+            _warn_if_lost(process, held)
             code = process.wait()
         except Signaled:
             process.terminate()
@@ -102,6 +107,17 @@ def _run(command: Sequence[str], held: BlockingLock) -> None:
         fail(f"exit status {code}", code)
     if code < 0:
         fail(f"signal: {signal.strsignal(-code)}".lower(), SIGNALED_COMMAND)
+
+
+def _warn_if_lost(process: subprocess.Popen[bytes], held: BlockingLock) -> None:
+    """Return when the command exits or the lock is lost. As in etcdctl, the command runs on."""
+    try:
+        while process.poll() is None:
+            with suppress(subprocess.TimeoutExpired):
+                process.wait(0.2)
+            held.check()
+    except LockLost as error:
+        click.echo(f"Warning: the command no longer has the lock: {error}", err=True)
 
 
 def _show_and_wait(client: BlockingClient, held: BlockingLock) -> None:

@@ -109,7 +109,7 @@ def _find(arg: str) -> m.Member:
     """Return the member that has this name or hexadecimal ID. A name such as `db1` is both, so the
     list decides. An unknown ID is returned as a member without URLs, for the server to reject.
     """
-    member_id = int(arg, 16) if re.fullmatch("[0-9a-fA-F]{1,16}", arg) else None
+    member_id = int(arg, 16) if re.fullmatch("(0x)?[0-9a-fA-F]{1,16}", arg) else None
     # A stale list could give a name the ID of a member that has been replaced since.
     listed = new_client(table=False).call(rpcs.MEMBER_LIST, m.MemberListRequest(True)).members
     found = [one for one in listed if member_id == one.ID or (arg and one.name == arg)]

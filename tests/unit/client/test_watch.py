@@ -4,6 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import threading
+from collections.abc import Iterator
+from itertools import count
 
 import pytest
 
@@ -18,7 +21,7 @@ from esker.client import (
     Watch,
     connect,
 )
-from esker.node.api.messages import EmptyMessage, LeaderResponse, WatchRequest, WatchResponse
+from esker.node.api.messages import EmptyMessage, WatchRequest, WatchResponse
 from tests.unit.client.stub_server import HANG, READ, Abort, StubServer
 from tests.unit.client.test_retry import CLOSED_PORT, NO_LEADER, until
 
@@ -78,14 +81,37 @@ async def test_only_unrequested_progress_moves_the_start(
     assert starts(other) == [21]
 
 
-async def test_a_canceled_read_loses_nothing(kv: Client, server: StubServer) -> None:
-    server.scripts = [[created(4), HANG], [created(9), event(5), HANG]]
+async def test_a_canceled_read_keeps_the_stream(kv: Client, server: StubServer) -> None:
+    """A new stream would start at the old revision, which may have been compacted since."""
+    proceed = threading.Event()
+    server.scripts = [[created(4), proceed, event(5), HANG]]
     async with kv.watch("a") as watch:
         with pytest.raises(TimeoutError):
             await asyncio.wait_for(anext(watch), 0.01)
+        proceed.set()
         assert await taken(watch, 1) == [5]
-    assert starts(server) == [0, 5]
-    assert [each async for each in watch] == []
+        reader = asyncio.ensure_future(anext(watch, "ended"))
+        await asyncio.sleep(0)
+    assert await reader == "ended"
+    assert starts(server) == [0]
+
+
+async def test_streams_that_keep_breaking_are_reopened_with_pauses(
+    server: StubServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    taken_pauses: list[int] = []
+
+    def pauses() -> Iterator[float]:
+        for number in count():
+            taken_pauses.append(number)
+            yield 0
+
+    monkeypatch.setattr("esker.client.retry.pauses", pauses)
+    monkeypatch.setattr("esker.client.watch._STABLE_SECONDS", 60)
+    server.scripts = [*[[created(4), Abort(13, "reset")]] * 3, [created(4), event(5), HANG]]
+    async with connect(server.endpoint) as kv:
+        assert await taken(kv.watch("a"), 1) == [5]
+    assert taken_pauses == [0, 1, 2]
 
 
 async def test_break_ends_the_stream(kv: Client, server: StubServer) -> None:
@@ -130,14 +156,3 @@ async def test_a_watch_on_wrong_endpoints_fails_fast() -> None:
     async with connect(CLOSED_PORT) as kv:
         with pytest.raises(Unreachable):
             await taken(kv.watch("a"), 1)
-
-
-async def test_an_observer_sees_each_leader_once(
-    kv: Client, server: StubServer, other: StubServer
-) -> None:
-    """The errors of an election have the code UNKNOWN."""
-    first, second = (LeaderResponse(9, KeyValue(key)) for key in (b"e/1", b"e/2"))
-    server.scripts = [[first, Abort(2, "etcdserver: leader changed")], [first, second, HANG]]
-    other.scripts = [[Abort(2, "etcdserver: no leader")]]
-    leaders = kv.observe("e")
-    assert [(await anext(leaders)).kv.key for _ in range(2)] == [b"e/1", b"e/2"]

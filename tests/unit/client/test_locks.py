@@ -1,0 +1,54 @@
+"""Entering and leaving a lock when the cluster is slow, or the caller is canceled."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+
+import pytest
+
+from esker.client import Client, Unavailable, connect
+from esker.client import messages as m
+from tests.unit.client.stub_server import Abort, StubServer
+from tests.unit.client.test_retry import until
+
+
+async def test_a_cancellation_does_not_cancel_the_revocation(
+    kv: Client, server: StubServer
+) -> None:
+    async def hold() -> None:
+        async with kv.lease(600):
+            pass
+
+    proceed = threading.Event()
+    server.scripts = [[m.LeaseGrantResponse(1, 7, 600)], [proceed, b""]]
+    holder = asyncio.create_task(hold())
+    await until(lambda: m.LeaseRevokeRequest(7) in server.requests)
+    holder.cancel()
+    await kv.get("a")
+    assert not holder.done()
+    proceed.set()
+    with pytest.raises(asyncio.CancelledError):
+        await holder
+
+
+async def test_a_key_that_cannot_be_queued_does_not_block_the_lock(
+    server: StubServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Writes time out although they are applied, while renewals need no disk and succeed."""
+
+    def play(_script: object, _requests: object, context: object) -> object:
+        request = server.requests[-1]
+        script = {
+            m.LeaseGrantRequest: m.LeaseGrantResponse(1, 7, 1),
+            m.LeaseKeepAliveRequest: m.LeaseKeepAliveResponse(1, 7, 1),
+            m.LeaseRevokeRequest: b"",
+        }.get(type(request), Abort(14, "etcdserver: request timed out"))
+        return StubServer._play(server, [script], iter(()), context)
+
+    monkeypatch.setattr(server, "_play", play)
+    async with connect(server.endpoint) as kv:
+        with pytest.raises(Unavailable, match="could not queue"):
+            async with kv.lock("m"):
+                pytest.fail("the lock was never acquired")
+    assert m.LeaseRevokeRequest(7) in server.requests
