@@ -28,6 +28,8 @@ from tests.cluster.harness import free_port
 CHUNK_BYTES = 16 * 1024
 RETRANSMISSION_SECONDS = 0.2
 CALL_SECONDS = 10.0
+ACCEPT_ITERATIONS = 10
+"""More loop iterations than asyncio takes from accepting a connection to starting its relay."""
 STRANGER = ""
 """The caller is not a current member: it is still joining, or its process has exited."""
 
@@ -144,6 +146,12 @@ class Links:
 
     def close(self) -> None:
         async def end() -> None:
+            # A connection that has been accepted, but has no relay yet, would be left open.
+            for server in self._servers:
+                for listener in server.sockets:
+                    self._loop.remove_reader(listener.fileno())
+            for _ in range(ACCEPT_ITERATIONS):
+                await asyncio.sleep(0)
             for server in self._servers:
                 server.close()
             self._abort(lambda _: True)

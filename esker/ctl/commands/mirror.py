@@ -77,13 +77,16 @@ def make_mirror(
             replacement=os.fsencode(replacement),
             txn_ops_max=max_txn_ops,
         )
-        _start_reporting(mirror)
+        ended = threading.Event()
+        threading.Thread(target=_report_count, args=(mirror, ended), daemon=True).start()
         try:
             mirror.follow(rev or mirror.copy() + 1)
         except Error as error:
             if error.cancellation is None:
                 raise
             fail(f"watch is canceled by the server ({error})", INTERRUPTED)
+        finally:
+            ended.set()
 
 
 def _connect(
@@ -134,12 +137,6 @@ def _reporter() -> Callable[[Error], None]:
     return report
 
 
-def _start_reporting(mirror: Mirror) -> None:
-    """Print the number of copied keys and changes every 30 seconds."""
-
-    def report() -> None:
-        while True:
-            time.sleep(REPORT_SECONDS)
-            click.echo(mirror.copied)
-
-    threading.Thread(target=report, daemon=True).start()
+def _report_count(mirror: Mirror, ended: threading.Event) -> None:
+    while not ended.wait(REPORT_SECONDS):
+        click.echo(mirror.copied)

@@ -11,7 +11,7 @@ import pytest
 from esker.client import KeyValue, Settings
 from esker.ctl.__main__ import run
 from esker.ctl.load import Measured, Plan, put_all
-from esker.node.api.messages import PutRequest, RangeResponse, WatchResponse
+from esker.node.api.messages import PutRequest, RangeResponse, TxnResponse, WatchResponse
 from tests.unit.client.stub_server import Abort, StubServer
 
 DENIED = Abort(7, "etcdserver: permission denied")
@@ -76,6 +76,7 @@ def test_a_mirror_keeps_the_sources_credentials_to_itself(server: StubServer) ->
     ended = WatchResponse(1, canceled=True, compact_revision=9)
     server.scripts = [[RangeResponse(1, [KeyValue(b"a", b"b")])], [ended]]
     with closing(StubServer()) as destination:
+        destination.scripts = [[TxnResponse(2, succeeded=True)]]
         source = [f"--endpoints={server.endpoint}", "--auth-jwt-token=signed"]
         assert run([*source, "make-mirror", destination.endpoint]) == 5
         assert destination.calls == [("Txn", "")]
