@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import os
+import signal
 import sys
+import threading
 from collections.abc import Iterator, Sequence
 from typing import Any
 
@@ -40,13 +43,13 @@ from esker.undo.errors import UndoError
 
 API_VERSION = "3.7"
 _PROBE_SECONDS = 1.0
+_REPEAT_SECONDS = 0.05
 
 COMMANDS = {
     "alarm": "maintenance:alarm",
     "auth": "auth:auth",
     "backup": "backup:backup",
     "check": "check:check",
-    "compact": "kv:compaction",
     "compaction": "kv:compaction",
     "completion": "completion:completion",
     "defrag": "maintenance:defrag",
@@ -124,7 +127,18 @@ def show_options(ctx: click.Context) -> None:
 
 def main(arguments: Sequence[str] | None = None) -> None:
     """Run one command and exit with the code that etcdctl would use."""
+    sys.unraisablehook = _repeat_lost_interrupt
     sys.exit(run(arguments))
+
+
+def _repeat_lost_interrupt(lost: sys.UnraisableHookArgs) -> None:
+    """Python drops a Ctrl-C that arrives during a finalizer, such as that of a child process which
+    has just exited. Send it again, once the finalizer and this hook have returned.
+    """
+    if lost.exc_type is KeyboardInterrupt:
+        threading.Timer(_REPEAT_SECONDS, os.kill, (os.getpid(), signal.SIGINT)).start()
+    else:
+        sys.__unraisablehook__(lost)
 
 
 def run(arguments: Sequence[str] | None = None) -> int:

@@ -98,8 +98,8 @@ class Group(Command, click.Group):
         names = self.list_commands(ctx)
         if cmd_name in names:
             return self._load(cmd_name)
-        found = {self._load(name) for name in names if cmd_name and name.startswith(cmd_name)}
-        return found.pop() if len(found) == 1 else None
+        found = [name for name in names if cmd_name and name.startswith(cmd_name)]
+        return self._load(found[0]) if len(found) == 1 else None
 
     def _load(self, name: str) -> click.Command:
         if name in self.commands:
