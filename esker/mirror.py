@@ -5,10 +5,21 @@ from __future__ import annotations
 from collections.abc import Sequence
 from itertools import groupby
 
-from esker.client import BlockingClient, Event, EventType, PermissionDenied, op
+from esker.client import BlockingClient, Error, Event, EventType, PermissionDenied, op
 from esker.node.api.messages import DeleteRangeRequest, PutRequest
+from esker.objects.quoting import quoted
+from esker.reporter import SILENT, Reporter
 
 Write = PutRequest | DeleteRangeRequest
+
+_UNGUARDED = (
+    "warning: the destination has denied a guarded write, so the mirror tries without guards. A"
+    " frozen member could then bring back old values; to prevent that, give the user `readwrite`."
+)
+_MAY_RETURN = (
+    "warning: {key} was deleted after a write of it got no response. If a member of the destination"
+    " is frozen, it may bring the key back. Compare the clusters once all members respond."
+)
 
 
 class Mirror:
@@ -16,6 +27,10 @@ class Mirror:
 
     Each change is retried until the target acknowledges it, for as long as its client allows, and
     only then is the next one sent. `copied` counts the keys and changes.
+
+    A frozen member may still apply an attempt long after its retry. Each write therefore requires
+    that its keys have not been written since. A deleted key leaves nothing to compare with, so the
+    reporter is told when one of the `_abandoned` keys, those of such attempts, is deleted.
     """
 
     def __init__(
@@ -26,12 +41,15 @@ class Mirror:
         prefix: bytes,
         replacement: bytes,
         txn_ops_max: int,
+        reporter: Reporter = SILENT,
     ) -> None:
         self.copied = 0
         self._source, self._target = source, target
         self._prefix, self._replacement = prefix, replacement
         self._txn_ops_max = txn_ops_max
         self._target_revision, self._may_read = 0, True
+        self._reporter = reporter
+        self._abandoned: set[bytes] = set()
 
     def copy(self) -> int:
         """Copy all keys at one revision and return that revision."""
@@ -60,22 +78,32 @@ class Mirror:
             while not self._try_to_write(part):
                 pass
             self.copied += len(part)
+            for each in part:
+                self._report_if_unguarded(each)
 
     def _try_to_write(self, part: Sequence[Write]) -> bool:
-        """Write unless one of the keys is newer than the last response of the target.
+        """Write unless one of the keys is newer than the last response of the target."""
 
-        A frozen member may apply an attempt long after its retry, and so overwrite later changes.
-        By then the attempt's keys are newer, unless all of them have been deleted again.
-        """
+        def on_retry(error: Error) -> None:
+            if error.maybe_applied:
+                self._abandoned.update(each.key for each in part if isinstance(each, PutRequest))
+            self._target.settings.on_retry(error)
+
         guards = [op.mod_revision(each.key) < self._target_revision + 1 for each in part]
         try:
-            response = self._target.txn(
+            response = self._target.with_options(on_retry=on_retry).txn(
                 when=guards if self._may_read else (), then=part, idempotent=True
             )
         except PermissionDenied:
             if not self._may_read:
                 raise
             self._may_read = False  # A comparison needs more than the permission to write.
+            self._reporter.note(_UNGUARDED)
             return False
         self._target_revision = response.revision
         return response.succeeded
+
+    def _report_if_unguarded(self, written: Write) -> None:
+        if isinstance(written, DeleteRangeRequest) and written.key in self._abandoned:
+            self._abandoned.remove(written.key)
+            self._reporter.note(_MAY_RETURN.format(key=quoted(written.key)))

@@ -70,8 +70,11 @@ def test_a_mirror_needs_only_the_permission_to_write(new_cluster: NewCluster) ->
         *("role grant-permission copy write k", "auth enable"),
     ):
         ok(*command.split(), at=target.endpoint)
-    with Background("make-mirror", "--dest-user=copier:pw", target.endpoint, at=source.endpoint):
-        wait_until("the copy", lambda: ok("get", "k", "--user=root:pw", at=target.endpoint) != "")
+    command = ("make-mirror", "--dest-user=copier:pw", target.endpoint)
+    with Background(*command, at=source.endpoint) as mirror:
+        read = ("get", "k", "--user=root:pw")
+        wait_until("the copy", lambda: ok(*read, at=target.endpoint) == "k\nv\n")
+        assert "tries without guards" in mirror.interrupt().err
 
 
 def test_data_scale_deletes_its_keys(new_cluster: NewCluster) -> None:

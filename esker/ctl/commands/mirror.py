@@ -24,6 +24,7 @@ from esker.ctl.options import (
     until_interrupted,
 )
 from esker.ctl.parsing import Command
+from esker.ctl.progress import TERMINAL
 from esker.mirror import Mirror
 
 REPORT_SECONDS = 30.0
@@ -76,6 +77,7 @@ def make_mirror(
             prefix=os.fsencode(prefix),
             replacement=os.fsencode(replacement),
             txn_ops_max=max_txn_ops,
+            reporter=TERMINAL,
         )
         ended = threading.Event()
         threading.Thread(target=_report_count, args=(mirror, ended), daemon=True).start()

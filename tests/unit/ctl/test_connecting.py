@@ -2,17 +2,20 @@
 
 from __future__ import annotations
 
+import re
+import subprocess
+import sys
 from collections.abc import Iterator
 from contextlib import closing
 from itertools import repeat
 
 import pytest
 
-from esker.client import KeyValue, Settings
+from esker.client import Event, EventType, KeyValue, Settings
 from esker.ctl.__main__ import run
 from esker.ctl.load import Measured, Plan, put_all
 from esker.node.api.messages import PutRequest, RangeResponse, TxnResponse, WatchResponse
-from tests.unit.client.stub_server import Abort, StubServer
+from tests.unit.client.stub_server import HANG, Abort, StubServer
 
 DENIED = Abort(7, "etcdserver: permission denied")
 
@@ -80,6 +83,41 @@ def test_a_mirror_keeps_the_sources_credentials_to_itself(server: StubServer) ->
         source = [f"--endpoints={server.endpoint}", "--auth-jwt-token=signed"]
         assert run([*source, "make-mirror", destination.endpoint]) == 5
         assert destination.calls == [("Txn", "")]
+
+
+@pytest.mark.parametrize(
+    ("failure", "is_reported"),
+    [("etcdserver: request timed out", True), ("etcdserver: no leader", False)],
+)
+def test_a_mirror_names_a_deleted_key_that_may_come_back(
+    server: StubServer, capsys: pytest.CaptureFixture[str], failure: str, is_reported: bool
+) -> None:
+    deletes = [Event(EventType.DELETE, KeyValue(key, mod_revision=2)) for key in (b"a", b"other")]
+    ended = WatchResponse(2, canceled=True, compact_revision=9)
+    server.scripts = [[RangeResponse(1, [KeyValue(b"a", b"b")])]]
+    server.scripts += [[WatchResponse(2, events=deletes), ended]]
+    with closing(StubServer()) as destination:
+        destination.scripts = [[Abort(14, failure)], *[[TxnResponse(2, succeeded=True)]] * 2]
+        assert run([f"--endpoints={server.endpoint}", "make-mirror", destination.endpoint]) == 5
+    warned = re.findall(r"warning: (\S+) was deleted", capsys.readouterr().err)
+    assert warned == (['"a"'] if is_reported else [])
+
+
+INTERRUPTED_IN_A_FINALIZER = """
+import signal, subprocess
+from esker.ctl.__main__ import main
+subprocess.Popen.__del__ = lambda _: signal.raise_signal(signal.SIGINT)
+main()
+"""
+
+
+def test_a_ctrl_c_during_a_finalizer_is_not_lost(server: StubServer) -> None:
+    event = Event(EventType.PUT, KeyValue(b"a", mod_revision=2))
+    server.scripts = [[WatchResponse(2, events=[event]), HANG]]
+    command = [f"--endpoints={server.endpoint}", "watch", "a", "--", "true"]
+    program = [sys.executable, "-c", INTERRUPTED_IN_A_FINALIZER, *command]
+    done = subprocess.run(program, capture_output=True, timeout=30, check=False)
+    assert (done.returncode, done.stderr) == (130, b"")
 
 
 def test_a_write_with_an_unknown_outcome_says_so(
