@@ -28,9 +28,10 @@ async def wait_until_gone(server: ApiServer) -> None:
     assert await config_maps(server) == {}
 
 
-async def follow_the_page(cluster: Cluster, revision: int) -> None:
+async def follow_the_page(cluster: Cluster, revision: int, *, backwards: bool = False) -> None:
     (block,) = steps(ROOT / "docs/undo.md", "tests/cluster/test_kubernetes_undo.py")
-    for line in block.text.replace("10m", str(revision)).splitlines():
+    lines = block.text.replace("10m", str(revision)).splitlines()
+    for line in reversed(lines) if backwards else lines:
         await asyncio.to_thread(ok, *shlex.split(line)[1:], at=all_of(cluster), stdin="y\n")
 
 
@@ -48,8 +49,9 @@ async def test_a_deleted_namespace_is_restored(cluster: Cluster, tmp_path: Path)
 
         terminating = (await server.call("DELETE", NAMESPACE)).body["metadata"]["resourceVersion"]
         await wait_until_gone(server)
-        # A point after the delete brings back a namespace that Kubernetes deletes again.
-        await follow_the_page(cluster, int(terminating))
+        # A point after the delete brings back a namespace that Kubernetes deletes again. Its
+        # objects go first here, or the controller could be finished before they are back.
+        await follow_the_page(cluster, int(terminating), backwards=True)
         await wait_until_gone(server)
         events = server.watch(CONFIG_MAPS, (await server.pages(CONFIG_MAPS, 100))[0])
 
