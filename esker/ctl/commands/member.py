@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import re
+import shlex
 from collections.abc import Iterator, Sequence
 
 import click
 
-from esker.client import Unavailable, rpcs
+from esker.client import Error, OutcomeUnknown, Unavailable, rpcs
 from esker.ctl.options import (
     ARGS,
     BAD_ARGUMENTS,
@@ -184,12 +185,23 @@ def replace(args: Sequence[str]) -> None:
     if not old.name:
         fail(f"no member that has started has the name or ID {args[0]!r}", BAD_ARGUMENTS)
     client = new_client().with_options(retry_timeout=REPLACE_SECONDS)
-    client.call(rpcs.MEMBER_REMOVE, m.MemberRemoveRequest(old.ID))
-    for alarm in client.call(rpcs.ALARM).alarms:
-        if alarm.memberID == old.ID:
-            request = m.AlarmRequest(m.AlarmAction.DEACTIVATE, old.ID, alarm.alarm)
-            client.call(rpcs.ALARM, request, idempotent=True)
-    _show_added(old.name, client.call(rpcs.MEMBER_ADD, m.MemberAddRequest(old.peerURLs)))
+    is_removed = False
+    try:
+        client.call(rpcs.MEMBER_REMOVE, m.MemberRemoveRequest(old.ID))
+        is_removed = True
+        for alarm in client.call(rpcs.ALARM).alarms:
+            if alarm.memberID == old.ID:
+                request = m.AlarmRequest(m.AlarmAction.DEACTIVATE, old.ID, alarm.alarm)
+                client.call(rpcs.ALARM, request, idempotent=True)
+        _show_added(old.name, client.call(rpcs.MEMBER_ADD, m.MemberAddRequest(old.peerURLs)))
+    except Error as error:
+        if is_removed or isinstance(error, OutcomeUnknown):
+            add = ["member", "add", old.name, f"--peer-urls={','.join(old.peerURLs)}"]
+            error.add_note(
+                f"If `eskerctl member list` no longer has {old.peerURLs[0]}, finish through another"
+                f" member with `eskerctl {shlex.join(add)}`, and check `eskerctl alarm list`."
+            )
+        raise
 
 
 @member.command("remove")

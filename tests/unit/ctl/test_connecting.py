@@ -14,7 +14,14 @@ import pytest
 from esker.client import Event, EventType, KeyValue, Settings
 from esker.ctl.__main__ import run
 from esker.ctl.load import Measured, Plan, put_all
-from esker.node.api.messages import PutRequest, RangeResponse, TxnResponse, WatchResponse
+from esker.node.api.messages import (
+    Member,
+    MemberListResponse,
+    PutRequest,
+    RangeResponse,
+    TxnResponse,
+    WatchResponse,
+)
 from tests.unit.client.stub_server import HANG, Abort, StubServer
 
 DENIED = Abort(7, "etcdserver: permission denied")
@@ -101,6 +108,24 @@ def test_a_mirror_names_a_deleted_key_that_may_come_back(
         assert run([f"--endpoints={server.endpoint}", "make-mirror", destination.endpoint]) == 5
     warned = re.findall(r"warning: (\S+) was deleted", capsys.readouterr().err)
     assert warned == (['"a"'] if is_reported else [])
+
+
+@pytest.mark.parametrize(
+    ("scripts", "is_unfinished"),
+    [
+        ([[DENIED]], False),
+        ([[Abort(14, "etcdserver: request timed out")]], True),
+        ([[b""], [b""], [DENIED]], True),
+    ],
+    ids=["rejected", "removal unknown", "not added"],
+)
+def test_a_replacement_that_stops_halfway_says_how_to_finish(
+    server: StubServer, capsys: pytest.CaptureFixture[str], scripts: list, is_unfinished: bool
+) -> None:
+    server.scripts = [[MemberListResponse(0, [Member(7, "n2", ["http://b:2380"])])], *scripts]
+    assert run(["member", "replace", "n2", f"--endpoints={server.endpoint}"]) == 1
+    advice = "`eskerctl member add n2 --peer-urls=http://b:2380`"
+    assert (advice in capsys.readouterr().err) == is_unfinished
 
 
 INTERRUPTED_IN_A_FINALIZER = """
