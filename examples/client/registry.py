@@ -6,6 +6,7 @@ Usage: python registry.py 127.0.0.1:2379 shop 10.0.0.7:80
 import asyncio
 import sys
 from collections.abc import AsyncIterator
+from contextlib import suppress
 
 import esker
 from esker.client import (
@@ -64,4 +65,7 @@ async def main(endpoints: str, name: str, address: str) -> None:
 
 
 if __name__ == "__main__":
-    asyncio.run(main(*sys.argv[1:]))
+    if len(sys.argv) != 4:
+        sys.exit("Usage: python registry.py ENDPOINTS NAME ADDRESS")
+    with suppress(KeyboardInterrupt):
+        asyncio.run(main(*sys.argv[1:]))

@@ -6,6 +6,7 @@ Usage: python standby.py 127.0.0.1:2379 10.0.0.7:80
 import asyncio
 import sys
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 
 import esker
 from esker.client import Client, Lock, LockLost, Unavailable
@@ -37,4 +38,7 @@ async def main(endpoints: str, address: str) -> None:
 
 
 if __name__ == "__main__":
-    asyncio.run(main(*sys.argv[1:]))
+    if len(sys.argv) != 3:
+        sys.exit("Usage: python standby.py ENDPOINTS ADDRESS")
+    with suppress(KeyboardInterrupt):
+        asyncio.run(main(*sys.argv[1:]))

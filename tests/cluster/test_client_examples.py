@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import re
+import signal
 import subprocess
 import sys
 from collections.abc import AsyncIterator, Coroutine
@@ -128,6 +129,9 @@ def test_an_example_runs_as_a_program(member: Member, command: str, expected: st
     with subprocess.Popen(program, stdout=subprocess.PIPE, text=True) as process:
         try:
             assert any(line.strip() == expected for line in process.stdout)
+            process.send_signal(signal.SIGINT)
+            assert process.wait(60) == 0
+            assert list(member.client.everything()) == []
         finally:
             process.kill()
 
