@@ -68,6 +68,7 @@ from esker.client.errors import (
 )
 from esker.client.leases import Lease
 from esker.client.locks import Lock
+from esker.client.op import TxnResult
 from esker.client.ranges import Range
 from esker.client.settings import Settings
 from esker.client.watch import Watch
@@ -115,6 +116,7 @@ __all__ = [
     "RootRoleMissing",
     "Settings",
     "TooManyRequests",
+    "TxnResult",
     "Unavailable",
     "UnhealthyCluster",
     "Unimplemented",

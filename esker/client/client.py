@@ -11,7 +11,7 @@ from esker.client import op
 from esker.client.channel import Channel
 from esker.client.leases import Lease, hold_lease
 from esker.client.locks import Lock, follow_leaders, hold_lock, queue_of
-from esker.client.op import Data, HasId, Operation, key_range, to_bytes
+from esker.client.op import Data, HasId, Operation, TxnResult, key_range, to_bytes
 from esker.client.ranges import Range
 from esker.client.watch import Watch
 from esker.mvcc.kv import KeyValue, SortOrder
@@ -22,7 +22,6 @@ from esker.node.api.messages import (
     LeaderResponse,
     PutResponse,
     RangeRequest,
-    TxnResponse,
     WatchCreateRequest,
 )
 
@@ -110,10 +109,10 @@ class Client(Channel):
         then: Iterable[Operation] = (),
         otherwise: Iterable[Operation] = (),
         idempotent: bool = False,
-    ) -> TxnResponse:
+    ) -> TxnResult:
         """Atomically check conditions, and execute one of two lists of operations.
 
-        The response's `succeeded` says which, and its `responses` has one entry per operation.
+        The result's `succeeded` says which, and its `found` returns what a `get` has read.
 
         Args:
             when: Conditions from `op`, all of which must hold.
@@ -123,7 +122,7 @@ class Client(Channel):
                 is that of the retry, whose conditions may no longer hold.
         """
         request = op.txn(when=when, then=then, otherwise=otherwise)
-        return await self.call(rpcs.TXN, request, idempotent=idempotent)
+        return TxnResult.of(await self.call(rpcs.TXN, request, idempotent=idempotent))
 
     def watch(
         self,
@@ -154,7 +153,7 @@ class Client(Channel):
     def lease(self, ttl: int = 10) -> AbstractAsyncContextManager[Lease]:
         """Grant a lease for an `async with` block, keep it alive, and revoke it afterwards.
 
-        If this process dies, the lease's keys are deleted after `ttl` seconds.
+        If this process dies, the lease's keys are deleted after `ttl`, in whole seconds.
 
         Raises:
             LeaseLost: The lease was revoked, or could not be renewed in time. The block is canceled

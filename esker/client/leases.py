@@ -140,6 +140,8 @@ async def hold_lease(
     channel: Channel, ttl: int, lost: type[LeaseLost] = LeaseLost
 ) -> AsyncIterator[Lease]:
     """Grant a lease, keep it alive during the block, and revoke it. A loss raises `lost`."""
+    if not isinstance(ttl, int):
+        raise TypeError(f"`ttl` must be a whole number of seconds, not {ttl!r}")
     loop = asyncio.get_running_loop()
     sent_at = loop.time()
     # A grant whose response is lost only leaves a lease without keys behind, which expires.

@@ -20,17 +20,14 @@ from esker.client import op
 from esker.client.channel import Channel
 from esker.client.errors import Compacted, LockBusy, LockLost, OutcomeUnknown, Unavailable
 from esker.client.leases import Lease, hold_lease
-from esker.client.op import Data
+from esker.client.op import Condition, Data, TxnResult
 from esker.client.watch import Watch
 from esker.mvcc.kv import EventType, KeyValue, SortOrder, SortTarget
 from esker.node.api import rpcs
 from esker.node.api.messages import (
-    Compare,
     FilterType,
     LeaderResponse,
     RangeRequest,
-    RangeResponse,
-    TxnResponse,
     WatchCreateRequest,
 )
 
@@ -52,7 +49,7 @@ class Lock:
         self._channel = channel
 
     @property
-    def held(self) -> Compare:
+    def held(self) -> Condition:
         """The condition that the lock is still held, to fence a write: `when=[lock.held]`."""
         return op.create_revision(self.key) == self.revision
 
@@ -100,9 +97,7 @@ async def _enter_queue(channel: Channel, key: bytes, value: bytes, lease: Lease)
         response = await channel.call(rpcs.TXN, op.txn(then=[enter, op.get(key)]), idempotent=True)
     except OutcomeUnknown as error:  # If the key was written, it is deleted with the lease.
         raise Unavailable(f"could not queue {key!r}: {error.__cause__}") from error.__cause__
-    own = _found(response, 1)
-    assert own is not None, "the transaction has just created the key"
-    return own
+    return TxnResult.of(response).found(1)[0]
 
 
 async def _wait_for_turn(channel: Channel, name: bytes, lock: Lock, wait: float | None) -> int:
@@ -113,12 +108,12 @@ async def _wait_for_turn(channel: Channel, name: bytes, lock: Lock, wait: float 
         response = await channel.call(rpcs.TXN, op.txn(when=[lock.held], then=[before]))
         if not response.succeeded:
             raise LockLost(f"the key {lock.key!r} was deleted")
-        predecessor = _found(response, 0)
-        if predecessor is None:
+        predecessors = TxnResult.of(response).found(0)
+        if not predecessors:
             return response.revision
         try:
             async with asyncio.timeout_at(deadline):
-                await _until_deleted(channel, predecessor)
+                await _until_deleted(channel, predecessors[0])
         except TimeoutError:
             raise LockBusy(f"another client holds the lock {name!r}") from None
 
@@ -157,10 +152,3 @@ async def follow_leaders(channel: Channel, name: bytes) -> AsyncIterator[LeaderR
                     last = event.kv
                     header = replace(found.header, revision=last.mod_revision)
                     yield LeaderResponse(last.mod_revision, last, header=header)
-
-
-def _found(response: TxnResponse, position: int) -> KeyValue | None:
-    """Return the first pair that a transaction's read at `position` found."""
-    found = response.responses[position]
-    assert isinstance(found, RangeResponse), found
-    return found.kvs[0] if found.kvs else None

@@ -11,11 +11,12 @@ Keys and values may be `str`, which is encoded as UTF-8, or `bytes`.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from typing import Generic, Protocol, TypeVar
+from collections.abc import Iterable, Sequence
+from typing import Generic, NoReturn, Protocol, TypeVar
 
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
+from esker.mvcc.kv import KeyValue
 from esker.node.api.messages import (
     Compare,
     CompareResult,
@@ -23,8 +24,10 @@ from esker.node.api.messages import (
     DeleteRangeRequest,
     PutRequest,
     RangeRequest,
+    RangeResponse,
     RequestOp,
     TxnRequest,
+    TxnResponse,
 )
 
 Data = str | bytes
@@ -75,7 +78,9 @@ def get(key: Data, end: Data | None = None, *, prefix: bool = False) -> RangeReq
 
 def put(key: Data, value: Data, *, lease: HasId | int = 0, prev_kv: bool = False) -> PutRequest:
     """Write a key. It is deleted when `lease` ends. With `prev_kv`, the old pair is returned."""
-    lease_id = lease if isinstance(lease, int) else lease.id
+    lease_id = getattr(lease, "id", lease)
+    if not isinstance(lease_id, int):
+        raise TypeError("`lease` must be an ID, or the lease from `with kv.lease(...) as lease`")
     return PutRequest(to_bytes(key), to_bytes(value), lease_id, prev_kv)
 
 
@@ -113,31 +118,65 @@ def _wrap(operation: Operation) -> RequestOp:
     raise TypeError(f"{operation!r} is not an operation such as op.put(key, value)")
 
 
+# -- results
+
+
+class TxnResult(TxnResponse):
+    """The response to a transaction. It is true if the conditions held, like its `succeeded`.
+
+    `responses` has one entry for each operation of the branch that was executed.
+    """
+
+    def __bool__(self) -> bool:
+        return self.succeeded
+
+    def found(self, position: int) -> Sequence[KeyValue]:
+        """Return the pairs that the `get` at `position` in the executed branch has read."""
+        response = self.responses[position]
+        if not isinstance(response, RangeResponse):
+            raise TypeError(f"operation {position} of the executed branch is not a `get`")
+        return response.kvs
+
+    @classmethod
+    def of(cls, response: TxnResponse) -> TxnResult:
+        """Wrap a response from `call`, or that of a nested transaction."""
+        return cls(**asdict(response))
+
+
 # -- conditions
+
+
+class Condition(Compare, gc=False):
+    """A comparison for the cluster to make. It has no truth value here, because `a and b` would
+    silently drop `a`, and `if lock.held:` would always pass.
+    """
+
+    def __bool__(self) -> NoReturn:
+        raise TypeError("only the cluster can check a condition: list it in txn(when=[a, b])")
 
 
 class Attribute(Generic[Operand]):
     """Something that a key has. Comparing it with `==`, `!=`, `<` or `>` makes a condition."""
 
     def __init__(self, key: Data, target: CompareTarget, field: str) -> None:
-        self._compare = Compare(target=target, key=to_bytes(key))
+        self._compare = Condition(target=target, key=to_bytes(key))
         self._field = field
 
     __hash__ = None  # type: ignore[assignment]
 
-    def __eq__(self, operand: Operand) -> Compare:  # type: ignore[override]
+    def __eq__(self, operand: Operand) -> Condition:  # type: ignore[override]
         return self._condition(CompareResult.EQUAL, operand)
 
-    def __ne__(self, operand: Operand) -> Compare:  # type: ignore[override]
+    def __ne__(self, operand: Operand) -> Condition:  # type: ignore[override]
         return self._condition(CompareResult.NOT_EQUAL, operand)
 
-    def __lt__(self, operand: Operand) -> Compare:
+    def __lt__(self, operand: Operand) -> Condition:
         return self._condition(CompareResult.LESS, operand)
 
-    def __gt__(self, operand: Operand) -> Compare:
+    def __gt__(self, operand: Operand) -> Condition:
         return self._condition(CompareResult.GREATER, operand)
 
-    def _condition(self, result: CompareResult, operand: object) -> Compare:
+    def _condition(self, result: CompareResult, operand: object) -> Condition:
         if self._field == "value":
             operand = to_bytes(operand)  # type: ignore[arg-type]
         elif not isinstance(operand, int):
@@ -170,11 +209,11 @@ def lease(key: Data) -> Attribute[int]:
     return Attribute(key, CompareTarget.LEASE, "lease")
 
 
-def exists(key: Data) -> Compare:
+def exists(key: Data) -> Condition:
     """The condition that a key exists."""
     return create_revision(key) > 0
 
 
-def missing(key: Data) -> Compare:
+def missing(key: Data) -> Condition:
     """The condition that a key does not exist."""
     return create_revision(key) == 0

@@ -23,15 +23,21 @@ class Range:
     """The pairs of a range, in key order, as they were at one revision. Iterate with `async for`.
 
     Iterating raises Compacted if the cluster compacts that revision before the last page is read.
-
-    Attributes:
-        revision: The revision that is read. Unless one was requested, it is 0 until the iteration
-            has begun. To follow the range afterwards, watch from `revision + 1`.
     """
 
     def __init__(self, channel: Channel, request: RangeRequest) -> None:
-        self.revision = max(0, request.revision)
+        self._revision = max(0, request.revision)
         self._channel, self._request = channel, request
+
+    @property
+    def revision(self) -> int:
+        """The revision that is read. To follow the range afterwards, watch from `revision + 1`.
+
+        Unless one was requested, this raises RuntimeError until the iteration has begun.
+        """
+        if not self._revision:
+            raise RuntimeError("a range has no revision until it is read: iterate over it first")
+        return self._revision
 
     async def __aiter__(self) -> AsyncIterator[KeyValue]:
         async for page in self.pages():
@@ -42,8 +48,8 @@ class Range:
         """Yield the responses. The `count` of each is that of the keys not yielded before."""
         request = replace(self._request, limit=min(_FIRST_PAGE_KEYS, PAGE_KEYS))
         while True:
-            page = await self._channel.call(rpcs.RANGE, replace(request, revision=self.revision))
-            self.revision = self.revision or page.revision
+            page = await self._channel.call(rpcs.RANGE, replace(request, revision=self._revision))
+            self._revision = self._revision or page.revision
             yield page
             if not page.more:
                 return

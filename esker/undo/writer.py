@@ -13,8 +13,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 
-from esker.client import BlockingClient, KeyValue, LeaseNotFound, RequestTooLarge, op
-from esker.node.api.messages import RangeRequest, RangeResponse, TxnResponse
+from esker.client import BlockingClient, KeyValue, LeaseNotFound, RequestTooLarge, TxnResult, op
+from esker.node.api.messages import RangeRequest
 from esker.undo.plan import Change, Reason, is_alive
 
 BATCH_BYTES = 1 << 20
@@ -71,7 +71,7 @@ class Writer:
                 return
             batch = self._without_changed(batch, _pairs(response))
 
-    def _send(self, batch: Sequence[Change]) -> TxnResponse:
+    def _send(self, batch: Sequence[Change]) -> TxnResult:
         return self._client.txn(
             when=[op.mod_revision(change.key) == change.seen for change in batch],
             then=map(_operation, batch),
@@ -117,8 +117,7 @@ def _operation(change: Change) -> op.Operation:
     return op.put(change.key, change.value, lease=change.lease)
 
 
-def _pairs(response: TxnResponse) -> Iterator[KeyValue | None]:
+def _pairs(response: TxnResult) -> Iterator[KeyValue | None]:
     """Yield what each single-key range of a transaction found."""
-    for each in response.responses:
-        assert isinstance(each, RangeResponse), each
-        yield each.kvs[0] if each.kvs else None
+    for position in range(len(response.responses)):
+        yield next(iter(response.found(position)), None)

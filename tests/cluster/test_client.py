@@ -65,12 +65,15 @@ async def test_keys_and_transactions(kv: Client) -> None:
         (op.exists("color"), True),
         (op.missing("color"), False),
     ]:
-        assert (await kv.txn(when=[condition])).succeeded == holds, condition
+        result = await kv.txn(when=[condition], then=[op.get("color")], otherwise=[op.get("none")])
+        assert result.succeeded == bool(result) == bool(result.found(0)) == holds, condition
     done = await kv.txn(
         when=[op.exists("shape")],
         otherwise=[op.put("shape", "round"), op.txn(then=[op.delete("color", prev_kv=True)])],
     )
     assert done.responses[1].responses[0].prev_kvs[0].value == b"\xff"
+    with pytest.raises(TypeError, match="not a `get`"):
+        done.found(0)
     assert (await kv.delete("", prefix=True)).deleted == 1
 
 
@@ -113,12 +116,20 @@ async def test_a_range_is_read_at_one_revision_in_bounded_pages(
     keys = [b"k/%03d" % number for number in range(100)]
     written = await kv.txn(then=[op.put(key, bytes(995)) for key in keys])
     pairs, found, sizes = kv.range("k/", prefix=True), [], []
+    with pytest.raises(RuntimeError, match="iterate over it first"):
+        kv.watch("k/", prefix=True, start_revision=pairs.revision + 1)
     async for page in pairs.pages():
         await kv.delete("k/", prefix=True)
         found += [pair.key for pair in page.kvs]
         sizes.append(len(page.kvs))
     assert (found, sizes, pairs.revision) == (keys, [64, 10, 10, 10, 6], written.revision)
     assert [pair async for pair in kv.range("k/", prefix=True)] == []
+
+
+async def test_the_observe_rpc_opens_before_there_is_a_leader(kv: Client) -> None:
+    with await kv.open(rpcs.OBSERVE, m.LeaderRequest(b"primary")) as leaders:
+        async with kv.campaign("primary", "a:80"):
+            assert (await anext(leaders)).kv.value == b"a:80"
 
 
 async def test_logins(kv: Client, member: Member) -> None:

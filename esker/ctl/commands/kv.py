@@ -279,7 +279,7 @@ def txn(args: Sequence[str], interactive: bool) -> None:
     when = [parse_compare(line) for line in read_section(compares)]
     then = [parse_request(line) for line in read_section(success)]
     otherwise = [parse_request(line) for line in read_section(failure)]
-    show(client.txn(when=when, then=then, otherwise=otherwise))
+    show(client.call(rpcs.TXN, op.txn(when=when, then=then, otherwise=otherwise)))
 
 
 def parse_request(line: str) -> op.Operation:

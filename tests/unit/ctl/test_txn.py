@@ -7,11 +7,11 @@ from typing import Any
 import click
 import pytest
 
+from esker.client.op import Condition
 from esker.ctl.commands.kv import parse_request, txn
 from esker.ctl.options import Failure
 from esker.ctl.txn_syntax import parse_compare, unquote
 from esker.node.api.messages import (
-    Compare,
     CompareResult,
     CompareTarget,
     DeleteRangeRequest,
@@ -52,7 +52,7 @@ def test_compare(line: str, expected: dict[str, Any]) -> None:
         "target": CompareTarget[expected["target"]],
         "result": CompareResult[expected["result"]],
     }
-    assert parse_compare(line) == Compare(key=b"k", **(expected | named))
+    assert parse_compare(line) == Condition(key=b"k", **(expected | named))
 
 
 BAD = [
