@@ -5,7 +5,15 @@ from __future__ import annotations
 from collections.abc import Sequence
 from itertools import groupby
 
-from esker.client import BlockingClient, Error, Event, EventType, PermissionDenied, op
+from esker.client import (
+    BlockingClient,
+    Error,
+    Event,
+    EventType,
+    PermissionDenied,
+    RequestTooLarge,
+    op,
+)
 from esker.node.api.messages import DeleteRangeRequest, PutRequest
 from esker.objects.quoting import quoted
 from esker.reporter import SILENT, Reporter
@@ -74,15 +82,27 @@ class Mirror:
 
     def _write(self, operations: Sequence[Write]) -> None:
         for start in range(0, len(operations), self._txn_ops_max):
-            part = operations[start : start + self._txn_ops_max]
-            while not self._try_to_write(part):
-                pass
-            self.copied += len(part)
-            for each in part:
-                self._report_if_unguarded(each)
+            self._write_part(operations[start : start + self._txn_ops_max])
 
-    def _try_to_write(self, part: Sequence[Write]) -> bool:
-        """Write unless one of the keys is newer than the last response of the target."""
+    def _write_part(self, part: Sequence[Write]) -> None:
+        """Write one transaction, or smaller ones if it exceeds the target's limits. The guards
+        repeat each key, so that can happen even if the limits are those of the source.
+        """
+        try:
+            while not self._try_to_write(part, guarded=self._may_read):
+                pass
+        except RequestTooLarge:
+            if len(part) > 1:
+                self._write_part(part[: len(part) // 2])
+                self._write_part(part[len(part) // 2 :])
+                return
+            self._try_to_write(part, guarded=False)
+        self.copied += len(part)
+        for each in part:
+            self._report_if_unguarded(each)
+
+    def _try_to_write(self, part: Sequence[Write], *, guarded: bool) -> bool:
+        """If `guarded`, write unless one of the keys is newer than the target's last response."""
 
         def on_retry(error: Error) -> None:
             if error.maybe_applied:
@@ -92,10 +112,10 @@ class Mirror:
         guards = [op.mod_revision(each.key) < self._target_revision + 1 for each in part]
         try:
             response = self._target.with_options(on_retry=on_retry).txn(
-                when=guards if self._may_read else (), then=part, idempotent=True
+                when=guards if guarded else (), then=part, idempotent=True
             )
         except PermissionDenied:
-            if not self._may_read:
+            if not guarded:
                 raise
             self._may_read = False  # A comparison needs more than the permission to write.
             self._reporter.note(_UNGUARDED)

@@ -47,6 +47,17 @@ def test_a_mirror_is_complete_and_follows_changes(new_cluster: NewCluster) -> No
     assert len(list(target[0].client.everything())) == 38  # 11 keys begin with app/3
 
 
+def test_a_mirror_copies_writes_that_only_just_fit(new_cluster: NewCluster) -> None:
+    member = new_cluster(1, max_request_bytes=10_000).start()[0]
+    for number in range(20):
+        member.client.put(b"a/%02d" % number + bytes(400), b"v")
+    member.client.put(b"a/" + bytes(6000), b"v")
+    command = ("make-mirror", "--prefix=a/", "--dest-prefix=b/", member.endpoint)
+    with Background(*command, at=member.endpoint) as mirror:
+        wait_until("the copy", lambda: pairs(member, b"b/") == pairs(member, b"a/"))
+        assert mirror.interrupt().code == 130
+
+
 def test_a_frozen_member_cannot_bring_back_an_old_value(new_cluster: NewCluster) -> None:
     source, target = new_cluster(1).start()[0], new_cluster(3).start()
     leader, frozen = target.wait_leader(), target.followers()[0]
