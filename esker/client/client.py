@@ -157,7 +157,8 @@ class Client(Channel):
 
         Raises:
             LeaseLost: The lease was revoked, or could not be renewed in time. The block is canceled
-                at its current `await`, before the lease can expire.
+                at its current `await`, before the lease can expire. A revocation is noticed at the
+                next renewal, within a third of `ttl`.
         """
         return hold_lease(self, ttl)
 
@@ -167,7 +168,7 @@ class Client(Channel):
         """Wait for a lock, and hold it during an `async with` block. Clients get it in turn.
 
         Args:
-            name: The lock's name. Its keys start with the name and a slash.
+            name: The lock's name. Every key under `name/` is a claim, so keep data elsewhere.
             ttl: Seconds until the lock is released if this process dies or is cut off.
             wait: Seconds to wait for the current holder. The default is no limit.
 

@@ -115,7 +115,8 @@ async def _wait_for_turn(channel: Channel, name: bytes, lock: Lock, wait: float 
             async with asyncio.timeout_at(deadline):
                 await _until_deleted(channel, predecessors[0])
         except TimeoutError:
-            raise LockBusy(f"another client holds the lock {name!r}") from None
+            problem = f"another client holds the lock {name!r}"
+            raise LockBusy(f"{problem}: the key {predecessors[0].key!r} is ahead") from None
 
 
 async def _until_deleted(channel: Channel, pair: KeyValue) -> str:
