@@ -214,7 +214,7 @@ async def test_a_lock_goes_to_each_waiter_in_turn(kv: Client, member: Member) ->
             waiters.append(asyncio.create_task(wait(number)))
             await until_queued(kv, "m", number + 2)
         waiters.pop(1).cancel()
-        with pytest.raises(client.LockBusy):
+        with pytest.raises(client.LockBusy, match=r"the key b'm/\w+' is ahead"):
             async with kv.lock("m", wait=0):
                 pytest.fail("two holders")
         await until_queued(kv, "m", 4)
@@ -372,8 +372,15 @@ def test_without_a_quorum_a_write_is_known_not_to_be_applied(three: Cluster) -> 
 
 def test_members_by_name(three: Cluster) -> None:
     follower = three.followers()[0]
-    assert f"to {follower.id:x}" in ok("move-leader", follower.name, at=all_of(three))
+    moved = run("move-leader", follower.name, at=f"127.0.0.1:1,{all_of(three)}")
+    assert f"to {follower.id:x}" in moved.out, moved.err
     gone = next(each for each in three if each is not follower)
     remove = ("member", "remove", gone.name, "--command-timeout=30s")
     assert f"{gone.id:x} removed" in ok(*remove, at=follower.endpoint)
     gone.wait_exit()
+
+
+def test_the_leader_is_replaced_through_its_own_endpoint(three: Cluster) -> None:
+    leader, other = three.wait_leader(), three.followers()[0]
+    assert f'ETCD_NAME="{leader.name}"' in ok("member", "replace", leader.name, at=leader.endpoint)
+    assert f"unstarted, , {leader.peer_url}" in ok("member", "list", at=other.endpoint)

@@ -5,14 +5,16 @@ from __future__ import annotations
 import re
 import shlex
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 
 import click
 
-from esker.client import Error, OutcomeUnknown, Unavailable, rpcs
+from esker.client import BlockingClient, Error, OutcomeUnknown, Unavailable, rpcs
 from esker.ctl.options import (
     ARGS,
     BAD_ARGUMENTS,
     BAD_FEATURE,
+    connection_flags,
     error_text,
     fail,
     new_client,
@@ -21,6 +23,7 @@ from esker.ctl.options import (
 )
 from esker.ctl.output import BLANK, Field, as_json, display_id, emit, emit_response, header_fields
 from esker.ctl.parsing import Command, Group
+from esker.doctor.locate import MemberUnreachable, locate
 from esker.node.api import messages as m
 
 REPLACE_SECONDS = 30.0
@@ -184,7 +187,7 @@ def replace(args: Sequence[str]) -> None:
     old = _find(single_arg(args, "member name not provided"))
     if not old.name:
         fail(f"no member that has started has the name or ID {args[0]!r}", BAD_ARGUMENTS)
-    client = new_client().with_options(retry_timeout=REPLACE_SECONDS)
+    client = _survivor_of(old).with_options(retry_timeout=REPLACE_SECONDS)
     is_removed = False
     try:
         client.call(rpcs.MEMBER_REMOVE, m.MemberRemoveRequest(old.ID))
@@ -196,12 +199,30 @@ def replace(args: Sequence[str]) -> None:
         _show_added(old.name, client.call(rpcs.MEMBER_ADD, m.MemberAddRequest(old.peerURLs)))
     except Error as error:
         if is_removed or isinstance(error, OutcomeUnknown):
-            add = ["member", "add", old.name, f"--peer-urls={','.join(old.peerURLs)}"]
-            error.add_note(
-                f"If `eskerctl member list` no longer has {old.peerURLs[0]}, finish through another"
-                f" member with `eskerctl {shlex.join(add)}`, and check `eskerctl alarm list`."
-            )
+            error.add_note(_how_to_finish(old, client.endpoints))
         raise
+
+
+def _survivor_of(old: m.Member) -> BlockingClient:
+    """Return a client for another voter, if one responds. `old` stops when it is removed."""
+    client = new_client()
+    for other in client.call(rpcs.MEMBER_LIST).members:
+        if other.ID != old.ID and not other.isLearner:
+            with suppress(MemberUnreachable):
+                url, status = locate(client, other)
+                if status.leader:
+                    return client.at(url)
+    return client
+
+
+def _how_to_finish(old: m.Member, endpoints: Sequence[str]) -> str:
+    flags = [flag for flag in connection_flags() if not flag.startswith("--endpoints=")]
+    eskerctl = shlex.join(["eskerctl", f"--endpoints={','.join(endpoints)}", *flags])
+    add = shlex.join(["member", "add", old.name, f"--peer-urls={','.join(old.peerURLs)}"])
+    return (
+        f"The replacement is not complete. If `member list` no longer has {old.peerURLs[0]}, run"
+        f" this, and then check `alarm list`:\n{eskerctl} {add}"
+    )
 
 
 @member.command("remove")
@@ -240,7 +261,11 @@ def move_leader(args: Sequence[str]) -> None:
     target = _find(single_arg(args, "move-leader command needs 1 argument")).ID
     client = new_client()
     for candidate in map(client.at, client.endpoints):
-        status = candidate.call(rpcs.STATUS)
+        try:
+            status = candidate.call(rpcs.STATUS)
+        except Unavailable as error:
+            click.echo(f"Skipping an endpoint: {error}", err=True)
+            continue
         if status.leader and status.leader == status.header.member_id:
             response = candidate.call(rpcs.MOVE_LEADER, m.MoveLeaderRequest(target))
             line = f"Leadership transferred from {status.leader:x} to {target:x}"

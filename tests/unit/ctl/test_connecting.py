@@ -122,9 +122,11 @@ def test_a_mirror_names_a_deleted_key_that_may_come_back(
 def test_a_replacement_that_stops_halfway_says_how_to_finish(
     server: StubServer, capsys: pytest.CaptureFixture[str], scripts: list, is_unfinished: bool
 ) -> None:
-    server.scripts = [[MemberListResponse(0, [Member(7, "n2", ["http://b:2380"])])], *scripts]
-    assert run(["member", "replace", "n2", f"--endpoints={server.endpoint}"]) == 1
-    advice = "`eskerctl member add n2 --peer-urls=http://b:2380`"
+    listed = [MemberListResponse(0, [Member(7, "n2", ["http://b:2380"])])]
+    server.scripts = [listed, listed, *scripts]
+    at = f"--endpoints={server.endpoint}"
+    assert run(["member", "replace", "n2", at, "--user=root:secret"]) == 1
+    advice = f"\neskerctl {at} --user=root member add n2 --peer-urls=http://b:2380\n"
     assert (advice in capsys.readouterr().err) == is_unfinished
 
 
