@@ -64,7 +64,7 @@ class Model:
             return m.LeaseTimeToLiveResponse(0, request.ID, 9 if request.ID in self.leases else -1)
         return self._txn(request)
 
-    def _txn(self, txn: m.TxnRequest) -> m.TxnResponse:
+    def _txn(self, txn: m.TxnRequest) -> op.TxnResult:
         if len(txn.success) > self._ops_max:
             raise RequestTooLarge("etcdserver: too many operations in txn request")
         state, responses = dict(self.history[-1]), []
@@ -84,7 +84,7 @@ class Model:
             elif delete := each.request_delete_range:
                 self.undone.append((delete.key, state.pop(delete.key, None)))
         self.history.append(state)
-        return m.TxnResponse(0, succeeded, responses)
+        return op.TxnResult(0, succeeded, responses)
 
 
 def client_of(call: Callable[..., Any]) -> Any:
