@@ -61,6 +61,7 @@ class Survey:
     - `flags`: with the URLs added that peers use for the same addresses.
     - `_heard`: the last result of `ask`.
     - `_told`: the descriptions that peers have sent, with their time, by (cluster, member).
+    - `_processes`: the process that last responded at each URL.
     - `_answer`: what this process says about itself.
     """
 
@@ -81,6 +82,7 @@ class Survey:
         self._began = self._now()
         self._heard = Heard(former=former, process=process, new_id=new_id)
         self._told: dict[tuple[int, int], tuple[Description, float]] = {}
+        self._processes: dict[str, int] = {}
         self.withdraw()
 
     def listening(self, urls: Iterable[str]) -> AbstractAsyncContextManager[None]:
@@ -103,11 +105,19 @@ class Survey:
         urls = [url for each in self._heard.peers(self.flags).values() for url in each]
         urls += [url for member in directory.state.members for url in member.peerURLs]
         reports = await ask(self._discovery, former_peers(self.flags, directory.state).union(urls))
+        self._forget_replaced(reports)
         now = self._now()
         reports += [Report(state) for state, at in self._told.values() if now < at + TOLD_SECONDS]
         await self._add_aliases(reports)
         self._heard = self._heard._replace(reports=reports, seconds=now - self._began)
         return self._heard
+
+    def _forget_replaced(self, responses: Sequence[Report]) -> None:
+        """Drop what a process has told, once another one responds at its address."""
+        current = {report.url: report.state.process for report in responses}
+        gone = {old for url, old in self._processes.items() if current.get(url, old) != old}
+        self._processes |= current
+        self._told = {key: told for key, told in self._told.items() if told[0].process not in gone}
 
     async def _add_aliases(self, reports: Sequence[Report]) -> None:
         """The operator may have added a member by IP address, and list it by host name."""
