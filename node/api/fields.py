@@ -127,7 +127,7 @@ def wire_size(message: Any) -> int:
     for field in fields_of(message.__class__):
         value = getattr(message, field.name)
         for item in value if field.repeated else (value,):
-            if ((field.repeated or field.kind is FieldKind.MESSAGE) and item is not None) or item:
+            if item or ((field.repeated or field.kind is FieldKind.MESSAGE) and item is not None):
                 total += _varint_size(field.number << 3) + _item_size(item, field.kind)
     return total
 
