@@ -21,8 +21,8 @@ from esker.reporter import SILENT, Reporter
 Write = PutRequest | DeleteRangeRequest
 
 _UNGUARDED = (
-    "warning: the destination has denied a guarded write, so the mirror tries without guards. A"
-    " frozen member could then bring back old values; to prevent that, give the user `readwrite`."
+    "warning: the destination has denied a guarded write, so the mirror tries without guards. It"
+    " then stops if a write gets no response; to prevent that, give the user `readwrite`."
 )
 _MAY_RETURN = (
     "warning: {key} was deleted after a write of it got no response. If a member of the destination"
@@ -38,7 +38,8 @@ class Mirror:
 
     A frozen member may still apply an attempt long after its retry. Each write therefore requires
     that its keys have not been written since. A deleted key leaves nothing to compare with, so the
-    reporter is told when one of the `_abandoned` keys, those of such attempts, is deleted.
+    reporter is told when one of the `_abandoned` keys, those of such attempts, is deleted. A
+    write that cannot be guarded is not repeated: it raises OutcomeUnknown.
     """
 
     def __init__(
@@ -112,7 +113,7 @@ class Mirror:
         guards = [op.mod_revision(each.key) < self._target_revision + 1 for each in part]
         try:
             response = self._target.with_options(on_retry=on_retry).txn(
-                when=guards if guarded else (), then=part, idempotent=True
+                when=guards if guarded else (), then=part, idempotent=guarded
             )
         except PermissionDenied:
             if not guarded:

@@ -111,6 +111,23 @@ def test_a_mirror_names_a_deleted_key_that_may_come_back(
 
 
 @pytest.mark.parametrize(
+    "rejection", [DENIED, Abort(3, "etcdserver: request is too large")], ids=["denied", "too large"]
+)
+def test_a_mirror_does_not_repeat_a_write_without_a_guard(
+    server: StubServer, capsys: pytest.CaptureFixture[str], rejection: Abort
+) -> None:
+    """The first attempt could be applied later, and overwrite a newer value."""
+    ended = WatchResponse(1, canceled=True, compact_revision=9)
+    server.scripts = [[RangeResponse(1, [KeyValue(b"a", b"b")])], [ended]]
+    with closing(StubServer()) as destination:
+        timeout = Abort(14, "etcdserver: request timed out")
+        destination.scripts = [[rejection], [timeout], [TxnResponse(2, succeeded=True)]]
+        assert run([f"--endpoints={server.endpoint}", "make-mirror", destination.endpoint]) == 1
+        assert [len(request.compare) for request in destination.requests] == [1, 0]
+    assert "may or may not have been applied" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
     ("scripts", "is_unfinished"),
     [
         ([[DENIED]], False),
