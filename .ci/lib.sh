@@ -117,8 +117,10 @@ install_system_tools() {
     command -v promtool >/dev/null || ! can_install || install_promtool
 }
 
+# This MinIO release is stricter about checksums than later ones.
 install_compat_tools() {
     install_etcd && install_kube_apiserver && conda weed seaweedfs &&
+        conda minio 'minio-server=2024.12.*' &&
         debian go golang-go && debian patroni patroni python3-etcd || return
     can_install || return 0
     [ -d /usr/share/gocode/src/go.etcd.io/etcd/clientv3 ] || apt_install golang-etcd-server-dev ||

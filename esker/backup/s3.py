@@ -1,16 +1,21 @@
 """A backup destination in an S3-compatible bucket.
 
-boto3 finds the credentials, the region and the endpoint (`AWS_ENDPOINT_URL`) as the AWS CLI does.
+Settings come from where the AWS CLI finds them: `AWS_*` variables, then the profile in `~/.aws`.
+Only the requests that nearly every store implements are used.
 """
 
 from __future__ import annotations
 
+import base64
+import hashlib
 import shutil
 from collections.abc import Iterator, Sequence
-from contextlib import closing, contextmanager
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager, suppress
 from typing import IO, Any
 
 import boto3
+import botocore.session
 from boto3.exceptions import Boto3Error
 from boto3.s3.transfer import TransferConfig
 from botocore.config import Config
@@ -18,15 +23,20 @@ from botocore.exceptions import BotoCoreError, ClientError
 
 from esker.backup.errors import BadBackupFile, DestinationError
 
-_CONFIG = Config(
-    connect_timeout=5,
-    read_timeout=30,
-    retries={"mode": "standard", "total_max_attempts": 3},
-    max_pool_connections=20,
+_PARALLEL_DELETES = 16
+"""An hour has 3,600 change files, and S3 takes about 50 ms for each."""
+_CONFIG = Config(connect_timeout=5, read_timeout=30, max_pool_connections=20)
+_SETTINGS = {
+    # Each has botocore's form: (name in a profile, variables, default, conversion).
+    # Unlike the AWS CLI, botocore ignores AWS_REGION.
+    "region": ("region", ["AWS_REGION", "AWS_DEFAULT_REGION"], None, None),
+    "retry_mode": ("retry_mode", "AWS_RETRY_MODE", "standard", None),
     # Many S3-compatible servers reject the newer checksum headers. Our files have their own.
-    request_checksum_calculation="when_required",
-    response_checksum_validation="when_required",
-)
+    **{
+        name: (name, f"AWS_{name.upper()}", "when_required", None)
+        for name in ("request_checksum_calculation", "response_checksum_validation")
+    },
+}
 _ONE_PART_AT_A_TIME = TransferConfig(use_threads=False)
 """Limits an upload to 8 MiB of memory."""
 
@@ -39,7 +49,7 @@ class Bucket:
         self._bucket, _, prefix = url.removeprefix("s3://").partition("/")
         self._prefix = f"{prefix.strip('/')}/".lstrip("/")
         with self._errors("use"):
-            self._s3 = boto3.client("s3", config=_CONFIG)
+            self._s3 = _new_client()
 
     def names(self, folder: str = "") -> Iterator[str]:
         prefix = f"{self._prefix}{folder}/" if folder else self._prefix
@@ -65,11 +75,14 @@ class Bucket:
             self._s3.upload_fileobj(source, self._bucket, key, Config=_ONE_PART_AT_A_TIME)
 
     def delete(self, names: Sequence[str]) -> None:
-        objects = [{"Key": self._prefix + name} for name in names]
-        with self._errors("delete from"):
-            response = self._s3.delete_objects(Bucket=self._bucket, Delete={"Objects": objects})
-        for failed in response.get("Errors", []):
-            raise DestinationError(f"cannot delete {failed['Key']}: {failed['Message']}")
+        """Some stores lack the bulk delete, and the others disagree about its checksum."""
+
+        def delete_one(name: str) -> None:
+            with self._errors("delete from"), suppress(self._s3.exceptions.NoSuchKey):
+                self._s3.delete_object(Bucket=self._bucket, Key=self._prefix + name)
+
+        with ThreadPoolExecutor(_PARALLEL_DELETES) as pool:
+            list(pool.map(delete_one, names))
 
     def delete_abandoned(self, before: float) -> None:
         for upload in self._list("list_multipart_uploads", "Uploads", Prefix=self._prefix):
@@ -94,3 +107,21 @@ class Bucket:
         except (Boto3Error, BotoCoreError, ClientError, ValueError) as error:
             reason = " ".join(str(error).split())
             raise DestinationError(f"cannot {action} {self.url}: {reason}") from error
+
+
+def _new_client() -> Any:
+    session = boto3.Session(botocore_session=botocore.session.Session(_SETTINGS))
+    client = session.client("s3", config=_CONFIG)
+    if client.meta.config.request_checksum_calculation == "when_required":
+        for operation in ("PutObject", "UploadPart"):
+            client.meta.events.register(f"provide-client-params.s3.{operation}", _add_md5)
+    return client
+
+
+def _add_md5(params: dict[str, Any], **_: object) -> None:
+    """Object Lock rejects an upload without a checksum, and every store knows this one."""
+    body = params["Body"]
+    start = body.tell()
+    digest = hashlib.md5(body.read(), usedforsecurity=False).digest()
+    body.seek(start)
+    params["ContentMD5"] = base64.b64encode(digest).decode()

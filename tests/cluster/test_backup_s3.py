@@ -1,4 +1,4 @@
-"""`eskerctl backup` with a real S3 server, SeaweedFS."""
+"""`eskerctl backup` with real S3 servers, SeaweedFS and MinIO."""
 
 from __future__ import annotations
 
@@ -9,11 +9,14 @@ import signal
 import subprocess
 import time
 from collections.abc import Iterator
+from contextlib import contextmanager
+from io import BytesIO
 from pathlib import Path
 
 import pytest
 
 from esker.backup.catalog import Catalog
+from esker.backup.destination import open_destination
 from esker.backup.errors import BackupError
 from esker.backup.keeper import delete_expired
 from tests.cluster.backups import BackupProcess, keys_in, served
@@ -25,6 +28,7 @@ pytestmark = [pytest.mark.compat, pytest.mark.timeout(300)]
 boto3 = pytest.importorskip("boto3")
 
 URL = "s3://backups/cluster/one"
+KEY_ID, SECRET = "backup", "very-secret"
 
 
 @pytest.fixture
@@ -37,28 +41,36 @@ def server(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[subproce
         for part in ("master", "volume", "filer", "s3")
         for suffix in ("", ".grpc")
     }
-    credentials = [{"accessKey": "id", "secretKey": "secret"}]
+    credentials = [{"accessKey": KEY_ID, "secretKey": SECRET}]
     identity = {"name": "backup", "credentials": credentials, "actions": ["Admin"]}
     (tmp_path / "s3.json").write_text(json.dumps({"identities": [identity]}))
-    monkeypatch.setenv("AWS_ENDPOINT_URL", f"http://127.0.0.1:{ports['s3.port']}")
-    monkeypatch.setenv("AWS_ACCESS_KEY_ID", "id")
-    monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "secret")
-    monkeypatch.setattr(boto3, "DEFAULT_SESSION", None)  # It caches credentials.
     command = ["weed", "server", "-s3", "-s3.config=s3.json", "-s3.port.iceberg=0", "-dir=."]
     command += ["-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-master.volumeSizeLimitMB=64"]
     command += ["-volume.max=30", *(f"-{name}={port}" for name, port in ports.items())]
+    with serving(command, ports["s3.port"], tmp_path, monkeypatch) as process:
+        yield process
+
+
+@contextmanager
+def serving(
+    command: list[str], port: int, directory: Path, monkeypatch: pytest.MonkeyPatch, **bucket: bool
+) -> Iterator[subprocess.Popen[bytes]]:
+    monkeypatch.setenv("AWS_ENDPOINT_URL", f"http://127.0.0.1:{port}")
+    monkeypatch.setenv("AWS_ACCESS_KEY_ID", KEY_ID)
+    monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", SECRET)
+    monkeypatch.setattr(boto3, "DEFAULT_SESSION", None)  # It caches credentials.
 
     def created() -> bool:
         try:
-            boto3.client("s3").create_bucket(Bucket="backups")
+            boto3.client("s3").create_bucket(Bucket="backups", **bucket)
         except Exception as error:  # The server is still starting.
             print(error)
             return False
         return True
 
     with (
-        (tmp_path / "weed.log").open("wb") as log,
-        subprocess.Popen(command, cwd=tmp_path, stdout=log, stderr=log) as process,
+        (directory / "server.log").open("wb") as log,
+        subprocess.Popen(command, cwd=directory, stdout=log, stderr=log) as process,
     ):
         try:
             wait_until("the S3 server", created, 120)
@@ -97,3 +109,32 @@ def test_backup_and_restore(
         Catalog.read("s3://backups/cluster/on")
     (line,) = run("backup", "list", "s3://missing").err.splitlines()
     assert "NoSuchBucket" in line
+
+
+@pytest.mark.parametrize("locked", [False, True], ids=["plain", "object lock"])
+def test_minio(locked: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """MinIO of December 2024 rejects a bulk delete without Content-MD5."""
+    if not shutil.which("minio"):
+        pytest.skip("MinIO is not installed")
+    settings = {"ROOT_USER": KEY_ID, "ROOT_PASSWORD": SECRET, "BROWSER": "off", "UPDATE": "off"}
+    for name, value in settings.items():
+        monkeypatch.setenv(f"MINIO_{name}", value)
+    port = free_port()
+    command = ["minio", "server", f"--address=127.0.0.1:{port}", "--certs-dir=certs", "data"]
+    with serving(command, port, tmp_path, monkeypatch, ObjectLockEnabledForBucket=locked):
+        if locked:
+            rule = {"DefaultRetention": {"Mode": "COMPLIANCE", "Days": 1}}
+            configuration = {"ObjectLockEnabled": "Enabled", "Rule": rule}
+            boto3.client("s3").put_object_lock_configuration(
+                Bucket="backups", ObjectLockConfiguration=configuration
+            )
+        bucket, large, copy = open_destination(URL), os.urandom(20 << 20), BytesIO()
+        names = [f"changes/{number}" for number in range(50)]
+        for name in names:
+            bucket.write(name, BytesIO(b"small"))
+        bucket.write("large", BytesIO(large))
+        bucket.delete([*names, "missing"])
+        bucket.delete_abandoned(time.time())
+        assert list(bucket.names()) == ["large"]
+        bucket.read("large", copy)
+        assert copy.getvalue() == large
