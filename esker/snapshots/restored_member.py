@@ -19,7 +19,7 @@ from esker.mvcc.record import message_of
 from esker.mvcc.revision import first_row_key
 from esker.mvcc.schema import SCHEDULED_COMPACTED_REV, encode_int
 from esker.node.apply.members import Members
-from esker.node.apply.schema import END, FIRST, LEASE
+from esker.node.apply.schema import END, FIRST, LEASE, PREFIX_QUOTAS
 from esker.node.config.load import load
 from esker.node.storage.bootstrap import (
     BUILDING,
@@ -115,7 +115,15 @@ class RestoredMember:
                 environment.set_mapsize(max(environment.info()["map_size"], 2 * used + 4 * size))
                 with tables.transaction() as writes:
                     writes.write(KEY, dict(batch))
+            with environment.begin() as txn:
+                cursor = txn.cursor(tables[PREFIX_QUOTAS])
+                limits = list(
+                    TO_ETCD[PREFIX_QUOTAS](read_rows(PREFIX_QUOTAS, cursor, FIRST, END, 0))
+                )
             with tables.transaction() as writes:
+                # The new rows were never charged, so deleting them would make the usage negative.
+                # Only the limits survive the conversion, and the cluster counts the keys again.
+                writes.write(PREFIX_QUOTAS, dict(FROM_ETCD[PREFIX_QUOTAS](limits)))
                 writes.write(LEASE, dict(FROM_ETCD[LEASE](leases)))
                 if compacted > self._compacted:
                     writes.write(META, {SCHEDULED_COMPACTED_REV: encode_int(compacted)})

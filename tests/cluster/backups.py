@@ -97,13 +97,13 @@ def served(client: Client, **options: Any) -> State:
     return {kv.key: kv for kv in client.everything(**options)}
 
 
-def restore_into(cluster: Cluster, snapshot: Path, etcdutl: str = "") -> None:
+def restore_into(cluster: Cluster, snapshot: Path, etcdutl: str = "", *options: str) -> None:
     """Create the data directories of a stopped cluster, with `etcdutl` if it runs etcd."""
     for member in cluster:
         member.wipe()
         flags = {**member.identity_flags(), **member.flags}
         wanted = ("name", "data-dir", "initial-advertise-peer-urls", "initial-cluster")
-        command = ["snapshot", "restore", str(snapshot)]
+        command = ["snapshot", "restore", str(snapshot), *options]
         command += [f"--{name}={flags[name]}" for name in (*wanted, "initial-cluster-token")]
         if etcdutl:
             subprocess.run([etcdutl, *command], check=True, capture_output=True, timeout=60)

@@ -276,3 +276,25 @@ def test_moving_from_etcd_by_replaying_the_tail(new_servers: NewServers, tmp_pat
     assert "in use by another process" in run(*replay).err
     target.end()
     assert "has already run" in run(*replay).err
+
+
+def test_a_replay_recounts_the_prefix_quotas(new_servers: NewServers, tmp_path: Path) -> None:
+    """Unlike a snapshot, a member's own database has the usage as well as the limits."""
+    source, target = new_servers(ESKER, 1).start(), new_servers(ESKER, 1)
+    ok("quota", "set", "/app/", "1MB", at=all_of(source))
+    source[0].client.put(b"/app/early", b"1")
+    with new_backup(tmp_path, source) as backup:
+        backup.wait_for(2)
+        source[0].stop()
+        (database,) = source[0].data_dir.glob("member/backend/*/data.mdb")
+        restore_into(target, database, "", "--skip-hash-check")
+        backup.wait_for(source.start()[0].client.put(b"/app/late", bytes(5000)))
+    ok("backup", "replay", backup.destination, f"--data-dir={target[0].data_dir}", at="")
+    client = target.start()[0].client
+
+    def used_bytes() -> float:
+        return client.metrics()['esker_prefix_quota_used_bytes{prefix="/app/"}']
+
+    wait_until("both keys are counted", lambda: used_bytes() == 5020, 10)
+    ok("del", "--prefix", "/app/", at=all_of(target))
+    assert used_bytes() == 0
