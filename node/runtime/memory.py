@@ -17,7 +17,7 @@ Three rules keep the total within the limit:
    lets a response be larger than the whole budget.
 2. While other clients wait, connections that sit on their data are closed, heaviest first.
 3. Some memory cannot be made to wait, such as new streams and watchers. If it pushes the total
-   over the limit, the heaviest connections are closed immediately.
+   over the limit, the heaviest connections are closed immediately, anonymous ones first.
 """
 
 from __future__ import annotations
@@ -29,6 +29,11 @@ from esker.raft.net.throttle import ThrottledWarnings
 
 SMALL_BYTES = 4096
 """Messages up to this size never wait: an RPC that is waiting takes about as much memory."""
+
+LOGIN_SHARE = 1 / 16
+"""Anonymous connections are not closed first while together they hold at most this share of the
+limit. Otherwise a user who fills the budget would keep everybody else from logging in.
+"""
 
 STALL_SECONDS = 5
 _DRAIN_SECONDS = 50
@@ -44,12 +49,13 @@ class Account:
     - `waiters`: the holds that wait to grow, oldest first, with the size and the callback.
     - `starting`: the hold of the unary RPC whose handler is being called. A read grows that hold
       instead of taking a new one, or it could wait for an overdraft that its own request has.
+    - `authenticated`: a request on the connection has had the valid credentials of a user.
     - `closed`: the connection has ended. Memory stays charged until its owner releases it.
     """
 
     __slots__ = (
         *("budget", "closed", "data", "disconnect", "overhead", "peer", "progress"),
-        *("stalled_seconds", "starting", "waiters"),
+        *("authenticated", "stalled_seconds", "starting", "waiters"),
     )
 
     def __init__(self, budget: MemoryBudget) -> None:
@@ -59,7 +65,7 @@ class Account:
         self.overhead = self.data = self.progress = self.stalled_seconds = 0
         self.waiters: dict[Hold, tuple[int, Callable[[], None]]] = {}
         self.starting: Hold | None = None
-        self.closed = False
+        self.authenticated = self.closed = False
 
     def open(self, peer: str, disconnect: Callable[[], None]) -> None:
         """Join the budget. `peer` names the client in the log, and `disconnect` evicts it."""
@@ -263,11 +269,20 @@ class MemoryBudget:
         if self.overdraft is not None and self.overdraft.account in sizes:
             sizes[self.overdraft.account] -= self.overdraft.size
         excess = sum(sizes.values()) - self.limit
-        for account in sorted(sizes, key=sizes.__getitem__, reverse=True):
-            if excess <= 0:
-                break
-            excess -= sizes[account]
-            self._evict(account, "it holds the most memory")
+        heaviest = sorted(sizes, key=sizes.__getitem__, reverse=True)
+        anonymous = [account for account in heaviest if not account.authenticated]
+        if len(anonymous) < len(heaviest):
+            surplus = sum(sizes[account] for account in anonymous) - LOGIN_SHARE * self.limit
+            for account in anonymous:
+                if min(excess, surplus) <= 0:
+                    break
+                excess -= sizes[account]
+                surplus -= sizes[account]
+                self._evict(account, "it holds the most memory among anonymous clients")
+        for account in heaviest:
+            if excess > 0 and not account.closed:
+                excess -= sizes[account]
+                self._evict(account, "it holds the most memory")
 
     def sweep(self) -> None:
         """Rule 2. Call this once a second."""

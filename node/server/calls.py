@@ -156,7 +156,7 @@ class UnaryCall(Exchange, TimedDone):
                 route.method.check(request)
                 raise
             if caller is not None:
-                self.user = caller.user
+                self.user, self.account.authenticated = caller.user, True
             cancel = route.method.handler(request, caller, self)
         except Exception as error:
             if self._reply is None:

@@ -110,6 +110,8 @@ class Stream(Exchange, ABC):
             return
         route = self._route
         user = self._observed.user = self._calls.gate.user_of(credentials)
+        if user and not self._account.authenticated:
+            self._account.authenticated = self._calls.gate.is_user(credentials)
         try:
             if credentials.needs_leader:
                 self._calls.gate.require_leader()

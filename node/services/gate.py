@@ -63,6 +63,13 @@ class Gate:
                 return self._access.identify(credentials.token, credentials.common_name).user
         return credentials.common_name
 
+    def is_user(self, credentials: Credentials) -> bool:
+        """Return whether authentication is enabled and `credentials` are those of a user."""
+        try:
+            return self.admit(Access.USER, credentials._replace(needs_leader=False)) is not None
+        except RequestError:
+            return False
+
     def admit(self, access: Access, credentials: Credentials) -> Caller:
         """Return the request's user, or None if authentication is disabled or the method is public.
 

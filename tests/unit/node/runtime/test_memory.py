@@ -90,6 +90,16 @@ def test_a_huge_response_to_a_write_does_not_close_its_connection() -> None:
     assert bench.evicted == []
 
 
+def test_a_user_who_fills_the_budget_does_not_keep_others_from_logging_in() -> None:
+    bench = Bench()
+    user = bench.account("user")
+    user.authenticated = True
+    user.charge(100 * MIB)
+    bench.account("logging in").charge(8192)
+    bench.run()
+    assert bench.evicted == ["user"]
+
+
 def test_the_heaviest_clients_are_evicted_over_the_limit(caplog: pytest.LogCaptureFixture) -> None:
     bench = Bench()
     for name, size in (("a", 30), ("b", 45), ("c", 40), ("d", 35), ("e", 1)):

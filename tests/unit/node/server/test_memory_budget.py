@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from esker.node.api import messages as m
+from esker.node.api.log_messages import UserAddRequest
 from esker.node.api.messages import CompactionRequest, PutRequest
 from esker.node.runtime.memory import STALL_SECONDS
 from esker.node.server.grpc.http2.frames import FRAME_BYTES, PREFACE, Kind, frame
@@ -159,6 +160,26 @@ async def test_overhead_beyond_the_budget_closes_the_heaviest_connection(kind: s
         wire.protocol.connection_lost(None)
     await light.read()
     assert member.parts.budget.used == 0
+
+
+@pytest.mark.parametrize("kind", ["watches", "calls"])
+async def test_anonymous_connections_are_closed_before_a_heavier_user(kind: str) -> None:
+    member = LoneMember(client_memory_bytes=LIMIT)
+    root_role = m.AuthUserGrantRoleRequest("root", "root")
+    await member.change(UserAddRequest("root", b"hash"), root_role, m.AuthEnableRequest())
+    root, token = Wire(member), await member.record_login("root")
+    if kind == "calls":
+        root.send(call(1, PUT_PATH, PUT, token=token))
+        assert await root.status() == (0, "")
+    path = WATCH_PATH if kind == "watches" else PUT_PATH
+    root.send(b"".join(begin(stream, path, token=token) for stream in range(3, 1200, 2)))
+    await root.read()
+    crowd = [Wire(member) for _ in range(50)]
+    for wire in crowd:
+        wire.send(b"".join(begin(stream, WATCH_PATH, token="x.1") for stream in range(1, 200, 2)))
+        await wire.read()
+    assert any(wire.transport.closed for wire in crowd)
+    assert not root.transport.closed
 
 
 async def test_renewals_cannot_queue_beyond_the_budget(monkeypatch: pytest.MonkeyPatch) -> None:
