@@ -26,6 +26,7 @@ class Reason(StrEnum):
     """Why a key is skipped."""
 
     EXPIRED = "its lease has expired"
+    LEASED = "it had a lease, and may be a released lock"
     CHANGED = "it changed after the preview"
     TOO_LARGE = "it exceeds the server's request limit"
 
@@ -56,37 +57,53 @@ class Change(NamedTuple):
         return (current.value, current.lease) == (self.value, self.lease)
 
 
+class LeaseOptions(NamedTuple):
+    """Which keys with a lease to restore, although that is not safe in general.
+
+    - `drop_expired`: those whose lease has expired, without it. A lock or a registration would
+      then never go away.
+    - `revive`: those that were deleted while their lease lives on. A released lock would then
+      block everybody, because its owner renews the lease and does not know that it holds the lock.
+    """
+
+    drop_expired: bool = False
+    revive: bool = False
+
+
 class Plan(NamedTuple):
-    """The changes in the order of execution, and the keys left out because of an expired lease."""
+    """The changes in the order of execution, and the keys left out because of their lease."""
 
     changes: list[Change]
-    expired: list[bytes]
+    skipped: dict[bytes, Reason]
 
 
 def make_plan(
-    client: BlockingClient, old: Iterable[KeyValue], new: Iterable[KeyValue], *, drop_leases: bool
+    client: BlockingClient, old: Iterable[KeyValue], new: Iterable[KeyValue], leases: LeaseOptions
 ) -> Plan:
     """Plan the way back from `new` to `old`, which are both in key order.
 
-    A key gets its old lease back. If that has expired, the key is left out, because a lock or a
-    registration without a lease would never go away; `drop_leases` restores it nevertheless.
+    A key gets its old lease back, or is left out as `LeaseOptions` explains.
     Only the differences are held in memory.
     """
-    plan, alive = Plan([], []), cache(partial(is_alive, client))
+    plan, alive = Plan([], {}), cache(partial(is_alive, client))
     for key, was, now in _side_by_side(old, new):
         seen, held = (now.mod_revision, now.lease != 0) if now else (0, False)
         value, lease = (was.value, was.lease) if was else (None, 0)
         change = Change(key, value, lease, seen, held)
         if change.is_done(now):
             continue
-        if not lease or alive(lease):
+        was_deleted = not (was and now and was.create_revision == now.create_revision)
+        is_unsafe = lease and ((was_deleted and not leases.revive) or not alive(lease))
+        if not is_unsafe:
             plan.changes.append(change)
         elif now and now.value == value:
             continue  # Its owner has written it again under a new lease.
-        elif drop_leases:
+        elif alive(lease):
+            plan.skipped[key] = Reason.LEASED
+        elif leases.drop_expired:
             plan.changes.append(change._replace(lease=0))
         else:
-            plan.expired.append(key)
+            plan.skipped[key] = Reason.EXPIRED
     order = list(Action)
     plan.changes.sort(key=lambda change: order.index(change.action))
     return plan

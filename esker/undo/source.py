@@ -15,7 +15,7 @@ from esker.client.codec import decode
 from esker.node.api.messages import RangeRequest, ResponseHeader
 from esker.reporter import SILENT, ProgressBar, Reporter
 from esker.undo.errors import UndoError
-from esker.undo.plan import Plan, make_plan
+from esker.undo.plan import LeaseOptions, Plan, make_plan
 
 _ATTEMPTS = 3
 """How often the current keys are read if compactions keep overtaking the read."""
@@ -42,7 +42,7 @@ class Planner:
         self._client, self._reporter = client, reporter
         self._key, self._range_end = key, range_end
 
-    def plan(self, target: Target, *, drop_leases: bool) -> tuple[int, Plan]:
+    def plan(self, target: Target, leases: LeaseOptions) -> tuple[int, Plan]:
         """Return the target's revision and the plan.
 
         Raises UndoError, BackupError and the client's errors.
@@ -54,7 +54,7 @@ class Planner:
                 raise UndoError(
                     f"revision {revision} is in the future: the cluster is at revision {current}"
                 )
-            if plan := self._compare(self._pairs_at(revision), drop_leases=drop_leases):
+            if plan := self._compare(self._pairs_at(revision), leases):
                 return revision, plan
             if not target.backup:
                 raise UndoError(
@@ -64,7 +64,7 @@ class Planner:
             target = target._replace(moment=revision)
         revision, old = self._read_backup(target, cluster_id)
         for _ in range(_ATTEMPTS):
-            if plan := self._compare(old, drop_leases=drop_leases):
+            if plan := self._compare(old, leases):
                 return revision, plan
         raise UndoError("the cluster compacts faster than these keys can be read")
 
@@ -76,13 +76,13 @@ class Planner:
     def _pairs_at(self, revision: int) -> Iterable[KeyValue]:
         return self._client.range(self._key, self._range_end, revision=revision)
 
-    def _compare(self, old: Iterable[KeyValue], *, drop_leases: bool) -> Plan | None:
+    def _compare(self, old: Iterable[KeyValue], leases: LeaseOptions) -> Plan | None:
         """Compare `old` with the current keys. Return None if either side has been compacted."""
         try:
             with self._reporter.counting("keys read") as progress:
                 new = self._pairs_at(self.read_header().revision)
                 sides = _counted(old, progress), _counted(new, progress)
-                return make_plan(self._client, *sides, drop_leases=drop_leases)
+                return make_plan(self._client, *sides, leases)
         except Compacted:
             return None
 

@@ -142,7 +142,7 @@ def test_changed_keys_and_expired_leases_are_skipped(
         member.client.call("lease/revoke", {"ID": 3})
 
     before_request(monkeypatch, "kv/txn", 1, interfere)
-    done = ctl(member, f"undo /app/ --to {revision} -y")
+    done = ctl(member, f"undo /app/ --to {revision} -y --leased-keys")
     assert (done.code, done.err) == (1, "Error: skipped 3 keys\n")
     assert "skip       /app/expired: its lease has expired" in done.out
     assert "skipped    /app/expiring: its lease has expired" in done.out
@@ -151,6 +151,36 @@ def test_changed_keys_and_expired_leases_are_skipped(
 
     assert ctl(member, f"undo /app/ --to {revision} -y --drop-leases").code == 0
     assert [pair.lease for pair in member.client.everything()] == [0, 0, 1, 0, 0]
+
+
+def test_a_released_lock_comes_back_only_on_request(start: Start, ctl: Ctl) -> None:
+    member = start()
+    for lease in (1, 2):
+        member.client.call("lease/grant", {"ID": lease, "TTL": 600})
+    for key in (b"/app/released", b"/app/taken"):
+        member.client.put(key, b"first", 1)
+    revision = fill_and_delete(member, 1)
+    member.client.put(b"/app/taken", b"second", 2)
+    done = ctl(member, f"undo /app/ --to {revision} -y")
+    assert contents(member) == {b"/app/000000": b"v", b"/app/taken": b"second"}
+    assert (done.code, done.err) == (1, "Error: skipped 2 keys\n")
+    assert "/app/released: it had a lease, and may be a released lock" in done.out
+    assert "pass --leased-keys" in done.out
+
+    assert ctl(member, f"undo /app/ --to {revision} -y --leased-keys").code == 0
+    assert [pair.lease for pair in member.client.everything()] == [0, 1, 1]
+
+
+def test_reverting_an_undo_brings_back_the_leased_keys_that_it_deleted(
+    start: Start, ctl: Ctl
+) -> None:
+    member = start()
+    member.client.call("lease/grant", {"ID": 1, "TTL": 600})
+    member.client.put(b"/app/held", b"v", 1)
+    done = ctl(member, "undo /app/ --to 1 -y")
+    assert "undo /app/ --to 2 --leased-keys\n" in done.out
+    assert ctl(member, "undo /app/ --to 2 --leased-keys -y").code == 0
+    assert contents(member) == {b"/app/held": b"v"}
 
 
 def test_lower_limits_than_the_defaults(start: Start, ctl: Ctl) -> None:
@@ -202,7 +232,9 @@ def test_a_backup_stands_in_for_compacted_history(start: Start, ctl: Ctl, tmp_pa
     member.client.compact(last)
 
     assert "pass --backup" in ctl(member, f"undo /app/ --to {revision} -y").err
-    assert ctl(member, f"undo /app/leased --exact --to {revision} -y {flag}").code == 0
+    assert (
+        ctl(member, f"undo /app/leased --exact --to {revision} -y --leased-keys {flag}").code == 0
+    )
     assert contents(member) == {b"/app/leased": b"v", b"/app/new": b"v"}
     assert member.client.prefix(b"/app/leased").kvs[0].lease == 7
     (generation,) = Catalog.read(str(tmp_path / "backup")).generations

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from esker.client import KeyValue, LeaseNotFound, Rejected, RequestTooLarge, op, rpcs
 from esker.node.api import messages as m
-from esker.undo.plan import Plan, Reason, make_plan
+from esker.undo.plan import LeaseOptions, Plan, Reason, make_plan
 from esker.undo.writer import Writer, batches
 
 INSIDE = [b"p", b"p\0", b"pa", b"pb", b"pc", b"p\xff"]
@@ -57,7 +57,8 @@ class Model:
             self.history.append(state)
 
     def _pair(self, key: bytes, value: bytes, lease: int) -> KeyValue:
-        return KeyValue(key, value, mod_revision=len(self.history), lease=lease)
+        revision, old = len(self.history), self.history[-1].get(key)
+        return KeyValue(key, value, old.create_revision if old else revision, revision, lease=lease)
 
     def call(self, rpc: rpcs.Rpc[Any, Any], request: Any) -> Any:
         if rpc is rpcs.LEASE_TIME_TO_LIVE:
@@ -98,12 +99,12 @@ def content(state: State, key: bytes) -> tuple[bytes, int] | None:
     return (state[key].value, state[key].lease) if key in state else None
 
 
-def plan_for(model: Model, call: Callable[..., Any], target: int, *, drop_leases: bool) -> Plan:
+def plan_for(model: Model, call: Callable[..., Any], target: int, leases: LeaseOptions) -> Plan:
     old, new = (
         [state[key] for key in INSIDE if key in state]
         for state in (model.history[target], model.history[-1])
     )
-    return make_plan(client_of(call), old, new, drop_leases=drop_leases)
+    return make_plan(client_of(call), old, new, leases)
 
 
 @settings(max_examples=max(100, settings().max_examples))
@@ -112,10 +113,10 @@ def plan_for(model: Model, call: Callable[..., Any], target: int, *, drop_leases
     mistake=st.lists(WRITES, min_size=4),
     turns=TURNS,
     limits=st.tuples(st.integers(1, 6), st.integers(1, 6)),
-    drop_leases=st.booleans(),
+    leases=st.builds(LeaseOptions, st.booleans(), st.booleans()),
 )
 def test_undo_spares_later_writes_and_a_second_run_finishes_it(
-    past: Any, mistake: Any, turns: Any, limits: tuple[int, int], drop_leases: bool
+    past: Any, mistake: Any, turns: Any, limits: tuple[int, int], leases: LeaseOptions
 ) -> None:
     model = Model(limits[0])
     model.write(past)
@@ -141,7 +142,7 @@ def test_undo_spares_later_writes_and_a_second_run_finishes_it(
             raise KeyboardInterrupt
         return model.call(rpc, request)
 
-    plan, writer = plan_for(model, call, target, drop_leases=drop_leases), Writer(client_of(call))
+    plan, writer = plan_for(model, call, target, leases), Writer(client_of(call))
     with suppress(KeyboardInterrupt):
         for batch in batches(plan.changes, limits[1]):
             writer.write(batch)
@@ -155,13 +156,17 @@ def test_undo_spares_later_writes_and_a_second_run_finishes_it(
                 assert change.lease not in {0, *model.leases}
     assert all(key in INSIDE and lost == previewed.get(key) for key, lost in model.undone)
 
-    check_a_quiet_run(model, target, old, drop_leases=drop_leases)
+    check_a_quiet_run(model, target, old, leases)
 
 
-def check_a_quiet_run(model: Model, target: int, old: State, *, drop_leases: bool) -> None:
-    before = model.history[-1]
+def check_a_quiet_run(model: Model, target: int, old: State, leases: LeaseOptions) -> None:
+    before, since = model.history[-1], model.history[target:]
+
+    def was_deleted(key: bytes) -> bool:
+        return any(key not in state for state in since)
+
     plan, writer = (
-        plan_for(model, model.call, target, drop_leases=drop_leases),
+        plan_for(model, model.call, target, leases),
         Writer(client_of(model.call)),
     )
     writer.write(plan.changes)
@@ -170,7 +175,10 @@ def check_a_quiet_run(model: Model, target: int, old: State, *, drop_leases: boo
         wanted, had = content(old, key), content(before, key)
         if wanted and wanted[1] not in {0, *model.leases}:
             differs = not had or had[0] != wanted[0]
-            assert (key in plan.expired) == (differs and not drop_leases)
-            wanted = (wanted[0], 0) if differs and drop_leases else had
+            assert (key in plan.skipped) == (differs and not leases.drop_expired)
+            wanted = (wanted[0], 0) if differs and leases.drop_expired else had
+        elif wanted and wanted[1] and not leases.revive and was_deleted(key):
+            assert (key in plan.skipped) == (not had or had[0] != wanted[0])
+            wanted = had
         assert content(model.history[-1], key) == wanted
-    assert not plan_for(model, model.call, target, drop_leases=drop_leases).changes
+    assert not plan_for(model, model.call, target, leases).changes

@@ -31,7 +31,7 @@ from esker.ctl.output import b64, emit
 from esker.ctl.parsing import Command
 from esker.ctl.progress import TERMINAL
 from esker.objects.quoting import quoted
-from esker.undo.plan import Action, Change, Plan, Reason
+from esker.undo.plan import Action, Change, LeaseOptions, Plan, Reason
 from esker.undo.source import Planner, Target
 from esker.undo.writer import Writer, batches
 
@@ -40,6 +40,11 @@ KEYS_SHOWN = 10
 
 RETRY_SECONDS = 30.0
 """How long a request is retried while the cluster is unavailable. An election takes about 1 s."""
+
+_HINTS = {
+    Reason.EXPIRED: "To restore the skipped keys without a lease, pass --drop-leases.",
+    Reason.LEASED: "If these keys are not locks, pass --leased-keys to restore them.",
+}
 
 
 class Scope(NamedTuple):
@@ -58,6 +63,7 @@ class Scope(NamedTuple):
 @click.option("--exact", is_flag=True, help="the argument is one key, not a prefix")
 @click.option("--all", "everything", is_flag=True, help="undo all keys, instead of a prefix")
 @click.option("--drop-leases", is_flag=True, help="if a key's lease expired, restore it without")
+@click.option("--leased-keys", is_flag=True, help="restore deleted keys whose lease is still alive")
 @click.option("--max-txn-ops", default=128, type=click.IntRange(1), help="keys per txn [128]")
 @click.option("--dry-run", is_flag=True, help="list every change without making any")
 @click.option("-y", "--yes", is_flag=True, help="skip the confirmation prompt")
@@ -70,6 +76,7 @@ def undo(
     exact: bool,
     everything: bool,
     drop_leases: bool,
+    leased_keys: bool,
     max_txn_ops: int,
     dry_run: bool,
     yes: bool,
@@ -86,13 +93,16 @@ def undo(
         fail("--generation needs --backup", BAD_ARGUMENTS)
     client = new_client().with_options(retry_timeout=RETRY_SECONDS)
     planner = Planner(client, *scope.key_range, TERMINAL)
-    revision, plan = planner.plan(Target(to, backup, generation), drop_leases=drop_leases)
+    leases = LeaseOptions(drop_expired=drop_leases, revive=leased_keys)
+    revision, plan = planner.plan(Target(to, backup, generation), leases)
     work = list(batches(plan.changes, max_txn_ops))
     for line in _preview(plan, scope, revision, len(work), None if dry_run else KEYS_SHOWN):
         _say(line)
     writer, before = Writer(client, cache(_warn_of_split)), None
     command = ["eskerctl", *connection_flags(), "undo", *scope.arguments]
     flags = ["--drop-leases"] if drop_leases else []
+    if leased_keys:
+        flags += ["--leased-keys"]
     if backup:
         flags += ["--backup", backup]
     if generation:
@@ -105,12 +115,15 @@ def undo(
             if not yes:
                 confirm("Continue?")
             before = planner.read_header().revision
-            _say(f"To revert this undo: {shlex.join([*command, '--to', str(before)])}")
+            revert = [*command, "--to", str(before)]
+            if any(change.held for change in plan.changes):
+                revert += ["--leased-keys"]
+            _say(f"To revert this undo: {shlex.join(revert)}")
             _write(writer, work, again)
     finally:
         if write_format() == "json":
             emit(simple=[], json=partial(_json, plan, writer, revision, before), fields=[])
-    if not dry_run and (skipped := len(plan.expired) + len(writer.skipped)):
+    if not dry_run and (skipped := len(plan.skipped) + len(writer.skipped)):
         fail(f"skipped {_keys(skipped)}")
 
 
@@ -165,16 +178,17 @@ def _warn_of_split() -> None:
 def _preview(
     plan: Plan, scope: Scope, revision: int, transactions: int, shown: int | None
 ) -> Iterator[str]:
-    if not plan.changes and not plan.expired:
+    if not plan.changes and not plan.skipped:
         yield f"Nothing to undo: no difference in {scope.name} since revision {revision}."
         return
     yield f"Put {scope.name} back to revision {revision}:"
     for action in reversed(Action):
         keys = [change.key for change in plan.changes if change.action is action]
         yield from _listed(action, keys, shown)
-    yield from _listed("skip", plan.expired, shown, f": {Reason.EXPIRED}")
-    if plan.expired:
-        yield "To restore the skipped keys without a lease, pass --drop-leases."
+    for reason, hint in _HINTS.items():
+        if keys := [key for key, why in plan.skipped.items() if why is reason]:
+            yield from _listed("skip", keys, shown, f": {reason}")
+            yield hint
     if held := sum(change.held for change in plan.changes):
         yield f"This changes {_keys(held)} with a live lease, which a client may be using."
     if plan.changes:
@@ -204,7 +218,7 @@ def _keys(count: int) -> str:
 
 
 def _json(plan: Plan, writer: Writer, revision: int, before: int | None) -> dict[str, Any]:
-    skipped = dict.fromkeys(plan.expired, Reason.EXPIRED) | writer.skipped
+    skipped = plan.skipped | writer.skipped
     return {
         "revision": revision,
         "revert_revision": before,

@@ -14,6 +14,7 @@ const KEYS_SHOWN = 5;
 const BATCH_KEYS = 128;
 const BATCH_BYTES = 1 << 20;
 const EXPIRED = "its lease has expired";
+const LEASED = "it had a lease, and may be a released lock";
 
 // The equivalent command, with the key quoted for bash.
 function command({ key, exact, rev }) {
@@ -44,7 +45,8 @@ async function read(scope, revision) {
 const isSame = (one, other) =>
   Boolean(one) === Boolean(other) && one?.value === other?.value && one?.lease === other?.lease;
 
-// Return the changes, deletes first, and the keys whose lease has expired. Each is {key, was, now}.
+// Return the changes, deletes first, and the keys that are skipped: those whose lease has expired,
+// and those that were deleted while it lives on. Each is {key, was, now}.
 async function plan(scope) {
   const [old, current] = await Promise.all([read(scope, scope.rev), read(scope, 0)]);
   const keys = new Set([...old.keys(), ...current.keys()]);
@@ -54,12 +56,16 @@ async function plan(scope) {
   for (const ID of new Set(differing.map(({ was }) => was?.lease).filter(Boolean))) {
     if (Number((await call("lease/timetolive", { ID })).TTL) < 0) dead.add(ID);
   }
-  const changes = differing.filter(({ was }) => !dead.has(was?.lease));
+  const isUnsafe = ({ was, now }) =>
+    was?.lease && (dead.has(was.lease) || was.create_revision !== now?.create_revision);
+  const changes = differing.filter((change) => !isUnsafe(change));
+  const skipped = differing.filter(isUnsafe).filter(({ was, now }) =>
+    !(now && now.value === was.value)
+  );
   return {
     changes: [...changes.filter(({ was }) => !was), ...changes.filter(({ was }) => was)],
-    expired: differing.filter(({ was, now }) =>
-      dead.has(was?.lease) && !(now && now.value === was.value)
-    ),
+    expired: skipped.filter(({ was }) => dead.has(was.lease)),
+    leased: skipped.filter(({ was }) => !dead.has(was.lease)),
   };
 }
 
@@ -117,13 +123,15 @@ function listed(title, changes) {
   return [h("h3", {}, title(plural(changes.length, "key"))), h("ul", {}, names, more)];
 }
 
-function preview(changes, expired, transactions) {
+function preview(scope, { changes, expired, leased }, transactions) {
   const held = changes.filter(({ now }) => now?.lease).length;
   return [
     listed((keys) => `Restore ${keys}`, changes.filter(({ now }) => !now)),
     listed((keys) => `Overwrite ${keys}`, changes.filter(({ was, now }) => was && now)),
     listed((keys) => `Delete ${keys}`, changes.filter(({ was }) => !was)),
     listed((keys) => `Skip ${keys}: ${EXPIRED}`, expired),
+    listed((keys) => `Skip ${keys}: ${LEASED}`, leased),
+    leased.length > 0 && h("p", {}, `If these are not locks, run: ${command(scope)} --leased-keys`),
     held > 0 &&
     h(
       "p",
@@ -141,9 +149,9 @@ export async function undo(scope) {
   const title = `Undo to revision ${count(scope.rev)}`;
   const explain = (text, fields) =>
     confirm({ title, text, fields, action: "OK", work: () => {} }).then(() => false);
-  let changes, expired;
+  let changes, expired, leased;
   try {
-    ({ changes, expired } = await plan(scope));
+    ({ changes, expired, leased } = await plan(scope));
   } catch (error) {
     const advice = error.message.includes("compacted")
       ? `. If you have a backup, run: ${command(scope)} --backup DESTINATION`
@@ -151,11 +159,18 @@ export async function undo(scope) {
     return explain(`Cannot undo: ${error.message}${advice}`);
   }
   const work = batches(changes);
-  const body = h("div", { class: "undo" }, preview(changes, expired, work.length));
+  const body = h(
+    "div",
+    { class: "undo" },
+    preview(scope, { changes, expired, leased }, work.length),
+  );
   if (!changes.length && expired.length) {
     return explain(`To restore keys without their lease, run: ${command(scope)} --drop-leases`, [
       body,
     ]);
+  }
+  if (!changes.length && leased.length) {
+    return explain("The console leaves these keys alone.", [body]);
   }
   if (!changes.length) {
     tell(`Nothing to undo: there is no difference since revision ${count(scope.rev)}.`);
@@ -177,6 +192,7 @@ export async function undo(scope) {
       ),
       listed((keys) => `Skipped ${keys}: it changed after the preview`, skipped),
       listed((keys) => `Skipped ${keys}: ${EXPIRED}`, expired),
+      listed((keys) => `Skipped ${keys}: ${LEASED}`, leased),
     );
   };
   const text = scope.exact
