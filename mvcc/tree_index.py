@@ -10,8 +10,10 @@ those rows and not on the total number of keys.
 from __future__ import annotations
 
 import struct
+from bisect import bisect_right
 from collections import deque
 from collections.abc import Iterator
+from functools import partial
 from itertools import islice
 
 from sortedcontainers import SortedList
@@ -74,6 +76,17 @@ class Journal:
 
     def __len__(self) -> int:
         return len(self._entries) + len(self._kept)
+
+    def __getitem__(self, position: int) -> tuple[int, KeyIndex]:
+        return self._main_at(position), self._entries[position]
+
+    def positions(self, after: int, until: int) -> range:
+        """Return where the changes with `after` < main <= `until` are, until the next `take`."""
+        count_until = partial(bisect_right, range(len(self._entries)), key=self._main_at)
+        return range(count_until(after), count_until(until))
+
+    def _main_at(self, position: int) -> int:
+        return int(_INT64.unpack_from(self._mains, position * _WIDTH)[0])
 
     def note(self, main: int, entry: KeyIndex) -> None:
         """Record a change. `main` must not decrease between calls."""

@@ -22,14 +22,12 @@ groups:
           solution: "Run `eskerctl doctor` to find members that are down or partitioned."
 
       - alert: EskerQuotaNearlyUsed
-        # Free pages in the file do not count, because new writes reuse them. Compaction by space
-        # lets history take half of what live data leaves, so 90% in use means 80% live data.
+        # Free pages in the file do not count, because new writes reuse them. Neither does history
+        # that esker compacts as soon as it needs the room.
         expr: >
-          (etcd_mvcc_db_total_size_in_use_in_bytes{job=~".*(esker|etcd).*"}
+          (etcd_mvcc_db_total_size_in_use_in_bytes{job=~".*(esker|etcd).*"} - esker_reclaimable_history_bytes
+          or etcd_mvcc_db_total_size_in_use_in_bytes{job=~".*(esker|etcd).*"})
           / etcd_server_quota_backend_bytes{job=~".*(esker|etcd).*"} > 0.8
-          unless esker_auto_compaction_by_space == 1)
-          or etcd_mvcc_db_total_size_in_use_in_bytes{job=~".*(esker|etcd).*"}
-          / etcd_server_quota_backend_bytes{job=~".*(esker|etcd).*"} > 0.9
         for: 10m
         labels: { severity: critical }
         annotations:

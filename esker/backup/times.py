@@ -8,7 +8,7 @@ import time
 from esker.backup.catalog import Catalog
 from esker.backup.errors import UnknownTime
 from esker.backup.moments import Moment, show_time
-from esker.client import BlockingClient, Unavailable, Unimplemented, rpcs
+from esker.client import BlockingClient, Error, Unavailable, Unimplemented, rpcs
 from esker.node.api.timeline import Sample, Timeline
 from esker.node.runtime.durations import human_duration
 from esker.reporter import SILENT, Reporter
@@ -55,6 +55,21 @@ def read_timeline(client: BlockingClient | None, backup: str | None = None) -> T
         return _read(client, backup)[0]
     except UnknownTime:
         return Timeline([])
+
+
+def describe_history(client: BlockingClient, oldest: int) -> str:
+    """Say how far back a history that starts at revision `oldest` goes, in time too if the server
+    can be asked.
+    """
+    if oldest <= 1:
+        return "History goes back to the first revision."
+    try:
+        timeline, now = _read(client, None)
+    except (UnknownTime, Error):
+        timeline, now = Timeline([]), 0
+    written = timeline.written(oldest)
+    age = f", written {human_duration(max(1, now - written[1]))} ago" if written else ""
+    return f"History goes back to revision {oldest}{age}."
 
 
 def resolve(timeline: Timeline, now: float, seconds: float) -> Sample:

@@ -19,8 +19,7 @@ from esker.node.runtime.quantile import quantile, since
 from esker.node.runtime.sizes import human_bytes
 
 FULL_FRACTION = 0.8
-FULL_FRACTION_BY_SPACE = 0.9
-"""Compaction by space lets history take half of the rest, so this is 80% live data."""
+"""Of the quota, not counting history that a member compacts as soon as it needs the room."""
 PREFIX_FULL_FRACTION = 0.8
 FULL_SOON_SECONDS = 24 * 3600
 FREE_FRACTION = 0.5
@@ -293,7 +292,7 @@ def _space(members: Members, rooms: Sequence[Headroom]) -> Iterator[Problem]:
 
 
 def _full_bytes(member: MemberFacts) -> float:
-    return member.quota * (FULL_FRACTION_BY_SPACE if member.compacts_by_space else FULL_FRACTION)
+    return member.quota * FULL_FRACTION + member.reclaimable
 
 
 def _usage(member: MemberFacts) -> str:

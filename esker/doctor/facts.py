@@ -33,6 +33,7 @@ class MemberFacts(NamedTuple):
     - `keys`, `puts`, `fsyncs`, `prefix_limits`: from /metrics; 0 or empty if unknown.
     - `auto_compaction`: None if unknown. etcd does not report it.
     - `compacts_by_space`: the member compacts whenever history takes too much of the quota.
+    - `reclaimable`: the part of `in_use` that such a member compacts as soon as it needs the room.
     - `certificates`: expiry in Unix seconds, by the name of the flag that sets the file.
     - `repairs`, `is_repairing`: how often it was replaced, and whether it is catching up from that.
     - `is_waiting`: it is running, but responds only to probes.
@@ -62,6 +63,7 @@ class MemberFacts(NamedTuple):
     alarms: tuple[str, ...] = ()
     auto_compaction: bool | None = None
     compacts_by_space: bool = False
+    reclaimable: int = 0
     certificates: Mapping[str, float] = MappingProxyType({})
     repairs: int = 0
     is_repairing: bool = False
@@ -82,7 +84,7 @@ class MemberFacts(NamedTuple):
 class Headroom(NamedTuple):
     """How far a member is below its quota. Sizes are in bytes.
 
-    - `left`: None if the quota is unknown.
+    - `left`: None if the quota is unknown. It includes history that would make way for writes.
     - `live_growth_per_second`: the part of the growth that is new keys rather than history.
     - `seconds_until_full`: None if the quota is unknown, or nothing grows that compaction does not
       remove in time.
@@ -121,7 +123,7 @@ def headroom(before: MemberFacts, now: MemberFacts) -> Headroom:
     live = round(growth * min(1, added / puts)) if puts > 0 else growth
     left, until_full = None, None
     if now.quota:
-        left = max(0, now.quota - now.quota_usage)
+        left = max(0, now.quota - now.quota_usage + now.reclaimable)
         until_full = _seconds_until_full(now, growth=growth, live=live) if left else 0
     nospace = "NOSPACE" in now.alarms
     return Headroom(now.endpoint, now.quota, left, growth, live, until_full, nospace)
@@ -129,7 +131,7 @@ def headroom(before: MemberFacts, now: MemberFacts) -> Headroom:
 
 def _seconds_until_full(member: MemberFacts, *, growth: int, live: int) -> int | None:
     # Use the data in use for etcd too: new data fills free pages before the file grows.
-    room = member.quota - member.in_use
+    room = member.quota - member.in_use + member.reclaimable
     # A compaction that runs on a schedule cannot be relied on to come within the hour.
     in_time = member.is_compacted and room > growth * FULL_IMMINENT_SECONDS
     lasting = live if member.compacts_by_space or in_time else growth

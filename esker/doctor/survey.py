@@ -39,12 +39,15 @@ _ALARM = re.compile(r"alarm:(\w+)")
 
 
 class Diagnosis(NamedTuple):
-    """`skipped` lists the checks that could not be made, each with its reason."""
+    """`skipped` lists the checks that could not be made, each with its reason. `oldest` is the
+    first revision that all members still have, or None if that is unknown.
+    """
 
     members: int
     headrooms: list[Headroom]
     problems: list[Problem]
     skipped: list[str]
+    oldest: int | None
 
 
 def diagnose(client: BlockingClient, seconds: float) -> Diagnosis:
@@ -63,10 +66,12 @@ def diagnose(client: BlockingClient, seconds: float) -> Diagnosis:
         own = _own_certificates(client)
     except OSError as error:
         skipped.append(f"eskerctl's certificates ({error})")
+    compacted = (max(1, m.compact_revision) for m in second if m.compact_revision is not None)
+    oldest = max(compacted, default=None)
     problems = examine(
         first, second, own_certificates=own, unix_time=time.time(), clusters=clusters
     )
-    return Diagnosis(len(members), headrooms(first, second), problems, skipped)
+    return Diagnosis(len(members), headrooms(first, second), problems, skipped, oldest)
 
 
 def _list_members(client: BlockingClient) -> list[Member]:
@@ -223,6 +228,7 @@ def _with_metrics(facts: MemberFacts, page: bytes) -> MemberFacts:
         ),
         auto_compaction=bool(compacts[""]) if compacts else None,
         compacts_by_space=bool(series("esker_auto_compaction_by_space").get("")),
+        reclaimable=min(facts.in_use, int(series("esker_reclaimable_history_bytes").get("", 0))),
         certificates=series("esker_certificate_expiry_timestamp_seconds"),
     )
 

@@ -4,25 +4,28 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator
+from operator import attrgetter
 from typing import NamedTuple
 
 from esker.backup.catalog import Catalog
 from esker.backup.moments import Moment
 from esker.backup.rebuild import keys_at
-from esker.backup.times import revision_at
+from esker.backup.times import describe_history, revision_at
 from esker.client import BlockingClient, Compacted, KeyValue, rpcs
 from esker.client.codec import decode
 from esker.node.api.messages import RangeRequest, ResponseHeader
 from esker.reporter import SILENT, ProgressBar, Reporter
 from esker.undo.errors import UndoError
-from esker.undo.plan import LeaseOptions, Plan, make_plan
+from esker.undo.plan import Change, LeaseOptions, Plan, make_plan
+from esker.undo.saved import Origin, load
 
 _ATTEMPTS = 3
 """How often the current keys are read if compactions keep overtaking the read."""
 
 
 class Target(NamedTuple):
-    """The point to go back to. `backup` is a destination, used if the history is compacted.
+    """The point to go back to. If the history is compacted, the values come from the file that an
+    unfinished undo has `saved`, or else from the `backup` at this destination.
 
     With a `generation`, only the backup is used: the cluster may have been restored since, so that
     the same revision means something else in its history.
@@ -31,6 +34,7 @@ class Target(NamedTuple):
     moment: Moment
     backup: str
     generation: str
+    saved: str = ""
 
 
 class Planner:
@@ -54,8 +58,12 @@ class Planner:
                 raise UndoError(
                     f"revision {revision} is in the future: the cluster is at revision {current}"
                 )
+            saved = load(self.origin(revision), target.saved) if target.saved else None
+            self._reporter.note(describe_history(self._client, self._oldest_revision()))
             if plan := self._compare(self._pairs_at(revision), leases):
                 return revision, plan
+            if saved is not None:
+                return revision, self._plan_rest(saved, leases)
             if not target.backup:
                 raise UndoError(
                     f"revision {revision} has been compacted, and the oldest one available is"
@@ -63,9 +71,26 @@ class Planner:
                 )
             target = target._replace(moment=revision)
         revision, old = self._read_backup(target, cluster_id)
+        return revision, self._plan_from(old, leases)
+
+    def origin(self, revision: int) -> Origin:
+        return Origin(self.read_header().cluster_id, revision, self._key, self._range_end)
+
+    def _plan_rest(self, changes: list[Change], leases: LeaseOptions) -> Plan:
+        """Plan the saved changes again. Their leases were judged when they were first planned."""
+        old = [
+            KeyValue(key=each.key, value=each.value, lease=each.lease)
+            for each in sorted(changes, key=attrgetter("key"))
+            if each.value is not None
+        ]
+        return self._plan_from(old, leases._replace(revive=True), {each.key for each in changes})
+
+    def _plan_from(
+        self, old: list[KeyValue], leases: LeaseOptions, only: set[bytes] | None = None
+    ) -> Plan:
         for _ in range(_ATTEMPTS):
-            if plan := self._compare(old, leases):
-                return revision, plan
+            if plan := self._compare(old, leases, only):
+                return plan
         raise UndoError("the cluster compacts faster than these keys can be read")
 
     def read_header(self, revision: int = 0) -> ResponseHeader:
@@ -76,11 +101,16 @@ class Planner:
     def _pairs_at(self, revision: int) -> Iterable[KeyValue]:
         return self._client.range(self._key, self._range_end, revision=revision)
 
-    def _compare(self, old: Iterable[KeyValue], leases: LeaseOptions) -> Plan | None:
-        """Compare `old` with the current keys. Return None if either side has been compacted."""
+    def _compare(
+        self, old: Iterable[KeyValue], leases: LeaseOptions, only: set[bytes] | None = None
+    ) -> Plan | None:
+        """Compare `old` with the current keys, or `only` with these. Return None if either side has
+        been compacted.
+        """
         try:
             with self._reporter.counting("keys read") as progress:
                 new = self._pairs_at(self.read_header().revision)
+                new = (pair for pair in new if only is None or pair.key in only)
                 sides = _counted(old, progress), _counted(new, progress)
                 return make_plan(self._client, *sides, leases)
         except Compacted:

@@ -172,9 +172,14 @@ class AuthStore:
             return
         if caller.revision < self.revision:
             raise AuthOldRevision
-        permissions = self.permission_set_of(caller.user)
-        if caller.user not in self._users or not permits(permissions, request, self._lessor):
+        if not self.allows(caller.user, request):
             raise PermissionDenied
+
+    def allows(self, user: str, request: Request | RangeRequest) -> bool:
+        """Whether `user` has the permissions for `request`. The empty name is a member itself."""
+        if not self.enabled or not user:
+            return True
+        return user in self._users and permits(self.permission_set_of(user), request, self._lessor)
 
     def permission_set_of(self, user: str) -> PermissionSet:
         """A user's current permissions. An unknown user has none."""

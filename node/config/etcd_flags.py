@@ -114,6 +114,7 @@ OTHER_DEFAULTS: Mapping[str, str] = {
 ONLY_ESKER = (
     "scrub-interval",
     "auto-compaction-quota-percent",
+    "auto-compaction-undo-window",
     "client-cert-allowed-cn",
     "client-memory-bytes",
     "self-repair",

@@ -169,7 +169,12 @@ class NodeConfig:
         values.integer(10, 70),
         50,
         "in space mode, the percentage of the quota beside the live data that history may take"
-        " (10 to 70)",
+        " once it is older than the undo window (10 to 70)",
+    )
+    auto_compaction_undo_window: int = _store(
+        values.duration_ms,
+        3_600_000,
+        "in space mode, history younger than this is compacted only when its room is needed",
     )
     compaction_batch_limit: int = _store(
         values.integer(1), 1_000, "revisions deleted per compaction batch"

@@ -347,6 +347,7 @@ class Builder:
             election_ticks=max(2, config.election_timeout // heartbeat),
             heartbeat_ticks=1,
             jitter=self._seams.jitter,
+            max_uncommitted_bytes=config.client_memory_bytes,
             first_entry=lambda: first_entry(proposals.next_id()),
         )
         return DriverConfig(

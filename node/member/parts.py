@@ -11,7 +11,6 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import Callable
-from functools import partial
 from typing import NamedTuple
 
 from esker.node.auth.access import AccessControl
@@ -27,7 +26,7 @@ from esker.node.maintenance.scrubber import Scrubber
 from esker.node.membership.forward import MemberForwarder
 from esker.node.membership.reconfigure import MemberChanges
 from esker.node.net.peer_rpc import PeerRpc
-from esker.node.replication.admission import Admission
+from esker.node.replication.admission import Admission, Pacing
 from esker.node.replication.consensus import Consensus
 from esker.node.replication.quota import Quota
 from esker.node.replication.replica import Replica
@@ -39,7 +38,8 @@ from esker.node.space.alarm import SpaceAlarm
 from esker.node.space.auto_compactor import AutoCompactor, Policy, new_policy
 from esker.node.space.auto_defrag import AutoDefrag
 from esker.node.space.diagnosis import SpaceDiagnosis
-from esker.node.space.policy import BySpace, usage_of
+from esker.node.space.meter import Meter
+from esker.node.space.policy import BySpace
 from esker.node.space.prefix_quotas import PrefixQuotaMonitor
 from esker.node.space.reports import SpaceReports
 from esker.node.storage.bootstrap import MemberIdentity
@@ -103,7 +103,8 @@ def compose(
     loop, applier, members = asyncio.get_running_loop(), replica.applier, replica.applier.members
     access = AccessControl(config, applier.auth, lambda: replica.applied_index)
     quota = Quota(config.quota_backend_bytes, applier.quota)
-    admission = _admission(config, replica, quota)
+    policy = _policy(config, replica, quota)
+    admission = _admission(config, replica, quota, policy)
     own = identity.member_id
     consensus = Consensus(
         config, own, driver, replica, access=access, admission=admission, first_token=first_token
@@ -123,7 +124,8 @@ def compose(
         changes,
         PrefixQuotaMonitor(applier.prefix_quotas, consensus),
         replica.compactor,
-        AutoCompactor(_policy(config, replica, quota), consensus, replica),
+        AutoCompactor(policy, consensus, replica),
+        *([policy] if isinstance(policy, BySpace) else []),
         AutoDefrag(config, consensus, database),
         SpaceAlarm(quota, consensus, applier.alarms, admission, peer_rpc),
         reports,
@@ -193,18 +195,25 @@ def _space_reports(config: NodeConfig, replica: Replica, quota: Quota) -> SpaceR
     )
 
 
-def _admission(config: NodeConfig, replica: Replica, quota: Quota) -> Admission:
+def _admission(
+    config: NodeConfig, replica: Replica, quota: Quota, policy: Policy | None
+) -> Admission:
     """Writers are paced only by default. With a longer retention they would wait too long."""
-    mode, retention = config.compaction
-    pace_ms = retention if mode == "space" and retention <= FLOOR_MS else 0
-    return Admission(replica, quota, txn_ops_max=config.max_txn_ops, pace_seconds=pace_ms / 1e3)
+    (_, retention), pacing = config.compaction, None
+    if isinstance(policy, BySpace) and retention <= FLOOR_MS:
+        pacing = Pacing(retention / 1e3, policy.history_bytes, policy.writer_delayed)
+    return Admission(replica, quota, txn_ops_max=config.max_txn_ops, pacing=pacing)
 
 
 def _policy(config: NodeConfig, replica: Replica, quota: Quota) -> Policy | None:
     """Return the auto-compaction policy, or None if auto-compaction is disabled."""
     mode, retention = config.compaction
     if mode == "space" and retention:
-        share = config.auto_compaction_quota_percent / 100
-        return BySpace(partial(usage_of, replica, quota), share=share, floor_ms=retention)
+        return BySpace(
+            Meter(replica, quota).read,
+            share=config.auto_compaction_quota_percent / 100,
+            window_ms=config.auto_compaction_undo_window,
+            floor_ms=retention,
+        )
     now_ms = asyncio.get_running_loop().time() * 1e3
     return new_policy(mode, retention, now_ms, replica.store.current_rev)

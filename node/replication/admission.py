@@ -4,7 +4,7 @@
     size      a transaction has a bounded number of operations, and writes no key twice
     reach     a transaction's compares and ranges do not scan the same keys too often
     quota     this member's database has room for the request
-    pace      an overwrite waits if more like it would use up that room before compaction can
+    pace      a write waits if little room is left and a compaction would make more
 
 Only the receiving member can reject a request on these grounds, because members may differ in
 settings and file size. Once a request is in the log, every member must execute it the same way. A
@@ -19,12 +19,20 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from typing import NamedTuple
 
 from esker.mvcc.kv import SortOrder
 from esker.mvcc.store import Store
 from esker.mvcc.tree_index import Span
 from esker.mvcc.txn import has_filters
-from esker.node.api.errors import ApplyError, NoSpace, RequestError, TooManyOps, TooManyRequests
+from esker.node.api.errors import (
+    ApplyError,
+    NoSpace,
+    PermissionDenied,
+    RequestError,
+    TooManyOps,
+    TooManyRequests,
+)
 from esker.node.api.messages import (
     LeaseGrantRequest,
     PutRequest,
@@ -32,12 +40,13 @@ from esker.node.api.messages import (
     RequestOp,
     TxnRequest,
 )
-from esker.node.apply.requests import Request
+from esker.node.apply.requests import Caller, Request
 from esker.node.apply.txn import options_of
 from esker.node.replication.quota import Quota
 from esker.node.replication.replica import Replica
 from esker.node.replication.validate import check, check_range
 from esker.node.replication.validate_txn import check_txn
+from esker.node.runtime.callbacks import Cancel, Done
 
 PUT_OVERHEAD_BYTES = 256
 """The database space that a put takes beyond its key and value: metadata, revision and index."""
@@ -45,8 +54,15 @@ GRANT_BYTES = 64
 
 DELAY_SECONDS_MIN, DELAY_SECONDS_MAX = 0.005, 4.0
 """Shorter delays are skipped. The longest is within the 5 s that clients usually wait."""
-CHURN_KEYS = 10
-"""With this many deleted keys awaiting compaction, new keys are taken to be short-lived too."""
+RESERVE_SHARE, RESERVE_WRITES = 0.05, 4
+"""Room is short if a write would leave less than this fraction of the quota, or no room for this
+many writes like it, which other members may be admitting at the same moment.
+"""
+HISTORY_SHARE_MIN, HISTORY_SHARE_MAX = 0.01, 0.25
+"""Less history than this fraction of the quota is not worth waiting for. The quota may be exceeded
+by the larger fraction without an alarm, if that is history that is about to be compacted: the pages
+that a burst takes are known only once it has been committed.
+"""
 
 SCANS_MAX = 8
 REPEATED_KEYS_MAX = 10_000
@@ -58,20 +74,32 @@ all other writes would wait behind it.
 """
 
 
+class Pacing(NamedTuple):
+    """What admission needs from a compaction policy that makes room on demand.
+
+    - `seconds`: the age from which history can be compacted.
+    - `history_bytes()`: what compacting all of it would free.
+    - `writer_delayed(seconds)`: asks for a compaction.
+    """
+
+    seconds: float
+    history_bytes: Callable[[], int]
+    writer_delayed: Callable[[float], None]
+
+
 class Admission:
-    """Validates requests.
+    """Validates requests. Without `pacing`, no write is delayed.
 
     - `full_observers`: called when this member runs out of quota, with the bytes that did not fit.
-    - `delayed`: the number of requests that are waiting out a delay. The caller maintains it.
-    - `pace_seconds`: the age from which history is compacted if space is short; 0 disables pacing.
+    - `_delayed`: the number of requests that are waiting out a delay.
     """
 
     def __init__(
-        self, replica: Replica, quota: Quota, *, txn_ops_max: int, pace_seconds: float = 0
+        self, replica: Replica, quota: Quota, *, txn_ops_max: int, pacing: Pacing | None = None
     ) -> None:
         self.full_observers: list[Callable[[int], None]] = []
-        self.delayed = 0
-        self._pace_seconds = pace_seconds
+        self._delayed = 0
+        self._pacing = pacing
         self._replica = replica
         self._txn_ops_max = txn_ops_max
         self._quota = quota
@@ -79,7 +107,7 @@ class Admission:
         replica.index_observers.append(self._check_applied)
 
     def admit(
-        self, request: Request | RangeRequest, waited: bool = False
+        self, request: Request | RangeRequest, caller: Caller = None, waited: bool = False
     ) -> ApplyError | float | None:
         """Return the error for the client, the seconds to wait before proposing, or None.
 
@@ -97,39 +125,73 @@ class Admission:
                 check(request)
         except RequestError as error:
             return error
-        added = added_bytes(request)
+        added = added_bytes(request, self._stored_bytes)
         if not added:
             return None
         room = self.room()
-        if added >= room:
+        if room - added > max(RESERVE_SHARE * self._quota.bytes, RESERVE_WRITES * added):
+            return None
+        # What follows affects other clients, so a write that apply will reject must not get there.
+        if caller is not None and not self._replica.applier.auth.allows(caller.user, request):
+            return PermissionDenied()
+        history = self._history_bytes()
+        if added >= room + history:
             for observer in self.full_observers:
                 observer(added)
             return NoSpace()
-        return None if waited or 2 * room > self._quota.bytes else self._pace(request, added / room)
+        if history <= room - added:
+            return None  # Waiting would not even double the room.
+        return self._pace(added / max(1, room), waited)
 
-    def _pace(self, request: object, share_of_room: float) -> TooManyRequests | float | None:
-        """Spread half of the room over `pace_seconds`, after which compaction frees these writes.
+    def _pace(self, share_of_room: float, waited: bool) -> TooManyRequests | float | None:
+        """Spread half of the room over the time after which compaction can free these writes.
 
         The other half is a reserve, because other members admit writes too. The waiting writers
         share that rate equally, so the delay is proportional to the size, and small writes hardly
         notice a burst of large ones. Writers beyond what the rate can serve in time are rejected;
         otherwise they would raise the alarm for everyone.
         """
-        delay = 2 * self._pace_seconds * share_of_room * (self.delayed + 1)
+        assert self._pacing is not None
+        if waited:
+            return None if RESERVE_WRITES * share_of_room < 1 else TooManyRequests()
+        delay = 2 * self._pacing.seconds * share_of_room * (self._delayed + 1)
         if delay < DELAY_SECONDS_MIN:
             return None
-        store = self._replica.store
-        is_churning = store.index.known_total - store.status().keys >= CHURN_KEYS
-        if not is_churning and not overwrites(store, request):
-            return None  # This is live data, and waiting would not make room for it.
-        if delay > DELAY_SECONDS_MAX and self.delayed:
+        self._pacing.writer_delayed(delay)
+        if delay > DELAY_SECONDS_MAX and self._delayed:
             return TooManyRequests()
         return min(delay, DELAY_SECONDS_MAX)
+
+    def delay(self, seconds: float, resume: Done) -> Cancel:
+        """Call `resume(None)` after `seconds`, or `resume(TooManyRequests())` if canceled first."""
+
+        def end(result: object) -> None:
+            self._delayed -= 1
+            timer.cancel()
+            resume(result)
+
+        self._delayed += 1
+        timer = asyncio.get_running_loop().call_later(seconds, end, None)
+        return lambda: end(TooManyRequests())
+
+    def _history_bytes(self) -> int:
+        """The room that writers can get by waiting."""
+        size = 0 if self._pacing is None else self._pacing.history_bytes()
+        return size if size >= HISTORY_SHARE_MIN * self._quota.bytes else 0
+
+    def _stored_bytes(self, key: bytes) -> int:
+        """The size of a key's current value. It is unknown while a snapshot is being installed."""
+        found = None if self._replica.installing else self._replica.store.view().get(key)
+        return 0 if found is None else len(found.value)
 
     def room(self) -> int:
         """The unused part of the quota, in bytes. It is negative if the quota is exceeded."""
         backend = self._replica.backend
         return self._quota.bytes - backend.size().in_use - backend.pending_bytes()
+
+    def headroom(self) -> int:
+        """Like `room`, but never so little that deletes would have to take turns."""
+        return max(self.room(), self._quota.bytes // 100)
 
     def _check_applied(self, _index: int) -> None:
         """Report a full quota if the entries just applied have added data.
@@ -141,7 +203,10 @@ class Admission:
         writes = applier.store.counts.puts + applier.lessor.granted_total
         if writes == self._writes_checked:
             return
-        full = self.room() <= 0 and not applier.alarms.nospace
+        excess = -self.room()
+        full = excess >= 0 and not applier.alarms.nospace
+        if full:
+            full = excess >= min(self._history_bytes(), HISTORY_SHARE_MAX * self._quota.bytes)
         if full and not self._replica.compactor.idle:
             return
         self._writes_checked = writes
@@ -154,32 +219,28 @@ class Admission:
 # -- quota
 
 
-def added_bytes(request: Request | RangeRequest) -> int:
-    """How many bytes a request may add to the database; for a transaction, its larger branch."""
+def added_bytes(request: Request | RangeRequest, stored_bytes: Callable[[bytes], int]) -> int:
+    """How many bytes a request may add to the database; for a transaction, its larger branch.
+
+    A put with `ignore_value` stores its key's value again, whose size is `stored_bytes(key)`.
+    """
     if type(request) is PutRequest:
-        return PUT_OVERHEAD_BYTES + len(request.key) + len(request.value)
+        value = stored_bytes(request.key) if request.ignore_value else len(request.value)
+        return PUT_OVERHEAD_BYTES + len(request.key) + value
     if type(request) is TxnRequest:
-        return max(_added_by(request.success), _added_by(request.failure))
+        return max(
+            _added_by(request.success, stored_bytes), _added_by(request.failure, stored_bytes)
+        )
     return GRANT_BYTES if type(request) is LeaseGrantRequest else 0
 
 
-def overwrites(store: Store, request: object) -> bool:
-    """Whether a request may replace a value, and so creates history that compaction can free."""
-    if type(request) is PutRequest:
-        return store.index.get(request.key) is not None
-    if type(request) is TxnRequest:
-        ops = (*request.success, *request.failure)
-        return any(overwrites(store, op.request_put or op.request_txn) for op in ops)
-    return False
-
-
-def _added_by(ops: list[RequestOp]) -> int:
+def _added_by(ops: list[RequestOp], stored_bytes: Callable[[bytes], int]) -> int:
     total = 0
     for op in ops:
         if op.request_put is not None:
-            total += added_bytes(op.request_put)
+            total += added_bytes(op.request_put, stored_bytes)
         elif op.request_txn is not None:
-            total += added_bytes(op.request_txn)
+            total += added_bytes(op.request_txn, stored_bytes)
     return total
 
 

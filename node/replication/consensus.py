@@ -12,19 +12,21 @@ in a task anyway can use `await ask(request, caller)`.
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Callable
 from functools import partial
 from typing import Any
 
 from esker.node.api import errors
 from esker.node.api.log_messages import LeaseExpireRequest
-from esker.node.api.messages import LeaseRevokeRequest
+from esker.node.api.messages import DeleteRangeRequest, LeaseRevokeRequest, PutRequest, TxnRequest
 from esker.node.apply.requests import CLUSTER, Caller, Identity, Request, encode
 from esker.node.auth.access import AccessControl
 from esker.node.config.settings import NodeConfig
-from esker.node.replication.admission import Admission
+from esker.node.replication.admission import Admission, added_bytes
 from esker.node.replication.read_index import LinearizableReads
 from esker.node.replication.replica import Replica
+from esker.node.replication.window import WriteWindow
 from esker.node.runtime.callbacks import Cancel, Done, TimedDone, wait_for_result, wait_until_true
 from esker.node.runtime.feature import Feature
 from esker.raft.core.conf_change import ConfChange
@@ -36,6 +38,12 @@ _UNAPPLIED_MAX = 5000
 """New proposals are rejected while more committed entries than this are waiting to be applied."""
 _REVOCATIONS = (LeaseRevokeRequest, LeaseExpireRequest)
 """These may wait behind twice as many, so that an overload does not keep dead clients' locks."""
+_WRITES = (PutRequest, TxnRequest, DeleteRangeRequest)
+"""These pass through the write window. Others are small, and some must stay in order."""
+_WINDOWS = 8
+"""A member's write window is this part of the free space or of the memory budget, whichever is
+less, so that the windows of seven members fit in both.
+"""
 _SILENT_ELECTIONS = 3
 """`leaderless` becomes true after this many election timeouts without a leader."""
 
@@ -81,10 +89,12 @@ class Consensus(Feature):
         self._access = access
         self._admission = admission
         self._request_bytes_max = config.max_request_bytes
+        self._memory_bytes = config.client_memory_bytes
+        self._window = WriteWindow(self._is_window_full)
         self._election_seconds = config.election_timeout / 1e3
         self._led_at = loop.time()
         self._stopping = False
-        replica.index_observers.append(self.reads.applied)
+        replica.index_observers += self.reads.applied, self._entries_applied
         replica.read_observers.append(self.reads.ready)
         replica.role_observers.append(self._role_changed)
 
@@ -124,36 +134,49 @@ class Consensus(Feature):
     # -- proposals and reads
 
     def propose(
-        self, request: Request, done: Done, caller: Caller = None, waited: bool = False
+        self,
+        request: Request,
+        done: Done,
+        caller: Caller = None,
+        *,
+        paced: bool = False,
+        queued: bool = False,
     ) -> Cancel | None:
         """Replicate and apply a request. `done` gets the response or an error.
 
-        Without a leader, the request is held until there is one or it times out. When space
-        is short, it may first be delayed, unless it has `waited` already. The returned function
-        withdraws a held or delayed request.
+        Without a leader, the request is held until there is one or it times out. Before that, it
+        may be delayed because space is short, and wait for the write window, unless it has just
+        been `paced` or `queued`. The returned function withdraws a request that is still waiting.
 
         After OutcomeUnknown the request may still be applied; after any other error, nothing has
         changed. A learner proposes only internal requests, such as publishing its URLs. It rejects
         client requests before they get here (`node/services/table.py`).
         """
-        verdict = self._unavailable(request) or self._admission.admit(request, waited)
+        verdict = self._unavailable(request) or self._admission.admit(request, caller, paced)
         if isinstance(verdict, Exception):
             done(verdict)
             return None
         if verdict:
-            return self._propose_later(verdict, request, done, caller)
+            retry = partial(self.propose, request, done, caller, paced=True)
+            return _postpone(partial(self._admission.delay, verdict), retry, done)
         request_id = self._proposals.next_id()
         data = encode(request_id, request, caller)
         if len(data) > self._request_bytes_max:
             done(errors.RequestTooLarge(len(data), self._request_bytes_max))
             return None
-        now, call = self._loop.time(), None
+        now, call, size = self._loop.time(), None, 0
+        deadline = now + self.request_timeout
+        if isinstance(request, _WRITES):
+            size = max(len(data), added_bytes(request, self._largest_value))
+            if not queued and self._window.must_wait():
+                retry = partial(self.propose, request, done, caller, paced=paced, queued=True)
+                return _postpone(partial(self._window.wait, size, deadline), retry, done)
         if isinstance(done, TimedDone):
             call = done
             call.proposed, call.executing = now, None
         if caller is not None and caller.user:
             done = self._retry_on_auth_change(request, done, caller)
-        self._proposals.register(request_id, request, done, now + self.request_timeout, call)
+        self._proposals.register(request_id, request, done, deadline, call, size=size)
         if self._proposals.holding:
             # Keep the order: a stale lease checkpoint must not follow the renewal that clears it.
             self._proposals.hold(request_id, data)
@@ -161,27 +184,17 @@ class Consensus(Feature):
             return None
         return partial(self._proposals.withdraw, request_id)
 
-    def _propose_later(
-        self, seconds: float, request: Request, done: Done, caller: Caller
-    ) -> Cancel:
-        withdraw: Cancel | None
+    def _largest_value(self, _key: bytes) -> int:
+        """What `ignore_value` may store: a write that is still in flight can enlarge the value."""
+        return self._request_bytes_max
 
-        def propose() -> None:
-            nonlocal withdraw
-            self._admission.delayed -= 1
-            withdraw = None  # A rejection calls `done` before `propose` returns.
-            withdraw = self.propose(request, done, caller, waited=True)
+    def _is_window_full(self) -> bool:
+        size = self._proposals.size
+        return size > 0 and _WINDOWS * size >= min(self._memory_bytes, self._admission.headroom())
 
-        def give_up() -> None:
-            nonlocal withdraw
-            self._admission.delayed -= 1
-            withdraw = None
-            timer.cancel()
-            done(errors.TooManyRequests())
-
-        self._admission.delayed += 1
-        timer, withdraw = self._loop.call_later(seconds, propose), give_up
-        return lambda: withdraw() if withdraw is not None else None
+    def _entries_applied(self, _index: int) -> None:
+        if self._window:
+            self._loop.call_soon(self._window.advance)  # Apply must finish its batch first.
 
     def _submit(self, request_id: int, data: bytes) -> bool:
         """Hand an entry to Raft, or hold it and return False."""
@@ -313,6 +326,8 @@ class Consensus(Feature):
         """Fail the requests whose deadline has passed. Call this every 50 ms."""
         now = self._loop.time()
         self._proposals.expire(now)
+        self._window.expire(now)
+        self._window.advance()
         # A leader also drops proposals, for example during a transfer that may be abandoned.
         self._submit_held()
         self.reads.sweep(now, errors.RequestTimedOut)
@@ -323,6 +338,27 @@ class Consensus(Feature):
     def stop(self) -> None:
         """Reject new requests and fail the pending ones, because the member is shutting down."""
         self._stopping = True
+        self._window.expire(math.inf, errors.Stopped)
         for done in self._proposals.take_all():
             done(errors.StoppedWaiting())
         self.reads.fail_all(errors.Stopped())
+
+
+def _postpone(
+    wait: Callable[[Done], Cancel], propose: Callable[[], Cancel | None], done: Done
+) -> Cancel:
+    """Call `propose` when `wait` ends, or pass its error to `done`. The returned function cancels
+    whichever of the two is pending.
+    """
+    withdraw: Cancel | None
+
+    def resume(error: object) -> None:
+        nonlocal withdraw
+        withdraw = None  # A rejection calls `done` before `propose` returns.
+        if error is None:
+            withdraw = propose()
+        else:
+            done(error)
+
+    withdraw = wait(resume)
+    return lambda: withdraw() if withdraw is not None else None

@@ -15,12 +15,15 @@ COUNTER_BITS = 48
 
 
 class Proposal(msgspec.Struct):
-    """A request that waits to be applied. `call` is the client's call that made it, if any."""
+    """A request that waits to be applied. `call` is the client's call that made it, if any, and
+    `size` the bytes that it takes of the write window.
+    """
 
     request: Any
     done: Done
     deadline: float
     call: TimedDone | None
+    size: int
 
 
 class Proposals:
@@ -36,7 +39,8 @@ class Proposals:
     `_forwarded` lists the proposals that had been sent to the leader when its process exited. The
     new leader may still commit them, so they are not failed right away.
 
-    Invariants: deadlines are ascending, and every held proposal is also waiting.
+    Invariants: deadlines are ascending, every held proposal is also waiting, and `size` is the
+    total size of the waiting ones.
     """
 
     def __init__(self, member_id: int, *, first_id: int) -> None:
@@ -44,6 +48,7 @@ class Proposals:
         self._waiting: dict[int, Proposal] = {}
         self._held: dict[int, bytes] = {}
         self._forwarded: list[int] = []
+        self.size = 0
         self.failed_total = 0
 
     def __len__(self) -> int:
@@ -59,10 +64,13 @@ class Proposals:
         done: Done,
         deadline: float,
         call: TimedDone | None = None,
+        *,
+        size: int = 0,
     ) -> None:
         """Add a proposal. Deadlines must not decrease: `expire` stops at the first future one."""
         assert request_id not in self._waiting, f"request id {request_id:x} registered twice"
-        self._waiting[request_id] = Proposal(request, done, deadline, call)
+        self._waiting[request_id] = Proposal(request, done, deadline, call, size)
+        self.size += size
 
     def hold(self, request_id: int, data: bytes) -> None:
         """Keep a proposal that Raft has dropped, if it is still waiting."""
@@ -91,7 +99,10 @@ class Proposals:
 
     def take(self, request_id: int) -> Proposal | None:
         """Remove a proposal and return it, or None if it is not waiting."""
-        return self._waiting.pop(request_id, None)
+        proposal = self._waiting.pop(request_id, None)
+        if proposal is not None:
+            self.size -= proposal.size
+        return proposal
 
     def fail(self, ids: Iterable[int], error: type[errors.ApplyError]) -> None:
         """Fail those of these proposals that are still waiting."""
@@ -123,9 +134,11 @@ class Proposals:
     def take_all(self) -> list[Done]:
         """Remove all proposals, and return their callbacks."""
         waiting, self._waiting, self._held = self._waiting, {}, {}
+        self.size = 0
         return [proposal.done for proposal in waiting.values()]
 
     def check_invariants(self) -> None:
         deadlines = [proposal.deadline for proposal in self._waiting.values()]
         assert deadlines == sorted(deadlines), f"deadlines out of order: {deadlines}"
         assert self._held.keys() <= self._waiting.keys(), "a held proposal does not wait"
+        assert self.size == sum(proposal.size for proposal in self._waiting.values()), self.size

@@ -4,7 +4,7 @@ A `Policy` decides when to compact and to which revision: `Periodic`, `ByRevisio
 `policy.BySpace`. Policies read no clock; `AutoCompactor` passes them the current revision and the
 monotonic time in milliseconds.
 
-Every member samples the revision, but only the leader proposes compactions.
+Every member samples the revision, but as a rule only the leader proposes compactions.
 
     Periodic, retention 5 s (a sample every 0.5 s, revisions a b c ...)
 
@@ -43,7 +43,9 @@ class Policy(Protocol):
     """
 
     paused: bool
-    """True unless this member leads. `tick` then returns None, but still samples the revision."""
+    """True unless this member leads. `tick` then samples the revision, and leaves routine
+    compactions to the leader.
+    """
 
     wait_ms: float
     """The interval between ticks."""

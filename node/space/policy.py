@@ -1,123 +1,155 @@
-"""The `space` compaction policy: history may take half of the space that live data leaves.
+"""The `space` compaction policy: how much history is kept depends on its age and on the room.
 
-    little live data    |live|  history ................ |  free ...................... |
-    much live data      |live ...................................|  history  |  free    |
-    NOSPACE             |live .........................................................||
+    age of the history     it is compacted when
+    over an hour           all history takes more than half of the space that live data leaves
+    10 s to an hour        later puts have taken four times what is still free, or writers wait
+    under 10 s             never: clients need it to resume a watch
 
-Equivalently, the policy keeps the newest writes that would fit into the free space once more. That
-needs only the bytes written and the bytes in use, not the size of the history, which is unknown. If
-the estimate is off, the free space is still real, and the next check corrects it.
+The middle row keeps a mistake undoable. It counts puts, and not the history itself, because a mass
+delete turns much of the database into history without taking any room. Writers that would fill the
+database before the policy can act are slowed down (`node/replication/admission.py`).
 
-There is one exception: the last ten seconds are always kept, because clients need them to resume a
-watch. Writers that would fill the database in less time are slowed down instead
-(`node/replication/admission.py`).
+The size of the history is an estimate (`meter.py`). If it is off, the free space is still real, and
+the next check corrects it.
 """
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from itertools import pairwise, takewhile
 from typing import NamedTuple
 
-from esker.node.replication.quota import Quota
-from esker.node.replication.replica import Replica
+from prometheus_client import Metric
+from prometheus_client.core import GaugeMetricFamily
+
+from esker.node.runtime.feature import Feature
+from esker.node.space.meter import Usage
 
 CHECK_MS = 1_000
-GOAL_SHARE = 0.8
-"""Compact down to this fraction of what is allowed, so that it is not needed at every check."""
+STEP_SHARE = 0.2
+"""A compaction frees at least this fraction of what is allowed, so that they stay rare."""
+PUTS_PER_FREE = 4
+"""Recent history may take four fifths of the space that live data leaves."""
+WAITED_SECONDS = 0.25
+"""Room is needed if writers were delayed this long, in total, since the last check. At their rate,
+the database would be full in about a minute.
+"""
+RELIEF_SHARE = 0.1
+"""The fraction of the quota that one compaction frees when room is needed."""
 SAMPLES_PER_QUOTA = 1_000
-"""Older samples are thinned out to about this many for each quota's worth of writes."""
-ROW_BYTES = 64
-"""What a put stores besides its key and value."""
-
-
-class Usage(NamedTuple):
-    """The state of a member's database. Sizes are in bytes.
-
-    - `free`: the unused part of the quota; 0 while any member is out of space.
-    - `keys`, `used`: the live keys, and the bytes in use.
-    - `puts`, `put_bytes`: totals since the member started.
-    - `compacted`: the compact revision, or a number below 1.
-    - `idle`: all compactions have finished. Until then, `free` is too low.
-    """
-
-    free: int
-    used: int
-    keys: int
-    puts: int
-    put_bytes: int
-    compacted: int
-    idle: bool
-
-
-def usage_of(replica: Replica, quota: Quota) -> Usage:
-    store, used = replica.store, replica.backend.size().in_use
-    counts = store.counts
-    return Usage(
-        0 if replica.applier.alarms.out_of_space() else max(0, quota.bytes - used),
-        used,
-        store.status().keys,
-        counts.puts,
-        counts.put_bytes,
-        store.compact_rev,
-        replica.compactor.idle,
-    )
+"""Older samples are thinned out to about this many for each quota's worth of changes."""
 
 
 class _Sample(NamedTuple):
+    """A revision, with the totals of `Usage` at that time."""
+
     taken_ms: float
     revision: int
     written: int
+    superseded: int
 
 
-class BySpace:
+class BySpace(Feature):
     """Implements `auto_compactor.Policy`.
 
-    - `share`: the fraction of the space beside the live data that history may take.
+    - `share`: the fraction of the space beside the live data that old history may take.
+    - `window_ms`: history younger than this is compacted only if the room is needed.
     - `floor_ms`: never compact history younger than this.
-    - `_written`: an estimate of the history that was created since the member started, in bytes.
-    - `_recent`: the samples within the floor. `_old`: earlier ones, back to the compact revision.
+    - `_recent`: the samples within the floor. `_old`: earlier ones. The first of these is at or
+      before the compact revision, so there is always one.
+    - `_last`: the usage at the last check. `_waited`: the writers' delays since then, in seconds.
     """
 
-    def __init__(self, usage: Callable[[], Usage], *, share: float, floor_ms: int) -> None:
+    def __init__(
+        self, usage: Callable[[], Usage], *, share: float, window_ms: int, floor_ms: int
+    ) -> None:
         self.paused = True
         self.wait_ms: float = CHECK_MS
         self._usage = usage
         self._history_per_free = share / (1 - share)
+        self._window_ms = window_ms
         self._floor_ms = floor_ms
         self._last = usage()
-        self._written = 0
+        self._waited = 0.0
         self._recent: deque[_Sample] = deque()
-        self._old: deque[_Sample] = deque()
+        self._old = deque([_Sample(0, self._last.compacted, self._last.written, 0)])
+
+    def history_bytes(self) -> int:
+        """Estimate what compacting all history would free."""
+        return self._usage().superseded - self._old[0].superseded
+
+    def writer_delayed(self, seconds: float) -> None:
+        """Record that a write has to wait for a compaction."""
+        self._waited += seconds
 
     def tick(self, now_ms: float, revision: int) -> int | None:
-        usage = self._usage()
+        """A follower compacts too if its writers wait, because the leader cannot know that."""
+        last, usage = self._last, self._usage()
+        writers_wait = self._waited >= WAITED_SECONDS
+        self._last, self._waited = usage, 0.0
         self._sample(now_ms, revision, usage)
-        if self.paused or not usage.idle or not self._old:
+        # The free space includes a compaction only once its last step has been committed.
+        if not (last.idle and usage.idle) or usage.compacted != last.compacted:
             return None
-        allowed = self._history_per_free * usage.free
-        if usage.free and self._written - self._old[0].written <= allowed:
+        while len(self._old) > 1 and self._old[1].revision <= usage.compacted:
+            self._old.popleft()
+        if self.paused and not writers_wait:
             return None
-        fitting = (s for s in self._old if self._written - s.written < GOAL_SHARE * allowed)
-        target = next(fitting, self._old[-1]).revision
+        targets = [self._past_window(now_ms, usage), self._crowded_out(usage)]
+        if writers_wait or not usage.free:
+            targets.append(self._freeing(RELIEF_SHARE * usage.quota))
+        target = max(each.revision for each in targets)
         return target if target > usage.compacted else None
 
+    def _past_window(self, now_ms: float, usage: Usage) -> _Sample:
+        """Return how far to compact the history that is older than the window."""
+        allowed, target = self._history_per_free * usage.free, self._old[0]
+        for sample in takewhile(lambda s: now_ms - s.taken_ms >= self._window_ms, self._old):
+            target = sample
+            if usage.superseded - sample.superseded <= (1 - STEP_SHARE) * allowed:
+                break
+        return target if self._freed_by(target) > STEP_SHARE * allowed else self._old[0]
+
+    def _crowded_out(self, usage: Usage) -> _Sample:
+        """Return how far to compact in order to make room for the puts that came later."""
+        target = self._old[0]
+        for sample, following in pairwise(self._old):
+            free_then = usage.free + self._freed_by(sample)
+            is_enough = usage.written - sample.written <= PUTS_PER_FREE * free_then
+            if is_enough or usage.written - following.written <= PUTS_PER_FREE * usage.free:
+                break
+            target = following
+        return target if self._freed_by(target) > STEP_SHARE * usage.free else self._old[0]
+
+    def _freeing(self, size: float) -> _Sample:
+        """Return the first sample that frees `size` bytes, or else the last before the floor."""
+        return next((s for s in self._old if self._freed_by(s) >= size), self._old[-1])
+
+    def _freed_by(self, target: _Sample) -> int:
+        return target.superseded - self._old[0].superseded
+
     def _sample(self, now_ms: float, revision: int, usage: Usage) -> None:
-        last, self._last = self._last, usage
-        self._written += usage.put_bytes - last.put_bytes + ROW_BYTES * (usage.puts - last.puts)
-        # A delete turns a live value into history. Its size is unknown, so take the average.
-        self._written += max(0, last.keys - usage.keys) * last.used // max(1, last.keys)
-        self._recent.append(_Sample(now_ms, revision, self._written))
-        old, step = self._old, (usage.used + usage.free) // SAMPLES_PER_QUOTA
+        self._recent.append(_Sample(now_ms, revision, usage.written, usage.superseded))
+        old, step = self._old, usage.quota // SAMPLES_PER_QUOTA
         while self._recent and now_ms - self._recent[0].taken_ms >= self._floor_ms:
-            if len(old) > 1 and old[-1].written - old[-2].written <= step:
+            if len(old) > 1 and _distance(old[-2], old[-1]) <= step:
                 old.pop()
             old.append(self._recent.popleft())
-        while len(old) > 1 and old[1].revision <= usage.compacted:
-            old.popleft()
 
     def succeeded(self, target: int, now_ms: float) -> None:
         """The next check sees the compact revision, so there is nothing to record."""
 
     def compaction_applied(self, now_ms: float) -> None:
         """Likewise."""
+
+    def metrics(self) -> Iterator[Metric]:
+        yield GaugeMetricFamily(
+            "esker_reclaimable_history_bytes",
+            "Estimated history that will be compacted as soon as its room is needed.",
+            self._freed_by(self._old[-1]),
+        )
+
+
+def _distance(earlier: _Sample, later: _Sample) -> int:
+    return max(later.written - earlier.written, later.superseded - earlier.superseded)

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import json
+import re
 import shlex
+import time
 from _thread import interrupt_main
 from collections.abc import Callable
 from datetime import UTC, datetime
@@ -43,8 +45,9 @@ def start(request: pytest.FixtureRequest, new_cluster: NewCluster) -> Start:
 
 
 @pytest.fixture
-def ctl(capsys: pytest.CaptureFixture[str]) -> Ctl:
+def ctl(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Ctl:
     """Run a command in this process."""
+    monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
 
     def command(member: Member, line: str) -> Done:
         code = run([f"--endpoints={member.client_url}", *shlex.split(line)])
@@ -143,7 +146,7 @@ def test_changed_keys_and_expired_leases_are_skipped(
 
     before_request(monkeypatch, "kv/txn", 1, interfere)
     done = ctl(member, f"undo /app/ --to {revision} -y --leased-keys")
-    assert (done.code, done.err) == (1, "Error: skipped 3 keys\n")
+    assert (done.code, done.err.splitlines()[-1]) == (1, "Error: skipped 3 keys")
     assert "skip       /app/expired: its lease has expired" in done.out
     assert "skipped    /app/expiring: its lease has expired" in done.out
     assert "skipped    /app/000000: it changed after the preview" in done.out
@@ -163,7 +166,7 @@ def test_a_released_lock_comes_back_only_on_request(start: Start, ctl: Ctl) -> N
     member.client.put(b"/app/taken", b"second", 2)
     done = ctl(member, f"undo /app/ --to {revision} -y")
     assert contents(member) == {b"/app/000000": b"v", b"/app/taken": b"second"}
-    assert (done.code, done.err) == (1, "Error: skipped 2 keys\n")
+    assert (done.code, done.err.splitlines()[-1]) == (1, "Error: skipped 2 keys")
     assert "/app/released: it had a lease, and may be a released lock" in done.out
     assert "pass --leased-keys" in done.out
 
@@ -272,7 +275,7 @@ def test_permissions(start: Start, ctl: Ctl) -> None:
 
 
 def test_a_quota_or_ctrl_c_stops_it_and_the_printed_command_finishes(
-    new_cluster: NewCluster, ctl: Ctl, monkeypatch: pytest.MonkeyPatch
+    new_cluster: NewCluster, ctl: Ctl, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     member = new_cluster(1).start()[0]
     revision = fill_and_delete(member, 500)
@@ -285,8 +288,34 @@ def test_a_quota_or_ctrl_c_stops_it_and_the_printed_command_finishes(
     before_request(monkeypatch, "kv/txn", 2, interrupt_main)
     done = ctl(member, done.out.split("To finish it: eskerctl")[1] + " -y")
     assert (done.code, len(contents(member))) == (130, 256)
-    done = ctl(member, done.out.split("To finish it: eskerctl")[1] + " -y")
-    assert (done.code, len(contents(member))) == (0, 500)
+
+    # The history is gone by the time it is resumed.
+    member.client.compact(member.client.put(b"/app/newer", b""))
+    finish = done.out.split("To finish it: eskerctl")[1] + " -y"
+    (saved,) = tmp_path.glob("esker-undo-*")
+    assert saved.stat().st_mode & 0o777 == 0o600
+    assert "saved for another cluster" in ctl(member, finish.replace("/app/", "/app/0")).err
+    done = ctl(member, finish)
+    assert (done.code, len(contents(member))) == (0, 501)
+    assert "244 to restore, 0 to overwrite, 0 to delete" in done.out and not saved.exists()
+
+
+def test_a_mass_delete_outlasts_the_default_compaction(new_cluster: NewCluster, ctl: Ctl) -> None:
+    """The deleted keys took more than half of the quota, so they do not fit a second time."""
+    member = new_cluster(1, quota_backend_bytes=16 << 20).start()[0]
+    revision = fill_and_delete(member, 750, bytes(12_000), batch=50)
+    for _ in range(30):  # Longer than the history that is always kept.
+        member.client.put(b"other", bytes(1000))
+        time.sleep(0.5)
+    assert int(member.client.status()["dbSizeInUse"]) > 0.55 * (16 << 20)
+    doctor = ctl(member, "doctor --seconds 0.1")
+    assert "History goes back to the first revision." in doctor.out
+    done = ctl(member, f"undo /app/ --to {revision} -y")
+    assert (done.code, len(contents(member))) == (0, 751), done
+    assert "NOSPACE" not in member.log()
+    reach = r"History goes back to revision \d+, written \d+ seconds ago\."
+    assert re.search(reach, ctl(member, "doctor --seconds 0.1").out)
+    assert re.search(reach, ctl(member, f"undo /app/ --to {revision}").err)
 
 
 def test_a_time_is_resolved_once(new_cluster: NewCluster, ctl: Ctl) -> None:

@@ -401,6 +401,31 @@ def test_thousands_of_compares_of_all_keys(cluster: Cluster) -> None:
 
 
 @pytest.mark.timeout(600)
+def test_large_puts_that_are_abandoned_while_the_followers_are_frozen(
+    new_cluster: NewCluster,
+) -> None:
+    budget = 64 << 20
+    cluster = new_cluster(3, client_memory_bytes=budget, election_timeout=5000).start()
+    leader, followers = cluster.wait_leader(), cluster.followers()
+    request = post("kv/put", {"key": b64(b"large"), "value": b64(bytes(1_400_000))})
+    before = memory(leader)
+    for follower in followers:
+        follower.pause()
+    most = 0
+    for _ in range(30):
+        with ExitStack() as stack:
+            for _ in range(10):
+                dial(leader, stack).sendall(request)
+            time.sleep(0.1)
+        most = max(most, memory(leader) - before)
+    for follower in followers:
+        follower.resume()
+    print(f"{most >> 20} MiB more at most")
+    assert most < 2 * budget
+    cluster.wait_healthy()
+    leader.client.put(b"after", b"x")
+
+
 def test_thousands_of_leases(cluster: Cluster) -> None:
     """All leases end, a limited number at a time, while other clients are served."""
     member = cluster.wait_leader()

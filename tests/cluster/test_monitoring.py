@@ -163,10 +163,15 @@ def test_prometheus_accepts_all_expressions(tmp_path: Path) -> None:
     promtool("check", "rules", str(file))
 
 
-def test_an_alert_is_raised_before_the_quota_is_used_up(tmp_path: Path) -> None:
+@pytest.mark.parametrize("reclaimable", [None, 0, 20])
+def test_an_alert_is_raised_before_the_quota_is_used_up(
+    tmp_path: Path, reclaimable: int | None
+) -> None:
     labels = {"job": "esker", "instance": "n1"}
     selector = '{job="esker",instance="n1"}'
     series = {"etcd_mvcc_db_total_size_in_use_in_bytes": 90, "etcd_server_quota_backend_bytes": 100}
+    if reclaimable is not None:
+        series["esker_reclaimable_history_bytes"] = reclaimable
     raised = {
         "exp_labels": {**labels, "severity": "critical"},
         "exp_annotations": {
@@ -175,6 +180,7 @@ def test_an_alert_is_raised_before_the_quota_is_used_up(tmp_path: Path) -> None:
             " Free it with `eskerctl space recover`.",
         },
     }
+    expected = [] if reclaimable else [raised]
     test = {
         "interval": "1m",
         "input_series": [
@@ -182,7 +188,7 @@ def test_an_alert_is_raised_before_the_quota_is_used_up(tmp_path: Path) -> None:
         ],
         "alert_rule_test": [
             {"eval_time": "5m", "alertname": "EskerQuotaNearlyUsed", "exp_alerts": []},
-            {"eval_time": "15m", "alertname": "EskerQuotaNearlyUsed", "exp_alerts": [raised]},
+            {"eval_time": "15m", "alertname": "EskerQuotaNearlyUsed", "exp_alerts": expected},
         ],
     }
     check_rules(tmp_path, test)

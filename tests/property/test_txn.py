@@ -196,11 +196,15 @@ def paths(request: TxnRequest) -> list[list[PutRequest]]:
 @given(txns)
 def test_a_txn_counts_as_much_as_its_most_expensive_path(request: TxnRequest) -> None:
     flat = [TxnRequest(success=[RequestOp(request_put=p) for p in way]) for way in paths(request)]
-    assert added_bytes(request) == max(added_bytes(each) for each in flat)
-    assert added_bytes(request) == max(
-        sum(PUT_OVERHEAD_BYTES + len(p.key) + len(p.value) for p in way) for way in paths(request)
+    added = added_bytes(request, len)
+    assert added == max(added_bytes(each, len) for each in flat)
+    assert added == max(
+        sum(
+            PUT_OVERHEAD_BYTES + len(p.key) + len(p.key if p.ignore_value else p.value) for p in way
+        )
+        for way in paths(request)
     )
-    assert puts_something(request) == (added_bytes(request) > 0)
+    assert puts_something(request) == (added > 0)
 
 
 # -- keys written twice

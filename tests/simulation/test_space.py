@@ -22,12 +22,15 @@ SLOW_TICKS = ("--heartbeat-interval=250", "--election-timeout=1500")
 
 
 class World:
-    """Three members. `history` has the time and the revision of every acknowledged write."""
+    """Three members. `history` has the time and the revision of every acknowledged write, and
+    `throttled` counts the writes that were told to try again later.
+    """
 
     def __init__(self, cluster: SimCluster, random: Random) -> None:
         self.cluster, self.random = cluster, random
         self.now = cluster.loop.time
         self.history: list[tuple[float, int]] = []
+        self.throttled = 0
 
     async def start(self) -> None:
         await founded(self.cluster, 3, f"--quota-backend-bytes={QUOTA}", *SLOW_TICKS)
@@ -39,6 +42,7 @@ class World:
         member.call(member.parts.consensus.propose, request, future.set_result)
         result = await future
         if isinstance(result, TooManyRequests):
+            self.throttled += 1
             await asyncio.sleep(0.5)
             return await self.accepts(request, member)
         if isinstance(result, NoSpace):
@@ -75,6 +79,14 @@ class World:
             await asyncio.sleep(0.2)
         return self.now() - start
 
+    def used(self) -> float:
+        """The share of the quota that is in use on the fullest member."""
+        sizes = (each.parts.replica.backend.size() for each in self.cluster.living())
+        return max(size.in_use for size in sizes) / QUOTA
+
+    def compacted(self) -> int:
+        return max(each.parts.replica.store.compact_rev for each in self.cluster.living())
+
     def alarms(self) -> list[int]:
         leader = self.cluster.leader
         alarms = leader.parts.replica.applier.alarms.get(AlarmType.NOSPACE) if leader else []
@@ -87,6 +99,54 @@ async def bursts_only_slow_down(world: World) -> None:
         writers, seconds = world.random.choice((1, 3, 20)), world.random.choice((2, 25))
         await asyncio.gather(*(world.burst(number, seconds) for number in range(writers)))
         await asyncio.sleep(world.random.choice((0, 5)))
+
+
+async def a_mass_delete_is_kept_while_there_is_room(world: World) -> None:
+    random = world.random
+    await world.fill(random.choice((0.2, 0.38, 0.56, 0.8)))
+    for number in range(random.choice((0, 1, 3))):
+        await world.burst(number, random.choice((2, 10, 25)))
+    await asyncio.sleep(random.choice((0, 15)))
+    _, before = world.history[-1]
+    assert await world.accepts(DeleteRangeRequest(b"live/", random.choice((b"live0", b"live/5"))))
+    await asyncio.sleep(FLOOR_SECONDS + 5)
+    room, writes = max(0, 0.9 - world.used()), 40
+    for _ in range(writes):  # Another client takes half of the room.
+        assert await world.accepts(PutRequest(b"other", bytes(int(room * QUOTA / 2 / writes))))
+        await asyncio.sleep(random.choice((0, 0.1, 3)))
+    await asyncio.sleep(FLOOR_SECONDS + 5)
+    assert world.compacted() <= before, "the deleted keys are gone"
+    # Now the room is needed.
+    await asyncio.gather(*(world.burst(number, 25) for number in range(random.choice((3, 20)))))
+    assert world.compacted() > before
+
+
+async def a_burst_that_fits_is_not_slowed(world: World) -> None:
+    async def seconds_to_write(prefix: bytes, count: int) -> float:
+        start, keys = world.now(), [b"%s/%d" % (prefix, number) for number in range(count)]
+        assert all(await asyncio.gather(*(world.accepts(PutRequest(k, value)) for k in keys)))
+        return world.now() - start
+
+    value = bytes(QUOTA // 400)
+    await seconds_to_write(b"unrelated", 10)
+    usual = await seconds_to_write(b"old", 100)
+    await seconds_to_write(b"more", 100)
+    assert await world.accepts(DeleteRangeRequest(b"unrelated/", b"unrelated0"))
+    assert await seconds_to_write(world.random.choice((b"old", b"new")), 100) < usual + 1
+    await asyncio.sleep(1)  # The size is known after the commit.
+    assert world.used() > 0.7 and not world.throttled
+
+
+async def keeping_the_value_counts_as_writing_it(world: World) -> None:
+    assert await world.accepts(PutRequest(b"guilty", bytes(QUOTA // 128)))
+    for member in world.random.choices(world.cluster.living(), k=1000):
+        request = PutRequest(b"guilty", ignore_value=True)
+        member.call(member.parts.consensus.propose, request, lambda result: None)
+    for _ in range(100):
+        assert await world.accepts(PutRequest(b"innocent", b"x"))
+        assert world.used() < 1
+        await asyncio.sleep(0.2)
+    assert not world.throttled
 
 
 async def deleting_ends_the_alarm(world: World) -> None:
@@ -116,7 +176,15 @@ async def the_member_that_raised_it_is_down(world: World) -> None:
     "seed", [0, *(pytest.param(seed, marks=pytest.mark.system) for seed in range(1, 25))]
 )
 @pytest.mark.parametrize(
-    "scenario", [bursts_only_slow_down, deleting_ends_the_alarm, the_member_that_raised_it_is_down]
+    "scenario",
+    [
+        bursts_only_slow_down,
+        a_mass_delete_is_kept_while_there_is_room,
+        a_burst_that_fits_is_not_slowed,
+        keeping_the_value_counts_as_writing_it,
+        deleting_ends_the_alarm,
+        the_member_that_raised_it_is_down,
+    ],
 )
 def test_only_live_data_stops_writes(
     scenario: Callable[[World], Coroutine[None, None, None]], seed: int

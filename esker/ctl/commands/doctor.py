@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 
 import click
 
+from esker.backup.times import describe_history
 from esker.ctl.options import ERROR, new_client
 from esker.ctl.output import emit
 from esker.ctl.parsing import Command
 from esker.ctl.progress import TERMINAL
-from esker.doctor.checks import Problem
 from esker.doctor.facts import Headroom
-from esker.doctor.survey import diagnose
+from esker.doctor.survey import Diagnosis, diagnose
 from esker.node.runtime.sizes import human_bytes
 
 
@@ -27,9 +27,11 @@ def doctor(seconds: float) -> None:
     """
     client = new_client()
     with TERMINAL.waiting("checking the members"):
-        members, member_headrooms, problems, skipped = diagnose(client, seconds)
+        diagnosis = diagnose(client, seconds)
+        _, member_headrooms, problems, skipped, oldest = diagnosis
+        history = "" if oldest is None else describe_history(client, oldest)
     emit(
-        simple=_lines(member_headrooms, problems, skipped, members),
+        simple=_lines(diagnosis, history),
         json=lambda: {
             "healthy": not problems,
             "headroom": [headroom._asdict() for headroom in member_headrooms],
@@ -44,6 +46,7 @@ def doctor(seconds: float) -> None:
                 for each in problems
             ],
             "skipped": skipped,
+            "oldest_revision": oldest,
         },
         fields=[
             *(("Headroom", _headroom_line(headroom)) for headroom in member_headrooms),
@@ -55,13 +58,11 @@ def doctor(seconds: float) -> None:
         raise click.exceptions.Exit(ERROR)
 
 
-def _lines(
-    member_headrooms: Sequence[Headroom],
-    problems: Sequence[Problem],
-    skipped: Sequence[str],
-    members: int,
-) -> Iterator[str]:
+def _lines(diagnosis: Diagnosis, history: str) -> Iterator[str]:
+    members, member_headrooms, problems, skipped, _ = diagnosis
     yield from map(_headroom_line, member_headrooms)
+    if history:
+        yield history
     yield from (f"skipped  {what}" for what in skipped)
     if not problems:
         yield f"Checked {members} {'member' if members == 1 else 'members'}: no problems found."

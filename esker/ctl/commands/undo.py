@@ -9,6 +9,7 @@ import shlex
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from functools import cache, partial
+from pathlib import Path
 from typing import Any, NamedTuple
 
 import click
@@ -32,6 +33,7 @@ from esker.ctl.parsing import Command
 from esker.ctl.progress import TERMINAL
 from esker.objects.quoting import quoted
 from esker.undo.plan import Action, Change, LeaseOptions, Plan, Reason
+from esker.undo.saved import save
 from esker.undo.source import Planner, Target
 from esker.undo.writer import Writer, batches
 
@@ -60,6 +62,7 @@ class Scope(NamedTuple):
 @click.option("--to", required=True, type=MomentType(), help="a revision, 10m (ago) or 03:12")
 @click.option("--backup", default="", help="backup to read if the history is compacted")
 @click.option("--generation", default="", help="read this generation of --backup, not the history")
+@click.option("--saved", default="", help="the file of old values that an unfinished undo names")
 @click.option("--exact", is_flag=True, help="the argument is one key, not a prefix")
 @click.option("--all", "everything", is_flag=True, help="undo all keys, instead of a prefix")
 @click.option("--drop-leases", is_flag=True, help="if a key's lease expired, restore it without")
@@ -73,6 +76,7 @@ def undo(
     to: Moment,
     backup: str,
     generation: str,
+    saved: str,
     exact: bool,
     everything: bool,
     drop_leases: bool,
@@ -91,10 +95,12 @@ def undo(
         fail(f"{write_format()} not supported as output format", BAD_FEATURE)
     if generation and not backup:
         fail("--generation needs --backup", BAD_ARGUMENTS)
+    if generation and saved:
+        fail("--generation and --saved are two sources of old values; choose one", BAD_ARGUMENTS)
     client = new_client().with_options(retry_timeout=RETRY_SECONDS)
     planner = Planner(client, *scope.key_range, TERMINAL)
     leases = LeaseOptions(drop_expired=drop_leases, revive=leased_keys)
-    revision, plan = planner.plan(Target(to, backup, generation), leases)
+    revision, plan = planner.plan(Target(to, backup, generation, saved), leases)
     work = list(batches(plan.changes, max_txn_ops))
     for line in _preview(plan, scope, revision, len(work), None if dry_run else KEYS_SHOWN):
         _say(line)
@@ -107,10 +113,11 @@ def undo(
         flags += ["--backup", backup]
     if generation:
         flags += ["--generation", generation]
-    again = shlex.join([*command, "--to", str(revision), *flags])
+    again = [*command, "--to", str(revision), *flags]
     try:
         if work and dry_run:
-            _say(f"This was a dry run. To make these changes: {again}")
+            again += ["--saved", saved] if saved else []
+            _say(f"This was a dry run. To make these changes: {shlex.join(again)}")
         elif work:
             if not yes:
                 confirm("Continue?")
@@ -119,7 +126,9 @@ def undo(
             if any(change.held for change in plan.changes):
                 revert += ["--leased-keys"]
             _say(f"To revert this undo: {shlex.join(revert)}")
-            _write(writer, work, again)
+            if not saved and len(work) > 1 and not generation:
+                saved = save(planner.origin(revision), plan.changes)
+            _write(writer, work, again, saved)
     finally:
         if write_format() == "json":
             emit(simple=[], json=partial(_json, plan, writer, revision, before), fields=[])
@@ -139,16 +148,22 @@ def _scope(args: Sequence[str], *, exact: bool, everything: bool) -> Scope:
     return Scope(op.key_range(key, prefix=True), f"the keys under {_name(key)}", (args[0],))
 
 
-def _write(writer: Writer, work: Sequence[Sequence[Change]], again: str) -> None:
-    """Write the batches and report the outcome, also after an error or Ctrl-C."""
-    total = sum(map(len, work))
-    stopped = f"The undo is not complete. To finish it: {again}"
+def _write(writer: Writer, work: Sequence[Sequence[Change]], again: list[str], file: str) -> None:
+    """Write the batches and report the outcome, also after an error or Ctrl-C. `file` has the saved
+    values, if any, and is deleted once they are no longer needed.
+    """
+    total, finish = sum(map(len, work)), shlex.join([*again, "--saved", file] if file else again)
+    if file:
+        _say(f"If this is interrupted, finish it with: {finish}")
+    stopped = f"The undo is not complete. To finish it: {finish}"
     try:
         with TERMINAL.counting("keys written") as progress:
             for batch in work:
                 progress.reach(writer.done + len(writer.skipped), total)
                 writer.write(batch)
         stopped = ""
+        if file:
+            Path(file).unlink(missing_ok=True)
     except KeyboardInterrupt:
         fail("interrupted", SIGNALED)
     except PermissionDenied as error:

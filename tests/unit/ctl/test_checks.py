@@ -196,7 +196,6 @@ def test_the_forecast_names_the_alarm_that_stops_the_growth() -> None:
         ("EskerMemberDown", "== 0", {"error": "refused"}),
         ("EskerNoLeader", "== 0", {"leader": 0}),
         ("EskerQuotaNearlyUsed", f"> {checks.FULL_FRACTION}", NEARLY_FULL),
-        ("EskerQuotaNearlyUsed", f"> {checks.FULL_FRACTION_BY_SPACE}", NEARLY_FULL | BY_SPACE),
         ("EskerQuotaUsedSoon", f", {checks.FULL_SOON_SECONDS})", {"in_use": GIB // 10 + 10**6}),
         ("EskerHistoryNotCompacted", f"> {checks.HISTORY_MAX}", LONG_HISTORY),
         (
@@ -230,7 +229,8 @@ def test_thresholds_and_severities_are_those_of_the_alerts(
 
 def test_the_history_that_compaction_by_space_allows_is_no_problem() -> None:
     member = HEALTHY._replace(in_use=int(1.7 * GIB), size=int(1.8 * GIB), **BY_SPACE)
-    assert examine(member, *three()[1:]) == []
+    assert examine(member._replace(reclaimable=GIB // 2), *three()[1:]) == []
+    assert examine(member._replace(reclaimable=GIB // 20), *three()[1:]) != []
 
 
 def test_every_check_is_documented() -> None:

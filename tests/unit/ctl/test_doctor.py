@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from esker.client import Compacted, Settings, Unreachable
+from esker.client import Compacted, Settings, Unimplemented, Unreachable
 from esker.client.probes import certificate_expiry
 from esker.ctl.__main__ import run
 from tests.cluster.certificates import Authority
@@ -37,6 +37,8 @@ class BusyMembers:
             raise Unreachable({url: "closed"})
         if path == "cluster/member/list":
             return {"members": [{"clientURLs": urls} for urls in self.urls]}
+        if path == "maintenance/times":
+            raise Unimplemented("unknown method")
         newest = self.revision = self.revision + self.writes
         header = {"header": {"revision": newest}}
         if path != "maintenance/hashkv":
@@ -88,6 +90,7 @@ def test_a_member_with_several_urls_counts_once(members: BusyMembers, capsys: Ca
     assert run(DOCTOR) == 0
     assert capsys.readouterr().out.splitlines() == [
         *(f"{url}: 700 B left of the 1.0 kB quota. The database is not growing." for url in "acb"),
+        "History goes back to the first revision.",
         "Checked 3 members: no problems found.",
     ]
 

@@ -96,7 +96,7 @@ async def test_a_slow_put_says_where_the_time_went(
 async def test_a_delay_before_raft_is_queue_time(
     member: LoneMember, clock: Clock, lines: Lines, monkeypatch: pytest.MonkeyPatch, verdict: object
 ) -> None:
-    def admit(_request: object, waited: bool) -> object:
+    def admit(_request: object, _caller: object, waited: bool) -> object:
         clock.now += 0.5 * waited
         return verdict if waited else 1e-12
 

@@ -8,7 +8,13 @@ from typing import Any
 import pytest
 
 from esker.mvcc.backend import BackendSize
-from esker.node.api.errors import KeyNotProvided, NoSpace, TooManyOps
+from esker.node.api.errors import (
+    KeyNotProvided,
+    NoSpace,
+    PermissionDenied,
+    TooManyOps,
+    TooManyRequests,
+)
 from esker.node.api.messages import (
     AlarmRequest,
     CompactionRequest,
@@ -22,9 +28,9 @@ from esker.node.api.messages import (
     RequestOp,
     TxnRequest,
 )
-from esker.node.apply.requests import Request
+from esker.node.apply.requests import Identity, Request
 from esker.node.replication import admission
-from esker.node.replication.admission import Admission, added_bytes, check_reach
+from esker.node.replication.admission import Admission, Pacing, added_bytes, check_reach
 from esker.node.replication.quota import Quota
 from tests.unit.node.apply_fixture import Machine, put_op, txn_op
 
@@ -47,10 +53,18 @@ def machine(monkeypatch: pytest.MonkeyPatch) -> Machine:
     return machine
 
 
-def new_admission(machine: Machine, used_bytes: int = 0) -> Admission:
+def new_admission(
+    machine: Machine, used_bytes: int = 0, quota: int = 1000, pacing: Pacing | None = None
+) -> Admission:
     backend = SimpleNamespace(size=lambda: BackendSize(10_000, used_bytes), pending_bytes=lambda: 0)
-    replica: Any = SimpleNamespace(store=machine.store, backend=backend, index_observers=[])
-    return Admission(replica, Quota(1000, machine.applier.quota), txn_ops_max=3)
+    replica: Any = SimpleNamespace(
+        store=machine.store,
+        applier=machine.applier,
+        backend=backend,
+        installing=False,
+        index_observers=[],
+    )
+    return Admission(replica, Quota(quota, machine.applier.quota), txn_ops_max=3, pacing=pacing)
 
 
 # -- all checks
@@ -80,6 +94,42 @@ def test_a_full_database_rejects_only_requests_that_add_to_it(machine: Machine) 
     assert larger.admit(TxnRequest()) is None
 
 
+@pytest.mark.parametrize(
+    ("used", "history", "size", "first", "second"),
+    [
+        (90, 80, 1, type(None), type(None)),  # It fits.
+        (97, 0.5, 1, type(None), type(None)),  # Waiting would free next to nothing.
+        (97, 50, 0.1, float, type(None)),
+        (97, 50, 5, float, TooManyRequests),  # It fits after a compaction.
+        (97, 1.5, 5, NoSpace, NoSpace),
+    ],
+)
+def test_a_write_waits_only_if_room_is_short_and_compaction_would_help(
+    machine: Machine, *, used: float, history: float, size: float, first: type, second: type
+) -> None:
+    percent = 10_000
+    delays: list[float] = []
+    pacing = Pacing(10, lambda: int(history * percent), delays.append)
+    admit = new_admission(machine, int(used * percent), 100 * percent, pacing).admit
+    request = PutRequest(b"k", bytes(int(size * percent)))
+    assert (type(admit(request)), type(admit(request, waited=True))) == (first, second)
+    assert len(delays) == (first is float)
+
+
+def test_a_write_without_permission_does_not_raise_the_alarm(
+    machine: Machine, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    machine.put(b"large", bytes(900))
+    monkeypatch.setattr(machine.applier.auth, "allows", lambda user, request: user == "owner")
+    full = new_admission(machine)
+    needed: list[int] = []
+    full.full_observers.append(needed.append)
+    request = PutRequest(b"large", ignore_value=True)
+    assert isinstance(full.admit(request, Identity("stranger", 1)), PermissionDenied)
+    assert isinstance(full.admit(request, Identity("owner", 1)), NoSpace)
+    assert needed == [256 + 905]
+
+
 # -- quota
 
 
@@ -88,6 +138,7 @@ def test_a_full_database_rejects_only_requests_that_add_to_it(machine: Machine) 
     [
         (PutRequest(), 256),
         (PutRequest(b"key", b"value"), 256 + 8),
+        (PutRequest(b"key", ignore_value=True), 256 + 1003),
         (LeaseGrantRequest(10, 7), 64),
         (LeaseRevokeRequest(7), 0),
         (DeleteRangeRequest(b"a"), 0),
@@ -102,7 +153,7 @@ def test_a_full_database_rejects_only_requests_that_add_to_it(machine: Machine) 
     ],
 )
 def test_added_bytes(request_: Request, bytes_: int) -> None:
-    assert added_bytes(request_) == bytes_
+    assert added_bytes(request_, lambda key: 1000) == bytes_
 
 
 # -- reach

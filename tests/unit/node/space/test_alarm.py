@@ -27,6 +27,11 @@ class Rig:
         monkeypatch.setattr(backend, "size", lambda: BackendSize(QUOTA, QUOTA - self.free))
         monkeypatch.setattr(backend, "pending_bytes", lambda: 0)
 
+    async def write_versions(self, count: int) -> None:
+        """All but the last are history."""
+        for _ in range(count):
+            await self.member.change(PutRequest(b"old", bytes(50_000)))
+
     async def is_raised_with(self, free: int) -> bool:
         self.free = free
         await self.member.feature(SpaceAlarm).check()
@@ -62,22 +67,17 @@ async def test_after_a_restart_only_an_operators_alarm_stays(
 
 
 @pytest.mark.parametrize(
-    ("key", "free", "settings", "is_delayed"),
+    ("versions", "free", "settings", "is_delayed"),
     [
-        (b"old", 100_000, {}, True),
-        (b"new", 100_000, {}, False),
-        (b"old", 600_000, {}, False),
-        (b"old", 100_000, {"auto_compaction_retention": "0"}, False),
-        (
-            b"old",
-            100_000,
-            {"auto_compaction_mode": "space", "auto_compaction_retention": "1h"},
-            False,
-        ),
+        (4, 100_000, {}, True),
+        (1, 100_000, {}, False),
+        (4, 400_000, {}, False),
+        (4, 100_000, {"auto_compaction_retention": "0"}, False),
+        (4, 100_000, {"auto_compaction_mode": "space", "auto_compaction_retention": "1h"}, False),
     ],
 )
-async def test_only_overwrites_that_compaction_can_make_room_for_are_delayed(
-    key: bytes,
+async def test_only_writes_that_compaction_can_make_room_for_are_delayed(
+    versions: int,
     free: int,
     settings: dict[str, object],
     is_delayed: bool,
@@ -85,25 +85,25 @@ async def test_only_overwrites_that_compaction_can_make_room_for_are_delayed(
 ) -> None:
     """A delayed request can be withdrawn, and is then never applied."""
     rig = Rig(monkeypatch, **settings)
-    await rig.member.change(PutRequest(b"old"))
+    await rig.write_versions(versions)
     rig.free = free
     results: list[object] = []
-    withdraw = rig.parts.consensus.propose(PutRequest(key, bytes(50_000)), results.append)
+    withdraw = rig.parts.consensus.propose(PutRequest(b"new", bytes(50_000)), results.append)
     assert (withdraw is not None) == is_delayed
     if withdraw is not None:
         withdraw()
         withdraw()
     await asyncio.sleep(0.001)
     assert [isinstance(each, TooManyRequests) for each in results] == [is_delayed]
-    assert rig.parts.replica.store.current_rev == (2 if is_delayed else 3)
+    assert rig.parts.replica.store.current_rev == versions + (1 if is_delayed else 2)
 
 
 async def test_withdrawing_a_delayed_request_from_its_callback_is_a_no_op(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     rig = Rig(monkeypatch)
-    await rig.member.change(PutRequest(b"old"))
-    rig.free = 490_000
+    await rig.write_versions(4)
+    rig.free = 40_000
     results: list[object] = []
 
     def done(result: object) -> None:
@@ -114,4 +114,4 @@ async def test_withdrawing_a_delayed_request_from_its_callback_is_a_no_op(
     withdraw = rig.parts.consensus.propose(PutRequest(b"old"), done)
     rig.free = 0
     assert await wait_until_true(lambda: bool(results), 5)
-    assert [type(each) for each in results] == [NoSpace]
+    assert [type(each) for each in results] == [TooManyRequests]

@@ -7,26 +7,30 @@ from bisect import bisect_left
 import pytest
 
 from esker.node.config.settings import FLOOR_MS
-from esker.node.space.policy import CHECK_MS, ROW_BYTES, SAMPLES_PER_QUOTA, BySpace, Usage
+from esker.node.space.meter import Usage
+from esker.node.space.policy import CHECK_MS, SAMPLES_PER_QUOTA, BySpace
 
 MIB = 1 << 20
 QUOTA = 64 * MIB
 ROW = 300
+HOUR_MS = 3_600_000
 
 
 class Database:
-    """`live` bytes in 1 kB keys, and ROW bytes for each revision that is not compacted. Time passes
+    """`live` bytes, and ROW bytes for each revision that is not compacted. Time passes
     in `run`.
     """
 
-    def __init__(self, *, live: int, share: float = 0.5, floor_ms: int = FLOOR_MS) -> None:
+    def __init__(
+        self, *, live: int, share: float = 0.5, window_ms: int = HOUR_MS, floor_ms: int = FLOOR_MS
+    ) -> None:
         self.live, self.deleted = live, 0
         self.revision, self.compacted, self.now_ms = 1, -1, 0.0
         self.most_used = self.deleted_at = 0
         self.idle = True
         self.ages: list[float] = []
         self._written: list[tuple[int, float]] = []
-        self.policy = BySpace(self.usage, share=share, floor_ms=floor_ms)
+        self.policy = BySpace(self.usage, share=share, window_ms=window_ms, floor_ms=floor_ms)
         self.policy.paused = False
 
     @property
@@ -35,9 +39,8 @@ class Database:
         return self.live + deleted + ROW * (self.revision - max(0, self.compacted))
 
     def usage(self) -> Usage:
-        free, put_bytes = max(0, QUOTA - self.used), (ROW - ROW_BYTES) * self.revision
-        keys = self.live // 1000
-        return Usage(free, self.used, keys, self.revision, put_bytes, self.compacted, self.idle)
+        free, written = max(0, QUOTA - self.used), ROW * self.revision
+        return Usage(QUOTA, free, written, written + self.deleted, self.compacted, self.idle)
 
     def delete(self, size: int) -> None:
         self.revision += 1
@@ -66,10 +69,10 @@ def test_history_stays_while_there_is_room() -> None:
 
 @pytest.mark.parametrize("puts_per_second", [50, 500, 3000])
 @pytest.mark.parametrize(("live", "share"), [(2, 0.5), (40, 0.5), (2, 0.3), (2, 0.7)])
-def test_history_takes_its_share_of_what_live_data_leaves(
+def test_old_history_takes_its_share_of_what_live_data_leaves(
     live: int, share: float, puts_per_second: int
 ) -> None:
-    database = Database(live=live * MIB, share=share)
+    database = Database(live=live * MIB, share=share, window_ms=0)
     database.run(90, puts_per_second=puts_per_second)
     left = QUOTA - database.live
     assert (database.most_used - database.live) / left == pytest.approx(share, abs=0.04)
@@ -91,9 +94,42 @@ def test_explicit_retention_holds_even_if_the_database_fills_up() -> None:
     assert min(database.ages) >= 3_600_000
 
 
-@pytest.mark.parametrize("live", [QUOTA, QUOTA * 9 // 10])
-def test_deleted_keys_count_as_history(live: int) -> None:
-    database = Database(live=live)
+@pytest.mark.parametrize("puts_per_second", [50, 1000])
+def test_recent_history_takes_most_of_the_room_but_never_all(puts_per_second: int) -> None:
+    database = Database(live=20 * MIB)
+    database.run(90, puts_per_second=puts_per_second)
+    assert 0.78 < (database.most_used - database.live) / (QUOTA - database.live) < 0.87
+
+
+@pytest.mark.parametrize("earlier_puts_per_second", [0, 10, 200])
+@pytest.mark.parametrize("live", [0.38, 0.56, 0.9])
+def test_deleted_keys_are_kept_for_an_hour(live: float, earlier_puts_per_second: int) -> None:
+    database = Database(live=int(live * QUOTA))
+    database.run(70, puts_per_second=earlier_puts_per_second)
+    database.delete(database.live)
+    database.run(59, puts_per_second=1)
+    assert database.compacted < database.deleted_at
+    database.run(2, puts_per_second=1)
+    assert live < 0.5 or database.compacted >= database.deleted_at
+
+
+@pytest.mark.parametrize("paused", [False, True])
+def test_waiting_writers_get_room_from_the_oldest_history(paused: bool) -> None:
+    database = Database(live=40 * MIB)
+    database.policy.paused = paused
+    database.run(10, puts_per_second=60)
+    database.delete(database.live)
+    database.run(1, puts_per_second=0)
+    for deleted_is_kept in (True, False):
+        used = database.used
+        database.policy.writer_delayed(1)
+        database.run(1, puts_per_second=0)
+        assert database.used < used - 0.09 * QUOTA
+        assert (database.compacted < database.deleted_at) == deleted_is_kept
+
+
+def test_deleted_keys_make_room_in_a_full_database() -> None:
+    database = Database(live=QUOTA)
     database.run(1, puts_per_second=0)
     database.delete(QUOTA // 2)
     database.run(0.2, puts_per_second=0)

@@ -1,0 +1,64 @@
+"""Keeps the values that an undo writes in a file, until it has written them all.
+
+Restored keys take room a second time. To make that room, the cluster may compact the very history
+that they came from. If the undo were then interrupted, the rest would be lost.
+"""
+
+from __future__ import annotations
+
+import os
+import tempfile
+from collections.abc import Iterable
+from pathlib import Path
+
+import msgspec
+
+from esker.undo.errors import UndoError
+from esker.undo.plan import Change
+
+
+class Origin(msgspec.Struct, frozen=True):
+    """The undo that a file belongs to."""
+
+    cluster_id: int
+    revision: int
+    key: bytes
+    range_end: bytes
+
+
+class _File(msgspec.Struct):
+    origin: Origin
+    changes: list[Change]
+
+
+def save(origin: Origin, changes: Iterable[Change]) -> str:
+    """Write and fsync a temporary file that only this user can read, and return its path.
+
+    Raises UndoError.
+    """
+    path = ""
+    try:
+        fd, path = tempfile.mkstemp(prefix=f"esker-undo-{origin.revision}-")
+        with open(fd, "wb") as file:
+            file.write(msgspec.msgpack.encode(_File(origin, list(changes))))
+            file.flush()
+            os.fsync(fd)
+    except OSError as error:
+        if path:
+            os.unlink(path)
+        raise UndoError(
+            f"cannot save the old values before writing them ({error}), so nothing was changed."
+            " Set TMPDIR to a writable directory with room for them"
+        ) from error
+    return path
+
+
+def load(origin: Origin, path: str) -> list[Change]:
+    """Return the changes in a file that `save` wrote for the same undo. Raises UndoError."""
+    try:
+        found = msgspec.msgpack.decode(Path(path).read_bytes(), type=_File)
+    except (OSError, msgspec.DecodeError) as error:
+        raise UndoError(f"cannot read the saved values in {path}: {error}") from error
+    if found.origin != origin:
+        raise UndoError(f"{path} was saved for another cluster, revision or prefix")
+    return found.changes
