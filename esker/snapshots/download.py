@@ -13,10 +13,13 @@ from esker.snapshots.errors import SnapshotError
 
 PROBE_SECONDS = 3.0
 """How long a member has to answer a health check, if the client has no timeout."""
+SYNC_BYTES = 4 << 20
+"""The file may be on a member's disk, where syncing it all at once would stall the WAL."""
 
 
 def choose_endpoint(client: BlockingClient, reporter: Reporter = SILENT) -> str:
-    """Return the only endpoint, or the first one that is up to date and has no CORRUPT alarm.
+    """Return the only endpoint, or one that is up to date and has no CORRUPT alarm. That is the
+    first such follower if there is one, because every write waits for the leader's disk.
 
     A backup matters most when there is no such member, so in that case warn and return the one
     with the highest revision, preferably not a corrupt one. Raises Unreachable if none responds.
@@ -24,6 +27,7 @@ def choose_endpoint(client: BlockingClient, reporter: Reporter = SILENT) -> str:
     if len(client.endpoints) == 1:
         return client.endpoints[0]
     client = client.with_options(timeout=client.settings.timeout or PROBE_SECONDS)
+    leader = ""
     ranks: dict[str, tuple[bool, int]] = {}
     reasons: dict[str, str] = {}
     for endpoint in client.endpoints:
@@ -36,13 +40,17 @@ def choose_endpoint(client: BlockingClient, reporter: Reporter = SILENT) -> str:
             if is_intact and status.leader:
                 # A member that is cut off from the others would deliver old data without an error.
                 client.at(endpoint).get("health")
-                return endpoint
+                if status.leader != status.header.member_id:
+                    return endpoint
+                leader = leader or endpoint
         except Unreachable as error:
             reasons |= error.reasons
         except Error as error:
             if endpoint not in ranks and not isinstance(error, Unavailable):
                 raise  # Such as a wrong password, which every member would reject.
             reasons[endpoint] = error.message
+    if leader:
+        return leader
     if not ranks:
         raise Unreachable(reasons)
     best = max(ranks, key=ranks.__getitem__)
@@ -67,8 +75,8 @@ def download(client: BlockingClient, path: str, reporter: Reporter = SILENT) -> 
 
 
 def download_to(client: BlockingClient, file: IO[bytes], reporter: Reporter = SILENT) -> None:
-    """Like `download`, into an open file, which is only flushed."""
-    digest, tail, size = hashlib.sha256(), b"", 0
+    """Like `download`, into an open file, whose end is only flushed."""
+    digest, tail, size, synced = hashlib.sha256(), b"", 0, 0
     with (
         reporter.counting("snapshot", in_bytes=True) as progress,
         client.open(rpcs.SNAPSHOT) as chunks,
@@ -76,6 +84,10 @@ def download_to(client: BlockingClient, file: IO[bytes], reporter: Reporter = SI
         for chunk in chunks:
             file.write(chunk.blob)
             size += len(chunk.blob)
+            if size - synced >= SYNC_BYTES:
+                file.flush()
+                os.fsync(file.fileno())
+                synced = size
             tail += chunk.blob
             digest.update(tail[:-DIGEST_BYTES])
             tail = tail[-DIGEST_BYTES:]

@@ -281,7 +281,7 @@ class LmdbBackend(Overlay):
         return self._readers.copy()
 
     def copy_to(self, fd: int) -> None:
-        """Like `open_copy`, but write to the empty file `fd`, and neither sync nor verify it."""
+        """Like `open_copy`, but write to the empty file `fd`, and do not verify it."""
         self._readers.copy_to(fd)
 
     # New generations

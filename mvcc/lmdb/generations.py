@@ -88,12 +88,19 @@ def free_bytes(path: str) -> int:
 
 
 def copy_compact(env: lmdb.Environment, directory: str) -> None:
-    """Write a compacted copy of the last commit to `directory`/data.mdb.
+    """Write a compacted copy of the last commit to `directory`/data.mdb."""
+    path = os.path.join(directory, DATA)
+    with _with_filename(path), open(path, "xb") as file:
+        os.fchmod(file.fileno(), 0o600)
+        write_compact(env, file.fileno())
+
+
+def write_compact(env: lmdb.Environment, fd: int) -> None:
+    """Write and fsync a compacted copy of the last commit to the empty file `fd`.
 
     LMDB would write megabytes at a time, and every WAL fsync would queue behind them. So it writes
     into a pipe, and this thread fsyncs each small chunk before reading the next.
     """
-    path = os.path.join(directory, DATA)
     read_end, write_end = os.pipe()
 
     def fill_pipe() -> None:
@@ -103,8 +110,7 @@ def copy_compact(env: lmdb.Environment, directory: str) -> None:
     # On a disk error the pipe is closed first, which unblocks the other thread.
     with ThreadPoolExecutor(1, "copy") as thread, open(read_end, "rb") as pipe:
         copying = thread.submit(fill_pipe)
-        with _with_filename(path), open(path, "xb") as file:
-            os.fchmod(file.fileno(), 0o600)
+        with open(fd, "wb", closefd=False) as file:
             started, behind = time.monotonic(), 0
             while chunk := pipe.read(min(max(behind, _CHUNK_BYTES_MIN), _CHUNK_BYTES_MAX)):
                 file.write(chunk)

@@ -16,7 +16,7 @@ import lmdb
 
 from esker.mvcc.errors import BackendFailed, CorruptionError, SnapshotExpired
 from esker.mvcc.lmdb.files import verify
-from esker.mvcc.lmdb.generations import Generation, Generations
+from esker.mvcc.lmdb.generations import Generation, Generations, write_compact
 from esker.mvcc.lmdb.rows import Failed, read_rows
 from esker.mvcc.lmdb.writer import Retired, Writer
 from esker.mvcc.overlay import Row
@@ -108,8 +108,7 @@ class Copy:
         fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL, 0o600)
         try:
             try:
-                generation.env.copyfd(fd, compact=True)
-                os.fsync(fd)
+                write_compact(generation.env, fd)
                 self.size = os.fstat(fd).st_size
             finally:
                 os.close(fd)
@@ -171,7 +170,7 @@ class Readers:
 
     def copy_to(self, fd: int) -> None:
         with self._copying() as (generation, _):
-            generation.env.copyfd(fd, compact=True)
+            write_compact(generation.env, fd)
 
     @contextmanager
     def _copying(self) -> Iterator[tuple[Generation, int]]:

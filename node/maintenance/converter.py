@@ -17,13 +17,15 @@ from esker.node.storage.etcd_files.convert import write_etcd_file
 
 
 def main(member: int, source: int, target: int) -> int:
-    def exit_if_orphaned(_done: int, _left: int) -> None:
+    def after_batch(_done: int, _left: int) -> None:
         if os.getppid() != member:
             sys.exit(1)
+        # The kernel would write the pages out all at once later, ahead of the WAL's fsyncs.
+        os.fsync(target)
 
     try:
         with open(target, "wb", buffering=1 << 20) as file:
-            write_etcd_file(f"/dev/fd/{source}", file, exit_if_orphaned)
+            write_etcd_file(f"/dev/fd/{source}", file, after_batch)
     except CorruptionError as error:
         print(error.reason, file=sys.stderr)
         return DAMAGED

@@ -7,6 +7,9 @@ The conversion is pure Python and takes seconds per gigabyte, so in a thread it 
 the event loop for the GIL. It cannot be streamed, because a bbolt file begins with its own size.
 
 Both files are in the data directory but have no name, so not even a crash leaves them behind.
+
+What delays writes is the disk, not the CPU: a WAL fsync waits for whatever the file system has
+queued. So both files are synced, and later freed, a few megabytes at a time.
 """
 
 from __future__ import annotations
@@ -35,6 +38,7 @@ SNAPSHOTS_MAX = 4
 """Maximum snapshots that are queued, being prepared or being downloaded."""
 RESERVE_BYTES = 128 << 20
 """Disk space that a snapshot must leave free. The member stops if it cannot extend its WAL."""
+FREE_BYTES = 4 << 20
 DAMAGED = 3
 """The converter's exit status if the copy is damaged."""
 
@@ -91,7 +95,7 @@ class Snapshots:
         try:
             yield file
         finally:
-            await _in_thread(file.close)  # Freeing a large file's blocks would stall the loop.
+            await _in_thread(lambda: _free(file))
 
     def _check_space(self) -> None:
         needed = 2 * self._backend.size().in_use + RESERVE_BYTES
@@ -111,6 +115,14 @@ class Snapshots:
             raise self._backend.damaged(f"in a copy of it, {ended.reason}")
         if ended.status:
             raise OSError(f"cannot convert the snapshot: {ended.reason}")
+
+
+def _free(file: BinaryIO) -> None:
+    """Close a file that has no name. Freeing all its blocks at once would stall the WAL."""
+    with file:
+        for size in range(os.fstat(file.fileno()).st_size, 0, -FREE_BYTES):
+            os.ftruncate(file.fileno(), size)
+            os.fsync(file.fileno())
 
 
 async def _in_thread(work: Callable[[], None]) -> None:

@@ -5,6 +5,9 @@
 The default is 1 GB, which needs about 7 GB of disk space. One client alternates puts and
 serializable reads, first alone and then during each download. A read touches no disk, so its
 maximum shows how long the member's event loop stalled.
+
+eskerctl saves to the member's own disk. etcdctl saves to /dev/shm, because it syncs the whole file
+at once, which would stall any server on that disk.
 """
 
 from __future__ import annotations
@@ -88,7 +91,11 @@ def summary(seconds: list[float]) -> str:
 
 
 def main(rows: int = 1_000_000, value_bytes: int = 1000) -> None:
-    with tempfile.TemporaryDirectory() as directory, Cluster(Path(directory), 1) as cluster:
+    with (
+        tempfile.TemporaryDirectory() as directory,
+        tempfile.TemporaryDirectory(dir="/dev/shm") as memory,
+        Cluster(Path(directory), 1) as cluster,
+    ):
         member, file = cluster[0], Path(directory, "snapshot.db")
         write_database(file, rows, value_bytes)
         with timed("snapshot restore"):
@@ -99,7 +106,11 @@ def main(rows: int = 1_000_000, value_bytes: int = 1000) -> None:
         member.wait_healthy(300)
         end = time.monotonic() + IDLE_SECONDS
         print("idle:", latencies(member.client, lambda: time.monotonic() > end), flush=True)
-        for name, program in (("etcdctl", (ANY_ETCD.etcdctl,)), ("eskerctl", ESKERCTL)):
+        for name, program, folder in (
+            ("etcdctl", (ANY_ETCD.etcdctl,), memory),
+            ("eskerctl", ESKERCTL, directory),
+        ):
+            file = Path(folder, "snapshot.db")
             before = member.client.metrics()[PREPARING]
             save = (*program, "--endpoints", member.client_url, "snapshot", "save", str(file))
             with timed(f"{name} snapshot save"), ThreadPoolExecutor() as pool:

@@ -43,7 +43,7 @@ def snapshot() -> None:
 def save(args: Sequence[str]) -> None:
     """Save a member's data to a file: snapshot save <filename>.
 
-    With several endpoints, the first healthy member is used.
+    With several endpoints, the first healthy follower is used, or else the leader.
     """
     path = single_arg(args, "snapshot save expects one argument")
     client = new_client(no_deadline=True)

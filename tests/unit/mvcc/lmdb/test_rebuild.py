@@ -460,7 +460,8 @@ def test_a_copy_onto_a_full_disk_leaves_nothing(
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
     with monkeypatch.context() as patch:
-        patch.setattr("esker.mvcc.lmdb.view.os", SimpleNamespace(**{**vars(os), "fsync": fail}))
+        failing = SimpleNamespace(**{**vars(os), "fsync": fail})
+        patch.setattr("esker.mvcc.lmdb.generations.os", failing)
         with pytest.raises(BackendFailed, match="No space left"):
             rig.backend.open_copy()
     assert names(rig.path) == {"CURRENT", "00000001"}
