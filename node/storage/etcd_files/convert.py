@@ -21,6 +21,7 @@ from esker.bbolt.writer import BboltWriter
 from esker.mvcc.backend import KEY
 from esker.mvcc.errors import CorruptionError, NewerFormat
 from esker.mvcc.lmdb.files import batches, read_file, write_file
+from esker.mvcc.restore import IndexRestore
 from esker.node.apply.schema import TABLES
 from esker.node.storage.etcd_files.rows import (
     BUCKETS,
@@ -67,11 +68,17 @@ def to_esker(source: str, target: str, advance: Advance) -> None:
 
 
 def check_etcd_file(path: str) -> None:
-    """Read the whole file. Raises ConversionError if it is damaged."""
+    """Read the whole file, and the history of each key as a starting member does. Raises
+    ConversionError if it is damaged.
+    """
+    index = IndexRestore()
     with _opened(path) as opened:
         for table in BUCKETS:
-            for _ in _translated(opened, table):
-                pass
+            for batch, _ in batches(_translated(opened, table)):
+                try:
+                    index.add(batch if table == KEY else ())
+                except CorruptionError as error:
+                    raise DamagedFile(error.reason) from error
 
 
 def etcd_rows(path: str, table: str) -> Iterator[Row]:

@@ -154,10 +154,9 @@ def _keys_from_etcd(rows: Iterable[Row]) -> Iterator[Row]:
         if is_tombstone(key):
             yield key, encode_tombstone(_read_kv(record).key)
         elif record:
+            # An empty row only raises the revision (`with_revision`), as the compaction mark does
+            # too. As a put, it would create the same key again with every bump.
             yield key, _put_from_etcd(record, main)
-        else:
-            # `etcdutl snapshot restore --bump-revision` writes an empty row to raise the revision.
-            yield key, encode_put(b"", b"", main, main, 1, 0)
 
 
 def _put_from_etcd(record: bytes, main: int) -> bytes:
@@ -266,8 +265,14 @@ def _keys_to_etcd(rows: Iterable[Row]) -> Iterator[Row]:
 
 
 def keep_revision(rows: Iterable[Row], meta: Mapping[bytes, bytes]) -> Iterator[Row]:
-    """Yield the rows of etcd's key bucket, and an empty one at the compact revision in esker's
-    `meta` if they end before that, as they do after --bump-revision.
+    """Like `with_revision`, for the compact revision in esker's `meta`."""
+    marks = (decode_int(meta[name]) for name in _REVISIONS.values() if name in meta)
+    return with_revision(rows, max(marks, default=0))
+
+
+def with_revision(rows: Iterable[Row], compacted: int) -> Iterator[Row]:
+    """Yield the rows of etcd's key bucket, and an empty one at the compact revision if they end
+    before that, as they do after --bump-revision.
 
     etcdutl takes the last row for the current revision, and etcd 3.4 does so too unless
     the compaction has finished. etcdutl's own --bump-revision writes the same row.
@@ -275,9 +280,6 @@ def keep_revision(rows: Iterable[Row], meta: Mapping[bytes, bytes]) -> Iterator[
     key = row_key(0, 0)
     for key, value in rows:
         yield key, value
-    compacted = max(
-        (decode_int(meta[name]) for name in _REVISIONS.values() if name in meta), default=0
-    )
     if compacted > max(decode_row_key(key).main, FIRST_REV):
         yield row_key(compacted, 0), b""
 

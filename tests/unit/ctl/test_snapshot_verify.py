@@ -9,7 +9,11 @@ from pathlib import Path
 
 import pytest
 
+from esker.bbolt.writer import BboltWriter
 from esker.ctl.__main__ import run
+from esker.mvcc.revision import row_key
+from esker.node.codec.protobuf import writer
+from esker.node.storage.etcd_files.rows import EtcdKeyValue
 from esker.node.storage.verification import salvageable_database, verify_backup
 from esker.raft.wal.disk import OsDisk
 from tests import baseline, etcd_snapshots
@@ -109,3 +113,14 @@ def test_a_running_member_is_not_verified(capsys: pytest.CaptureFixture[str]) ->
     with closing(OsDisk().lock("data/member/wal")):
         assert run(["snapshot", "verify", "data"]) == 1
     assert "is in use" in capsys.readouterr().err
+
+
+def test_a_history_that_a_member_would_reject_fails_in_etcds_format_too(tmp_path: Path) -> None:
+    """Every page is intact, but the key is created twice."""
+    rows = [(row_key(r, 0), writer(EtcdKeyValue)(EtcdKeyValue(b"k", r, r, 1))) for r in (2, 3)]
+    with (tmp_path / "twice.db").open("wb") as file:
+        database = BboltWriter(file)
+        database.add_bucket(b"key", rows)
+        database.finish()
+    (verdict,) = verify_backup(str(tmp_path / "twice.db"))
+    assert not verdict.intact and "does not continue its history" in verdict.detail

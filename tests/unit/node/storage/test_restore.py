@@ -14,6 +14,7 @@ from esker.mvcc.store import Store
 from esker.node.apply.members import Members
 from esker.node.config.load import load
 from esker.node.storage.bootstrap import Opener, check_snapshot_file, open_data
+from esker.node.storage.etcd_files.convert import to_etcd
 from esker.node.storage.restore import restore_snapshot
 from esker.raft.wal.disk import OsDisk
 from esker.raft.wal.wal import Wal
@@ -124,3 +125,14 @@ def test_bump_revision(tmp_path: Path) -> None:
     assert (higher.current_rev, higher.compact_rev) == (4003, 4003)
     assert len(same.index.live) == len(higher.index.live) == 2
     assert one.cluster_id != other.cluster_id
+
+
+def test_a_snapshot_of_a_bumped_cluster_can_be_bumped_again(tmp_path: Path) -> None:
+    """In etcd's format, each bump leaves a row without a key."""
+    snapshot = unpack("lock-3.6", tmp_path)
+    for round_ in range(1, 5):
+        store, _ = restored(snapshot, tmp_path / str(round_), 1000)
+        assert (store.current_rev, len(store.index.live)) == (3003 + 1000 * round_, 2)
+        snapshot = tmp_path / f"{round_}.db"
+        database = tmp_path / f"{round_}/member/backend/00000001/data.mdb"
+        to_etcd(str(database), str(snapshot), lambda done, left: None)
