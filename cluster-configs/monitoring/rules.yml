@@ -139,6 +139,13 @@ groups:
           summary: "{{ $labels.job }} lacks the writes of the last {{ $value | humanizeDuration }}."
           solution: "The log of `eskerctl backup run` says whether the cluster or the destination fails."
 
+      - alert: EskerClusterWentBackwards
+        expr: max by (job) (esker_backup_epochs) > 1
+        labels: { severity: critical }
+        annotations:
+          summary: "The cluster that {{ $labels.job }} backs up has gone backwards or was replaced, so it may have lost data."
+          solution: "The backup keeps what the cluster had before. `eskerctl backup list` says how to restore or delete it."
+
       - alert: EskerBackupAbsent
         # The second case is a target that has left service discovery, such as a deleted pod.
         expr: >

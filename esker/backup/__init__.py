@@ -11,10 +11,15 @@ There is no index and no lock. A revision has the same changes whoever records i
 two processes may overlap. A process that cannot prove that the cluster continues a generation
 starts a new one.
 
+Generations that follow from one another form an epoch. A new epoch begins when the cluster has gone
+backwards or was replaced. Only a person can know which epoch has the right data, so retention never
+deletes another epoch, and a restore never chooses among them.
+
     destination   where files are stored: a directory or S3
     files         their names and contents
     shipper       watches the cluster and writes change files
-    keeper        takes snapshots and deletes what has expired
+    keeper        takes snapshots, notices lost files, and deletes what has expired
+    continuity    whether a cluster follows from a generation that has ended
     catalog       what can be restored, judging by the names
     rebuild       turns a snapshot and changes into a new snapshot
     verification  restores and compares

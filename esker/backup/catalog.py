@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
+from contextlib import suppress
 from dataclasses import dataclass, replace
-from itertools import pairwise
+from datetime import datetime
+from itertools import groupby, pairwise
 from typing import NamedTuple, Self
 
 from esker.backup.destination import Destination, open_destination
@@ -12,8 +14,10 @@ from esker.backup.errors import BackupError, BadBackupFile
 from esker.backup.files import (
     CHANGES,
     SNAPSHOTS,
+    Epoch,
     File,
     cluster_of,
+    epoch_of,
     fetch_changes,
     list_files,
     list_generations,
@@ -43,9 +47,20 @@ class Generation:
     snapshots: list[File]
     changes: list[File]
 
+    @classmethod
+    def read(cls, destination: Destination, name: str, since: float = 0) -> Self:
+        """List a generation, without the change files from before the time `since`."""
+        # In this order, so that a snapshot that a listed change file names is listed too.
+        changes = _list_changes(destination, name, since)
+        return cls(name, sorted(list_files(destination, name, SNAPSHOTS)), changes)
+
     @property
     def cluster_id(self) -> int:
         return cluster_of(self.name)
+
+    @property
+    def epoch(self) -> Epoch:
+        return epoch_of(self.name)
 
     @property
     def extent(self) -> Span:
@@ -70,6 +85,10 @@ class Generation:
                 reached = file.last
         return chain
 
+    def reach(self, start: int) -> int:
+        """Return the revision to which the change files lead from `start`."""
+        return max((file.last for file in self.chain(start)), default=start)
+
     def plan(self, revision: int) -> tuple[File, list[File]] | None:
         """Return the snapshot and the change files that restore `revision`, if there are any."""
         for snapshot in reversed(self.snapshots):
@@ -84,7 +103,7 @@ class Generation:
         spans: list[Span] = []
         for snapshot in self.snapshots:
             if not spans or snapshot.last > spans[-1].last:
-                first, last = snapshot.last, [snapshot, *self.chain(snapshot.last)][-1].last
+                first, last = snapshot.last, self.reach(snapshot.last)
                 inside = [file for file in self.changes if first <= file.last <= last]
                 spans.append(_extent(inside or [snapshot])._replace(first=first))
         return spans
@@ -116,64 +135,108 @@ class Point(NamedTuple):
         return f"revision {self.revision} ({show_time(self.generation.time_of(self.revision))})"
 
 
+class SeveralEpochs(BackupError):
+    """A person has to choose among `candidates`, one point for each epoch, oldest first."""
+
+    def __init__(self, candidates: list[Point]) -> None:
+        names = " and ".join(each.generation.name for each in candidates)
+        super().__init__(f"the point is ambiguous: choose among {names} with --generation")
+        self.candidates = candidates
+
+
+def read_generations(destination: Destination) -> list[Generation]:
+    """List everything, sorted by epoch and last revision. A step of the clock changes neither."""
+    found = (Generation.read(destination, name) for name in list_generations(destination))
+    return sorted(
+        (each for each in found if each.snapshots or each.changes),
+        key=lambda each: (each.epoch, each.extent.last, bool(each.plan(each.extent.last))),
+    )
+
+
 def latest_point(generations: list[Generation]) -> Point:
     """Return the end of the backup, even if it cannot be restored. That must not pass unnoticed."""
     return Point(generations[-1], generations[-1].extent.last)
 
 
+def latest_restorable(generations: list[Generation]) -> Point | None:
+    points = [Point(each, span.last) for each in generations for span in each.spans()]
+    return max(reversed(points), key=lambda p: (p.generation.epoch, p.revision), default=None)
+
+
 @dataclass(frozen=True)
 class Catalog:
-    """A listing of a destination. `generations` is not empty, and sorted by the time they end.
+    """A listing of a destination, in the order of `read_generations`.
 
-    `highest` is the highest revision in the destination, also in generations that were left out.
+    `generations` are the selected ones among `everything`, and there is at least one.
     """
 
     destination: Destination
     generations: list[Generation]
-    highest: int
+    everything: list[Generation]
 
     @classmethod
     def read(cls, url: str, generation: str = "") -> Self:
-        """List a destination, keeping only `generation` if given. Raises BackupError if empty."""
-        destination, found = open_destination(url), []
-        for name in list_generations(destination):
-            # In this order, so that a snapshot that a listed change file names is listed too.
-            changes = _list_changes(destination, name)
-            snapshots = sorted(list_files(destination, name, SNAPSHOTS))
-            if snapshots or changes:
-                found.append(Generation(name, snapshots, changes))
+        """List a destination, selecting only `generation` if given. Raises BackupError if empty."""
+        destination = open_destination(url)
+        found = read_generations(destination)
         generations = [each for each in found if generation in ("", each.name)]
         if generation and not generations:
             raise BackupError(f"{url} has no generation {generation}: see `eskerctl backup list`")
         if not generations:
             raise BackupError(f"{url} has no backup: name the destination of `eskerctl backup run`")
-        highest = max(each.extent.last for each in found)
-        return cls(destination, sorted(generations, key=lambda each: each.extent.end), highest)
+        return cls(destination, generations, found)
+
+    @property
+    def highest(self) -> int:
+        """The highest revision in the destination."""
+        return max(each.extent.last for each in self.everything)
+
+    @property
+    def epochs(self) -> list[list[Generation]]:
+        """The selected generations by epoch, oldest first."""
+        return [list(group) for _, group in groupby(self.generations, lambda each: each.epoch)]
 
     def times(self, cluster_id: int | None = None) -> list[tuple[float, int]]:
         """Return (Unix seconds, revision at that time) for the newest generation, ascending."""
-        newest = self._of_cluster(cluster_id)[-1]
+        newest = self._current_epoch(cluster_id)[-1]
         return sorted((file.time, file.last) for file in newest.changes if not file.late)
 
     def locate(self, moment: Moment | None, cluster_id: int | None = None) -> Point:
         """Return the state at `moment`, or the latest one. It never includes a later write.
 
-        Raises BackupError if the moment is outside the backup, is ambiguous, or cannot be
-        restored because a file is missing.
+        With `cluster_id`, only that cluster's newest epoch is searched. Otherwise, this raises
+        SeveralEpochs if there are several, unless the moment is only in the oldest: any other may
+        be a cluster that came back empty. Raises BackupError if the moment is outside the backup,
+        or cannot be restored because a file is missing.
         """
-        generations = self._of_cluster(cluster_id)
+        epochs = self.epochs if cluster_id is None else [self._current_epoch(cluster_id)]
+        matching = [found for each in epochs if (found := _including(each, moment))]
+        if not matching:
+            assert moment is not None
+            raise self._outside(moment)
+        if len(epochs) > 1 and matching != [_including(epochs[0], moment)]:
+            raise SeveralEpochs([self._candidate(each, moment) for each in epochs])
+        return self._locate(matching[0], moment)
+
+    def _candidate(self, epoch: list[Generation], moment: Moment | None) -> Point:
+        """Return the state at `moment` if the epoch has it, and otherwise the best that it has."""
+        if found := _including(epoch, moment):
+            with suppress(BackupError):
+                return self._locate(found, moment)
+        return latest_restorable(epoch) or latest_point(epoch)
+
+    def _locate(self, generations: list[Generation], moment: Moment | None) -> Point:
+        """All `generations` include the moment. They are of one epoch, so any of them will do."""
         if moment is None:
-            point = latest_point(generations)
+            points = [latest_point(generations)]
         elif isinstance(moment, int):
-            found = [
-                each for each in generations if each.extent.first <= moment <= each.extent.last
-            ]
-            point = self._choose(f"revision {moment}", [Point(each, moment) for each in found])
+            points = [Point(each, moment) for each in generations]
         else:
-            at = moment.timestamp()
-            found = [each for each in generations if each.extent.start <= at <= each.extent.end]
-            point = self._choose(show_time(at), [_at_time(each, at) for each in found])
-            self._check_nothing_missing_after(point, at)
+            points = [_at_time(each, moment.timestamp()) for each in generations]
+        point = ([each for each in points if each.generation.plan(each.revision)] or points)[-1]
+        if isinstance(moment, datetime):
+            self._check_nothing_missing_after(point, moment.timestamp())
+            point = _without_later_states(point, moment.timestamp())
         if point.generation.plan(point.revision) is None:
             raise self.unrestorable(point, self._cause(point))
         return point
@@ -185,8 +248,9 @@ class Catalog:
         before = before or [
             Point(each, span.last)
             for each in self.generations
-            if each.name < point.generation.name
+            if each.epoch == point.generation.epoch and each.name != point.generation.name
             for span in each.spans()
+            if span.last < point.revision
         ]
         after = [Point(point.generation, s.first) for s in spans if s.first > point.revision]
         message = f"revision {point.revision} cannot be restored: {cause}."
@@ -232,7 +296,7 @@ class Catalog:
             return f"{missing[0]} is missing"
         return f"{generation.name} has no snapshot from before it"
 
-    def _of_cluster(self, cluster_id: int | None) -> list[Generation]:
+    def _current_epoch(self, cluster_id: int | None) -> list[Generation]:
         found = [each for each in self.generations if cluster_id in (None, each.cluster_id)]
         if not found:
             raise BackupError(
@@ -240,33 +304,46 @@ class Catalog:
                 " --endpoints. If this cluster was restored from the backup, `undo` can read it"
                 f" with --generation {self.generations[-1].name}"
             )
-        return found
+        return [each for each in found if each.epoch == found[-1].epoch]
 
-    def _choose(self, what: str, points: list[Point]) -> Point:
-        if not points:
-            covered = "; ".join(
-                f"{show_time(span.start)} to {show_time(span.end)}"
-                f" (revisions {span.first} to {span.last})"
-                for each in self.generations[-3:]
-                for span in each.spans()
-            )
-            raise BackupError(f"{what} is outside the backup, which covers {covered or 'nothing'}")
-        newest = points[-1].generation
-        for other, _ in points[:-1]:
-            # Two processes that watched one cluster at the same time saw the same history.
-            if other.cluster_id != newest.cluster_id or other.extent.end < newest.extent.start:
-                names = " and ".join(each.generation.name for each in points)
-                raise BackupError(f"{what} is ambiguous: it is in {names}. Add --generation")
-        return ([each for each in points if each.generation.plan(each.revision)] or points)[-1]
+    def _outside(self, moment: Moment) -> BackupError:
+        what = f"revision {moment}" if isinstance(moment, int) else show_time(moment.timestamp())
+        covered = "; ".join(
+            f"{show_time(span.start)} to {show_time(span.end)}"
+            f" (revisions {span.first} to {span.last})"
+            for each in self.generations[-3:]
+            for span in each.spans()
+        )
+        return BackupError(f"{what} is outside the backup, which covers {covered or 'nothing'}")
 
 
-def _list_changes(destination: Destination, generation: str) -> list[File]:
-    files = sorted(list_files(destination, generation, CHANGES))
+def _list_changes(destination: Destination, generation: str, since: float) -> list[File]:
+    files = sorted(list_files(destination, generation, CHANGES, since))
     if any(one.last < other.after for one, other in pairwise(files)):
         # A directory listing can miss a file that is added meanwhile, yet include the next one.
         last = max(file.last for file in files)
-        files = sorted(f for f in list_files(destination, generation, CHANGES) if f.last <= last)
+        again = list_files(destination, generation, CHANGES, since)
+        files = sorted(file for file in again if file.last <= last)
     return files
+
+
+def _including(generations: list[Generation], moment: Moment | None) -> list[Generation]:
+    if moment is None:
+        return generations
+    if isinstance(moment, int):
+        return [each for each in generations if each.extent.first <= moment <= each.extent.last]
+    at = moment.timestamp()
+    return [each for each in generations if each.extent.start <= at <= each.extent.end]
+
+
+def _without_later_states(point: Point, at: float) -> Point:
+    """Users and roles change without a revision, so one revision can have several states."""
+    generation, revision = point
+    files = generation.snapshots + generation.changes
+    earlier = generation.without(
+        {f.name for f in files if f.after == f.last and f.time > at and f.last == revision}
+    )
+    return Point(earlier, revision) if earlier.plan(revision) else point
 
 
 def _at_time(generation: Generation, at: float) -> Point:

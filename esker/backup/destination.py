@@ -22,8 +22,10 @@ class Destination(Protocol):
 
     url: str
 
-    def names(self, folder: str = "") -> Iterator[str]:
-        """Yield the files below `folder`, at any depth and in any order."""
+    def names(self, folder: str = "", after: str = "") -> Iterator[str]:
+        """Yield the files below `folder` whose names sort after `after`, at any depth and in any
+        order.
+        """
 
     def folders(self) -> list[str]:
         """Return the top-level folders."""
@@ -67,12 +69,12 @@ class Directory:
         self._root = Path(path)
         self._unfinished = self._root / "unfinished"
 
-    def names(self, folder: str = "") -> Iterator[str]:
+    def names(self, folder: str = "", after: str = "") -> Iterator[str]:
         for entry in self._entries(self._root / folder):
             name = f"{folder}/{entry.name}" if folder else entry.name
             if entry.is_dir():
-                yield from self.names(name)
-            else:
+                yield from self.names(name, after)
+            elif name > after:
                 yield name
 
     def folders(self) -> list[str]:

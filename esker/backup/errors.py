@@ -21,3 +21,7 @@ class BadBackupFile(BackupError):
 
 class UnknownTime(BackupError):
     """A time cannot be translated into a revision. The message says what to do instead."""
+
+
+class StaleAuth(BackupError):
+    """The users and roles of a point are in no snapshot, so restoring it could let someone in."""

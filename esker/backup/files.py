@@ -1,21 +1,22 @@
 """The names and contents of a backup's files.
 
-    GENERATION/snapshots/TIME_REVISION_CHECKSUM.db.zst     a snapshot in etcd's format
-    GENERATION/changes/TIME_AFTER-LAST_CHECKSUM.zst        a `Changes` in MessagePack
+    GENERATION/snapshots/TIME_REVISION_AUTH_CHECKSUM.db.zst     a snapshot in etcd's format
+    GENERATION/changes/TIME_AFTER-LAST_CHECKSUM.zst             a `Changes` in MessagePack
 
-GENERATION is TIME_CLUSTERID_RANDOM. Times are UTC. CHECKSUM is the start of the SHA-256 of the
-compressed file. A change file holds the revisions (AFTER, LAST], all committed before its TIME.
+GENERATION is TIME_CLUSTERID_EPOCH. AUTH is the auth revision, as in `auth7`, or `open7` if
+authentication is disabled. Times are UTC. CHECKSUM is the start of the SHA-256 of the compressed
+file. A change file holds the revisions (AFTER, LAST], all committed before its TIME.
 """
 
 from __future__ import annotations
 
 import hashlib
 import re
-import secrets
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from datetime import UTC, datetime
 from io import BytesIO
+from itertools import islice
 from typing import IO, NamedTuple
 
 import msgspec
@@ -29,11 +30,34 @@ SNAPSHOTS, CHANGES = "snapshots", "changes"
 _CHECKSUM_DIGITS = 16
 
 _TIME = r"\d{8}T\d{6}\.\d{3}Z"
-_GENERATION = re.compile(rf"{_TIME}_([0-9a-f]+)_[0-9a-f]{{4}}")
+_GENERATION = re.compile(rf"{_TIME}_([0-9a-f]+)_[0-9a-f]{{4,}}")
 _NAME = re.compile(
     rf"{_GENERATION.pattern}/(?:{SNAPSHOTS}|{CHANGES})/(?P<time>{_TIME})"
-    rf"_(?:(?P<after>\d+)-)?(?P<last>\d+)(?P<late>_late)?_[0-9a-f]{{{_CHECKSUM_DIGITS}}}(\.db)?\.zst"
+    rf"_(?:(?P<after>\d+)-)?(?P<last>\d+)(?P<late>_late)?(?:_(?P<access>auth|open)(?P<auth>\d+))?"
+    rf"_[0-9a-f]{{{_CHECKSUM_DIGITS}}}(\.db)?\.zst"
 )
+
+
+class Auth(NamedTuple):
+    """Identifies a state of the users and roles. Changes to them are not in a watch.
+
+    Enabling authentication does not raise the auth revision. It is 0 if unknown.
+    """
+
+    revision: int = 0
+    enabled: bool = False
+
+    @classmethod
+    def stored_in(cls, rows: Iterable[tuple[bytes, bytes]]) -> Auth:
+        """Read the rows of etcd's `auth` bucket."""
+        found = dict(rows)
+        return cls(
+            int.from_bytes(found.get(b"authRevision", b"")), found.get(b"authEnabled") == b"\1"
+        )
+
+    def covers(self, other: Auth) -> bool:
+        """Return whether this state includes every restriction that had been made by `other`."""
+        return self.revision >= other.revision and self.enabled >= other.enabled
 
 
 class Change(msgspec.Struct, array_like=True, gc=False):
@@ -50,7 +74,9 @@ class Changes(msgspec.Struct, kw_only=True):
 
     - `after`, `last`: the revisions covered, (after, last]. Equal if the cluster was idle.
     - `changes`: in the order of the watch.
-    - `ttls`: the granted TTL, in seconds, of each lease that appears for the first time.
+    - `ttls`: the granted TTLs, in seconds, of leases that have got a key in this file or an earlier
+      one; 0 if the lease had ended. `more_ttls`: others are still to be looked up.
+    - `auth`: the state after these changes. Unless `auth_confirmed`, it is only the last known one.
     - `compacted`, `term`: the cluster's compaction revision and Raft term.
     - `anchor`: a digest of the changes of revision `last`, if known. It identifies the history.
     - `previous`, `snapshot`: the writer's previous change file and the newest snapshot, so that
@@ -62,6 +88,9 @@ class Changes(msgspec.Struct, kw_only=True):
     last: int
     changes: list[Change] = []
     ttls: dict[int, int] = {}
+    more_ttls: bool = False
+    auth: Auth = Auth()
+    auth_confirmed: bool = True
     compacted: int = 0
     term: int = 0
     anchor: bytes | None = None
@@ -73,7 +102,7 @@ class File(NamedTuple):
     """What a file's name says. A snapshot's `after` equals its `last`.
 
     `time` is in Unix seconds. Unless the file is `late`, `last` was the cluster's revision at that
-    time, or about a second before.
+    time, or about a second before. Only a snapshot has `auth`.
     """
 
     after: int
@@ -81,6 +110,7 @@ class File(NamedTuple):
     time: float
     late: bool
     name: str
+    auth: Auth = Auth()
 
 
 def parse_name(name: str) -> File | None:
@@ -89,12 +119,17 @@ def parse_name(name: str) -> File | None:
     if found is None:
         return None
     time, last = datetime.fromisoformat(found["time"]).timestamp(), int(found["last"])
-    return File(int(found["after"] or last), last, time, bool(found["late"]), name)
+    auth = Auth(int(found["auth"] or 0), found["access"] == "auth")
+    return File(int(found["after"] or last), last, time, bool(found["late"]), name, auth)
 
 
-def list_files(destination: Destination, generation: str, kind: str) -> Iterator[File]:
-    """Yield a generation's SNAPSHOTS or CHANGES, in any order."""
-    return filter(None, map(parse_name, destination.names(f"{generation}/{kind}")))
+def list_files(
+    destination: Destination, generation: str, kind: str, since: float = 0
+) -> Iterator[File]:
+    """Yield a generation's SNAPSHOTS or CHANGES from the time `since` on, in any order."""
+    folder = f"{generation}/{kind}"
+    names = destination.names(folder, f"{folder}/{_stamp(since)}" if since else "")
+    return filter(None, map(parse_name, names))
 
 
 def list_generations(destination: Destination) -> list[str]:
@@ -102,12 +137,23 @@ def list_generations(destination: Destination) -> list[str]:
     return sorted(filter(_GENERATION.fullmatch, destination.folders()))
 
 
-def new_generation(cluster_id: int, now: float) -> str:
-    return f"{_stamp(now)}_{cluster_id:x}_{secrets.token_hex(2)}"
+def new_generation(cluster_id: int, now: float, epoch: int = 0) -> str:
+    return f"{_stamp(now)}_{cluster_id:x}_{epoch:04x}"
 
 
 def cluster_of(generation: str) -> int:
     return int(generation.split("_")[1], 16)
+
+
+class Epoch(NamedTuple):
+    """Numbers count up within a destination. Two clusters that share one can have the same."""
+
+    number: int
+    cluster_id: int
+
+
+def epoch_of(generation: str) -> Epoch:
+    return Epoch(int(generation.split("_")[2], 16), cluster_of(generation))
 
 
 def pack_changes(generation: str, changes: Changes, now: float, *, late: bool) -> tuple[str, bytes]:
@@ -138,16 +184,25 @@ def unpack_changes(file: File, data: bytes) -> Changes:
 
 
 def store_snapshot(
-    destination: Destination, generation: str, source: IO[bytes], revision: int, now: float
+    destination: Destination,
+    generation: str,
+    source: IO[bytes],
+    revision: int,
+    now: float,
+    *,
+    auth: Auth,
 ) -> File:
     """Compress and upload the snapshot in `source`."""
     with tempfile.TemporaryFile() as compressed:
         source.seek(0)
         zstandard.ZstdCompressor().copy_stream(source, compressed)
-        name = f"{generation}/{SNAPSHOTS}/{_stamp(now)}_{revision}_{_checksum(compressed)}.db.zst"
+        state = f"{revision}_{'auth' if auth.enabled else 'open'}{auth.revision}"
+        name = f"{generation}/{SNAPSHOTS}/{_stamp(now)}_{state}_{_checksum(compressed)}.db.zst"
         compressed.seek(0)
         destination.write(name, compressed)
-    return File(revision, revision, now, False, name)
+    stored = parse_name(name)
+    assert stored is not None, name
+    return stored
 
 
 def fetch_snapshot(destination: Destination, file: File, target: IO[bytes] | None) -> None:
@@ -161,6 +216,12 @@ def fetch_snapshot(destination: Destination, file: File, target: IO[bytes] | Non
             except zstandard.ZstdError as error:
                 raise BadBackupFile(file.name, f"cannot be decoded: {error}") from error
             target.flush()
+
+
+def delete_files(destination: Destination, files: Iterable[File]) -> None:
+    names = (file.name for file in files)
+    while batch := list(islice(names, 1000)):
+        destination.delete(batch)
 
 
 def _fetch(destination: Destination, file: File, target: IO[bytes]) -> None:

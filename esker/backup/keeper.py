@@ -1,7 +1,8 @@
-"""Takes the periodic snapshots, and deletes the files that have expired.
+"""Takes the snapshots, checks that the destination still has what it accepted, and deletes the
+files that have expired.
 
 What is due follows from the destination's listing, so neither a restart nor a second process causes
-extra snapshots, and a deleted snapshot is replaced.
+extra snapshots. A snapshot is also due when users or roles have changed, since only it has them.
 """
 
 from __future__ import annotations
@@ -9,37 +10,42 @@ from __future__ import annotations
 import logging
 import tempfile
 import time
-from collections.abc import Iterable, Iterator
-from itertools import islice
 from typing import NoReturn
 
+from esker.backup.catalog import Generation
+from esker.backup.continuity import describe_epochs
 from esker.backup.destination import Destination
 from esker.backup.errors import BackupError
-from esker.backup.files import (
-    CHANGES,
-    SNAPSHOTS,
-    File,
-    list_files,
-    list_generations,
-    store_snapshot,
-)
-from esker.backup.rebuild import snapshot_revisions
+from esker.backup.files import Auth, File, delete_files, epoch_of, list_generations, store_snapshot
+from esker.backup.rebuild import snapshot_auth, snapshot_revisions
 from esker.backup.status import Source, Status
 from esker.bbolt.reader import BboltFile, DamagedFile, FileBytes
-from esker.client import BlockingClient, Error
-from esker.snapshots.download import download_to
+from esker.client import BlockingClient, Error, rpcs
+from esker.snapshots.download import PROBE_SECONDS, choose_endpoint, download_to
 from esker.snapshots.errors import SnapshotError
 
 log = logging.getLogger(__name__)
 
-CHECK_SECONDS = 60.0
+CHECK_SECONDS = 10.0
+"""Each check lists the change files since the last snapshot, which S3 charges for."""
+WATCH_SECONDS = 60.0
+"""How long a downloaded snapshot waits for the watch to confirm it."""
+PAUSE_SECONDS_MAX = 300.0
+"""Failed snapshots, and those for changed users, are spaced out up to this. Each makes a member
+copy its database.
+"""
+REMINDER_SECONDS = 600.0
 POLL_SECONDS = 0.1
 ABANDONED_SECONDS = 6 * 3600
 """An upload that is still unfinished after this long belongs to a process that was killed."""
 
 
 class Keeper:
-    """Runs in its own thread, so that changes are shipped during a snapshot."""
+    """Runs in its own thread, so that changes are shipped during a snapshot.
+
+    - `_base`: the snapshot from which the changes have yet to be found complete.
+    - `_not_before`, `_pause`: when the next unscheduled snapshot may start, and the pause after it.
+    """
 
     def __init__(
         self,
@@ -52,90 +58,150 @@ class Keeper:
     ) -> None:
         self._client, self._destination, self._status = client, destination, status
         self._interval, self._retention = interval, retention
+        self._base: File | None = None
+        self._not_before, self._pause = 0.0, 1.0
+        self._next_reminder = 0.0
 
     def run(self) -> NoReturn:
-        checked, next_check, backoff = "", 0.0, 1.0
+        checked: tuple[str, Auth] | None = None
+        next_check = 0.0
         while True:
             time.sleep(POLL_SECONDS)
             source = self._status.source
-            if source is None or (source.generation == checked and time.monotonic() < next_check):
+            if source is None or source.generation == self._status.damaged:
                 continue
-            checked = source.generation
+            if (source.generation, source.auth) == checked and time.monotonic() < next_check:
+                continue
+            if checked is None or checked[0] != source.generation:
+                self._base, self._not_before, self._pause = None, 0.0, 1.0
+            checked, wait = (source.generation, source.auth), CHECK_SECONDS
             try:
-                wait, backoff = self._snapshot_if_due(source), 1.0
-                self._status.recovered("snapshot")
+                self._count_epochs(source)
+                if generation := self._list_if_complete(source):
+                    wait = min(wait, self._snapshot_if_due(source, generation))
             except (Error, BackupError, SnapshotError, DamagedFile, OSError) as error:
                 self._status.failed("snapshot", str(error))
-                # Each attempt makes a member copy its database.
-                wait, backoff = backoff, min(2 * backoff, 5 * CHECK_SECONDS)
+                wait = min(wait, self._postpone())
             next_check = time.monotonic() + wait
 
-    def _snapshot_if_due(self, source: Source) -> float:
-        """Return the seconds until the next check."""
-        snapshots = list_files(self._destination, source.generation, SNAPSHOTS)
+    def _count_epochs(self, source: Source) -> None:
+        names = list_generations(self._destination)
+        count = len({epoch_of(name) for name in (*names, source.generation)})
+        is_due = count > self._status.epochs or time.monotonic() >= self._next_reminder
+        self._status.epochs = count
+        if count > 1 and is_due:
+            self._next_reminder = time.monotonic() + REMINDER_SECONDS
+            log.error("%s", describe_epochs(self._destination.url, names, source.generation))
+
+    def _list_if_complete(self, source: Source) -> Generation | None:
+        """Return the generation's recent files, or record that some have been lost.
+
+        That happens if the destination was unmounted for a while: the files that went to the mount
+        point are hidden afterwards.
+        """
+        stored, base = source.stored, self._base
+        # After a step of the clock, recent files have old times, so only a full listing is proof.
+        for since in (base.time, 0) if base else (0,):
+            generation = Generation.read(self._destination, source.generation, since)
+            if _is_complete(generation, base, stored):
+                self._base = max(generation.snapshots, default=None)
+                return generation
+        self._status.lost_files(source.generation, max(generation.spans(), default=None))
+        return None
+
+    def _snapshot_if_due(self, source: Source, generation: Generation) -> float:
+        """Return the seconds until one may be due."""
         # A snapshot from the future, after a change of the clock, must not postpone the next one.
-        past = (file for file in snapshots if file.time <= time.time())
+        past = (file for file in generation.snapshots if file.time <= time.time())
         newest = self._status.snapshot = max(past, default=None)
-        if newest and (age := time.time() - newest.time) < self._interval:
-            return min(self._interval - age, CHECK_SECONDS)
+        left = newest.time + self._interval - time.time() if newest else 0
+        if newest and left > 0 and newest.auth.covers(source.auth):
+            return left
+        if (paused := self._not_before - time.monotonic()) > 0:
+            return paused
         try:
             # Delete first, in case the destination is full.
-            delete_expired(self._destination, time.time() - self._retention)
+            delete_expired(self._destination, source.generation, time.time() - self._retention)
             self._status.recovered("retention")
         except BackupError as error:
             self._status.failed("retention", str(error))
         self._status.snapshot = self._take_snapshot(source)
+        self._status.recovered("snapshot")
+        self._base = self._base or self._status.snapshot
         log.info("saved %s", self._status.snapshot.name)
-        return min(self._interval, CHECK_SECONDS)
+        if left > 0:
+            return self._postpone()
+        self._pause = 1.0
+        return self._interval
+
+    def _postpone(self) -> float:
+        pause, self._pause = self._pause, min(2 * self._pause, PAUSE_SECONDS_MAX)
+        self._not_before = time.monotonic() + pause
+        return pause
 
     def _take_snapshot(self, source: Source) -> File:
         with tempfile.TemporaryFile() as file:
             now = time.time()
-            download_to(self._client.at(source.endpoint), file)
+            download_to(self._client.at(self._choose_member(source)), file)
             # If the watch has outlived the download, the cluster was not restored in between.
-            rounds, deadline = self._status.rounds, time.monotonic() + CHECK_SECONDS
+            rounds, deadline = self._status.rounds, time.monotonic() + WATCH_SECONDS
             while self._status.rounds == rounds and time.monotonic() < deadline:
                 time.sleep(POLL_SECONDS)
             if self._status.rounds == rounds or self._status.source is not source:
                 raise BackupError(f"the watch on {source.endpoint} was interrupted meanwhile")
-            _, revision = snapshot_revisions(BboltFile(FileBytes(file)))
-            return store_snapshot(self._destination, source.generation, file, revision, now)
+            snapshot = BboltFile(FileBytes(file))
+            revision, auth = snapshot_revisions(snapshot)[1], snapshot_auth(snapshot)
+            return store_snapshot(
+                self._destination, source.generation, file, revision, now, auth=auth
+            )
+
+    def _choose_member(self, source: Source) -> str:
+        """Prefer a follower, if it has the same leader as the member that is being watched."""
+        client = self._client.with_options(timeout=self._client.settings.timeout or PROBE_SECONDS)
+        endpoint = choose_endpoint(client)
+        chosen, watched = (
+            client.at(each).call(rpcs.STATUS) for each in (endpoint, source.endpoint)
+        )
+        is_same_cluster = chosen.header.cluster_id == watched.header.cluster_id
+        return endpoint if is_same_cluster and chosen.leader == watched.leader else source.endpoint
 
 
-def delete_expired(destination: Destination, cutoff: float) -> None:
-    """Delete the files that no restore to a time after `cutoff` (Unix seconds) needs.
+def _is_complete(generation: Generation, base: File | None, revision: int) -> bool:
+    """Return whether the changes lead to `revision` from `base` or the newest snapshot."""
+    if base is None:
+        return (
+            not generation.snapshots or generation.reach(generation.snapshots[-1].last) >= revision
+        )
+    # Another process may have deleted `base` as expired, but only in favor of a later one.
+    start = next((file for file in generation.snapshots if file >= base), None)
+    return start is not None and generation.reach(start.last) >= revision
+
+
+def delete_expired(destination: Destination, current: str, cutoff: float) -> None:
+    """In the epoch of the generation `current`, delete the files that no restore to a time after
+    `cutoff` (Unix seconds) needs.
 
     Only a snapshot from before the cutoff makes files expire. A backup that restarts after a long
-    outage therefore keeps its old generation for a whole retention period.
+    outage therefore keeps its old generation for a whole retention period. A file must be older by
+    revision as well as by time, so a wrong clock cannot cost the latest point.
     """
-    snapshots = {
-        name: list(list_files(destination, name, SNAPSHOTS))
-        for name in list_generations(destination)
-    }
+    names = [name for name in list_generations(destination) if epoch_of(name) == epoch_of(current)]
+    generations = [Generation.read(destination, name) for name in names]
     bases = {
-        name: max(old)
-        for name, files in snapshots.items()
-        if (old := [file for file in files if file.time <= cutoff])
+        each.name: max(old)
+        for each in generations
+        if (old := [file for file in each.snapshots if file.time <= cutoff])
     }
-    horizon = max((base.time for base in bases.values()), default=0.0)
-    for name, files in snapshots.items():
-        times = (file.time for file in list_files(destination, name, CHANGES))
-        if all(file.time < horizon for file in files) and all(at < horizon for at in times):
-            _delete(destination, files)
-            _delete(destination, list_files(destination, name, CHANGES))
-        elif base := bases.get(name):
-            _delete(destination, (file for file in files if file < base))
-            _delete(destination, _superseded(destination, name, base))
+    for generation in generations:
+        files = generation.snapshots + generation.changes
+        is_superseded = any(all(_precedes(file, base) for file in files) for base in bases.values())
+        if is_superseded and generation.name != current:
+            delete_files(destination, files)
+        elif base := bases.get(generation.name):
+            delete_files(destination, (file for file in generation.snapshots if file < base))
+            delete_files(destination, (f for f in generation.changes if _precedes(f, base)))
     destination.delete_abandoned(time.time() - ABANDONED_SECONDS)
 
 
-def _superseded(destination: Destination, generation: str, base: File) -> Iterator[File]:
-    for file in list_files(destination, generation, CHANGES):
-        if file.last <= base.last and file.time < base.time:
-            yield file
-
-
-def _delete(destination: Destination, files: Iterable[File]) -> None:
-    names = (file.name for file in files)
-    while batch := list(islice(names, 1000)):
-        destination.delete(batch)
+def _precedes(file: File, base: File) -> bool:
+    return file.last <= base.last and file.time < base.time

@@ -8,24 +8,35 @@ from __future__ import annotations
 
 import os
 import tempfile
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from itertools import chain
 from typing import IO, BinaryIO, NamedTuple, TypeVar
 
-from esker.backup.catalog import Catalog, Point
+import msgspec
+
+from esker.backup.catalog import Catalog, Generation, Point
 from esker.backup.destination import Destination
-from esker.backup.errors import BackupError, BadBackupFile
-from esker.backup.files import Change, File, fetch_changes, fetch_snapshot, unpack_changes
+from esker.backup.errors import BackupError, BadBackupFile, StaleAuth
+from esker.backup.files import (
+    Auth,
+    Change,
+    Changes,
+    File,
+    fetch_changes,
+    fetch_snapshot,
+    unpack_changes,
+)
+from esker.backup.moments import show_time
 from esker.bbolt.layout import Row
 from esker.bbolt.reader import BboltFile, DamagedFile, FileBytes
 from esker.bbolt.writer import BboltWriter
 from esker.mvcc.revision import decode_row_key, is_tombstone, row_key, tombstone_key
 from esker.node.codec.descriptors import protobuf_class
 from esker.node.storage.etcd_files.convert import append_digest
-from esker.node.storage.etcd_files.rows import EtcdKeyValue, EtcdLease
+from esker.node.storage.etcd_files.rows import EtcdKeyValue, EtcdLease, EtcdMember, with_revision
 from esker.node.storage.restore import is_kubernetes_key
 from esker.reporter import SILENT, Reporter
 from esker.snapshots.files import atomic_write
@@ -33,6 +44,10 @@ from esker.snapshots.files import atomic_write
 Result = TypeVar("Result")
 
 KUBERNETES_BUMP = 1_000_000_000
+UNKNOWN_TTL_SECONDS = 30 * 24 * 3600
+"""A lease that lasts too long can be revoked, but keys that expire too soon are gone."""
+_LOOK_AHEAD_FILES = 1000
+_AUTH_BUCKETS = (b"auth", b"authRoles", b"authUsers")
 _DOWNLOADS = 16
 """Change files that are fetched at once. An hour has 3,600, and S3 takes about 50 ms for each."""
 _COMPACTION_MARKS = (b"finishedCompactRev", b"scheduledCompactRev")
@@ -46,6 +61,11 @@ def snapshot_revisions(snapshot: BboltFile) -> tuple[int, int]:
     marks = [decode_row_key(meta[name]).main for name in _COMPACTION_MARKS if name in meta]
     last = snapshot.last_key(b"key")
     return max(marks, default=0), max(*marks, 1, decode_row_key(last).main if last else 1)
+
+
+def snapshot_auth(snapshot: BboltFile) -> Auth:
+    """Raises DamagedFile."""
+    return Auth.stored_in(_rows(snapshot, b"auth"))
 
 
 def _rows(snapshot: BboltFile, bucket: bytes) -> Iterator[Row]:
@@ -71,31 +91,69 @@ class Tail:
 
     - `compacted`: how far the cluster had compacted its history by then.
     - `leases`: the TTL of each lease that a changed key is still attached to; 0 if unknown.
+    - `auth`: the state of the users and roles at that point.
     """
 
     def __init__(self, spool: IO[bytes], after: int, revision: int) -> None:
         self.after, self.revision, self.compacted = after, revision, 0
         self.leases: dict[int, int] = {}
+        self.auth = Auth()
+        self._is_auth_confirmed = True
         self._spool = spool
         self._stored: list[tuple[File, int]] = []
 
-    def load(self, destination: Destination, files: Sequence[File], reporter: Reporter) -> None:
-        """Download a `Generation.chain`. Raises BadBackupFile."""
+    def load(self, destination: Destination, generation: Generation, reporter: Reporter) -> None:
+        """Download the files, which must lead to `revision`. Raises BadBackupFile."""
+        # Files without changes have the TTLs that were looked up late, and changes of `auth`.
+        chain = generation.chain(self.after, self.revision)
+        empty = [f for f in generation.changes if self.after <= f.after == f.last <= self.revision]
+        files = sorted(chain + empty, key=lambda file: (file.last, file.time))
         ttls: dict[int, int] = {}
         attached: dict[bytes, int] = {}
         for file, data in fetch_all(destination, files, fetch_changes, reporter):
             contents = unpack_changes(file, data)
             self.compacted = max(self.compacted, min(contents.compacted, self.revision))
-            ttls |= contents.ttls
-            for change in self._new(
-                contents.changes, self._stored[-1][0].last if self._stored else 0
-            ):
+            self._note_auth(contents)
+            ttls |= {lease: ttl or ttls.get(lease, 0) for lease, ttl in contents.ttls.items()}
+            if not contents.changes:
+                continue
+            reached = self._stored[-1][0].last if self._stored else 0
+            for change in self._new(contents.changes, reached):
                 if change.lease:
                     attached[change.key] = change.lease
                 else:
                     attached.pop(change.key, None)
             self._stored.append((file, self._spool.write(data)))
+        has_more = bool(files) and contents.more_ttls
+        unknown = set(attached.values()) - ttls.keys() if has_more else set()
+        later = [
+            file
+            for file in generation.changes
+            if file.after >= self.revision and file.last > self.revision
+        ]
+        ttls |= self._look_ahead(destination, later[:_LOOK_AHEAD_FILES], unknown)
         self.leases = {lease: ttls.get(lease, 0) for lease in attached.values()}
+
+    def _look_ahead(
+        self, destination: Destination, files: Sequence[File], unknown: set[int]
+    ) -> dict[int, int]:
+        """Confirm `auth` from later files, and return the TTLs that they have for `unknown`."""
+        found: dict[int, int] = {}
+        for file in files:
+            if len(found) == len(unknown) and self._is_auth_confirmed:
+                break
+            with suppress(BadBackupFile):  # The point does not depend on this file.
+                contents = unpack_changes(file, fetch_changes(destination, file))
+                found = {k: ttl for k, ttl in contents.ttls.items() if k in unknown} | found
+                if not self._is_auth_confirmed:
+                    self._note_auth(contents)
+        return found
+
+    def _note_auth(self, contents: Changes) -> None:
+        # If authentication was disabled after `revision`, the secrets may have been deleted first.
+        if contents.auth.enabled or contents.last <= self.revision:
+            self.auth = contents.auth
+        self._is_auth_confirmed = contents.auth_confirmed
 
     def rows(self) -> Iterator[tuple[bytes, bytes, bytes]]:
         """Yield (row key, key, message) as in etcd's `key` bucket."""
@@ -115,22 +173,29 @@ class Tail:
         after = max(reached, self.after)
         return [change for change in changes if after < change.revision <= self.revision]
 
-    def lease_rows(self, existing: dict[bytes, bytes], default_ttl: int) -> tuple[list[Row], int]:
-        """Add `leases` to etcd's `lease` bucket. Also return how many got `default_ttl`."""
-        rows, guessed = dict(existing), 0
+    def lease_rows(
+        self, existing: dict[bytes, bytes], default_ttl: int
+    ) -> tuple[list[Row], list[int]]:
+        """Add `leases` to etcd's `lease` bucket. Also return those that got `default_ttl`."""
+        rows, guessed = dict(existing), []
         for lease, ttl in self.leases.items():
             key = lease.to_bytes(8, "big", signed=True)
             if ttl or key not in rows:
                 rows[key] = _Lease(ID=lease, TTL=ttl or default_ttl).SerializeToString()
-                guessed += not ttl
+                if not ttl:
+                    guessed.append(lease)
         return sorted(rows.items()), guessed
 
 
 class History:
-    """A cluster's database at `tail.revision`: a snapshot and the changes since."""
+    """A cluster's database at `tail.revision`: a snapshot and the changes since.
+
+    `auth` is the snapshot's state, which may be older than `tail.auth`.
+    """
 
     def __init__(self, base: File, snapshot: BboltFile, tail: Tail) -> None:
         self.base, self.tail = base, tail
+        self.auth = snapshot_auth(snapshot)
         self._snapshot = snapshot
         self.compacted = max(tail.compacted, snapshot_revisions(snapshot)[0])
 
@@ -141,6 +206,19 @@ class History:
             if key := _KeyValue.FromString(message).key:
                 yield position, key, message
         yield from self.tail.rows()
+
+    def keys(self) -> list[bytes]:
+        """Return the keys that exist at the end, sorted."""
+        return sorted(self._live_rows(self.tail.revision))
+
+    def members(self) -> list[EtcdMember]:
+        """Return the members at the time of the snapshot that had started by then."""
+        try:
+            rows = _rows(self._snapshot, b"members")
+            found = [msgspec.json.decode(row, type=EtcdMember) for _, row in rows]
+        except msgspec.DecodeError as error:
+            raise DamagedFile(f"a member cannot be decoded: {error}") from error
+        return sorted((each for each in found if each.name), key=lambda each: each.name)
 
     def _live_rows(self, revision: int) -> dict[bytes, bytes]:
         """Return the row key of every key that exists at `revision`."""
@@ -155,27 +233,30 @@ class History:
                 live[key] = position
         return live
 
-    def write(self, file: BinaryIO, compacted: int, leases: list[Row], reporter: Reporter) -> None:
-        """Write an etcd database that is compacted at `compacted`, and has no alarms.
+    def write(
+        self, file: BinaryIO, compacted: int, buckets: dict[bytes, list[Row]], reporter: Reporter
+    ) -> None:
+        """Write an etcd database that is compacted at `compacted`, and has no alarms. `buckets`
+        replace the snapshot's.
 
         A `compacted` beyond the last change becomes the database's current revision.
         """
         meta = dict(_rows(self._snapshot, b"meta"))
         if compacted:
             meta |= dict.fromkeys(_COMPACTION_MARKS, row_key(compacted, 0))
-        replaced = {
-            b"key": self._uncompacted(compacted, reporter),
-            b"lease": leases,
+        replaced: dict[bytes, Iterable[Row]] = {
+            **buckets,
+            b"key": with_revision(self._uncompacted(compacted, reporter), compacted),
             b"meta": sorted(meta.items()),
             b"alarm": [],
         }
         writer = BboltWriter(file)
-        for bucket in self._snapshot.buckets:
+        for bucket in sorted({*self._snapshot.buckets, *buckets}):
             writer.add_bucket(bucket, replaced.get(bucket, _rows(self._snapshot, bucket)))
         writer.finish()
 
-    def lease_rows(self, default_ttl: int) -> tuple[list[Row], int]:
-        """Return the snapshot's leases and the newer ones, and how many got `default_ttl`."""
+    def lease_rows(self, default_ttl: int) -> tuple[list[Row], list[int]]:
+        """Return the snapshot's leases and the newer ones, and those that got `default_ttl`."""
         return self.tail.lease_rows(dict(_rows(self._snapshot, b"lease")), default_ttl)
 
     def _uncompacted(self, compacted: int, reporter: Reporter) -> Iterator[Row]:
@@ -203,7 +284,7 @@ def open_history(catalog: Catalog, point: Point, reporter: Reporter = SILENT) ->
             tail = Tail(spool, plan[0].last, point.revision)
             try:
                 fetch_snapshot(catalog.destination, plan[0], copy)
-                tail.load(catalog.destination, plan[1], reporter)
+                tail.load(catalog.destination, generation, reporter)
             except BadBackupFile as error:
                 bad[error.name] = str(error)
                 continue
@@ -221,11 +302,19 @@ def open_history(catalog: Catalog, point: Point, reporter: Reporter = SILENT) ->
 
 
 class Restored(NamedTuple):
-    """`revision` includes any bump. `snapshot_time` is that of the users and roles."""
+    """What `write_snapshot` has written.
+
+    - `revision`: includes any bump.
+    - `snapshot_time`, `auth`: those of the users and roles. The point itself had `wanted_auth`.
+    - `guessed`: the leases whose TTLs are unknown.
+    """
 
     revision: int
     snapshot_time: float
-    guessed_ttls: int
+    auth: Auth
+    wanted_auth: Auth
+    guessed: list[int]
+    members: list[EtcdMember]
 
 
 def write_snapshot(
@@ -234,25 +323,64 @@ def write_snapshot(
     path: str,
     *,
     bump: int | None,
-    lease_ttl: int = 60,
+    lease_ttl: int = UNKNOWN_TTL_SECONDS,
+    old_auth: bool = False,
     reporter: Reporter = SILENT,
 ) -> Restored:
     """Durably write `point` as a snapshot in etcd's format, with the history that the cluster had.
 
     With `bump`, the revision becomes that much higher than any in the backup, and all history is
-    compacted. None bumps only Kubernetes data. On BackupError or OSError, `path` is not created.
+    compacted. None bumps only Kubernetes data. If users or roles have changed since the snapshot,
+    they come from a later one. If there is none, this raises StaleAuth unless `old_auth`. On
+    BackupError or OSError, `path` is not created.
     """
     with open_history(catalog, point, reporter) as history, atomic_write(path) as part:
+        wanted, source = history.tail.auth, history.base._replace(auth=history.auth)
+        leases, guessed = history.lease_rows(lease_ttl)
+        buckets = {b"lease": leases}
+        if not source.auth.covers(wanted):
+            if later := _later_auth(catalog, point, history):
+                source, users = later
+                buckets |= users
+            elif wanted.enabled and not old_auth:
+                raise stale_auth(history.auth, f"the snapshot from {show_time(source.time)}")
         if bump is None:
             kubernetes = any(is_kubernetes_key(key) for _, key, _ in history.rows())
             bump = KUBERNETES_BUMP if kubernetes else 0
-        revision = catalog.highest + bump if bump else point.revision
-        leases, guessed = history.lease_rows(lease_ttl)
+        revision, members = catalog.highest + bump if bump else point.revision, history.members()
         with open(part, "wb") as file:
             os.fchmod(file.fileno(), 0o600)
-            history.write(file, revision if bump else history.compacted, leases, reporter)
+            history.write(file, revision if bump else history.compacted, buckets, reporter)
         append_digest(part)
-    return Restored(revision, history.base.time, guessed)
+    return Restored(revision, source.time, source.auth, wanted, guessed, members)
+
+
+def _later_auth(
+    catalog: Catalog, point: Point, history: History
+) -> tuple[File, dict[bytes, list[Row]]] | None:
+    """Return the first intact snapshot that has the point's users and roles, with its buckets."""
+    epoch = [each for each in catalog.everything if each.epoch == point.generation.epoch]
+    for file in sorted(file for each in epoch for file in each.snapshots):
+        if file > history.base and file.auth.covers(history.tail.auth):
+            with tempfile.TemporaryFile() as copy, suppress(BadBackupFile):
+                fetch_snapshot(catalog.destination, file, copy)
+                snapshot = BboltFile(FileBytes(copy))
+                return file, {bucket: list(_rows(snapshot, bucket)) for bucket in _AUTH_BUCKETS}
+    return None
+
+
+def stale_auth(have: Auth, source: str) -> StaleAuth:
+    """Return the error for users and roles from `source` that have been changed since."""
+    if have.enabled:
+        problem = (
+            f"users or roles were changed after {source}, so access that was revoked would work"
+        )
+    else:
+        problem = f"authentication was enabled after {source}, so anyone could read the data"
+    return StaleAuth(
+        f"{problem}. To go ahead, add --old-auth, and keep clients away until you have"
+        " repeated those changes"
+    )
 
 
 def keys_at(

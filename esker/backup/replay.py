@@ -6,7 +6,8 @@ import tempfile
 
 from esker.backup.catalog import Catalog, Point
 from esker.backup.errors import BackupError, BadBackupFile
-from esker.backup.rebuild import Tail
+from esker.backup.files import Auth
+from esker.backup.rebuild import Tail, stale_auth
 from esker.mvcc.revision import decode_row_key
 from esker.reporter import Reporter
 from esker.snapshots.restored_member import RestoredMember
@@ -19,9 +20,10 @@ def replay_tail(
     wal_dir: str,
     *,
     lease_ttl: int,
+    old_auth: bool,
     reporter: Reporter,
-) -> tuple[int, int]:
-    """Advance the member to `point`. Return its old revision, and how many TTLs were guessed.
+) -> tuple[int, list[int]]:
+    """Advance the member to `point`. Return its old revision, and the leases with guessed TTLs.
 
     Raises BackupError or RestoreError, before anything has changed, if the two do not fit.
     """
@@ -35,13 +37,12 @@ def replay_tail(
         )
     # Start a revision early where possible, to check that this is the member's history.
     after = max(revision - 1, min((file.after for file in generation.changes), default=revision))
-    files = generation.chain(after, point.revision)
-    if (reached := files[-1].last if files else after) < point.revision:
+    if (reached := generation.reach(after)) < point.revision:
         raise BackupError(f"{catalog.describe_gap(generation, reached)}. Restore {data_dir} again")
     with tempfile.TemporaryFile() as spool:
         tail = Tail(spool, after, point.revision)
         try:
-            tail.load(catalog.destination, files, reporter)
+            tail.load(catalog.destination, generation, reporter)
         except BadBackupFile as error:
             damaged = Point(generation.without([error.name]), point.revision)
             raise catalog.unrestorable(damaged, str(error)) from error
@@ -50,6 +51,9 @@ def replay_tail(
                 break
             if member.contradicts(position, message):
                 raise BackupError(f"{data_dir} was not restored from {generation.name}")
+        auth = Auth.stored_in(member.auth)
+        if tail.auth.enabled and not auth.covers(tail.auth) and not old_auth:
+            raise stale_auth(auth, f"the point from which {data_dir} was restored")
         tail.after = revision
         leases, guessed = tail.lease_rows(member.leases, lease_ttl)
         if revision < point.revision:

@@ -51,9 +51,10 @@ class Bucket:
         with self._errors("use"):
             self._s3 = _new_client()
 
-    def names(self, folder: str = "") -> Iterator[str]:
+    def names(self, folder: str = "", after: str = "") -> Iterator[str]:
         prefix = f"{self._prefix}{folder}/" if folder else self._prefix
-        for found in self._list("list_objects_v2", "Contents", Prefix=prefix):
+        start = {"StartAfter": self._prefix + after} if after else {}
+        for found in self._list("list_objects_v2", "Contents", Prefix=prefix, **start):
             yield found["Key"].removeprefix(self._prefix)
 
     def folders(self) -> list[str]:

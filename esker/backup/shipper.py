@@ -4,7 +4,10 @@ Each round starts with a linearizable read, which tells the cluster's current re
 whether the watch is up to date, and exposes a member that has been cut off from the others.
 
 A new watch starts at the last revision that the backup already has, and must return the same
-changes for it. If not, or if that revision is compacted, a new generation begins.
+changes for it. If not, a new epoch begins. If that revision is compacted, or files have been lost,
+a new generation begins, and `continuity.py` decides its epoch.
+
+A watch shows neither the TTLs of leases nor users and roles, so each round also asks for those.
 """
 
 from __future__ import annotations
@@ -12,32 +15,35 @@ from __future__ import annotations
 import hashlib
 import logging
 import time
-from collections import deque
+from collections import OrderedDict, deque
 from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from io import BytesIO
-from itertools import cycle, groupby
+from itertools import cycle, groupby, islice
 from typing import NoReturn
 
 import msgspec
 
+from esker.backup.auth import AuthReader
+from esker.backup.catalog import Catalog, Generation, read_generations
+from esker.backup.continuity import find_discontinuity
 from esker.backup.destination import Destination
 from esker.backup.errors import BadBackupFile, DestinationError
 from esker.backup.files import (
-    CHANGES,
-    SNAPSHOTS,
+    Auth,
     Change,
     Changes,
     cluster_of,
+    epoch_of,
     fetch_changes,
-    list_files,
-    list_generations,
     new_generation,
     pack_changes,
     unpack_changes,
 )
 from esker.backup.status import Source, Status
 from esker.client import (
+    AuthenticationFailed,
     BlockingCall,
     BlockingClient,
     Compacted,
@@ -45,6 +51,8 @@ from esker.client import (
     Event,
     EventType,
     KeyValue,
+    LoginRequired,
+    PermissionDenied,
     Unavailable,
     op,
     rpcs,
@@ -73,28 +81,49 @@ BACKLOG_BYTES = 64 << 20
 """Compressed files kept while the destination fails. Beyond that, the watch is left waiting."""
 LOOKUP_SECONDS = 0.25
 """The time per round for asking the TTLs of new leases."""
-KNOWN_LEASES_MAX = 100_000
+PARALLEL_LOOKUPS = 32
+LEASED_KEYS_MAX = 100_000
+"""How many keys' leases are cached, so that rewriting such a key needs no lookup."""
 
 _Stream = BlockingCall[WatchRequest, WatchResponse]
 _encode_pair = writer(KeyValue)
 
 
 class HistoryBroken(Exception):
-    """The cluster cannot be shown to continue the generation. The message says why."""
+    """The generation cannot be continued. The message says why."""
+
+
+class WentBackwards(HistoryBroken):
+    """The cluster contradicts the generation."""
 
 
 @dataclass
 class _Chain:
-    """The end of a generation. `pending` is the next file, and is updated as changes arrive."""
+    """The end of a generation. `pending` is the next file, and is updated as changes arrive.
+
+    - `lease_of`: the leases that have been queued, by key. An ID may be granted again with another
+      TTL, but the keys are deleted in between.
+    - `lookups`: the queue of leases whose TTLs are to be looked up, as an ordered set.
+    - `queued`: how many of the pending changes have been searched for leases.
+    - `lost_lookups`: an earlier process stopped before its queue was empty.
+    """
 
     generation: str
     pending: Changes
     sealed_at: float = 0.0
-    known_leases: set[int] = field(default_factory=set)
+    sealed_auth: Auth | None = None
+    lease_of: dict[bytes, int] = field(default_factory=dict)
+    lookups: OrderedDict[int, None] = field(default_factory=OrderedDict)
+    queued: int = 0
+    lost_lookups: bool = False
 
 
 class Shipper:
-    """Not thread-safe. Other threads read `status`."""
+    """Not thread-safe. Other threads read `status`.
+
+    - `_broken`: the generations that this process could not continue.
+    - `_epoch_min`: the cluster is known not to continue any epoch with a lower number.
+    """
 
     def __init__(self, client: BlockingClient, destination: Destination, status: Status) -> None:
         self._client, self._destination, self._status = client, destination, status
@@ -102,6 +131,9 @@ class Shipper:
         self._backlog: deque[tuple[str, bytes]] = deque()
         self._next_upload = 0.0
         self._compacted = 0
+        self._broken: set[str] = set()
+        self._epoch_min = 0
+        self._auth = AuthReader(client)
 
     def run(self) -> NoReturn:
         """Run until interrupted. Raises Error if the cluster rejects the first attempt.
@@ -114,9 +146,7 @@ class Shipper:
             try:
                 self._follow(self._client.at(endpoint), endpoint)
             except HistoryBroken as error:
-                log.warning("starting a new generation: %s", error)
-                self._status.generations += 1
-                self._chain = None
+                self._end_generation(error)
             except Error as error:
                 if not isinstance(error, Unavailable) and not self._status.started:
                     raise
@@ -133,16 +163,20 @@ class Shipper:
 
     def _follow(self, member: BlockingClient, endpoint: str) -> NoReturn:
         self._compacted = 0
+        chain = self._chain = self._chain or self._find_chain(member)
+        self._status.started = True
+        # After the listing, in which a second process may already have a later revision.
         header = self._probe(member)
-        if not self._status.started:
-            self._chain = self._resume(header.cluster_id)
-            self._status.started = True
-        chain = self._chain = self._chain or _new_chain(header)
         _check_header(chain, header)
         create = WatchCreateRequest(*op.key_range("", prefix=True), chain.pending.last)
         try:
             with member.open(rpcs.WATCH, WatchRequest(create)) as stream:
-                log.info("watching %s from revision %d", endpoint, chain.pending.last)
+                log.info(
+                    "watching %s from revision %d, for %s",
+                    endpoint,
+                    chain.pending.last,
+                    chain.generation,
+                )
                 watch, source = _Watch(stream, chain.pending), Source(chain.generation, endpoint)
                 self._ship(member, chain, watch, source, header)
         except Compacted as error:
@@ -164,8 +198,10 @@ class Shipper:
         while True:
             probed_at = time.time()
             try:
+                chain.pending.auth_confirmed = False
                 watch.receive(deadline, header.revision)
-                self._look_up_leases(member, chain)
+                source.auth = self._read_auth(member, chain.pending)
+                _look_up_leases(member, chain)
             finally:
                 current = self._seal(chain, header.revision, probed_at)
             deadline = time.monotonic() + ROUND_SECONDS
@@ -177,32 +213,70 @@ class Shipper:
                 self._upload()
             header = self._probe(member)
             _check_header(chain, header)
+            if self._status.damaged == chain.generation:
+                raise HistoryBroken(f"{self._destination.url} has lost files of {chain.generation}")
 
-    def _resume(self, cluster_id: int) -> _Chain | None:
-        """Return the end of this cluster's newest generation, if the destination has one."""
-        ends = [
-            (file.time, name, file)
-            for name in list_generations(self._destination)
-            if cluster_of(name) == cluster_id
-            and (file := max(list_files(self._destination, name, CHANGES), default=None))
+    def _end_generation(self, error: HistoryBroken) -> None:
+        assert self._chain is not None
+        log.warning("starting a new generation: %s", error)
+        name, self._chain = self._chain.generation, None
+        self._status.generations += 1
+        self._broken.add(name)
+        self._epoch_min = epoch_of(name).number + (1 if isinstance(error, WentBackwards) else 0)
+
+    def _find_chain(self, member: BlockingClient) -> _Chain:
+        """Return the end of this cluster's newest generation, or else a new generation."""
+        cluster_id, everything = self._probe(member).cluster_id, read_generations(self._destination)
+        own = [
+            g
+            for g in everything
+            if g.cluster_id == cluster_id and g.epoch.number >= self._epoch_min
         ]
-        if not ends:
+        own = [each for each in own if each.epoch == own[-1].epoch]
+        epoch = max([self._epoch_min, *(each.epoch.number + 1 for each in everything)])
+        if own:
+            if not self._status.started:
+                # Otherwise a process that dies before every snapshot would report a fresh backup.
+                ends = [span.end for each in own for span in each.spans()]
+                self._status.backed_up_at = min(time.time(), max(ends, default=own[0].extent.start))
+            chain = None if own[-1].name in self._broken else self._resume(own[-1])
+            # Without an anchor, the watch would have nothing to compare.
+            if chain and chain.pending.anchor:
+                return chain
+            if self._probe(member).revision < own[-1].extent.last:
+                reason = "its revision is lower"
+            else:
+                reason = find_discontinuity(Catalog(self._destination, own, everything), member)
+            if reason:
+                log.warning("the cluster does not continue %s: %s", own[-1].name, reason)
+            elif chain:
+                return chain
+            else:
+                epoch = own[-1].epoch.number
+        generation = new_generation(cluster_id, time.time(), epoch)
+        revision = self._probe(member).revision
+        log.info("started generation %s", generation)
+        return _Chain(generation, Changes(after=revision, last=revision))
+
+    def _resume(self, generation: Generation) -> _Chain | None:
+        """Return the end of the generation, unless its last file is unusable."""
+        file = max(generation.changes, key=lambda each: (each.last, each.time), default=None)
+        if file is None:
             return None
-        _, generation, file = max(ends)
         try:
             last = unpack_changes(file, fetch_changes(self._destination, file))
         except BadBackupFile as error:
             log.warning("starting a new generation: %s", error)
             return None
-        log.info("continuing generation %s", generation)
-        # Otherwise a process that dies before every snapshot would always report a fresh backup.
-        restorable = any(list_files(self._destination, generation, SNAPSHOTS))
-        since = file if restorable else min(list_files(self._destination, generation, CHANGES))
-        self._status.backed_up_at = since.time
         pending = Changes(
-            after=last.last, last=last.last, term=last.term, anchor=last.anchor, previous=file.name
+            after=last.last,
+            last=last.last,
+            auth=last.auth,
+            term=last.term,
+            anchor=last.anchor,
+            previous=file.name,
         )
-        return _Chain(generation, pending)
+        return _Chain(generation.name, pending, lost_lookups=last.more_ttls)
 
     def _probe(self, member: BlockingClient) -> ResponseHeader:
         """Return the header of a linearizable read, and update `_compacted`."""
@@ -213,18 +287,14 @@ class Shipper:
             except Compacted:
                 self._compacted = _compact_revision(member)
 
-    def _look_up_leases(self, member: BlockingClient, chain: _Chain) -> None:
-        """Record the TTLs of new leases, which events do not include, while time permits."""
-        deadline = time.monotonic() + LOOKUP_SECONDS
-        if len(chain.known_leases) > KNOWN_LEASES_MAX:
-            chain.known_leases.clear()
-        for lease in {change.lease for change in chain.pending.changes} - chain.known_leases - {0}:
-            if time.monotonic() > deadline:
-                break
-            request = LeaseTimeToLiveRequest(lease)
-            if ttl := member.call(rpcs.LEASE_TIME_TO_LIVE, request).grantedTTL:
-                chain.pending.ttls[lease] = ttl
-                chain.known_leases.add(lease)
+    def _read_auth(self, member: BlockingClient, pending: Changes) -> Auth:
+        """This follows the changes, so that a secret is never filed under an earlier state."""
+        try:
+            pending.auth, pending.auth_confirmed = self._auth.read(member), True
+        except (AuthenticationFailed, LoginRequired, PermissionDenied):
+            pending.auth = pending.auth._replace(enabled=True)
+            raise
+        return pending.auth
 
     def _seal(self, chain: _Chain, revision: int, probed_at: float) -> bool:
         """Move the pending changes to the backlog. Return whether they are up to date, given that
@@ -233,7 +303,9 @@ class Shipper:
         pending, now = chain.pending, time.time()
         current = pending.last >= revision and now - probed_at < STALE_SECONDS
         idle = current and abs(now - chain.sealed_at) >= IDLE_SECONDS
-        if pending.changes or idle:
+        if pending.changes or pending.ttls or pending.auth != chain.sealed_auth or idle:
+            _queue_lookups(chain)
+            pending.more_ttls = bool(chain.lookups) or chain.lost_lookups
             pending.compacted = self._compacted
             pending.snapshot = self._status.snapshot_name(chain.generation)
             name, data = pack_changes(chain.generation, pending, now, late=not current)
@@ -241,7 +313,7 @@ class Shipper:
             if pending.changes:
                 pending.previous = name
             pending.after, pending.changes, pending.ttls = pending.last, [], {}
-            chain.sealed_at = now
+            chain.sealed_at, chain.sealed_auth, chain.queued = now, pending.auth, 0
         return current
 
     def _upload(self) -> None:
@@ -258,22 +330,53 @@ class Shipper:
             self._status.recovered("destination")
 
 
-def _new_chain(header: ResponseHeader) -> _Chain:
-    generation = new_generation(header.cluster_id, time.time())
-    log.info("started generation %s", generation)
-    return _Chain(generation, Changes(after=header.revision, last=header.revision))
+def _queue_lookups(chain: _Chain) -> None:
+    """Queue the leases that have got a key in the pending changes."""
+    if len(chain.lease_of) > LEASED_KEYS_MAX:
+        chain.lease_of.clear()
+    for change in chain.pending.changes[chain.queued :]:
+        if not change.lease:
+            chain.lease_of.pop(change.key, None)
+        elif chain.lease_of.get(change.key) != change.lease:
+            chain.lease_of[change.key] = change.lease
+            chain.lookups[change.lease] = None
+    chain.queued = len(chain.pending.changes)
+
+
+def _look_up_leases(member: BlockingClient, chain: _Chain) -> None:
+    """Record the TTLs of queued leases while time permits. The rest wait for the next round."""
+    _queue_lookups(chain)
+    if chain.lost_lookups or len(chain.lookups) > LEASED_KEYS_MAX:
+        # If leases come faster than they are looked up, most of the queue has ended by now.
+        leases = member.call(rpcs.LEASE_LEASES).leases
+        wanted = [each.ID for each in leases if chain.lost_lookups or each.ID in chain.lookups]
+        chain.lookups, chain.lost_lookups = OrderedDict.fromkeys(wanted), False
+
+    def granted_ttl(lease: int) -> int:
+        return member.call(rpcs.LEASE_TIME_TO_LIVE, LeaseTimeToLiveRequest(lease)).grantedTTL
+
+    deadline = time.monotonic() + LOOKUP_SECONDS
+    with ThreadPoolExecutor(PARALLEL_LOOKUPS) as pool:
+        while chain.lookups and time.monotonic() < deadline:
+            batch = list(islice(chain.lookups, PARALLEL_LOOKUPS))
+            for lease, ttl in zip(batch, pool.map(granted_ttl, batch), strict=True):
+                chain.pending.ttls[lease] = ttl
+                del chain.lookups[lease]
 
 
 def _check_header(chain: _Chain, header: ResponseHeader) -> None:
-    """Raise HistoryBroken unless a linearizable read's header fits the generation.
+    """Raise WentBackwards unless a linearizable read's header fits the generation.
 
     etcd keeps its cluster ID when it is restored with the same members and token.
     """
     pending, term = chain.pending, header.raft_term
     if header.cluster_id != cluster_of(chain.generation):
-        raise HistoryBroken("the cluster ID has changed")
+        raise WentBackwards("the cluster ID has changed")
     if header.revision < pending.last or term < pending.term:
-        raise HistoryBroken("the cluster has gone back in time, so it was restored")
+        raise WentBackwards(
+            f"the cluster has gone backwards, from revision {pending.last} in term {pending.term}"
+            f" to revision {header.revision} in term {term}"
+        )
     pending.term = term
 
 
@@ -329,12 +432,12 @@ class _Watch:
             if not self._verified:
                 seen = _anchor(changes if revision == pending.last else [])
                 if pending.anchor not in (None, seen):
-                    raise HistoryBroken(f"revision {pending.last} is not the one in the backup")
+                    raise WentBackwards(f"revision {pending.last} is not the one in the backup")
                 pending.anchor, self._verified = seen, True
                 if revision == pending.last:
                     continue
             if revision != pending.last + 1:
-                raise HistoryBroken(f"revision {revision} follows revision {pending.last}")
+                raise WentBackwards(f"revision {revision} follows revision {pending.last}")
             pending.changes += changes
             pending.last, pending.anchor = revision, _anchor(changes)
             size += sum(len(change.key) + len(change.message) + 100 for change in changes)

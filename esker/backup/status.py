@@ -9,7 +9,8 @@ from dataclasses import dataclass, field
 
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 
-from esker.backup.files import File
+from esker.backup.catalog import Span
+from esker.backup.files import Auth, File
 
 log = logging.getLogger(__name__)
 
@@ -17,20 +18,29 @@ REPEAT_SECONDS = 60
 """A failure that lasts is logged again after this long."""
 
 
-@dataclass(frozen=True, eq=False)
+@dataclass(eq=False)
 class Source:
-    """One watch on a member that is known to continue `generation`."""
+    """One watch on a member that is known to continue `generation`.
+
+    - `stored`: the destination has accepted the changes up to this revision.
+    - `auth`: the cluster's state in the last round.
+    """
 
     generation: str
     endpoint: str
+    stored: int = 0
+    auth: Auth = field(default_factory=Auth)
 
 
 @dataclass(eq=False)
 class Status:
-    """The keeper writes `snapshot` and the shipper the rest. Times are Unix seconds.
+    """The keeper writes `snapshot`, `damaged` and `epochs`, and the shipper the rest. Times are
+    Unix seconds.
 
     - `source`: the current watch, once it has caught up.
     - `snapshot`: the newest snapshot of the generation that was last looked at.
+    - `damaged`: the last generation that was found to have lost files.
+    - `epochs`: how many the destination has.
     - `backed_up_at`, `revision`: the latest point that can be restored, or the start time.
     - `rounds`: how often the watch was found up to date.
     - `generations`: how often the history was broken.
@@ -39,6 +49,8 @@ class Status:
     started: bool = False
     source: Source | None = None
     snapshot: File | None = None
+    damaged: str = ""
+    epochs: int = 1
     backed_up_at: float = field(default_factory=time.time)
     revision: int = 0
     rounds: int = 0
@@ -61,8 +73,21 @@ class Status:
         self.source = source
         self.rounds += 1
         self.recovered("cluster")
-        if stored and self.snapshot_name(source.generation):
+        if not stored:
+            return
+        source.stored, snapshot = revision, self.snapshot
+        # Without a snapshot that has authentication enabled, a restore would be open to anyone.
+        is_safe = snapshot is not None and snapshot.auth.enabled >= source.auth.enabled
+        if is_safe and self.snapshot_name(source.generation):
             self.backed_up_at, self.revision = time.time(), revision
+
+    def lost_files(self, generation: str, restorable: Span | None) -> None:
+        """Record that the generation is damaged, and what is left of it."""
+        self.snapshot, self.damaged = None, generation
+        self.backed_up_at = min(
+            self.backed_up_at, restorable.end if restorable else self._created_at
+        )
+        self.revision = restorable.last if restorable else 0
 
     def failed(self, part: str, reason: str) -> None:
         self._failures[part] += 1
@@ -90,9 +115,14 @@ class Status:
         yield GaugeMetricFamily(
             "esker_backup_revision", "The latest revision that can be restored.", self.revision
         )
+        yield GaugeMetricFamily(
+            "esker_backup_epochs",
+            "Unrelated histories in the destination. Above 1, the cluster has gone backwards.",
+            self.epochs,
+        )
         yield CounterMetricFamily(
             "esker_backup_broken_histories",
-            "Times that a compaction or a restore forced a new generation.",
+            "Times that a compaction, a restore or lost files forced a new generation.",
             self.generations,
         )
         failures = CounterMetricFamily("esker_backup_failures", "Failed attempts.", labels=["part"])

@@ -1,7 +1,8 @@
-"""`backup verify`: reads every file, restores, and compares the result with independent data.
+"""`backup verify`: could the present be restored?
 
-There are two references: the running cluster, and the newest snapshot, which the changes must
-reproduce from the snapshot before it.
+It reads every file, restores the latest point, and checks the result as a starting member would.
+The keys are compared with two references: the running cluster, and the newest snapshot, which the
+changes must reproduce from the snapshot before it.
 """
 
 from __future__ import annotations
@@ -9,27 +10,44 @@ from __future__ import annotations
 import hashlib
 import os
 import tempfile
+import time
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
-from esker.backup.catalog import Catalog, Generation, Point, latest_point
+from esker.backup.auth import AuthReader
+from esker.backup.catalog import (
+    HOLE_SECONDS,
+    Catalog,
+    Generation,
+    Point,
+    latest_point,
+    latest_restorable,
+)
+from esker.backup.continuity import describe_epochs
 from esker.backup.destination import Destination
 from esker.backup.errors import BackupError, BadBackupFile
-from esker.backup.files import File, fetch_changes, fetch_snapshot, unpack_changes
-from esker.backup.rebuild import fetch_all, open_history, write_snapshot
-from esker.client import BlockingClient, Error
+from esker.backup.files import Auth, File, fetch_changes, fetch_snapshot, unpack_changes
+from esker.backup.moments import show_time
+from esker.backup.rebuild import Restored, fetch_all, open_history, write_snapshot
+from esker.client import BlockingClient, Compacted, Error, rpcs
 from esker.mvcc.backend import KEY
 from esker.mvcc.kv import KeyValue
 from esker.mvcc.lmdb.files import read_file
 from esker.mvcc.record import decode_event, message_of
 from esker.mvcc.revision import is_tombstone
+from esker.node.api.messages import RangeRequest, ResponseHeader
 from esker.node.codec.protobuf import writer
 from esker.node.storage.bootstrap import Directories
 from esker.node.storage.restore import GENERATION, RestoreError, restore_snapshot
+from esker.node.storage.verification import verify_member
 from esker.objects.quoting import quoted
 from esker.reporter import Reporter
 
-OK, FAILED, SKIPPED = "ok", "FAILED", "skipped"
+OK, FAILED, SKIPPED, WARNING = "ok", "FAILED", "skipped", "warning"
+
+CATCH_UP_SECONDS = 10.0
+"""A running backup has the cluster's revision within this time."""
+_READ_ATTEMPTS = 3
 
 Digests = dict[bytes, bytes]
 """A digest of each live key's value, revisions, version and lease."""
@@ -41,54 +59,167 @@ class Verdict(NamedTuple):
     detail: str
 
 
-def verify(
-    catalog: Catalog, client: BlockingClient, reporter: Reporter, *, cluster_required: bool
-) -> Iterator[Verdict]:
-    """Yield the verdicts as they become known. Changes nothing."""
-    latest = latest_point(catalog.generations)
-    expected: Digests | Verdict
-    try:
-        # Read the cluster first, before it compacts that revision.
-        expected = _read_cluster(client, latest)
-    except Error as error:
-        expected = Verdict("cluster", FAILED if cluster_required else SKIPPED, error.message)
+class _Present(NamedTuple):
+    """The cluster's keys at the end of the backup, or else a verdict, and its users and roles."""
 
-    bad: set[str] = set()
-    for generation in catalog.generations:
-        problems = dict(_bad_files(catalog, generation, reporter))
-        bad |= problems.keys()
-        yield from (Verdict("files", FAILED, problem) for problem in problems.values())
-    if not bad:
-        count = sum(len(each.snapshots) + len(each.changes) for each in catalog.generations)
-        yield Verdict("files", OK, f"all {count} match their checksums, and none is missing")
-    usable = [each.without(bad) for each in catalog.generations]
-    points = [Point(each, span.last) for each in usable for span in each.spans()]
-    if not points:
+    keys: Digests | Verdict
+    auth: Auth | None = None
+
+
+def verify(
+    catalog: Catalog, client: BlockingClient | None, reporter: Reporter, *, cluster_required: bool
+) -> Iterator[Verdict]:
+    """Yield the verdicts as they become known. Changes nothing.
+
+    Without a `client`, only the files are checked, however old they are. If the cluster is not
+    required and cannot be read, they must be recent.
+    """
+    present = _Present(Verdict("cluster", SKIPPED, "--generation checks only the files"))
+    if client is not None:
+        try:
+            # Read the cluster first, before it compacts that revision.
+            catalog, present = _read_present(catalog, client)
+        except Error as error:
+            failed = Verdict("cluster", FAILED, error.message)
+            present = _Present(failed if cluster_required else _by_age(catalog, error))
+    if len(catalog.epochs) > 1:
+        names = [each.name for each in catalog.generations]
+        yield Verdict("history", FAILED, describe_epochs(catalog.destination.url, names, names[-1]))
+
+    latest = latest_point(catalog.generations)
+    usable, verdicts = _check_files(catalog, reporter)
+    yield from verdicts
+    point = latest_restorable(usable)
+    if point is None:
         yield Verdict("restore", FAILED, "no point can be restored")
         return
-    point = points[-1]
-    if not bad and point.revision != latest.revision:
+    is_latest = (point.generation.epoch, point.revision) == (
+        latest.generation.epoch,
+        latest.revision,
+    )
+    if not is_latest and not latest.generation.snapshots:
         yield Verdict("files", FAILED, f"{latest.generation.name} has no snapshot yet")
     try:
-        restored = _restore(catalog, point, reporter)
-        yield Verdict(
-            "restore", OK, f"the latest restorable point, {point}, has {len(restored)} keys"
-        )
-        if isinstance(expected, Verdict):
-            yield expected
-        elif (point.generation.name, point.revision) == (latest.generation.name, latest.revision):
-            yield _compare(
-                "cluster", restored, expected, f"the cluster at revision {point.revision}"
-            )
+        restored, result = _restore(catalog, point, reporter)
+        detail = f"the latest restorable point, {point}, has {len(restored)} keys"
+        yield Verdict("restore", OK if is_latest else FAILED, detail)
+        if not result.auth.covers(wanted := present.auth or result.wanted_auth):
+            yield _stale_auth(result.auth, wanted)
+        if isinstance(present.keys, Verdict):
+            yield present.keys
+        elif is_latest:
+            reference = f"the cluster at revision {point.revision}"
+            yield _compare("cluster", restored, present.keys, reference)
         yield _replay_to_snapshot(catalog, point.generation, reporter)
     except (BackupError, RestoreError) as error:
         yield Verdict("restore", FAILED, str(error))
 
 
-def _bad_files(
-    catalog: Catalog, generation: Generation, reporter: Reporter
-) -> Iterator[tuple[str, str]]:
-    """Yield the name and the problem of every file that is damaged or missing."""
+def _read_present(catalog: Catalog, client: BlockingClient) -> tuple[Catalog, _Present]:
+    """Wait until the backup has the cluster's current revision, and read the cluster at the end of
+    the backup. Return the new listing too. Raises Error if it is unreachable or another cluster.
+    """
+    auth = AuthReader(client).read(client)
+    for _ in range(_READ_ATTEMPTS):
+        header = _header(client)
+        catalog = _wait_for(catalog, header)
+        latest = latest_point(catalog.generations)
+        if header.cluster_id != latest.generation.cluster_id:
+            raise Error("the endpoints belong to another cluster")
+        if latest.revision < header.revision:
+            problem = f"but the backup ends at {latest}. Is `eskerctl backup run` running?"
+        elif latest.revision > _header(client).revision:
+            problem = f"so it has gone backwards: the backup has {latest}"
+        else:
+            try:
+                return catalog, _Present(_read_keys(client, latest.revision), auth)
+            except Compacted:
+                continue
+        verdict = Verdict("cluster", FAILED, f"it is at revision {header.revision}, {problem}")
+        return catalog, _Present(verdict, auth)
+    detail = "the backup is up to date, but the cluster compacts too fast to compare their keys"
+    return catalog, _Present(Verdict("cluster", SKIPPED, detail), auth)
+
+
+def _header(client: BlockingClient) -> ResponseHeader:
+    return client.call(rpcs.RANGE, RangeRequest(b"\0", count_only=True)).header
+
+
+def _wait_for(catalog: Catalog, header: ResponseHeader) -> Catalog:
+    deadline = time.monotonic() + CATCH_UP_SECONDS
+    while True:
+        latest = latest_point(catalog.generations)
+        is_other = latest.generation.cluster_id != header.cluster_id
+        if is_other or latest.revision >= header.revision or time.monotonic() > deadline:
+            return catalog
+        time.sleep(0.2)
+        catalog = Catalog.read(catalog.destination.url)
+
+
+def _read_keys(client: BlockingClient, revision: int) -> Digests:
+    encode = writer(KeyValue)
+    pairs = client.range("", prefix=True, revision=revision)
+    return {pair.key: _digest(encode(pair)) for pair in pairs}
+
+
+def _by_age(catalog: Catalog, error: Error) -> Verdict:
+    """Without the cluster, only a recent file shows that the backup is up to date."""
+    generation, revision = latest = latest_point(catalog.generations)
+    end = show_time(generation.extent.end)
+    times = [file.time for file in generation.changes if file.last == revision and not file.late]
+    if any(abs(time.time() - each) <= HOLE_SECONDS for each in times):
+        return Verdict("cluster", SKIPPED, error.message)
+    return Verdict(
+        "cluster",
+        FAILED,
+        f"the backup ends at {latest}, and has had no file since {end}."
+        f" Is `eskerctl backup run` running? The cluster cannot be asked: {error.message}. To check"
+        f" only the files, add --generation {generation.name}",
+    )
+
+
+def _stale_auth(restored: Auth, wanted: Auth) -> Verdict:
+    advice = "`backup run` takes a new one if it has a user with the root role"
+    if wanted.enabled and not restored.enabled:
+        return Verdict("auth", FAILED, f"no snapshot has authentication enabled; {advice}")
+    return Verdict("auth", WARNING, f"no snapshot has the current users and roles; {advice}")
+
+
+def _check_files(catalog: Catalog, reporter: Reporter) -> tuple[list[Generation], list[Verdict]]:
+    """Return the generations without their bad files, and the verdicts.
+
+    A generation that has lost files is replaced by a new one, so in earlier ones that is a warning.
+    """
+    usable, verdicts = [], []
+    for listed in catalog.generations:
+        damaged, named = _read_files(catalog.destination, listed, reporter)
+        generation = listed
+        if damaged:
+            # Leave out the files that have been deleted since the listing, as retention does.
+            now = Generation.read(catalog.destination, listed.name)
+            generation = listed.without(
+                damaged.keys() - {f.name for f in now.snapshots + now.changes}
+            )
+        files = {file.name for file in generation.snapshots + generation.changes}
+        if not files:
+            continue
+        verdicts += [Verdict("files", FAILED, damaged[name]) for name in damaged if name in files]
+        result = FAILED if listed is catalog.generations[-1] else WARNING
+        verdicts += [
+            Verdict("files", result, each) for each in _missing(catalog, generation, named)
+        ]
+        usable.append(generation.without(damaged))
+    if not verdicts:
+        count = sum(len(each.snapshots) + len(each.changes) for each in usable)
+        verdicts = [Verdict("files", OK, f"all {count} match their checksums, and none is missing")]
+    return usable, verdicts
+
+
+def _read_files(
+    destination: Destination, generation: Generation, reporter: Reporter
+) -> tuple[dict[str, str], set[str]]:
+    """Return the problem of each file that cannot be read, and the snapshots that are named."""
+    damaged: dict[str, str] = {}
     named: set[str] = set()
 
     def check(destination: Destination, file: File) -> BadBackupFile | None:
@@ -99,39 +230,32 @@ def _bad_files(
         named.add(contents.snapshot)
         return None
 
-    for _, error in fetch_all(catalog.destination, generation.changes, check, reporter):
+    for _, error in fetch_all(destination, generation.changes, check, reporter):
         if error:
-            yield error.name, str(error)
+            damaged[error.name] = str(error)
     for file in generation.snapshots:
         try:
-            fetch_snapshot(catalog.destination, file, None)
+            fetch_snapshot(destination, file, None)
         except BadBackupFile as error:
-            yield error.name, str(error)
+            damaged[error.name] = str(error)
+    return damaged, named
+
+
+def _missing(catalog: Catalog, generation: Generation, named: set[str]) -> Iterator[str]:
     for name in generation.missing_snapshots(named):
-        yield name, f"{name} is missing"
+        yield f"{name} is missing"
     reached = generation.extent.first
     for file in generation.changes:
         if file.after > reached:
-            yield f"before {file.name}", catalog.describe_gap(generation, reached)
+            yield catalog.describe_gap(generation, reached)
         reached = max(reached, file.last)
 
 
-def _read_cluster(client: BlockingClient, point: Point) -> Digests:
-    """Raises Error if the cluster is unreachable, has compacted `point`, or is another one."""
-    found: Digests = {}
-    encode = writer(KeyValue)
-    for page in client.range("", prefix=True, revision=point.revision).pages():
-        if page.header.cluster_id != point.generation.cluster_id:
-            raise Error("the endpoints belong to another cluster")
-        found |= {pair.key: _digest(encode(pair)) for pair in page.kvs}
-    return found
-
-
-def _restore(catalog: Catalog, point: Point, reporter: Reporter) -> Digests:
-    """Create a member's data directory as an operator would, and read its keys."""
+def _restore(catalog: Catalog, point: Point, reporter: Reporter) -> tuple[Digests, Restored]:
+    """Create a member's data directory as an operator would, check it, and read its keys."""
     with tempfile.TemporaryDirectory() as directory:
         path, data_dir = os.path.join(directory, "snapshot.db"), os.path.join(directory, "data")
-        write_snapshot(catalog, point, path, bump=0, reporter=reporter)
+        result = write_snapshot(catalog, point, path, bump=0, old_auth=True, reporter=reporter)
         url = "http://localhost:2380"
         restore_snapshot(
             path,
@@ -142,12 +266,16 @@ def _restore(catalog: Catalog, point: Point, reporter: Reporter) -> Digests:
             initial_cluster_token="verify",
             initial_advertise_peer_urls=url,
         )
-        backend = Directories.under(data_dir, "").backend
-        with read_file(os.path.join(backend, GENERATION, "data.mdb")) as database:
-            return _digests(
+        directories = Directories.under(data_dir, "")
+        for verdict in verify_member(directories):
+            if not verdict.intact:
+                raise BackupError(f"a member would not start on {point}: {verdict.detail}")
+        with read_file(os.path.join(directories.backend, GENERATION, "data.mdb")) as database:
+            keys = _digests(
                 (position, decode_event(position, row).kv.key, message_of(position, row))
                 for position, row in database.rows(KEY)
             )
+    return keys, result
 
 
 def _replay_to_snapshot(catalog: Catalog, generation: Generation, reporter: Reporter) -> Verdict:

@@ -19,7 +19,7 @@ from esker.mvcc.record import message_of
 from esker.mvcc.revision import first_row_key
 from esker.mvcc.schema import SCHEDULED_COMPACTED_REV, encode_int
 from esker.node.apply.members import Members
-from esker.node.apply.schema import END, FIRST, LEASE, PREFIX_QUOTAS
+from esker.node.apply.schema import AUTH, END, FIRST, LEASE, PREFIX_QUOTAS
 from esker.node.config.load import load
 from esker.node.storage.bootstrap import (
     BUILDING,
@@ -45,7 +45,7 @@ class RestoredMember:
     """Rows are passed in etcd's format. The constructor raises RestoreError or OSError.
 
     - `revision`: the current revision.
-    - `leases`: the rows of the `lease` bucket.
+    - `leases`, `auth`: the rows of the buckets `lease` and `auth`.
     """
 
     def __init__(self, data_dir: str, wal_dir: str) -> None:
@@ -61,11 +61,13 @@ class RestoredMember:
                 self.revision, self._compacted = stored_revisions(environment, tables)
                 with environment.begin() as txn:
                     leases = read_rows(LEASE, txn.cursor(tables[LEASE]), FIRST, END, 0)
+                    auth = read_rows(AUTH, txn.cursor(tables[AUTH]), FIRST, END, 0)
                     start = first_row_key(self.revision)
                     self._newest = dict(read_rows(KEY, txn.cursor(tables[KEY]), start, END, 0))
         except (BootstrapError, WalError, MvccError, lmdb.Error) as error:
             raise RestoreError(str(error)) from error
         self.leases = dict(TO_ETCD[LEASE](leases))
+        self.auth = list(TO_ETCD[AUTH](auth))
 
     async def _read_membership(self) -> tuple[int, list[str]]:
         """Return the cluster ID, and the flags that the member was restored with."""

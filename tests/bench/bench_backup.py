@@ -20,7 +20,7 @@ from pathlib import Path
 import grpc
 
 from esker.backup.destination import Directory
-from esker.backup.files import Change, Changes, new_generation, pack_changes, store_snapshot
+from esker.backup.files import Auth, Change, Changes, new_generation, pack_changes, store_snapshot
 from esker.bbolt.writer import BboltWriter
 from esker.client import op
 from esker.client.codec import encode
@@ -83,7 +83,7 @@ def restore(rows: int = 1_000_000, rate: int = 500) -> None:
             )
             writer.add_bucket(b"meta", [])
             writer.finish()
-            store_snapshot(backup, generation, file, last, now)
+            store_snapshot(backup, generation, file, last, now, auth=Auth())
         for second in range(3600):
             changes = Changes(after=last, last=last + rate, compacted=max(0, last - 300 * rate))
             changes.changes = list(map(change, range(last + 1, last + rate + 1)))

@@ -14,7 +14,7 @@ from typing import Any, Self
 
 from prometheus_client.parser import text_string_to_metric_families
 
-from esker.backup.catalog import Catalog
+from esker.backup.catalog import Catalog, latest_point
 from esker.backup.errors import BackupError
 from esker.bbolt.reader import BboltFile
 from esker.mvcc.revision import is_tombstone
@@ -42,11 +42,16 @@ class BackupProcess:
         self.kill()
         print(self.log())
 
-    def start(self) -> None:
+    def start(self, clock_error: float = 0) -> None:
+        """The process's clock is ahead by `clock_error` seconds."""
+        main = (
+            f"import sys, time; now = time.time; time.time = lambda: now() + {clock_error}\n"
+            "from esker.ctl.__main__ import main; sys.exit(main())"
+        )
         command = ["backup", "run", self.destination, f"--listen-metrics={self._address}"]
         with self._log.open("ab") as log:
             self.process = subprocess.Popen(
-                [sys.executable, "-m", "esker.ctl", *command, *self._flags],
+                [sys.executable, "-c", main, *command, *self._flags],
                 cwd=ROOT,
                 stdin=subprocess.DEVNULL,
                 stderr=log,
@@ -68,14 +73,15 @@ class BackupProcess:
         return sum(s.value for family in families for s in family.samples if s.name == name)
 
     def wait_for(self, revision: int, seconds: float = 60) -> None:
-        """Wait until `revision` is the latest point that can be restored."""
+        """Wait until `revision` is the end of the newest epoch, and can be restored."""
 
         def reached() -> bool:
             assert self.process.poll() is None, self.log()
             try:
-                return Catalog.read(self.destination).locate(None).revision == revision
+                generation, last = latest_point(Catalog.read(self.destination).generations)
             except BackupError:
                 return False
+            return last == revision and generation.plan(last) is not None
 
         wait_until(f"the backup has revision {revision}", reached, seconds)
 
@@ -88,7 +94,7 @@ def keys_in(snapshot: Path) -> State:
             kv = reader(EtcdKeyValue)(message)
             if is_tombstone(position):
                 state.pop(kv.key, None)
-            else:
+            elif message:
                 state[kv.key] = KeyValue(*(getattr(kv, name) for name in KeyValue._fields))
     return state
 

@@ -5,11 +5,14 @@ from __future__ import annotations
 import json
 import os
 import random
+import re
+import shlex
 import shutil
 import signal
 import stat
 import time
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from datetime import UTC, datetime
 from pathlib import Path
@@ -18,6 +21,9 @@ import pytest
 
 from esker.backup.catalog import Catalog, Point
 from esker.backup.rebuild import write_snapshot
+from esker.bbolt.reader import BboltFile
+from esker.node.codec.protobuf import reader
+from esker.node.storage.etcd_files.rows import EtcdLease
 from tests.cluster.backups import BackupProcess, ModelWriter, keys_in, restore_into, served
 from tests.cluster.client import NO_RESPONSE, ApiError
 from tests.cluster.conftest import NewCluster
@@ -51,6 +57,12 @@ def new_servers(new_cluster: NewCluster) -> NewServers:
 
 def new_backup(tmp_path: Path, cluster: Cluster, *flags: str) -> BackupProcess:
     return BackupProcess(tmp_path / "backup", all_of(cluster), tmp_path / "backup.log", *flags)
+
+
+def commands_in(text: str) -> list[list[str]]:
+    """The arguments of the commands that a message suggests, in backticks or on indented lines."""
+    found = re.findall(r"`eskerctl ([^`]+)`|^ +eskerctl (.+)$", text, re.MULTILINE)
+    return [shlex.split(quoted or indented) for quoted, indented in found]
 
 
 def backed_up_at(backup: BackupProcess) -> float:
@@ -98,6 +110,7 @@ def test_restores_equal_a_model_after_faults(
         wait_until("a retry", lambda: steady.metric("esker_backup_failures_total") > failures + 1)
 
     catalog, file = Catalog.read(steady.destination), tmp_path / "restored.db"
+    assert len(catalog.epochs) == 1, "a false alarm that the cluster went backwards"
     points = [
         Point(generation, revision)
         for generation in catalog.generations
@@ -161,20 +174,22 @@ def test_restore_to_a_time_keeps_history_and_leases(
 def test_a_compaction_that_overtakes_the_backup(new_servers: NewServers, tmp_path: Path) -> None:
     cluster = new_servers(ESKER, 1).start()
     client = cluster[0].client
+    client.put(b"lasting", b"")
     with new_backup(tmp_path, cluster) as backup:
         backup.wait_for(client.put(b"a", b"1"))
         backup.kill()
         client.put(b"a", b"2")
         backup.start()
-        backup.wait_for(3)
+        backup.wait_for(4)
         backup.kill()
         client.delete(b"a")
         client.compact(client.put(b"b", b"1"))
         backup.start()
-        backup.wait_for(5)
+        backup.wait_for(6)
+        ok("backup", "verify", backup.destination, at=all_of(cluster))
     spans = json.loads(ok("backup", "list", backup.destination, "-w", "json", at=""))
-    assert [(span["first_revision"], span["last_revision"]) for span in spans] == [(2, 3), (5, 5)]
-    assert "the history up to 5 has been compacted" in backup.log()
+    assert [(span["first_revision"], span["last_revision"]) for span in spans] == [(3, 4), (6, 6)]
+    assert "the history up to 6 has been compacted" in backup.log()
 
 
 @pytest.mark.parametrize("server", [ON_ESKER, ON_ANY_ETCD, ON_REFERENCE])
@@ -196,11 +211,248 @@ def test_a_cluster_that_is_restored_underneath(
         backup.process.send_signal(signal.SIGCONT)
         backup.wait_for(4)
     file.unlink()
+    choices = commands_in(run("backup", "restore", backup.destination, str(file)).err)
+    for command, keys in zip(choices, ({b"lost"}, {b"new", b"newer"}), strict=True):
+        ok(*command, at="")
+        assert keys_in(file).keys() == {b"shared", *keys}
+        file.unlink()
+
+
+@pytest.mark.gate
+@pytest.mark.timeout(180)
+def test_the_drill(
+    new_servers: NewServers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The only member loses its disk, and nobody notices for longer than the retention. Apart from
+    `verify`, every command is one that eskerctl has printed.
+    """
+    cluster = new_servers(ESKER, 1).start()
+    member, at = cluster[0], all_of(cluster)
+    monkeypatch.setattr("tests.cluster.eskerctl.ROOT", tmp_path)
+    with new_backup(tmp_path, cluster, "--snapshot-interval=1s", "--retention=1s") as backup:
+        backup.wait_for(max(member.client.put(b"/data/%d" % n, b"precious") for n in range(50)))
+        expected = served(member.client)
+        member.kill()
+        member.wipe()
+        cluster.start()
+        wait_until("the alarm", lambda: backup.metric("esker_backup_epochs") == 2)
+        snapshots = backup.log().count("saved")
+        wait_until("the retention", lambda: backup.log().count("saved") > snapshots + 3)
+        assert "ERROR the cluster has gone backwards" in backup.log()
+
+        done = run("backup", "verify", backup.destination, at=at)
+        assert done.code == 1
+        done = run(*commands_in(done.out)[0])
+        assert done.code == 1 and not (tmp_path / "restored.db").exists()
+        assert re.findall(r"(\d+) keys at", done.err) == ["50", "0"]
+        (restore_member,) = commands_in(ok(*commands_in(done.err)[0], at=""))
+        member.stop()
+        ok(*restore_member, at="")
+        member.flags["data-dir"] = str(tmp_path / f"{member.name}.restored")
+        assert served(cluster.start()[0].client) == expected
+
+        wait_until("the third history", lambda: backup.metric("esker_backup_epochs") == 3)
+        backup.wait_for(member.client.put(b"after", b""))
+        done = run("backup", "verify", backup.destination, at=at)
+        ok(*commands_in(done.out)[1], at="", stdin="y\n")
+        wait_until("the all-clear", lambda: backup.metric("esker_backup_epochs") == 1)
+        assert "all 51 keys equal the cluster" in ok("backup", "verify", backup.destination, at=at)
+
+
+@pytest.mark.parametrize("server", [ON_ESKER, ON_ANY_ETCD])
+@pytest.mark.parametrize(("writes", "compact"), [(0, False), (9, False), (9, True)])
+def test_a_cluster_that_comes_back_empty_while_the_backup_is_down(
+    new_servers: NewServers, tmp_path: Path, server: Programs, writes: int, compact: bool
+) -> None:
+    """It has the same ID, term and first key, and may have compacted past the old revision."""
+    keys = (b"a", b"b", b"c", b"d", b"e")
+    cluster = new_servers(server, 1).start()
+    with new_backup(tmp_path, cluster) as backup:
+        backup.wait_for(max(cluster[0].client.put(key, b"precious") for key in keys))
+        backup.kill()
+        cluster.end()
+        cluster[0].wipe()
+        client = cluster.start()[0].client
+        for _ in range(writes):
+            client.put(b"a", b"default")
+        if compact:
+            client.compact(client.revision())
+        if not writes:
+            assert (
+                "gone backwards"
+                in run("backup", "verify", backup.destination, at=all_of(cluster)).out
+            )
+        backup.start()
+        wait_until("the alarm", lambda: "ERROR the cluster has gone backwards" in backup.log())
+    assert run("backup", "restore", backup.destination, str(tmp_path / "restored.db")).code == 1
+
+
+def test_verify_fails_once_the_backup_is_behind(new_servers: NewServers, tmp_path: Path) -> None:
+    cluster = new_servers(ESKER, 1).start()
+    with new_backup(tmp_path, cluster) as backup:
+        backup.wait_for(cluster[0].client.put(b"a", b"1"))
+    ok("backup", "verify", backup.destination, at=all_of(cluster))
+    cluster[0].client.put(b"a", b"2")
+    done = run("backup", "verify", backup.destination, at=all_of(cluster))
+    assert done.code == 1 and "it is at revision 3, but the backup ends at revision 2" in done.out
+
+
+def test_compactions_do_not_fail_verify(new_servers: NewServers, tmp_path: Path) -> None:
+    cluster = new_servers(ESKER, 1).start()
+    client = cluster[0].client
+    with new_backup(tmp_path, cluster) as backup, ThreadPoolExecutor() as pool:
+        backup.wait_for(client.put(b"a", b"1"))
+        verifying = pool.submit(ok, "backup", "verify", backup.destination, at=all_of(cluster))
+        while not verifying.done():
+            client.compact(client.put(b"a", b"2") - 1)
+            time.sleep(0.02)
+        assert "restore: ok" in verifying.result()
+
+
+@pytest.mark.parametrize("loss", ["unmounted", "one file"])
+def test_a_gap_is_healed(new_servers: NewServers, tmp_path: Path, loss: str) -> None:
+    cluster, mount = new_servers(ESKER, 1).start(), tmp_path / "backup"
+    client = cluster[0].client
+
+    def put(key: bytes) -> None:
+        revision = client.put(key, b"")
+        wait_until("a change file", lambda: any(mount.glob(f"*/changes/*-{revision}_*")))
+
+    with new_backup(tmp_path, cluster) as backup:
+        backup.wait_for(1)
+        put(b"before")
+        if loss == "unmounted":
+            mount.rename(tmp_path / "volume")
+        put(b"meanwhile")
+        backup.process.send_signal(signal.SIGSTOP)
+        if loss == "unmounted":
+            mount.rename(tmp_path / "hidden")
+            (tmp_path / "volume").rename(mount)
+        else:
+            next(mount.glob("*/changes/*_2-3_*")).unlink()
+        backup.process.send_signal(signal.SIGCONT)
+        backup.wait_for(client.put(b"after", b""))
+        report = ok("backup", "verify", backup.destination, at=all_of(cluster))
+        assert "cluster: ok: all 3 keys" in report and "has lost files" in backup.log()
+        wait_until("the metric", lambda: backup.metric("esker_backup_revision") == 4)
+        assert backup.metric("esker_backup_epochs") == 1
+
+
+@pytest.mark.parametrize("server", [ON_ESKER, ON_ANY_ETCD, ON_REFERENCE])
+@pytest.mark.parametrize("has_password", [True, False])
+def test_authentication_is_enabled_under_a_backup(
+    new_servers: NewServers, tmp_path: Path, server: Programs, has_password: bool
+) -> None:
+    cluster, file = new_servers(server, 1).start(), tmp_path / "restored.db"
+    at, root = all_of(cluster), "--user=root:secret"
+    for command in ("user add root:secret", "role add root", "user grant-role root root"):
+        ok(*command.split(), at=at)
+    with new_backup(tmp_path, cluster, *([root] if has_password else [])) as backup:
+        backup.wait_for(1)
+        ok("auth", "enable", at=at)
+        ok("put", "secret", "hunter2", root, at=at)
+        if not has_password:
+            wait_until("a failure", lambda: backup.metric("esker_backup_failures_total"))
+            done = run("backup", "restore", backup.destination, str(file))
+            assert "anyone could read the data" in done.err or b"secret" not in keys_in(file)
+            assert run("backup", "verify", backup.destination, root, at=at).code == 1
+            return
+        wait_until("the secret is safe", lambda: backup.metric("esker_backup_revision") == 2)
+        ok("backup", "verify", backup.destination, root, at=at)
     ok("backup", "restore", backup.destination, str(file), at="")
-    assert keys_in(file).keys() == {b"shared", b"new", b"newer"}
-    file.unlink()
-    ok("backup", "restore", backup.destination, str(file), "--to=3", at="")
-    assert keys_in(file).keys() == {b"shared", b"lost"}
+    restored = new_servers(ESKER, 1)
+    restore_into(restored, file)
+    at = all_of(restored.start())
+    assert "user name is empty" in run("get", "secret", at=at).err
+    assert "hunter2" in ok("get", "secret", root, at=at)
+
+
+def test_every_lease_is_looked_up_eventually(new_servers: NewServers, tmp_path: Path) -> None:
+    """There are more than one round has time for, and the backup is killed again halfway."""
+    cluster, file, leases = new_servers(ESKER, 1).start(), tmp_path / "restored.db", range(1, 3001)
+    client = cluster[0].client
+
+    def ttls() -> set[int]:
+        time.sleep(1)  # Leave the CPU to the lookups.
+        catalog = Catalog.read(backup.destination)
+        write_snapshot(catalog, catalog.locate(None), str(file), bump=0, lease_ttl=1)
+        rows = (row for leaf in BboltFile(file.read_bytes()).leaves(b"lease") for row in leaf.rows)
+        return {reader(EtcdLease)(row).TTL for _, row in rows}
+
+    with new_backup(tmp_path, cluster) as backup:
+        backup.wait_for(1)
+        backup.kill()
+        for lease in leases:
+            client.call("lease/grant", {"ID": lease, "TTL": 999_999})
+            client.put(b"%d" % lease, b"", lease=lease)
+        backup.start()
+        backup.wait_for(len(leases) + 1)
+        backup.kill()
+        backup.start()
+        wait_until("all TTLs are known", lambda: ttls() == {999_999}, 60)
+
+
+def test_snapshots_come_from_a_follower(new_servers: NewServers, tmp_path: Path) -> None:
+    cluster = new_servers(ESKER, 3).start()
+    members = [cluster.wait_leader(), *cluster.followers()]
+    at = ",".join(each.client_url for each in members)
+    with BackupProcess(tmp_path / "backup", at, tmp_path / "backup.log") as backup:
+        backup.wait_for(1)
+    ok("snapshot", "save", str(tmp_path / "saved.db"), at=at)
+    taken = "etcd_disk_backend_snapshot_duration_seconds_count"
+    assert [each.client.metrics()[taken] for each in members] == [0, 2, 0]
+
+
+@pytest.mark.timeout(300)
+@pytest.mark.parametrize("seed", range(2))
+def test_whatever_verify_accepts_starts_and_serves(
+    new_servers: NewServers, tmp_path: Path, seed: int
+) -> None:
+    """Each cluster is restored from a backup of the one before, with a random mix of revision
+    bumps, a replay and a step of the backup's clock. All have a prefix quota.
+    """
+    chance, cluster = random.Random(seed), new_servers(ESKER, 1).start()
+    ok("quota", "set", "/app/", "1MB", at=all_of(cluster))
+    for number in range(3):
+        cluster[0].client.put(b"/lasting/%d" % number, b"")
+
+    def write() -> int:
+        client = cluster[0].client
+        for _ in range(chance.choice((0, 1, 30))):
+            key = b"/app/%d" % chance.randrange(8)
+            client.delete(key) if chance.random() < 0.3 else client.put(key, chance.randbytes(99))
+        if chance.random() < 0.3:
+            with suppress(ApiError):  # It is already compacted.
+                client.compact(client.revision())
+        return client.revision()
+
+    for round_, bump in enumerate(chance.sample(["backup", "snapshot", "snapshot", "replay"], 4)):
+        file, target = tmp_path / f"{round_}.db", new_servers(ESKER, 1)
+        destination, at = tmp_path / f"backup{round_}", all_of(cluster)
+        with BackupProcess(destination, at, tmp_path / "log") as backup:
+            backup.wait_for(cluster[0].client.revision())
+            backup.wait_for(write())
+            backup.kill()
+            write()
+            backup.start(clock_error=chance.choice((0, -200_000, 200_000)))
+            backup.wait_for(write())
+            flag = f"--bump-revision={1000 if bump == 'backup' else 0}"
+            ok("backup", "restore", str(destination), str(file), flag, at="")
+            ok("snapshot", "verify", str(file), at="")
+            options = ("--bump-revision=1000", "--mark-compacted") if bump == "snapshot" else ()
+            restore_into(target, file, "", *options)
+            if bump == "replay":
+                backup.wait_for(write())
+                ok("backup", "replay", str(destination), f"--data-dir={target[0].data_dir}", at="")
+            ok("backup", "verify", str(destination), at=at)
+        ok("snapshot", "verify", str(target[0].data_dir), at="")
+        expected = served(cluster[0].client)
+        cluster.end()
+        cluster = target.start()
+        assert served(cluster[0].client) == expected
+        assert cluster[0].client.metrics()["etcd_debugging_mvcc_keys_total"] == len(expected)
+    ok("del", "--prefix", "/app/", at=all_of(cluster))
+    cluster[0].client.put(b"/app/large", bytes(900_000))
 
 
 def test_a_destination_that_fails_for_a_while(new_servers: NewServers, tmp_path: Path) -> None:

@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from esker.backup.catalog import Catalog
+from esker.backup.catalog import Catalog, Generation
 from esker.backup.destination import open_destination
 from esker.backup.errors import BackupError
 from esker.backup.keeper import delete_expired
@@ -103,7 +103,12 @@ def test_backup_and_restore(
     ok("backup", "restore", URL, str(file), f"--to={last - 1}", at="")
     assert keys_in(file) == served(client, revision=last - 1)
 
-    delete_expired(Catalog.read(URL).destination, time.time())
+    catalog = Catalog.read(URL)
+    (generation,) = catalog.generations
+    since = generation.changes[-1].time
+    recent = Generation.read(catalog.destination, generation.name, since).changes
+    assert recent == [file for file in generation.changes if file.time >= since]
+    delete_expired(catalog.destination, generation.name, time.time())
     assert f"revisions {last} to {last}" in ok("backup", "list", URL, at="")
     with pytest.raises(BackupError, match="has no backup"):
         Catalog.read("s3://backups/cluster/on")

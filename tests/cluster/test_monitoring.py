@@ -274,12 +274,18 @@ def test_a_full_prefix_warns_once_and_pages_nobody(tmp_path: Path) -> None:
 
 
 def test_each_failure_of_a_backup_raises_one_alert(tmp_path: Path) -> None:
-    names = ("up", "esker_backup_age_seconds", "esker_backup_snapshot_age_seconds")
+    names = (
+        "up",
+        "esker_backup_age_seconds",
+        "esker_backup_snapshot_age_seconds",
+        "esker_backup_epochs",
+    )
     healthy, behind = ("1x20", "1x20", "3600x20"), ("1x20", "0+60x20", "3600x20")
     jobs = {
         "healthy": ([healthy], ""),
         "redundant": ([healthy, behind, ("0x20",)], ""),
         "behind": ([behind], "EskerBackupBehind"),
+        "wiped": ([(*healthy, "1x5 2x15")], "EskerClusterWentBackwards"),
         "never-started": ([("0x20",)], "EskerBackupAbsent"),
         "deleted": ([("1x3 stale",) * 3], "EskerBackupAbsent"),
         "no-snapshots": ([("1x20", "1x20", "10800+60x20")], "EskerBackupSnapshotOld"),

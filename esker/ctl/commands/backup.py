@@ -1,12 +1,14 @@
-"""`backup run|list|verify|restore|replay`."""
+"""`backup run|list|verify|restore|replay|delete`."""
 
 from __future__ import annotations
 
 import logging
 import os
+import shlex
 import signal
 import threading
-from collections.abc import Callable, Sequence
+import time
+from collections.abc import Callable, Iterator, Sequence
 from typing import NoReturn
 from urllib.parse import urlsplit
 
@@ -14,11 +16,21 @@ import click
 from prometheus_client import CollectorRegistry, ProcessCollector, start_http_server
 
 from esker.backup import verification
-from esker.backup.catalog import Catalog
+from esker.backup.catalog import (
+    HOLE_SECONDS,
+    Catalog,
+    Point,
+    SeveralEpochs,
+    latest_point,
+    latest_restorable,
+)
+from esker.backup.continuity import describe_epochs
 from esker.backup.destination import open_destination
+from esker.backup.errors import BackupError
+from esker.backup.files import delete_files
 from esker.backup.keeper import Keeper
 from esker.backup.moments import Moment, show_time
-from esker.backup.rebuild import write_snapshot
+from esker.backup.rebuild import UNKNOWN_TTL_SECONDS, open_history, write_snapshot
 from esker.backup.replay import replay_tail
 from esker.backup.shipper import Shipper
 from esker.backup.status import Status
@@ -28,6 +40,7 @@ from esker.ctl.options import (
     IO_ERROR,
     Duration,
     MomentType,
+    confirm,
     fail,
     is_set,
     new_client,
@@ -37,18 +50,26 @@ from esker.ctl.options import (
 from esker.ctl.output import emit
 from esker.ctl.parsing import Group
 from esker.ctl.progress import TERMINAL
+from esker.node.runtime.durations import human_duration
+from esker.node.storage.etcd_files.rows import EtcdMember
 from esker.node.storage.restore import RestoreError
+from esker.objects.quoting import quoted
 
 PROBE_SECONDS = 2.0
 """The default timeout of `run`, after which it tries the next member."""
+SAMPLES = 3
+"""How many keys or leases a message names."""
 
 _TO = click.option("--to", type=MomentType(), help="revision or time to restore [the latest]")
 _GENERATION = click.option("--generation", default="", help="use only this generation")
 _LEASE_TTL = click.option(
     "--lease-ttl",
     type=click.IntRange(1),
-    default=60,
-    help="seconds, for a lease whose TTL the backup lacks [60]",
+    default=UNKNOWN_TTL_SECONDS,
+    help="seconds, for a lease whose TTL the backup lacks [30 days]",
+)
+_OLD_AUTH = click.option(
+    "--old-auth", is_flag=True, help="accept users and roles that have been changed since"
 )
 
 
@@ -123,6 +144,9 @@ def list_spans(args: Sequence[str]) -> None:
             found.append((start, end, span.first, span.last, generation.name))
             if span.last < generation.extent.last:
                 click.echo(f"Warning: {catalog.describe_gap(generation, span.last)}", err=True)
+    if len(catalog.epochs) > 1:
+        every = [each.name for each in catalog.generations]
+        click.echo(f"Warning: {describe_epochs(args[0], every, every[-1])}.", err=True)
     if not found:
         fail(f"{args[0]} has changes, but no snapshot to apply them to")
     names = ("from", "to", "first_revision", "last_revision", "generation")
@@ -138,12 +162,13 @@ def list_spans(args: Sequence[str]) -> None:
 @ARGS
 @_GENERATION
 def verify(args: Sequence[str], generation: str) -> None:
-    """Check every file, restore the latest point, and compare it: backup verify <destination>.
+    """Check that the present could be restored: backup verify <destination>.
 
-    Compares with the running cluster, and with the newest snapshot. Changes nothing, and needs
+    Checks every file, restores the latest point, and compares it with the running cluster and with
+    the newest snapshot. With --generation, it checks only the files. Changes nothing, and needs
     temporary space for three copies of the database.
     """
-    client = new_client()
+    client = None if generation else new_client()
     catalog = Catalog.read(single_arg(args, "backup verify expects a destination"), generation)
     try:
         found = list(
@@ -166,16 +191,19 @@ def verify(args: Sequence[str], generation: str) -> None:
 @_TO
 @_GENERATION
 @_LEASE_TTL
+@_OLD_AUTH
 @click.option(
     "--bump-revision",
     type=click.IntRange(0, 1 << 60),
     help="raise the revision and compact all history [1000000000 for Kubernetes data, else 0]",
 )
 def restore(
+    *,
     args: Sequence[str],
     to: Moment | None,
     generation: str,
     lease_ttl: int,
+    old_auth: bool,
     bump_revision: int | None,
 ) -> None:
     """Write a snapshot of any point in the backup: backup restore <destination> <new file>.
@@ -188,10 +216,16 @@ def restore(
     if os.path.lexists(path):
         fail(f"{path} already exists: name a new file after the destination")
     catalog = Catalog.read(url, generation)
-    point = catalog.locate(to)
+    point = _locate(catalog, to)
     try:
         result = write_snapshot(
-            catalog, point, path, bump=bump_revision, lease_ttl=lease_ttl, reporter=TERMINAL
+            catalog,
+            point,
+            path,
+            bump=bump_revision,
+            lease_ttl=lease_ttl,
+            old_auth=old_auth,
+            reporter=TERMINAL,
         )
     except OSError as error:
         fail(f"cannot write {path} or a temporary file: {error.strerror}", IO_ERROR)
@@ -206,8 +240,17 @@ def restore(
         f"Users and roles are those of the snapshot from {show_time(result.snapshot_time)}."
         " Leases start again with their full TTL."
     )
-    _warn_of_leases(result.guessed_ttls, lease_ttl)
-    facts = {"restored_revision": point.revision, **result._asdict()}
+    if result.wanted_auth.enabled and not result.auth.covers(result.wanted_auth):
+        state = "out of date" if result.auth.enabled else "disabled, so anyone can read the data"
+        click.echo(f"Warning: authentication is {state}.", err=True)
+    lines += _next_steps(path, result.members)
+    _warn_of_leases(result.guessed, lease_ttl)
+    facts = {
+        "restored_revision": point.revision,
+        "revision": result.revision,
+        "snapshot_time": result.snapshot_time,
+        "guessed_ttls": len(result.guessed),
+    }
     emit(simple=lines, json=lambda: facts, fields=facts.items())
 
 
@@ -216,6 +259,7 @@ def restore(
 @_TO
 @_GENERATION
 @_LEASE_TTL
+@_OLD_AUTH
 @click.option("--data-dir", required=True, help="from `eskerctl snapshot restore`, never started")
 @click.option("--wal-dir", default="", help="the member's --wal-dir, if it has one")
 def replay(
@@ -224,6 +268,7 @@ def replay(
     to: Moment | None,
     generation: str,
     lease_ttl: int,
+    old_auth: bool,
     data_dir: str,
     wal_dir: str,
 ) -> None:
@@ -233,25 +278,127 @@ def replay(
     downtime. Replay every member to the same revision.
     """
     catalog = Catalog.read(single_arg(args, "backup replay expects a destination"), generation)
-    point = catalog.locate(to)
+    point = _locate(catalog, to)
     try:
         before, guessed = replay_tail(
-            catalog, point, data_dir, wal_dir, lease_ttl=lease_ttl, reporter=TERMINAL
+            catalog,
+            point,
+            data_dir,
+            wal_dir,
+            lease_ttl=lease_ttl,
+            old_auth=old_auth,
+            reporter=TERMINAL,
         )
     except (RestoreError, OSError) as error:
         fail(str(error))
     _warn_of_leases(guessed, lease_ttl)
-    facts = {"previous_revision": before, "revision": point.revision, "guessed_ttls": guessed}
+    facts = {"previous_revision": before, "revision": point.revision, "guessed_ttls": len(guessed)}
     line = f"Advanced {data_dir} from revision {before} to {point}."
     if before == point.revision:
         line = f"{data_dir} is already at {point}."
     emit(simple=[line], json=lambda: facts, fields=facts.items())
 
 
-def _warn_of_leases(count: int, ttl: int) -> None:
-    if count:
+@backup.command("delete")
+@ARGS
+@click.option("--generation", "names", multiple=True, required=True, help="may be repeated")
+@click.option("-y", "--yes", is_flag=True, help="skip the confirmation prompt")
+def delete(args: Sequence[str], names: Sequence[str], yes: bool) -> None:
+    """Delete generations for good: backup delete <destination> --generation <name>.
+
+    Retention never deletes what the cluster had before it went backwards or was replaced.
+    """
+    url = single_arg(args, "backup delete expects a destination")
+    catalog = Catalog.read(url)
+    if unknown := set(names) - {each.name for each in catalog.generations}:
+        fail(f"{url} has no generation {min(unknown)}: see `eskerctl backup list`")
+    newest = catalog.generations[-1]
+    if newest.name in names and abs(time.time() - newest.extent.end) < HOLE_SECONDS:
+        fail(f"{newest.name} is in use. Stop `backup run`, and wait {HOLE_SECONDS} seconds")
+    doomed = [each for each in catalog.generations if each.name in names]
+    kept = [each for each in catalog.generations if each.name not in names]
+    for verb, generations in (("delete", doomed), ("keep", kept[-1:])):
+        for each in generations:
+            point = latest_restorable([each]) or latest_point([each])
+            click.echo(f"{verb:6}  {_describe(catalog, point)}", err=True)
+    if not yes:
+        confirm("This cannot be undone. Continue?")
+    for each in doomed:
+        delete_files(catalog.destination, each.snapshots + each.changes)
+    lines = [f"Deleted {each.name}." for each in doomed]
+    emit(simple=lines, json=lambda: {"deleted": names}, fields=[("deleted", n) for n in names])
+
+
+def _locate(catalog: Catalog, moment: Moment | None) -> Point:
+    """Like `Catalog.locate`, but if there is a choice, show the candidates and exit."""
+    try:
+        point = catalog.locate(moment)
+    except SeveralEpochs as error:
+        _show_candidates(catalog, error.candidates)
+        fail("choose one with --generation. Nothing was written")
+    return point
+
+
+def _show_candidates(catalog: Catalog, candidates: Sequence[Point]) -> None:
+    click.echo(
+        "The cluster has gone backwards or was replaced, so the backup has"
+        f" {len(candidates)} histories. From the oldest to the newest:",
+        err=True,
+    )
+    for point in candidates:
+        click.echo(f"\n  {_describe(catalog, point)}", err=True)
+        if point.generation.plan(point.revision):
+            click.echo(f"    {_command_for(point)}", err=True)
+    click.echo(err=True)
+
+
+def _command_for(point: Point) -> str:
+    """Return the current command, with its options changed to select `point`."""
+    context = click.get_current_context()
+    given = context.params | {"generation": point.generation.name, "to": point.revision}
+    words = ["eskerctl", "backup", str(context.command.name), *context.params["args"]]
+    for option in context.command.params:
+        value = given.get(option.name or "")
+        if isinstance(option, click.Option) and value not in (None, option.get_default(context)):
+            words += [option.opts[0]] if option.is_flag else [option.opts[0], str(value)]
+    return shlex.join(words)
+
+
+def _describe(catalog: Catalog, point: Point) -> str:
+    """Say what a point holds. That takes as long as downloading it."""
+    try:
+        with open_history(catalog, point, TERMINAL) as history:
+            keys = history.keys()
+    except (BackupError, OSError) as error:
+        return f"{point.generation.name}: its keys are unknown: {error}"
+    samples = keys[:: max(1, len(keys) // SAMPLES)][:SAMPLES]
+    such_as = f", such as {', '.join(map(quoted, samples))}" if keys else ""
+    count = "1 key" if len(keys) == 1 else f"{len(keys)} keys"
+    return f"{point.generation.name}: {count} at {point}{such_as}"
+
+
+def _next_steps(path: str, members: Sequence[EtcdMember]) -> Iterator[str]:
+    if not members:
+        return
+    yield "Next, stop all members, and create a new data directory for each:"
+    cluster = ",".join(f"{each.name}={url}" for each in members for url in each.peerURLs or ())
+    for each in members:
+        yield "  " + shlex.join(
+            [
+                *("eskerctl", "snapshot", "restore", path, "--name", each.name),
+                *("--data-dir", f"{each.name}.restored", "--initial-cluster", cluster),
+                *("--initial-advertise-peer-urls", ",".join(each.peerURLs or ())),
+            ]
+        )
+    yield "Then start each with that --data-dir. For etcd, use etcdutl instead of eskerctl."
+
+
+def _warn_of_leases(leases: Sequence[int], ttl: int) -> None:
+    if leases:
+        samples = ", ".join(f"{lease:x}" for lease in leases[:SAMPLES])
         click.echo(
-            f"Warning: the backup lacks the TTL of {count} of the leases. They get {ttl} s"
-            " (--lease-ttl).",
+            f"Warning: the backup lacks the TTL of {len(leases)} of the leases, such as {samples}."
+            f" They get {human_duration(ttl)} (--lease-ttl). If one holds a lock whose owner is"
+            " gone, use `eskerctl lease revoke`.",
             err=True,
         )

@@ -2,43 +2,52 @@
 
 from __future__ import annotations
 
+import shlex
 import tempfile
+import time
 from datetime import UTC, datetime
 from io import BytesIO
 from pathlib import Path
+from typing import Any
 
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from esker.backup import verification
 from esker.backup.catalog import Catalog
 from esker.backup.destination import Directory
 from esker.backup.errors import BackupError
-from esker.backup.files import Change, Changes, new_generation, pack_changes, store_snapshot
+from esker.backup.files import Auth, Change, Changes, new_generation, pack_changes, store_snapshot
 from esker.backup.keeper import delete_expired
-from esker.backup.rebuild import keys_at, snapshot_revisions
+from esker.backup.rebuild import keys_at, snapshot_auth, snapshot_revisions
 from esker.bbolt.reader import BboltFile
 from esker.bbolt.writer import BboltWriter
 from esker.ctl.__main__ import run
 from esker.mvcc.revision import row_key
-from esker.node.codec.protobuf import writer
-from esker.node.storage.etcd_files.rows import EtcdKeyValue
+from esker.node.codec.protobuf import reader, writer
+from esker.node.storage.etcd_files.rows import EtcdKeyValue, EtcdLease
+from esker.reporter import SILENT
 from tests.cluster.backups import keys_in
 
-START = 1_800_000_000
+START = 1_700_000_000
 """In these backups, revision r puts the key r % 7 at the time START + r."""
 
 
 class Backup:
-    def __init__(self, path: Path, start: int = 1, prefix: bytes = b"", lease: int = 0) -> None:
+    def __init__(
+        self, path: Path, start: int = 1, prefix: bytes = b"", lease: int = 0, epoch: int = 0
+    ) -> None:
         self.path, self._destination = path, Directory(str(path))
         self._prefix, self._lease = prefix, lease
-        self.generation, self._offset = new_generation(0xABC, START + start), start - 1
+        self.generation, self._offset = new_generation(0xABC, START + start, epoch), start - 1
         self._previous = self._snapshot = ""
+        self.auth = Auth()
 
     def change(self, revision: int) -> Change:
         key = self._prefix + b"%d" % (revision % 7)
-        kv = EtcdKeyValue(key, revision, revision, 1, b"at %d" % self._offset, self._lease)
+        earlier, created = (revision - 2) // 7, (revision - 2) % 7 + 2
+        kv = EtcdKeyValue(key, created, revision, earlier + 1, b"at %d" % self._offset, self._lease)
         return Change(revision, key, self._lease, writer(EtcdKeyValue)(kv))
 
     def state(self, revision: int) -> dict[bytes, bytes]:
@@ -48,24 +57,34 @@ class Backup:
         file = BytesIO()
         database = BboltWriter(file)
         rows = [(row_key(r, 0), self.change(r).message) for r in range(2, revision + 1)]
-        for bucket, contents in ((b"key", rows), (b"lease", []), (b"meta", [])):
+        auth = [
+            (b"authEnabled", bytes([self.auth.enabled])),
+            (b"authRevision", self.auth.revision.to_bytes(8)),
+        ]
+        for bucket, contents in ((b"auth", auth), (b"key", rows), (b"lease", []), (b"meta", [])):
             database.add_bucket(bucket, contents)
         database.finish()
         now = START + self._offset + revision
         self._snapshot = store_snapshot(
-            self._destination, self.generation, file, revision, now
+            self._destination, self.generation, file, revision, now, auth=self.auth
         ).name
         return self.path / self._snapshot
 
-    def add_changes(self, after: int, last: int, *, late: bool = False) -> Path:
+    def add_changes(
+        self, after: int, last: int, *, late: bool = False, delay: float = 0, **fields: Any
+    ) -> Path:
         changes = Changes(
             after=after,
             last=last,
             changes=[self.change(revision) for revision in range(after + 1, last + 1)],
             previous=self._previous,
             snapshot=self._snapshot,
+            auth=self.auth,
+            **fields,
         )
-        name, data = pack_changes(self.generation, changes, START + self._offset + last, late=late)
+        name, data = pack_changes(
+            self.generation, changes, START + self._offset + last + delay, late=late
+        )
         self._destination.write(name, BytesIO(data))
         self._previous = name
         return self.path / name
@@ -154,19 +173,37 @@ def test_a_point_outside_the_backup_gets_one_line(backup: Backup, moment: str, c
     assert list(backup.path.parent.iterdir()) == [backup.path]
 
 
-def test_a_revision_in_two_histories_is_ambiguous(backup: Backup, capsys) -> None:
-    later = Backup(backup.path, start=100)
+@pytest.mark.parametrize(
+    ("flags", "revisions"),
+    [((), (60, 60)), (("--to=15",), (15, 15)), (("--to", at(125).isoformat()), (60, 20))],
+)
+def test_with_two_epochs_a_restore_demands_a_choice(
+    backup: Backup, flags, revisions, capsys
+) -> None:
+    later = Backup(backup.path, start=100, prefix=b"new", epoch=1)
     backup.fill(), later.fill()
-    assert restore(backup, "--to=15")[0] == 1
-    assert f"it is in {backup.generation} and {later.generation}" in capsys.readouterr().err
-    assert backup.restored(at(125)) == later.state(20)
-    _, file = restore(backup, "--to=15", "--generation", backup.generation)
-    assert keys_in(file)[b"1"].value == b"at 0"
+    code, file = restore(backup, *flags, "--bump-revision=0")
+    err = capsys.readouterr().err
+    assert (code, file.exists()) == (1, False)
+    commands = [shlex.split(line)[1:] for line in err.splitlines() if line.startswith("    ")]
+    for each, revision, command in zip((backup, later), revisions, commands, strict=True):
+        assert f"{each.generation}: 7 keys at revision {revision} " in err
+        assert "--bump-revision" in command and run(command) == 0
+        assert keys_in(file).keys() == each.state(revision).keys()
+        file.unlink()
+    assert backup.restored(at(25)) == backup.state(20)
+
+
+def test_generations_are_ordered_by_revision_whatever_the_clock_did(backup: Backup) -> None:
+    backup.fill()
+    Backup(backup.path, start=-5000).add_snapshot(100)
+    assert Catalog.read(str(backup.path)).locate(None).revision == 100
+    assert spans_after_retention(backup, 10_000) == [(40, 60), (100, 100)]
 
 
 def test_another_history_never_stands_in_for_a_missing_file(backup: Backup) -> None:
     backup.fill()
-    Backup(backup.path, start=100).fill()["10-20"].unlink()
+    Backup(backup.path, start=100, epoch=1).fill()["10-20"].unlink()
     with pytest.raises(BackupError, match="ambiguous"):
         backup.restored(15)
 
@@ -220,9 +257,27 @@ def test_an_earlier_snapshot_stands_in_for_a_bad_one(backup: Backup, damage, cap
 
 
 def verify(backup: Backup, capsys) -> tuple[int, str]:
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("esker.ctl.options.parse_endpoints", lambda text: ("127.0.0.1:1",))
-        return run(["backup", "verify", str(backup.path)]), capsys.readouterr().out
+    command = ["backup", "verify", str(backup.path), "--generation", backup.generation]
+    return run(command), capsys.readouterr().out
+
+
+def test_without_the_cluster_verify_needs_a_recent_file(
+    backup: Backup, capsys, monkeypatch
+) -> None:
+    monkeypatch.setattr("esker.ctl.options.parse_endpoints", lambda text: ("127.0.0.1:1",))
+    backup.fill()
+    assert run(["backup", "verify", str(backup.path)]) == 1
+    assert "Is `eskerctl backup run` running?" in capsys.readouterr().out
+    backup.add_changes(60, 60, delay=time.time() - START - 60)
+    assert run(["backup", "verify", str(backup.path)]) == 0
+
+
+def test_files_that_expire_during_verify_are_not_missing(backup: Backup) -> None:
+    backup.fill()
+    catalog = Catalog.read(str(backup.path))
+    delete_expired(catalog.destination, backup.generation, START + 45)
+    verdicts = verification.verify(catalog, None, SILENT, cluster_required=False)
+    assert [each for each in verdicts if each.result == verification.FAILED] == []
 
 
 @DAMAGE
@@ -262,13 +317,15 @@ def test_a_lease_without_a_known_ttl_is_reported(tmp_path: Path, capsys) -> None
     backup = Backup(tmp_path / "backup", lease=9)
     backup.fill()
     _, file = restore(backup, "--to=15", "--lease-ttl=5")
-    assert "lacks the TTL of 1 of the leases. They get 5 s" in capsys.readouterr().err
+    assert (
+        "lacks the TTL of 1 of the leases, such as 9. They get 5 seconds" in capsys.readouterr().err
+    )
     (leaf,) = BboltFile(file.read_bytes()).leaves(b"lease")
     assert leaf.rows == [((9).to_bytes(8, "big"), b"\x08\x09\x10\x05")]
 
 
 def spans_after_retention(backup: Backup, cutoff: float) -> list[tuple[int, int]]:
-    delete_expired(Directory(str(backup.path)), START + cutoff)
+    delete_expired(Directory(str(backup.path)), backup.generation, START + cutoff)
     generations = Catalog.read(str(backup.path)).generations
     return [span[:2] for generation in generations for span in generation.spans()]
 
@@ -285,10 +342,72 @@ def test_retention_keeps_what_the_cutoff_needs(backup: Backup, capsys) -> None:
 
 
 def test_an_old_generation_outlives_an_outage_by_the_retention(backup: Backup) -> None:
-    backup.fill(), Backup(backup.path, start=1000).fill()
-    assert spans_after_retention(backup, 999) == [(40, 60), (1, 60)]
-    assert spans_after_retention(backup, 1001) == [(1, 60)]
+    backup.fill()
+    (later := Backup(backup.path, start=1000)).add_snapshot(100)
+    assert spans_after_retention(later, 1098) == [(40, 60), (100, 100)]
+    assert spans_after_retention(later, 1100) == [(100, 100)]
     assert not (backup.path / backup.generation).exists()
+
+
+def test_only_a_person_deletes_another_epoch(backup: Backup, capsys) -> None:
+    backup.fill()
+    (later := Backup(backup.path, start=1000, epoch=1)).add_snapshot(100)
+    assert spans_after_retention(later, 10_000) == [(1, 60), (100, 100)]
+    later.add_changes(100, 100, delay=time.time() - START - 1099)
+    delete = ["backup", "delete", str(backup.path), "--yes", "--generation"]
+    assert run([*delete, later.generation]) == 1
+    assert "is in use" in capsys.readouterr().err
+    assert run([*delete, backup.generation]) == 0
+    assert f"delete  {backup.generation}: 7 keys at revision 60" in capsys.readouterr().err
+    assert spans_after_retention(later, 0) == [(100, 100)]
+
+
+def ttl_after_restore(backup: Backup, *flags: str) -> int:
+    _, file = restore(backup, *flags)
+    (leaf,) = BboltFile(file.read_bytes()).leaves(b"lease")
+    file.unlink()
+    return reader(EtcdLease)(leaf.rows[0][1]).TTL
+
+
+def test_a_ttl_counts_whenever_it_was_looked_up(tmp_path: Path) -> None:
+    backup = Backup(tmp_path / "backup", lease=9)
+    backup.add_snapshot(1), backup.add_changes(1, 10, more_ttls=True)
+    assert ttl_after_restore(backup) == 30 * 24 * 3600
+    backup.add_changes(10, 20, more_ttls=True), backup.add_changes(20, 20, ttls={9: 77})
+    assert ttl_after_restore(backup) == ttl_after_restore(backup, "--to=5") == 77
+
+
+def auth_after_restore(backup: Backup, *flags: str) -> Auth | None:
+    code, file = restore(backup, *flags)
+    if code:
+        return None
+    auth = snapshot_auth(BboltFile(file.read_bytes()))
+    file.unlink()
+    return auth
+
+
+@pytest.mark.parametrize("before", [Auth(3, enabled=False), Auth(2, enabled=True)])
+def test_a_restore_never_has_older_users_unasked(backup: Backup, before: Auth, capsys) -> None:
+    after, backup.auth = Auth(3, enabled=True), before
+    backup.add_snapshot(1), backup.add_changes(1, 10)
+    backup.add_changes(10, 20, auth_confirmed=False)
+    backup.auth = after
+    backup.add_changes(20, 30)
+    assert auth_after_restore(backup, "--to=10") == before
+    assert auth_after_restore(backup, "--to=15") is auth_after_restore(backup) is None
+    assert "add --old-auth" in capsys.readouterr().err
+    assert auth_after_restore(backup, "--old-auth") == before
+    assert "Warning: authentication is" in capsys.readouterr().err
+    backup.add_snapshot(30)
+    assert auth_after_restore(backup, "--to=15") == auth_after_restore(backup) == after
+
+
+def test_a_time_has_its_own_users_even_if_no_key_has_changed_since(backup: Backup) -> None:
+    backup.auth = Auth(3, enabled=True)
+    backup.add_snapshot(1), backup.add_changes(1, 10)
+    backup.auth = Auth(4, enabled=False)
+    backup.add_changes(10, 10, delay=5)
+    assert auth_after_restore(backup, "--to", at(12).isoformat()) == Auth(3, enabled=True)
 
 
 @pytest.mark.parametrize(("url", "error"), [("none", "has no backup"), ("gs://b", "neither")])
