@@ -49,6 +49,8 @@ _NUMBER = re.compile(r"\d{8}", re.ASCII)
 _META_PAGES = 2
 _READERS_MAX = 126
 _CHUNK_BYTES_MIN, _CHUNK_BYTES_MAX = 128 << 10, 8 << 20
+_SNAPSHOT_CHUNK_BYTES = 4 << 20
+"""Larger than a defragmentation's chunks, because a client or a peer is waiting."""
 _COPY_BYTES_PER_SECOND = 50 << 20
 """A copy that falls below this rate uses larger chunks. New rows stay in memory until it finishes,
 so it must not take minutes on a disk with slow fsyncs.
@@ -92,10 +94,10 @@ def copy_compact(env: lmdb.Environment, directory: str) -> None:
     path = os.path.join(directory, DATA)
     with _with_filename(path), open(path, "xb") as file:
         os.fchmod(file.fileno(), 0o600)
-        write_compact(env, file.fileno())
+        write_compact(env, file.fileno(), _CHUNK_BYTES_MIN)
 
 
-def write_compact(env: lmdb.Environment, fd: int) -> None:
+def write_compact(env: lmdb.Environment, fd: int, chunk_bytes: int = _SNAPSHOT_CHUNK_BYTES) -> None:
     """Write and fsync a compacted copy of the last commit to the empty file `fd`.
 
     LMDB would write megabytes at a time, and every WAL fsync would queue behind them. So it writes
@@ -112,7 +114,7 @@ def write_compact(env: lmdb.Environment, fd: int) -> None:
         copying = thread.submit(fill_pipe)
         with open(fd, "wb", closefd=False) as file:
             started, behind = time.monotonic(), 0
-            while chunk := pipe.read(min(max(behind, _CHUNK_BYTES_MIN), _CHUNK_BYTES_MAX)):
+            while chunk := pipe.read(min(max(behind, chunk_bytes), _CHUNK_BYTES_MAX)):
                 file.write(chunk)
                 file.flush()
                 os.fsync(file.fileno())
