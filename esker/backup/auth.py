@@ -9,6 +9,8 @@ from esker.backup.files import Auth
 from esker.client import BlockingClient, Client, LoginRequired, Unimplemented, rpcs
 from esker.node.api.messages import RangeRequest
 
+ROOT_ADVICE = "With authentication enabled, `backup run` needs a --user that has the root role"
+
 
 class AuthReader:
     """etcd 3.4 has no AuthStatus, so there the revision is unknown, and an anonymous request shows

@@ -314,7 +314,10 @@ class Catalog:
             for each in self.generations[-3:]
             for span in each.spans()
         )
-        return BackupError(f"{what} is outside the backup, which covers {covered or 'nothing'}")
+        return BackupError(
+            f"{what} is outside the backup, which covers {covered or 'nothing'}."
+            " Without --to, you get the latest point"
+        )
 
 
 def _list_changes(destination: Destination, generation: str, since: float) -> list[File]:

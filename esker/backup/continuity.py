@@ -97,7 +97,7 @@ def describe_epochs(url: str, generations: Iterable[str], current: str) -> str:
         ["eskerctl", "backup", "delete", url, *(f"--generation={name}" for name in others)]
     )
     return (
-        "the cluster has gone backwards or was replaced, so it may have lost data. The backup keeps"
-        f" what it had before. To see the keys of each history and restore one, run `{restore}`."
-        f" Only if the cluster now has the right data, run `{delete}`"
+        "the cluster has gone backwards or was replaced, and the backup keeps what it had before."
+        f" If that was unintended, data is missing: `{restore}` shows the keys of each history."
+        f" If the cluster now has the right data, as after a restore or a move, run `{delete}`"
     )

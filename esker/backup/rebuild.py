@@ -361,7 +361,7 @@ def _later_auth(
     """Return the first intact snapshot that has the point's users and roles, with its buckets."""
     epoch = [each for each in catalog.everything if each.epoch == point.generation.epoch]
     for file in sorted(file for each in epoch for file in each.snapshots):
-        if file > history.base and file.auth.covers(history.tail.auth):
+        if file.last >= history.base.last and file.auth.covers(history.tail.auth):
             with tempfile.TemporaryFile() as copy, suppress(BadBackupFile):
                 fetch_snapshot(catalog.destination, file, copy)
                 snapshot = BboltFile(FileBytes(copy))

@@ -25,7 +25,7 @@ from typing import NoReturn
 
 import msgspec
 
-from esker.backup.auth import AuthReader
+from esker.backup.auth import ROOT_ADVICE, AuthReader
 from esker.backup.catalog import Catalog, Generation, read_generations
 from esker.backup.continuity import find_discontinuity
 from esker.backup.destination import Destination
@@ -150,7 +150,10 @@ class Shipper:
             except Error as error:
                 if not isinstance(error, Unavailable) and not self._status.started:
                     raise
-                self._status.failed("cluster", str(error))
+                if isinstance(error, AuthenticationFailed | LoginRequired | PermissionDenied):
+                    self._locked_out(error)
+                else:
+                    self._status.failed("cluster", str(error))
             except DestinationError as error:
                 self._status.failed("destination", str(error))
             finally:
@@ -200,7 +203,9 @@ class Shipper:
             try:
                 chain.pending.auth_confirmed = False
                 watch.receive(deadline, header.revision)
-                source.auth = self._read_auth(member, chain.pending)
+                # After the changes, so that a secret is never filed under an earlier state.
+                source.auth = chain.pending.auth = self._auth.read(member)
+                chain.pending.auth_confirmed = True
                 _look_up_leases(member, chain)
             finally:
                 current = self._seal(chain, header.revision, probed_at)
@@ -227,12 +232,8 @@ class Shipper:
     def _find_chain(self, member: BlockingClient) -> _Chain:
         """Return the end of this cluster's newest generation, or else a new generation."""
         cluster_id, everything = self._probe(member).cluster_id, read_generations(self._destination)
-        own = [
-            g
-            for g in everything
-            if g.cluster_id == cluster_id and g.epoch.number >= self._epoch_min
-        ]
-        own = [each for each in own if each.epoch == own[-1].epoch]
+        own = [each for each in everything if each.cluster_id == cluster_id]
+        own = [each for each in own if self._epoch_min <= each.epoch.number == own[-1].epoch.number]
         epoch = max([self._epoch_min, *(each.epoch.number + 1 for each in everything)])
         if own:
             if not self._status.started:
@@ -287,14 +288,13 @@ class Shipper:
             except Compacted:
                 self._compacted = _compact_revision(member)
 
-    def _read_auth(self, member: BlockingClient, pending: Changes) -> Auth:
-        """This follows the changes, so that a secret is never filed under an earlier state."""
-        try:
-            pending.auth, pending.auth_confirmed = self._auth.read(member), True
-        except (AuthenticationFailed, LoginRequired, PermissionDenied):
-            pending.auth = pending.auth._replace(enabled=True)
-            raise
-        return pending.auth
+    def _locked_out(self, error: Error) -> None:
+        """Record that authentication is enabled, or a restore would silently do without it."""
+        self._status.failed("cluster", f"{error}. {ROOT_ADVICE}")
+        if chain := self._chain:
+            chain.pending.auth = chain.pending.auth._replace(enabled=True)
+            chain.pending.auth_confirmed = True
+            self._seal(chain, chain.pending.last, probed_at=0)
 
     def _seal(self, chain: _Chain, revision: int, probed_at: float) -> bool:
         """Move the pending changes to the backlog. Return whether they are up to date, given that

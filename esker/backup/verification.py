@@ -14,7 +14,7 @@ import time
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
-from esker.backup.auth import AuthReader
+from esker.backup.auth import ROOT_ADVICE, AuthReader
 from esker.backup.catalog import (
     HOLE_SECONDS,
     Catalog,
@@ -29,7 +29,7 @@ from esker.backup.errors import BackupError, BadBackupFile
 from esker.backup.files import Auth, File, fetch_changes, fetch_snapshot, unpack_changes
 from esker.backup.moments import show_time
 from esker.backup.rebuild import Restored, fetch_all, open_history, write_snapshot
-from esker.client import BlockingClient, Compacted, Error, rpcs
+from esker.client import BlockingClient, Compacted, Error, LoginRequired, rpcs
 from esker.mvcc.backend import KEY
 from esker.mvcc.kv import KeyValue
 from esker.mvcc.lmdb.files import read_file
@@ -80,7 +80,8 @@ def verify(
             # Read the cluster first, before it compacts that revision.
             catalog, present = _read_present(catalog, client)
         except Error as error:
-            failed = Verdict("cluster", FAILED, error.message)
+            hint = ". Log in with --user" if isinstance(error, LoginRequired) else ""
+            failed = Verdict("cluster", FAILED, error.message + hint)
             present = _Present(failed if cluster_required else _by_age(catalog, error))
     if len(catalog.epochs) > 1:
         names = [each.name for each in catalog.generations]
@@ -127,7 +128,7 @@ def _read_present(catalog: Catalog, client: BlockingClient) -> tuple[Catalog, _P
         if header.cluster_id != latest.generation.cluster_id:
             raise Error("the endpoints belong to another cluster")
         if latest.revision < header.revision:
-            problem = f"but the backup ends at {latest}. Is `eskerctl backup run` running?"
+            problem = f"but the backup ends at {latest}. Is `backup run` running? See its log"
         elif latest.revision > _header(client).revision:
             problem = f"so it has gone backwards: the backup has {latest}"
         else:
@@ -173,16 +174,17 @@ def _by_age(catalog: Catalog, error: Error) -> Verdict:
         "cluster",
         FAILED,
         f"the backup ends at {latest}, and has had no file since {end}."
-        f" Is `eskerctl backup run` running? The cluster cannot be asked: {error.message}. To check"
+        f" Is `backup run` running? The cluster cannot be asked: {error.message}. To check"
         f" only the files, add --generation {generation.name}",
     )
 
 
 def _stale_auth(restored: Auth, wanted: Auth) -> Verdict:
-    advice = "`backup run` takes a new one if it has a user with the root role"
     if wanted.enabled and not restored.enabled:
-        return Verdict("auth", FAILED, f"no snapshot has authentication enabled; {advice}")
-    return Verdict("auth", WARNING, f"no snapshot has the current users and roles; {advice}")
+        return Verdict("auth", FAILED, f"no snapshot has authentication enabled yet. {ROOT_ADVICE}")
+    return Verdict(
+        "auth", WARNING, f"no snapshot has the current users and roles yet. {ROOT_ADVICE}"
+    )
 
 
 def _check_files(catalog: Catalog, reporter: Reporter) -> tuple[list[Generation], list[Verdict]]:
@@ -282,7 +284,7 @@ def _replay_to_snapshot(catalog: Catalog, generation: Generation, reporter: Repo
     newest = generation.snapshots[-1]
     earlier = generation.without([f.name for f in generation.snapshots if f.last == newest.last])
     if earlier.plan(newest.last) is None:
-        return Verdict("replay", SKIPPED, "no earlier snapshot leads to the newest one")
+        return Verdict("replay", SKIPPED, "there are no changes between two snapshots to replay")
     sides = []
     for source in (earlier, generation):
         with open_history(catalog, Point(source, newest.last), reporter) as history:

@@ -8,6 +8,8 @@ from operator import attrgetter
 from typing import NamedTuple
 
 from esker.backup.catalog import Catalog
+from esker.backup.destination import open_destination
+from esker.backup.files import epoch_of, list_generations
 from esker.backup.moments import Moment
 from esker.backup.rebuild import keys_at
 from esker.backup.times import describe_history, revision_at
@@ -52,6 +54,8 @@ class Planner:
         Raises UndoError, BackupError and the client's errors.
         """
         cluster_id = self.read_header().cluster_id
+        if target.backup and not target.generation:
+            self._mention_other_epochs(target.backup)
         if not target.generation:
             revision = revision_at(self._client, target.moment, target.backup, self._reporter)
             if revision > (current := self.read_header().revision):
@@ -72,6 +76,13 @@ class Planner:
             target = target._replace(moment=revision)
         revision, old = self._read_backup(target, cluster_id)
         return revision, self._plan_from(old, leases)
+
+    def _mention_other_epochs(self, backup: str) -> None:
+        if len(set(map(epoch_of, list_generations(open_destination(backup))))) > 1:
+            self._reporter.note(
+                "The backup also has what the cluster held before it went backwards. To read that,"
+                " add a --generation from `eskerctl backup list`."
+            )
 
     def origin(self, revision: int) -> Origin:
         return Origin(self.read_header().cluster_id, revision, self._key, self._range_end)

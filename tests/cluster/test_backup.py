@@ -248,7 +248,7 @@ def test_the_drill(
         (restore_member,) = commands_in(ok(*commands_in(done.err)[0], at=""))
         member.stop()
         ok(*restore_member, at="")
-        member.flags["data-dir"] = str(tmp_path / f"{member.name}.restored")
+        member.flags["data-dir"] = str(tmp_path / f"{member.name}.restored-51")
         assert served(cluster.start()[0].client) == expected
 
         wait_until("the third history", lambda: backup.metric("esker_backup_epochs") == 3)
@@ -352,9 +352,10 @@ def test_authentication_is_enabled_under_a_backup(
         ok("auth", "enable", at=at)
         ok("put", "secret", "hunter2", root, at=at)
         if not has_password:
-            wait_until("a failure", lambda: backup.metric("esker_backup_failures_total"))
+            wait_until("advice", lambda: "needs a --user" in backup.log())
+            wait_until("a record of that", lambda: any(tmp_path.glob("backup/*/changes/*_late_*")))
             done = run("backup", "restore", backup.destination, str(file))
-            assert "anyone could read the data" in done.err or b"secret" not in keys_in(file)
+            assert "anyone could read the data" in done.err and not file.exists()
             assert run("backup", "verify", backup.destination, root, at=at).code == 1
             return
         wait_until("the secret is safe", lambda: backup.metric("esker_backup_revision") == 2)

@@ -30,7 +30,7 @@ from esker.backup.errors import BackupError
 from esker.backup.files import delete_files
 from esker.backup.keeper import Keeper
 from esker.backup.moments import Moment, show_time
-from esker.backup.rebuild import UNKNOWN_TTL_SECONDS, open_history, write_snapshot
+from esker.backup.rebuild import UNKNOWN_TTL_SECONDS, Restored, open_history, write_snapshot
 from esker.backup.replay import replay_tail
 from esker.backup.shipper import Shipper
 from esker.backup.status import Status
@@ -51,7 +51,6 @@ from esker.ctl.output import emit
 from esker.ctl.parsing import Group
 from esker.ctl.progress import TERMINAL
 from esker.node.runtime.durations import human_duration
-from esker.node.storage.etcd_files.rows import EtcdMember
 from esker.node.storage.restore import RestoreError
 from esker.objects.quoting import quoted
 
@@ -60,7 +59,7 @@ PROBE_SECONDS = 2.0
 SAMPLES = 3
 """How many keys or leases a message names."""
 
-_TO = click.option("--to", type=MomentType(), help="revision or time to restore [the latest]")
+_TO = click.option("--to", type=MomentType(), help="a revision, 10m (ago) or 03:12 [the latest]")
 _GENERATION = click.option("--generation", default="", help="use only this generation")
 _LEASE_TTL = click.option(
     "--lease-ttl",
@@ -90,7 +89,10 @@ def backup() -> None:
 def run(
     args: Sequence[str], snapshot_interval: float, retention: float, listen_metrics: str
 ) -> None:
-    """Ship all changes every second, and snapshots periodically: backup run <destination>."""
+    """Ship all changes every second, and snapshots periodically: backup run <destination>.
+
+    If authentication is enabled, or ever will be, pass a --user that has the root role.
+    """
     destination = open_destination(single_arg(args, "backup run expects a destination"))
     if min(snapshot_interval, retention) < 1:
         fail("--snapshot-interval and --retention must be at least 1s", BAD_ARGUMENTS)
@@ -237,13 +239,14 @@ def restore(
             " watchers reload."
         )
     lines.append(
-        f"Users and roles are those of the snapshot from {show_time(result.snapshot_time)}."
-        " Leases start again with their full TTL."
+        f"Users and roles are those of the snapshot from {show_time(result.snapshot_time)}, with"
+        f" authentication {'enabled' if result.auth.enabled else 'disabled'}. Leases start again"
+        " with their full TTL."
     )
     if result.wanted_auth.enabled and not result.auth.covers(result.wanted_auth):
         state = "out of date" if result.auth.enabled else "disabled, so anyone can read the data"
         click.echo(f"Warning: authentication is {state}.", err=True)
-    lines += _next_steps(path, result.members)
+    lines += _next_steps(path, result)
     _warn_of_leases(result.guessed, lease_ttl)
     facts = {
         "restored_revision": point.revision,
@@ -377,20 +380,26 @@ def _describe(catalog: Catalog, point: Point) -> str:
     return f"{point.generation.name}: {count} at {point}{such_as}"
 
 
-def _next_steps(path: str, members: Sequence[EtcdMember]) -> Iterator[str]:
-    if not members:
+def _next_steps(path: str, result: Restored) -> Iterator[str]:
+    if not (members := result.members):
         return
-    yield "Next, stop all members, and create a new data directory for each:"
+    yield "To run the cluster on it, create a new data directory for each member (etcd: etcdutl):"
     cluster = ",".join(f"{each.name}={url}" for each in members for url in each.peerURLs or ())
     for each in members:
         yield "  " + shlex.join(
             [
                 *("eskerctl", "snapshot", "restore", path, "--name", each.name),
-                *("--data-dir", f"{each.name}.restored", "--initial-cluster", cluster),
+                *(
+                    "--data-dir",
+                    f"{each.name}.restored-{result.revision}",
+                    "--initial-cluster",
+                    cluster,
+                ),
                 *("--initial-advertise-peer-urls", ",".join(each.peerURLs or ())),
             ]
         )
-    yield "Then start each with that --data-dir. For etcd, use etcdutl instead of eskerctl."
+    yield "When you switch over, stop all members, and start each with its new --data-dir."
+    yield "Afterwards, `backup verify` says how to delete the history that you have left behind."
 
 
 def _warn_of_leases(leases: Sequence[int], ttl: int) -> None:

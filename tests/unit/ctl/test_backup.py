@@ -169,7 +169,7 @@ def test_a_point_outside_the_backup_gets_one_line(backup: Backup, moment: str, c
     assert restore(backup, "--to", moment)[0] == 1
     (line,) = capsys.readouterr().err.splitlines()
     assert "is outside the backup" in line
-    assert line.endswith("(revisions 1 to 60)")
+    assert line.endswith("(revisions 1 to 60). Without --to, you get the latest point")
     assert list(backup.path.parent.iterdir()) == [backup.path]
 
 
@@ -267,7 +267,7 @@ def test_without_the_cluster_verify_needs_a_recent_file(
     monkeypatch.setattr("esker.ctl.options.parse_endpoints", lambda text: ("127.0.0.1:1",))
     backup.fill()
     assert run(["backup", "verify", str(backup.path)]) == 1
-    assert "Is `eskerctl backup run` running?" in capsys.readouterr().out
+    assert "Is `backup run` running?" in capsys.readouterr().out
     backup.add_changes(60, 60, delay=time.time() - START - 60)
     assert run(["backup", "verify", str(backup.path)]) == 0
 
