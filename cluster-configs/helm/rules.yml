@@ -144,7 +144,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "The cluster that {{ $labels.job }} backs up has gone backwards or was replaced, so it may have lost data."
-          solution: "The backup keeps what the cluster had before. `eskerctl backup list` says how to restore or delete it."
+          solution: "The backup keeps what the cluster had before. `eskerctl backup verify` says how to restore or delete it."
 
       - alert: EskerBackupAbsent
         # The second case is a target that has left service discovery, such as a deleted pod.

@@ -193,8 +193,11 @@ class Catalog:
 
     @property
     def epochs(self) -> list[list[Generation]]:
-        """The selected generations by epoch, oldest first."""
-        return [list(group) for _, group in groupby(self.generations, lambda each: each.epoch)]
+        """The selected generations by epoch, oldest first. An earlier epoch counts only if it has a
+        snapshot: a backup that starts before its destination is mounted leaves stray files.
+        """
+        *earlier, last = (list(group) for _, group in groupby(self.generations, lambda g: g.epoch))
+        return [*(epoch for epoch in earlier if any(each.snapshots for each in epoch)), last]
 
     def times(self, cluster_id: int | None = None) -> list[tuple[float, int]]:
         """Return (Unix seconds, revision at that time) for the newest generation, ascending."""
@@ -238,10 +241,10 @@ class Catalog:
             self._check_nothing_missing_after(point, moment.timestamp())
             point = _without_later_states(point, moment.timestamp())
         if point.generation.plan(point.revision) is None:
-            raise self.unrestorable(point, self._cause(point))
+            raise self.unrestorable(point)
         return point
 
-    def unrestorable(self, point: Point, cause: str) -> BackupError:
+    def unrestorable(self, point: Point, cause: str = "") -> BackupError:
         """Return the error for a point whose generation lacks a file, with the alternatives."""
         spans = point.generation.spans()
         before = [Point(point.generation, s.last) for s in spans if s.last < point.revision]
@@ -253,7 +256,7 @@ class Catalog:
             if span.last < point.revision
         ]
         after = [Point(point.generation, s.first) for s in spans if s.first > point.revision]
-        message = f"revision {point.revision} cannot be restored: {cause}."
+        message = f"revision {point.revision} cannot be restored: {cause or self._cause(point)}."
         if before:
             message += f" The latest point before it that can be restored is {before[-1]}."
         if after:

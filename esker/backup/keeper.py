@@ -8,15 +8,25 @@ extra snapshots. A snapshot is also due when users or roles have changed, since 
 from __future__ import annotations
 
 import logging
+import math
 import tempfile
 import time
 from typing import NoReturn
 
 from esker.backup.catalog import Generation
-from esker.backup.continuity import describe_epochs
+from esker.backup.continuity import advise_deletion, describe_epochs
 from esker.backup.destination import Destination
 from esker.backup.errors import BackupError
-from esker.backup.files import Auth, File, delete_files, epoch_of, list_generations, store_snapshot
+from esker.backup.files import (
+    SNAPSHOTS,
+    Auth,
+    File,
+    delete_files,
+    epoch_of,
+    list_files,
+    list_generations,
+    store_snapshot,
+)
 from esker.backup.rebuild import snapshot_auth, snapshot_revisions
 from esker.backup.status import Source, Status
 from esker.bbolt.reader import BboltFile, DamagedFile, FileBytes
@@ -86,12 +96,23 @@ class Keeper:
 
     def _count_epochs(self, source: Source) -> None:
         names = list_generations(self._destination)
-        count = len({epoch_of(name) for name in (*names, source.generation)})
+        others = (name for name in names if epoch_of(name) != epoch_of(source.generation))
+        # An epoch without a snapshot has nothing to restore.
+        count = 1 + len(
+            {
+                epoch_of(name)
+                for name in others
+                if any(list_files(self._destination, name, SNAPSHOTS))
+            }
+        )
         is_due = count > self._status.epochs or time.monotonic() >= self._next_reminder
         self._status.epochs = count
         if count > 1 and is_due:
             self._next_reminder = time.monotonic() + REMINDER_SECONDS
-            log.error("%s", describe_epochs(self._destination.url, names, source.generation))
+            url = self._destination.url
+            log.error(
+                "%s. %s", describe_epochs(url), advise_deletion(url, names, source.generation)
+            )
 
     def _list_if_complete(self, source: Source) -> Generation | None:
         """Return the generation's recent files, or record that some have been lost.
@@ -186,11 +207,20 @@ def delete_expired(destination: Destination, current: str, cutoff: float) -> Non
     revision as well as by time, so a wrong clock cannot cost the latest point.
     """
     names = [name for name in list_generations(destination) if epoch_of(name) == epoch_of(current)]
-    generations = [Generation.read(destination, name) for name in names]
+    generations, now = [Generation.read(destination, name) for name in names], time.time()
+    recent = (f for g in generations for f in g.snapshots + g.changes if cutoff < f.time <= now)
+    # A snapshot that follows a recent file is recent too, whatever the clock said.
+    oldest_needed = min((file.last for file in recent), default=math.inf)
     bases = {
         each.name: max(old)
         for each in generations
-        if (old := [file for file in each.snapshots if file.time <= cutoff])
+        if (
+            old := [
+                file
+                for file in each.snapshots
+                if file.time <= cutoff and file.last <= oldest_needed
+            ]
+        )
     }
     for generation in generations:
         files = generation.snapshots + generation.changes
@@ -200,7 +230,7 @@ def delete_expired(destination: Destination, current: str, cutoff: float) -> Non
         elif base := bases.get(generation.name):
             delete_files(destination, (file for file in generation.snapshots if file < base))
             delete_files(destination, (f for f in generation.changes if _precedes(f, base)))
-    destination.delete_abandoned(time.time() - ABANDONED_SECONDS)
+    destination.delete_abandoned(now - ABANDONED_SECONDS)
 
 
 def _precedes(file: File, base: File) -> bool:

@@ -177,7 +177,11 @@ class Tail:
         self, existing: dict[bytes, bytes], default_ttl: int
     ) -> tuple[list[Row], list[int]]:
         """Add `leases` to etcd's `lease` bucket. Also return those that got `default_ttl`."""
-        rows, guessed = dict(existing), []
+        rows, guessed = {}, []
+        for key, row in existing.items():
+            # Leave out the remaining TTL, because the lease may have been renewed since.
+            stored = _Lease.FromString(row)
+            rows[key] = _Lease(ID=stored.ID, TTL=stored.TTL).SerializeToString()
         for lease, ttl in self.leases.items():
             key = lease.to_bytes(8, "big", signed=True)
             if ttl or key not in rows:

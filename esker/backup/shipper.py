@@ -180,7 +180,8 @@ class Shipper:
                     chain.pending.last,
                     chain.generation,
                 )
-                watch, source = _Watch(stream, chain.pending), Source(chain.generation, endpoint)
+                watch = _Watch(stream, chain.pending, self._compacted)
+                source = Source(chain.generation, endpoint)
                 self._ship(member, chain, watch, source, header)
         except Compacted as error:
             raise HistoryBroken(
@@ -406,8 +407,8 @@ def _responses(stream: _Stream, deadline: float) -> Iterator[WatchResponse]:
 class _Watch:
     """Adds the events of a watch that starts at `pending.last` to `pending`."""
 
-    def __init__(self, stream: _Stream, pending: Changes) -> None:
-        self._stream, self._pending = stream, pending
+    def __init__(self, stream: _Stream, pending: Changes, compacted: int) -> None:
+        self._stream, self._pending, self._compacted = stream, pending, compacted
         self._verified = False
 
     def receive(self, deadline: float, revision: int) -> None:
@@ -432,6 +433,9 @@ class _Watch:
             if not self._verified:
                 seen = _anchor(changes if revision == pending.last else [])
                 if pending.anchor not in (None, seen):
+                    if pending.last == self._compacted:
+                        # Older releases of etcd drop the deletes of the compaction revision.
+                        raise HistoryBroken(f"revision {pending.last} has been compacted")
                     raise WentBackwards(f"revision {pending.last} is not the one in the backup")
                 pending.anchor, self._verified = seen, True
                 if revision == pending.last:

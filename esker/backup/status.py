@@ -76,10 +76,13 @@ class Status:
         if not stored:
             return
         source.stored, snapshot = revision, self.snapshot
-        # Without a snapshot that has authentication enabled, a restore would be open to anyone.
-        is_safe = snapshot is not None and snapshot.auth.enabled >= source.auth.enabled
-        if is_safe and self.snapshot_name(source.generation):
+        if snapshot is None or not self.snapshot_name(source.generation):
+            return
+        if snapshot.auth.covers(source.auth) or not source.auth.enabled:
             self.backed_up_at, self.revision = time.time(), revision
+        elif snapshot.time > self.backed_up_at:
+            # A later point would be rejected, because no snapshot has its users and roles.
+            self.backed_up_at, self.revision = snapshot.time, snapshot.last
 
     def lost_files(self, generation: str, restorable: Span | None) -> None:
         """Record that the generation is damaged, and what is left of it."""

@@ -23,7 +23,7 @@ from esker.backup.catalog import (
     latest_point,
     latest_restorable,
 )
-from esker.backup.continuity import describe_epochs
+from esker.backup.continuity import advise_deletion, describe_epochs
 from esker.backup.destination import Destination
 from esker.backup.errors import BackupError, BadBackupFile
 from esker.backup.files import Auth, File, fetch_changes, fetch_snapshot, unpack_changes
@@ -69,7 +69,7 @@ class _Present(NamedTuple):
 def verify(
     catalog: Catalog, client: BlockingClient | None, reporter: Reporter, *, cluster_required: bool
 ) -> Iterator[Verdict]:
-    """Yield the verdicts as they become known. Changes nothing.
+    """Yield the verdicts. Changes nothing.
 
     Without a `client`, only the files are checked, however old they are. If the cluster is not
     required and cannot be read, they must be recent.
@@ -83,10 +83,18 @@ def verify(
             hint = ". Log in with --user" if isinstance(error, LoginRequired) else ""
             failed = Verdict("cluster", FAILED, error.message + hint)
             present = _Present(failed if cluster_required else _by_age(catalog, error))
+    verdicts = list(_check(catalog, present, reporter))
     if len(catalog.epochs) > 1:
-        names = [each.name for each in catalog.generations]
-        yield Verdict("history", FAILED, describe_epochs(catalog.destination.url, names, names[-1]))
+        url, names = catalog.destination.url, [each.name for each in catalog.generations]
+        detail = describe_epochs(url)
+        # Unless the newest epoch is a good backup of the running cluster, keep the others.
+        if present.auth and all(each.result != FAILED for each in verdicts):
+            detail += f". {advise_deletion(url, names, names[-1])}"
+        yield Verdict("history", FAILED, detail)
+    yield from verdicts
 
+
+def _check(catalog: Catalog, present: _Present, reporter: Reporter) -> Iterator[Verdict]:
     latest = latest_point(catalog.generations)
     usable, verdicts = _check_files(catalog, reporter)
     yield from verdicts
@@ -105,7 +113,8 @@ def verify(
         detail = f"the latest restorable point, {point}, has {len(restored)} keys"
         yield Verdict("restore", OK if is_latest else FAILED, detail)
         if not result.auth.covers(wanted := present.auth or result.wanted_auth):
-            yield _stale_auth(result.auth, wanted)
+            detail = f"no snapshot has the current users and roles yet. {ROOT_ADVICE}"
+            yield Verdict("auth", FAILED if wanted.enabled else WARNING, detail)
         if isinstance(present.keys, Verdict):
             yield present.keys
         elif is_latest:
@@ -123,7 +132,7 @@ def _read_present(catalog: Catalog, client: BlockingClient) -> tuple[Catalog, _P
     auth = AuthReader(client).read(client)
     for _ in range(_READ_ATTEMPTS):
         header = _header(client)
-        catalog = _wait_for(catalog, header)
+        catalog = _wait_for(catalog, header, auth)
         latest = latest_point(catalog.generations)
         if header.cluster_id != latest.generation.cluster_id:
             raise Error("the endpoints belong to another cluster")
@@ -146,12 +155,17 @@ def _header(client: BlockingClient) -> ResponseHeader:
     return client.call(rpcs.RANGE, RangeRequest(b"\0", count_only=True)).header
 
 
-def _wait_for(catalog: Catalog, header: ResponseHeader) -> Catalog:
+def _wait_for(catalog: Catalog, header: ResponseHeader, auth: Auth) -> Catalog:
     deadline = time.monotonic() + CATCH_UP_SECONDS
     while True:
         latest = latest_point(catalog.generations)
         is_other = latest.generation.cluster_id != header.cluster_id
-        if is_other or latest.revision >= header.revision or time.monotonic() > deadline:
+        has_users = any(file.auth.covers(auth) for file in latest.generation.snapshots)
+        if (
+            is_other
+            or (latest.revision >= header.revision and has_users)
+            or time.monotonic() > deadline
+        ):
             return catalog
         time.sleep(0.2)
         catalog = Catalog.read(catalog.destination.url)
@@ -176,14 +190,6 @@ def _by_age(catalog: Catalog, error: Error) -> Verdict:
         f"the backup ends at {latest}, and has had no file since {end}."
         f" Is `backup run` running? The cluster cannot be asked: {error.message}. To check"
         f" only the files, add --generation {generation.name}",
-    )
-
-
-def _stale_auth(restored: Auth, wanted: Auth) -> Verdict:
-    if wanted.enabled and not restored.enabled:
-        return Verdict("auth", FAILED, f"no snapshot has authentication enabled yet. {ROOT_ADVICE}")
-    return Verdict(
-        "auth", WARNING, f"no snapshot has the current users and roles yet. {ROOT_ADVICE}"
     )
 
 

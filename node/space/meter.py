@@ -31,6 +31,7 @@ class Usage(NamedTuple):
       that the member started with. It is an estimate, and compaction does not reduce it.
     - `compacted`: the compact revision, or a number below 1.
     - `idle`: all compactions have finished.
+    - `alarm`: a member is out of space.
     """
 
     quota: int
@@ -39,6 +40,7 @@ class Usage(NamedTuple):
     superseded: int
     compacted: int
     idle: bool
+    alarm: bool = False
 
 
 class Meter:
@@ -55,13 +57,15 @@ class Meter:
             self._superseded += superseded_bytes(store, after=self._measured)
             self._measured = store.current_rev
         free = max(0, quota - replica.backend.size().in_use)
+        alarm = bool(replica.applier.alarms.out_of_space())
         return Usage(
             quota=quota,
-            free=0 if replica.applier.alarms.out_of_space() else free,
+            free=0 if alarm else free,
             written=store.counts.put_bytes + ROW_BYTES * store.counts.puts,
             superseded=self._superseded,
             compacted=store.compact_rev,
             idle=replica.compactor.idle,
+            alarm=alarm,
         )
 
 

@@ -6,8 +6,8 @@
     under 10 s             never: clients need it to resume a watch
 
 The middle row keeps a mistake undoable. It counts puts, and not the history itself, because a mass
-delete turns much of the database into history without taking any room. Writers that would fill the
-database before the policy can act are slowed down (`node/replication/admission.py`).
+delete turns much of the database into history while taking hardly any room. Writers that would fill
+the database before the policy can act are slowed down (`node/replication/admission.py`).
 
 The size of the history is an estimate (`meter.py`). If it is off, the free space is still real, and
 the next check corrects it.
@@ -97,7 +97,7 @@ class BySpace(Feature):
         if self.paused and not writers_wait:
             return None
         targets = [self._past_window(now_ms, usage), self._crowded_out(usage)]
-        if writers_wait or not usage.free:
+        if writers_wait or usage.alarm:
             targets.append(self._freeing(RELIEF_SHARE * usage.quota))
         target = max(each.revision for each in targets)
         return target if target > usage.compacted else None

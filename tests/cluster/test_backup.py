@@ -25,7 +25,7 @@ from esker.bbolt.reader import BboltFile
 from esker.node.codec.protobuf import reader
 from esker.node.storage.etcd_files.rows import EtcdLease
 from tests.cluster.backups import BackupProcess, ModelWriter, keys_in, restore_into, served
-from tests.cluster.client import NO_RESPONSE, ApiError
+from tests.cluster.client import NO_RESPONSE, ApiError, b64
 from tests.cluster.conftest import NewCluster
 from tests.cluster.eskerctl import all_of, ok, run
 from tests.cluster.etcd_programs import (
@@ -287,6 +287,53 @@ def test_a_cluster_that_comes_back_empty_while_the_backup_is_down(
     assert run("backup", "restore", backup.destination, str(tmp_path / "restored.db")).code == 1
 
 
+@pytest.mark.parametrize("lost", ["new keys", "one overwrite"])
+def test_a_cluster_that_starts_from_an_old_copy_and_compacts(
+    new_servers: NewServers, tmp_path: Path, lost: str
+) -> None:
+    cluster, old = new_servers(ESKER, 1).start(), tmp_path / "old"
+    member = cluster[0]
+
+    def put(first: int, last: int) -> int:
+        for start in range(first, last, 100):
+            keys = (b64(b"%05d" % number) for number in range(start, start + 100))
+            member.client.txn([], [{"request_put": {"key": key}} for key in keys])
+        return member.client.revision()
+
+    put(0, 1200)
+    member.stop()
+    shutil.copytree(member.data_dir, old)
+    cluster.start()
+    with new_backup(tmp_path, cluster) as backup:
+        backup.wait_for(put(1200, 1400) if lost == "new keys" else member.client.put(b"01199", b""))
+        backup.kill()
+        member.stop()
+        shutil.rmtree(member.data_dir)
+        old.rename(member.data_dir)
+        for _ in range(5):
+            cluster.start()[0].client.put(b"00000", b"")
+        member.client.compact(member.client.revision())
+        backup.start()
+        wait_until("the alarm", lambda: "ERROR the cluster has gone backwards" in backup.log())
+
+
+@pytest.mark.parametrize("server", [ON_ESKER, ON_ANY_ETCD])
+def test_a_compacted_delete_is_no_alarm(
+    new_servers: NewServers, tmp_path: Path, server: Programs
+) -> None:
+    cluster = new_servers(server, 1).start()
+    client = cluster[0].client
+    with new_backup(tmp_path, cluster) as backup:
+        backup.wait_for(1)
+        client.put(b"a", b""), client.delete(b"a")
+        backup.wait_for(3)
+        backup.kill()
+        client.compact(3, physical=True)
+        backup.start()
+        backup.wait_for(client.put(b"b", b""))
+    assert len(Catalog.read(backup.destination).epochs) == 1
+
+
 def test_verify_fails_once_the_backup_is_behind(new_servers: NewServers, tmp_path: Path) -> None:
     cluster = new_servers(ESKER, 1).start()
     with new_backup(tmp_path, cluster) as backup:
@@ -353,7 +400,7 @@ def test_authentication_is_enabled_under_a_backup(
         ok("put", "secret", "hunter2", root, at=at)
         if not has_password:
             wait_until("advice", lambda: "needs a --user" in backup.log())
-            wait_until("a record of that", lambda: any(tmp_path.glob("backup/*/changes/*_late_*")))
+            wait_until("a retry", lambda: backup.metric("esker_backup_failures_total") > 2)
             done = run("backup", "restore", backup.destination, str(file))
             assert "anyone could read the data" in done.err and not file.exists()
             assert run("backup", "verify", backup.destination, root, at=at).code == 1

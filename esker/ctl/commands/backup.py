@@ -147,8 +147,8 @@ def list_spans(args: Sequence[str]) -> None:
             if span.last < generation.extent.last:
                 click.echo(f"Warning: {catalog.describe_gap(generation, span.last)}", err=True)
     if len(catalog.epochs) > 1:
-        every = [each.name for each in catalog.generations]
-        click.echo(f"Warning: {describe_epochs(args[0], every, every[-1])}.", err=True)
+        advice = "If the cluster has the right data, `backup verify` says how to delete the rest."
+        click.echo(f"Warning: {describe_epochs(args[0])}. {advice}", err=True)
     if not found:
         fail(f"{args[0]} has changes, but no snapshot to apply them to")
     names = ("from", "to", "first_revision", "last_revision", "generation")

@@ -20,7 +20,7 @@ from esker.backup.destination import Directory
 from esker.backup.errors import BackupError
 from esker.backup.files import Auth, Change, Changes, new_generation, pack_changes, store_snapshot
 from esker.backup.keeper import delete_expired
-from esker.backup.rebuild import keys_at, snapshot_auth, snapshot_revisions
+from esker.backup.rebuild import Tail, keys_at, snapshot_auth, snapshot_revisions
 from esker.bbolt.reader import BboltFile
 from esker.bbolt.writer import BboltWriter
 from esker.ctl.__main__ import run
@@ -360,6 +360,34 @@ def test_only_a_person_deletes_another_epoch(backup: Backup, capsys) -> None:
     assert run([*delete, backup.generation]) == 0
     assert f"delete  {backup.generation}: 7 keys at revision 60" in capsys.readouterr().err
     assert spans_after_retention(later, 0) == [(100, 100)]
+
+
+def test_a_snapshot_with_a_slow_clock_does_not_expire_recent_files(backup: Backup) -> None:
+    backup.fill()
+    slow = Backup(backup.path, start=-5000)
+    slow.generation = backup.generation
+    slow.add_changes(60, 70), slow.add_snapshot(70)
+    assert spans_after_retention(backup, 0) == [(1, 70)]
+
+
+def test_stray_files_of_an_earlier_epoch_are_no_candidate(backup: Backup) -> None:
+    backup.add_changes(100, 110)
+    Backup(backup.path, epoch=1).fill()
+    assert restore(backup)[0] == 0
+
+
+def test_deleting_is_not_advised_without_the_cluster(backup: Backup, capsys) -> None:
+    backup.fill(), Backup(backup.path, start=1000, epoch=1).add_snapshot(1)
+    run(["backup", "list", str(backup.path)])
+    run(["backup", "verify", str(backup.path), "--endpoints=127.0.0.1:1"])
+    out, err = capsys.readouterr()
+    assert "gone backwards" in out and "gone backwards" in err and "backup delete" not in out + err
+
+
+def test_a_lease_may_have_been_renewed_since_its_checkpoint() -> None:
+    nearly_expired = writer(EtcdLease)(EtcdLease(9, TTL=600, RemainingTTL=5))
+    ((_, row),), _ = Tail(BytesIO(), 1, 1).lease_rows({bytes(8): nearly_expired}, 0)
+    assert reader(EtcdLease)(row) == EtcdLease(9, TTL=600)
 
 
 def ttl_after_restore(backup: Backup, *flags: str) -> int:

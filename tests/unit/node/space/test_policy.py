@@ -27,7 +27,7 @@ class Database:
         self.live, self.deleted = live, 0
         self.revision, self.compacted, self.now_ms = 1, -1, 0.0
         self.most_used = self.deleted_at = 0
-        self.idle = True
+        self.idle, self.alarm = True, False
         self.ages: list[float] = []
         self._written: list[tuple[int, float]] = []
         self.policy = BySpace(self.usage, share=share, window_ms=window_ms, floor_ms=floor_ms)
@@ -40,7 +40,9 @@ class Database:
 
     def usage(self) -> Usage:
         free, written = max(0, QUOTA - self.used), ROW * self.revision
-        return Usage(QUOTA, free, written, written + self.deleted, self.compacted, self.idle)
+        return Usage(
+            QUOTA, free, written, written + self.deleted, self.compacted, self.idle, self.alarm
+        )
 
     def delete(self, size: int) -> None:
         self.revision += 1
@@ -128,8 +130,17 @@ def test_waiting_writers_get_room_from_the_oldest_history(paused: bool) -> None:
         assert (database.compacted < database.deleted_at) == deleted_is_kept
 
 
+def test_a_delete_that_fills_the_database_is_kept_until_somebody_writes() -> None:
+    database = Database(live=QUOTA - ROW)
+    database.run(1, puts_per_second=0)
+    database.delete(QUOTA // 2)
+    database.run(30, puts_per_second=0)
+    assert database.compacted < database.deleted_at
+
+
 def test_deleted_keys_make_room_in_a_full_database() -> None:
     database = Database(live=QUOTA)
+    database.alarm = True
     database.run(1, puts_per_second=0)
     database.delete(QUOTA // 2)
     database.run(0.2, puts_per_second=0)
