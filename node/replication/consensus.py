@@ -39,7 +39,10 @@ _UNAPPLIED_MAX = 5000
 _REVOCATIONS = (LeaseRevokeRequest, LeaseExpireRequest)
 """These may wait behind twice as many, so that an overload does not keep dead clients' locks."""
 _WRITES = (PutRequest, TxnRequest, DeleteRangeRequest)
-"""These pass through the write window. Others are small, and some must stay in order."""
+_SMALL_BYTES = 4096
+"""Writes and all larger requests pass through the write window. Some of the rest must stay in
+order.
+"""
 _WINDOWS = 8
 """A member's write window is this part of the free space or of the memory budget, whichever is
 less, so that the windows of seven members fit in both.
@@ -166,7 +169,7 @@ class Consensus(Feature):
             return None
         now, call, size = self._loop.time(), None, 0
         deadline = now + self.request_timeout
-        if isinstance(request, _WRITES):
+        if isinstance(request, _WRITES) or (len(data) > _SMALL_BYTES and caller is not CLUSTER):
             size = max(len(data), added_bytes(request, self._largest_value))
             if not queued and self._window.must_wait():
                 retry = partial(self.propose, request, done, caller, paced=paced, queued=True)

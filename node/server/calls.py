@@ -176,6 +176,10 @@ class UnaryCall(Exchange, TimedDone):
         if reply is not _ignore:
             self._reply = self._cancel = None
         self._observe(result, reply(result))
+        if isinstance(result, RequestError):
+            # Its frames refer to the request and, often, to the error. Such a cycle would keep
+            # megabytes per rejected call until the next garbage collection.
+            result.__traceback__ = None
 
     def _observe(self, result: object, sent_bytes: int) -> None:
         calls = self._calls

@@ -40,7 +40,9 @@ class RequestTasks:
                 result = await work
             except Exception as error:
                 result = error
-            self._release(task)
+            # Referring to `task` would make a cycle with the traceback of its cancellation, and
+            # keep the request in memory until the next garbage collection.
+            self._release(asyncio.current_task())
             done(result)
 
         def ended(task: asyncio.Task[None]) -> None:
@@ -55,7 +57,7 @@ class RequestTasks:
         task.add_done_callback(ended)
         return task.cancel
 
-    def _release(self, task: asyncio.Task[Any]) -> None:
+    def _release(self, task: asyncio.Task[Any] | None) -> None:
         if task in self._holds:
             self._holds.pop(task).release()
 

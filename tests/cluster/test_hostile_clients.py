@@ -401,13 +401,23 @@ def test_thousands_of_compares_of_all_keys(cluster: Cluster) -> None:
 
 
 @pytest.mark.timeout(600)
-def test_large_puts_that_are_abandoned_while_the_followers_are_frozen(
-    new_cluster: NewCluster,
+@pytest.mark.parametrize(
+    ("path", "field"),
+    [
+        ("kv/put", "key"),
+        ("kv/range", "key"),
+        ("lock/lock", "name"),
+        ("auth/role/add", "name"),
+        ("auth/authenticate", "name"),
+    ],
+)
+def test_large_requests_that_are_abandoned_while_the_followers_are_frozen(
+    new_cluster: NewCluster, path: str, field: str
 ) -> None:
     budget = 64 << 20
     cluster = new_cluster(3, client_memory_bytes=budget, election_timeout=5000).start()
     leader, followers = cluster.wait_leader(), cluster.followers()
-    request = post("kv/put", {"key": b64(b"large"), "value": b64(bytes(1_400_000))})
+    request = post(path, {field: "A" * 1_400_000})
     before = memory(leader)
     for follower in followers:
         follower.pause()
