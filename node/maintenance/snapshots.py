@@ -9,7 +9,7 @@ the event loop for the GIL. It cannot be streamed, because a bbolt file begins w
 Both files are in the data directory but have no name, so not even a crash leaves them behind.
 
 What delays writes is the disk, not the CPU: a WAL fsync waits for whatever the file system has
-queued. So both files are synced, and later freed, a few megabytes at a time.
+queued. So both files are synced, and later freed, in small steps.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ SNAPSHOTS_MAX = 4
 """Maximum snapshots that are queued, being prepared or being downloaded."""
 RESERVE_BYTES = 128 << 20
 """Disk space that a snapshot must leave free. The member stops if it cannot extend its WAL."""
-FREE_BYTES = 4 << 20
+FREE_BYTES = 1 << 20
 DAMAGED = 3
 """The converter's exit status if the copy is damaged."""
 
