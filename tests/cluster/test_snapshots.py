@@ -141,23 +141,32 @@ def test_save_picks_a_healthy_member(cluster: Cluster, tmp_path: Path) -> None:
     assert all(member.client_url in done.err for member in cluster)
 
 
+FREEZE_CONVERTER = """
+import os, signal, sys
+if "esker.node.maintenance.converter" in sys.orig_argv:
+    os.kill(os.getpid(), signal.SIGSTOP)
+"""
+"""A sitecustomize module. The converter is too short-lived to be caught reliably from outside."""
+
+
 @pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
 @pytest.mark.parametrize("ending", ["disconnect", "stop", "kill"])
 def test_an_interrupted_conversion_leaves_nothing(
     ending: str, new_cluster: NewCluster, tmp_path: Path
 ) -> None:
-    member = new_cluster(1).start()[0]
+    (tmp_path / "sitecustomize.py").write_text(FREEZE_CONVERTER)
+    cluster = new_cluster(1)
+    member = cluster[0]
+    member.start(environment={"PYTHONPATH": str(tmp_path)})
+    cluster.wait_healthy()
     member.client.put(b"color", b"red")
     assert member.process is not None
     pid = member.process.pid
     with Background("snapshot", "save", str(tmp_path / "backup.db"), at=member.client_url) as save:
-        while not (converters := children(pid)):
-            assert member.running
-        (converter,) = converters
-        wait_until(
-            "it is running", lambda: b"converter" in Path(f"/proc/{converter}/cmdline").read_bytes()
-        )
-        os.kill(converter, signal.SIGSTOP)
+        wait_until("the converter has started", lambda: bool(children(pid)))
+        (converter,) = children(pid)
+        status = Path(f"/proc/{converter}/status")
+        wait_until("it is frozen", lambda: "T (stopped)" in status.read_text())
         assert len(unnamed_files(converter, member.data_dir)) == 2
         if ending == "disconnect":
             save.kill()
