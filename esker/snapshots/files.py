@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import struct
 import zlib
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import reduce
 from typing import NamedTuple
@@ -16,8 +16,12 @@ from esker.bbolt.reader import BboltFile, DamagedFile, FileBytes, is_bbolt
 from esker.mvcc.errors import MvccError
 from esker.mvcc.lmdb.files import read_file
 from esker.mvcc.lmdb.generations import sync_path
+from esker.mvcc.record import decode_head, decode_tombstone
+from esker.mvcc.revision import is_tombstone
 from esker.node.storage.etcd_files.convert import ConversionError, check_etcd_file
 from esker.node.storage.truncation import PAGE_BYTES, TruncatedFile, check_complete, digests
+from esker.objects.limits import Malformed
+from esker.objects.protobuf import wire_fields
 from esker.snapshots.errors import SnapshotError
 
 _ROW_KEY = struct.Struct(">qcq")
@@ -40,13 +44,39 @@ class Contents(NamedTuple):
     """A summary of a snapshot file.
 
     `hash` covers the names, keys and values of all tables: CRC-32 for an esker file, CRC-32C for
-    an etcd file. `keys` is the total number of rows.
+    an etcd file. `keys` counts the keys that exist, as etcdutl 3.7 does.
     """
 
     hash: int
     revision: int
     keys: int
     size: int
+
+
+class _Keys:
+    """Follows the rows of the key table. `key_of` finds the key in a row's record."""
+
+    def __init__(self, key_of: Callable[[bytes, bytes], bytes]) -> None:
+        self._key_of = key_of
+        self.live: set[bytes] = set()
+        self.revision = 0
+
+    def add(self, position: bytes, record: bytes) -> None:
+        self.revision = _ROW_KEY.unpack_from(position)[0]
+        key = self._key_of(position, record)
+        if is_tombstone(position):
+            self.live.discard(key)
+        elif key:  # A revision bump leaves a row without a key.
+            self.live.add(key)
+
+
+def _esker_key(position: bytes, record: bytes) -> bytes:
+    return decode_tombstone(record) if is_tombstone(position) else decode_head(record)[-1]
+
+
+def _etcd_key(_position: bytes, record: bytes) -> bytes:
+    number, key = next(wire_fields(record), (0, b""))
+    return key if number == 1 and isinstance(key, bytes) else b""
 
 
 def summarize(path: str) -> Contents:
@@ -98,19 +128,18 @@ def _check_pages(path: str) -> None:
 
 def _read_contents(path: str) -> Contents:
     """Read and summarize all tables of an esker snapshot."""
-    crc, keys, revision = 0, 0, 0
+    crc, keys = 0, _Keys(_esker_key)
     try:
         with read_file(path) as file:
             for table in file.tables:
                 crc = zlib.crc32(table.encode(), crc)
                 for key, value in file.rows(table):
                     crc = zlib.crc32(value, zlib.crc32(key, crc))
-                    keys += 1
                     if table == "key":
-                        revision = _ROW_KEY.unpack_from(key)[0]
+                        keys.add(key, value)
     except MvccError as error:
         raise SnapshotError(str(error)) from error
-    return Contents(crc, revision, keys, os.path.getsize(path))
+    return Contents(crc, keys.revision, len(keys.live), os.path.getsize(path))
 
 
 def is_etcd_file(path: str) -> bool:
@@ -120,18 +149,17 @@ def is_etcd_file(path: str) -> bool:
 
 
 def _read_etcd_contents(path: str) -> Contents:
-    """Read all buckets of an etcd file and return the same summary as etcdctl 3.5."""
-    keys, revision = 0, 0
+    """Read all buckets of an etcd file and return the same summary as etcdutl 3.7."""
+    keys = _Keys(_etcd_key)
 
     def chunks() -> Iterator[bytes]:
-        nonlocal keys, revision
         for name in opened.buckets:
             yield name
             for leaf in opened.leaves(name):
                 yield from (text for row in leaf.rows for text in row)
-                keys += len(leaf.rows)
                 if name == b"key":
-                    revision = _ROW_KEY.unpack_from(leaf.rows[-1][0])[0]
+                    for row in leaf.rows:
+                        keys.add(*row)
 
     with open(path, "rb", buffering=0) as file:
         try:
@@ -139,4 +167,6 @@ def _read_etcd_contents(path: str) -> Contents:
             crc = reduce(google_crc32c.extend, chunks(), 0)
         except (DamagedFile, struct.error) as error:
             raise SnapshotError(f"{path} is damaged: {error}") from error
-        return Contents(crc, revision, keys, opened.page_size * opened.page_count)
+        except Malformed as error:
+            raise SnapshotError(f"{path} is damaged at revision {keys.revision}") from error
+        return Contents(crc, keys.revision, len(keys.live), opened.page_size * opened.page_count)

@@ -12,7 +12,7 @@ import pytest
 
 from tests.cluster.client import ApiError
 from tests.cluster.eskerctl import Background, all_of, ok, run
-from tests.cluster.etcd_programs import Programs
+from tests.cluster.etcd_programs import Programs, started
 from tests.cluster.harness import Cluster, Member, wait_until
 from tests.cluster.processes import children, unnamed_files
 from tests.cluster.test_etcd_files import (
@@ -23,6 +23,7 @@ from tests.cluster.test_etcd_files import (
     on_each_etcd,
     write_history,
 )
+from tests.etcd_snapshots import in_lmdb_format
 
 
 def output(program: str, *arguments: str) -> str:
@@ -181,3 +182,24 @@ def test_an_interrupted_conversion_leaves_nothing(
         )
     assert sorted(os.listdir(member.data_dir / "member/backend")) == ["00000001", "CURRENT"]
     assert "Traceback" not in member.log()
+
+
+@on_each_etcd
+def test_status_counts_the_keys_that_exist(
+    programs: Programs, new_cluster: NewCluster, tmp_path: Path
+) -> None:
+    client, snapshot = started(new_cluster(1), programs)[0].client, tmp_path / "backup.db"
+
+    def total_keys() -> int:
+        snapshot.write_bytes(b"".join(client.snapshot()))
+        copies = snapshot, in_lmdb_format(snapshot)
+        status = [ok("snapshot", "status", str(each), "-w", "json", at="") for each in copies]
+        copies[1].unlink()
+        (count,) = {json.loads(each)["totalKey"] for each in status}
+        return int(count)
+
+    assert total_keys() == 0
+    for key in (b"a", b"a", b"b", b"c"):
+        client.put(key, b"1")
+    client.delete(b"b")
+    assert total_keys() == 2

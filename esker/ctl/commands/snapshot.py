@@ -62,7 +62,7 @@ def save(args: Sequence[str]) -> None:
 @snapshot.command("status")
 @ARGS
 def status(args: Sequence[str]) -> None:
-    """Show a snapshot's hash, revision, row count and size: snapshot status <filename>."""
+    """Show a snapshot's hash, revision, key count and size: snapshot status <filename>."""
     path = single_arg(args, "snapshot status expects one argument")
     found = summarize(path)
     row = (f"{found.hash:x}", str(found.revision), str(found.keys), human_bytes(found.size))
