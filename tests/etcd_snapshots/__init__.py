@@ -10,8 +10,13 @@ kubernetes-controllers-3.6
                 two field managers fight over the replicas of Deployment shop/web, a controller
                 rewrites Application gitops/shop, Helm keeps 40 releases, 7 Leases are renewed, and
                 the password in Secret shop/db changes once
+kube-healthy    Kubernetes 1.34 with its controllers: 120 Pods and a Helm release, compacted
+kube-flapping   the same cluster, after the readiness of 12 Pods of shop/checkout flapped
+kube-cbor       a kopf operator with a timer; its custom resources are stored as CBOR
+patroni-healthy Patroni 4.1 with two PostgreSQL servers, never compacted
 
-The other files have planted causes. `tests/cluster/space_stories` describes and records them.
+The other files are healthy or have planted causes. `tests/cluster/space_stories` describes and
+records them.
 """
 
 from __future__ import annotations
